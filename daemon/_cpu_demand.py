@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 SMALL_HOST_CPUS: Final = 3
 """CPU demand is watched only up to this many CPUs. The daemon and md's sync need about one."""
-SAMPLE_S: Final = 1.0
+SAMPLE_INTERVAL_S: Final = 1.0
 NEGLIGIBLE_CPU_SHARE: Final = 0.1
 
 
@@ -37,7 +37,7 @@ async def watch_cpu_demand(on_change: Callable[[bool], None]) -> None:
         return
     before, was_scarce = read_ticks(), False
     while True:
-        await asyncio.sleep(SAMPLE_S)
+        await asyncio.sleep(SAMPLE_INTERVAL_S)
         now = read_ticks()
         if now.was_scarce_since(before) != was_scarce:
             on_change(was_scarce := not was_scarce)

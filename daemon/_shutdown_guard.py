@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import SYS, attribute
+from mdcluster.blockdev import SYS, read_attribute
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.watchdog import WatchdogDevice
 from mdcluster.md.driver import DriverError
@@ -31,7 +31,7 @@ STUCK_TASK_TIMEOUT_S: Final = 10.0
 KILL_DELAY_S: Final = 15.0
 """The delay between SIGTERM and SIGKILL."""
 POLL_S: Final = 1.0
-KERNEL_SERVERS: Final = ("nfsd", "ksmbd", "target_core_mod", "nvmet")
+KERNEL_SERVER_MODULES: Final = ("nfsd", "ksmbd", "target_core_mod", "nvmet")
 """Kernel modules that serve network clients without a process that the guard could kill."""
 _PROC: Final = Path("/proc")
 _PF_KTHREAD: Final = 0x00200000
@@ -40,11 +40,11 @@ _IFF_UP: Final = 1
 
 class PresenceTimer:
     def __init__(self) -> None:
-        self._since_s: dict[Hashable, float] = {}
+        self._first_seen_s: dict[Hashable, float] = {}
 
-    def longest_s(self, seen: Collection[Hashable], now_s: float) -> float:
-        self._since_s = {one: self._since_s.get(one, now_s) for one in seen}
-        return now_s - min(self._since_s.values(), default=now_s)
+    def longest_duration_s(self, seen: Collection[Hashable], now_s: float) -> float:
+        self._first_seen_s = {one: self._first_seen_s.get(one, now_s) for one in seen}
+        return now_s - min(self._first_seen_s.values(), default=now_s)
 
 
 def guard_shutdown(watchdog: Path | None) -> None:
@@ -54,7 +54,7 @@ def guard_shutdown(watchdog: Path | None) -> None:
         )
     sigterm = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: sigterm.set())
-    if _is_stuck(sigterm):
+    if _is_shutdown_stuck(sigterm):
         _kill_programs()
         _fail_all_io(watchdog, sigterm)
     for array in external_arrays(METADATA_TYPE):
@@ -71,16 +71,16 @@ def _system_state() -> str:
         return ""
 
 
-def _is_stuck(sigterm: threading.Event) -> bool:
+def _is_shutdown_stuck(sigterm: threading.Event) -> bool:
     """Watch the arrays, and return whether their blocked I/O stalls the shutdown. It does if a task
     stays in uninterruptible sleep, or if I/O is still blocked when the guard gets SIGTERM."""
     blocked, sleeping = PresenceTimer(), PresenceTimer()
     while arrays := [array for array in external_arrays(METADATA_TYPE) if _is_running(array)]:
         is_last = sigterm.wait(POLL_S)
         names = [array.name for array in arrays if _blocks_io(array)]
-        blocked_s = blocked.longest_s(names, time.monotonic())
+        blocked_s = blocked.longest_duration_s(names, time.monotonic())
         tasks = [*_uninterruptible_tasks()] if names else []
-        sleeping_s = sleeping.longest_s(tasks, time.monotonic())
+        sleeping_s = sleeping.longest_duration_s(tasks, time.monotonic())
         is_overdue = blocked_s >= BLOCKED_IO_TIMEOUT_S and sleeping_s >= STUCK_TASK_TIMEOUT_S
         if names and (is_last or is_overdue):
             log.error(
@@ -95,7 +95,7 @@ def _is_stuck(sigterm: threading.Event) -> bool:
 
 
 def _is_running(array: ArrayDir) -> bool:
-    return attribute(array.path, "array_state") not in ("", "clear", "inactive")
+    return read_attribute(array.path, "array_state") not in ("", "clear", "inactive")
 
 
 def _blocks_io(array: ArrayDir) -> bool:
@@ -105,22 +105,26 @@ def _blocks_io(array: ArrayDir) -> bool:
         return False
 
 
-def _stat(task: Path) -> list[str]:
+def _proc_stat_fields(task: Path) -> list[str]:
     """Return the proc_pid_stat(5) fields from the state onwards, or [] if the task has ended."""
-    return attribute(task, "stat").rpartition(")")[2].split()
+    return read_attribute(task, "stat").rpartition(")")[2].split()
 
 
 def _uninterruptible_tasks() -> Iterator[Path]:
     for process in _PROC.glob("[0-9]*"):
         with suppress(OSError):
-            yield from (task for task in (process / "task").iterdir() if _stat(task)[:1] == ["D"])
+            yield from (
+                task
+                for task in (process / "task").iterdir()
+                if _proc_stat_fields(task)[:1] == ["D"]
+            )
 
 
 def _killable_processes() -> Iterator[Path]:
     """Yield the processes to end. The daemon is spared so that it keeps feeding the watchdog."""
     for process in _PROC.glob("[0-9]*"):
-        fields = _stat(process)
-        is_ours = "/mdclusterd.service" in attribute(process, "cgroup")
+        fields = _proc_stat_fields(process)
+        is_ours = "/mdclusterd.service" in read_attribute(process, "cgroup")
         is_spared = is_ours or int(process.name) in (1, os.getpid())
         if fields and not is_spared and not int(fields[6]) & _PF_KTHREAD:
             yield process
@@ -135,11 +139,11 @@ def _kill_programs() -> None:
     while time.monotonic() < end_s:
         time.sleep(POLL_S)
         stuck = {task.parent.parent for task in _uninterruptible_tasks()}
-        if all(one in stuck or _stat(one)[:1] in ([], ["Z"]) for one in programs):
+        if all(one in stuck or _proc_stat_fields(one)[:1] in ([], ["Z"]) for one in programs):
             break
     with suppress(ProcessLookupError):
         os.kill(-1, signal.SIGKILL)
-    if any((SYS / "module" / name).exists() for name in KERNEL_SERVERS):
+    if any((SYS / "module" / name).exists() for name in KERNEL_SERVER_MODULES):
         for link in SYS.glob("class/net/*/flags"):
             with suppress(OSError):
                 link.write_text(hex(int(link.read_text(), 16) & ~_IFF_UP))

@@ -12,8 +12,8 @@ from mdcluster.runtime.store import StoreError
 EXIT_CONFIG = 1
 EXIT_STATE_IN_USE = 2
 EXIT_STATE_UNUSABLE = 3
-EXIT_ADDRESS = 4
-EXIT_SOCKET = 5
+EXIT_ADDRESS_UNUSABLE = 4
+EXIT_CONTROL_SOCKET = 5
 EXIT_STATE_FULL = 6
 EXIT_WATCHDOG = 7
 EXIT_INTERNAL_ERROR = 70  # EX_SOFTWARE of sysexits.h
@@ -23,11 +23,11 @@ _CODES: tuple[tuple[type[Exception], int], ...] = (
     (LockError, EXIT_STATE_IN_USE),
     (IdentityError, EXIT_STATE_UNUSABLE),
     (StoreError, EXIT_STATE_UNUSABLE),
-    (NoAddressError, EXIT_ADDRESS),
+    (NoAddressError, EXIT_ADDRESS_UNUSABLE),
     (ConfigError, EXIT_CONFIG),
     (WatchdogError, EXIT_WATCHDOG),
-    (MeshError, EXIT_ADDRESS),
-    (SocketInUseError, EXIT_SOCKET),
+    (MeshError, EXIT_ADDRESS_UNUSABLE),
+    (SocketInUseError, EXIT_CONTROL_SOCKET),
 )
 
 

@@ -9,7 +9,12 @@ from mdcluster.config.address import Address
 from mdcluster.config.settings import Settings
 from mdcluster.core.effects import Fence
 from mdcluster.core.events import Event, FenceStarted, Preempted
-from mdcluster.core.liveness.reservations import to_preempt, to_refresh, to_reserve, users_of
+from mdcluster.core.liveness.reservations import (
+    members_to_reregister,
+    members_to_reserve,
+    preemption_targets,
+    users_of,
+)
 from mdcluster.core.model.changes import DeviceClaim
 from mdcluster.core.node import Node
 from mdcluster.daemon.timings import with_live_timing
@@ -19,7 +24,7 @@ from mdcluster.fence.build import build_providers
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.host_probe import host_answers
 from mdcluster.fence.provider import FenceObserver
-from mdcluster.fence.registrations import Registrations, listed_devices
+from mdcluster.fence.registrations import Registrations, devices_matching
 from mdcluster.fence.reservation import ReservationFence
 from mdcluster.fence.stall import longest_stall_ms
 from mdcluster.md.driver import MdDriver
@@ -31,55 +36,55 @@ from mdcluster.runtime.effects.reservations import POLL_S, MemberReservations
 
 
 class _FenceObserver(FenceObserver):
-    def __init__(self, feed: Callable[[Event], None]) -> None:
-        self._feed = feed
+    def __init__(self, feed_event: Callable[[Event], None]) -> None:
+        self._feed_event = feed_event
 
     def action_started(self, ask: Fence, what: str) -> None:
-        self._feed(FenceStarted(ask.incarnation, what))
+        self._feed_event(FenceStarted(ask.incarnation, what))
 
     def command_finished(self, name: str, provider: str, action: str, result: str) -> None:
         facts: observe.EventFields = {"provider": provider, "action": action, "result": result}
         observe.notify("fence_run", {"node": name, **facts})
 
 
-class ReloadableChain(FenceChain):
+class ReloadableFenceChain(FenceChain):
     """The fencing methods that `[fence]` configures, and a task that monitors the fence agent."""
 
     def __init__(
         self,
         node: Node,
         observer: FenceObserver,
-        reservation: ReservationFence | None,
+        reservation_fence: ReservationFence | None,
         registrations: Registrations | None,
     ) -> None:
         super().__init__(())
         self._node = node
         self._observer = observer
-        self._reservation = reservation
+        self._reservation_fence = reservation_fence
         self._registrations = registrations
         self._settings: Settings | None = None
         self._agent: AgentFence | None = None
-        self._monitor: asyncio.Task[None] | None = None
+        self._agent_monitor_task: asyncio.Task[None] | None = None
 
     def configure(self, settings: Settings) -> None:
         before, fence = self._settings.fence if self._settings else None, settings.fence
         self._settings = settings = with_live_timing(settings, self._node)
-        if self._reservation and self._registrations:
-            self._reservation.abort = fence.preempt_abort
-            self._registrations.patterns = fence.reservations
+        if self._reservation_fence and self._registrations:
+            self._reservation_fence.abort = fence.preempt_abort
+            self._registrations.device_patterns = fence.reservations
         if before is not None and (before.agent, before.order) == (fence.agent, fence.order):
             return
         self.close()
-        chain = build_providers(settings, self._observer, self._reservation)
+        chain = build_providers(settings, self._observer, self._reservation_fence)
         old, self._agent = self._agent, next((p for p in chain if isinstance(p, AgentFence)), None)
         if self._agent is not None:
             if old is not None:
-                self._agent.inherit(old)
+                self._agent.copy_state_from(old)
             node = self._node
             monitor = self._agent.monitor(
                 partial(_connected_names, node), lambda: node.stable_state.term
             )
-            self._monitor = asyncio.create_task(monitor)
+            self._agent_monitor_task = asyncio.create_task(monitor)
         self.set_providers(chain)
 
     def stall_ms(self) -> int | None:
@@ -87,8 +92,8 @@ class ReloadableChain(FenceChain):
         return longest_stall_ms(self._settings, AgentMetadata()) if self._settings else None
 
     def close(self) -> None:
-        if self._monitor is not None:
-            self._monitor.cancel()
+        if self._agent_monitor_task is not None:
+            self._agent_monitor_task.cancel()
 
 
 async def start_fencing(
@@ -99,7 +104,7 @@ async def start_fencing(
     registry: DeviceRegistry,
     feed: Callable[[Event], None],
     addresses: Callable[[str], Iterable[Address]] = lambda _: (),
-) -> tuple[ReloadableChain, MemberReservations | None]:
+) -> tuple[ReloadableFenceChain, MemberReservations | None]:
     """Start the fencing tasks, which end with `owned`. Call this before connecting to peers."""
     observer = _FenceObserver(feed)
     reservations = reservation = None
@@ -108,7 +113,7 @@ async def start_fencing(
 
         def in_use() -> list[str]:
             assert registrations is not None
-            return _paths_in_use(driver, registrations.patterns)
+            return _paths_in_use(driver, registrations.device_patterns)
 
         registrations = Registrations(
             node.me,
@@ -121,13 +126,13 @@ async def start_fencing(
         reservations = MemberReservations(registrations, registry)
         reservation = ReservationFence(
             registrations,
-            partial(to_preempt, node),
+            partial(preemption_targets, node),
             registry.find,
             settings.timing,
             observer,
-            host_up=lambda name: host_answers(addresses(name)),
+            is_host_up=lambda name: host_answers(addresses(name)),
             abort=settings.fence.preempt_abort,
-            rebooted=lambda incarnation: node.liveness.has_successor(incarnation),  # noqa: PLW0108
+            has_rebooted=lambda incarnation: node.liveness.is_replaced(incarnation),  # noqa: PLW0108
         )
         # Register reservation keys for inherited arrays. Other arrays register when they start.
         if driver.in_use:
@@ -135,15 +140,15 @@ async def start_fencing(
         claims = [DeviceClaim(device, "", b"") for device in driver.in_use]
         node.reconfigure(uses_reservations=not await reservations.register(claims, running=True))
         keeping = reservations.keep_reserved(
-            partial(to_reserve, node),
+            partial(members_to_reserve, node),
             partial(users_of, node),
             # `mdcadm --release` stops md and clears the keys before this node applies the commit,
             # so only the members that md still uses are refreshed.
-            lambda: driver.in_use.keys() & to_refresh(node),
+            lambda: driver.in_use.keys() & members_to_reregister(node),
         )
         owned.callback(asyncio.create_task(keeping).cancel)
         owned.callback(asyncio.create_task(_report_preemption(node, reservations, feed)).cancel)
-    chain = ReloadableChain(node, observer, reservation, registrations)
+    chain = ReloadableFenceChain(node, observer, reservation, registrations)
     chain.configure(settings)
     owned.callback(chain.close)
     return chain, reservations
@@ -156,7 +161,7 @@ async def _report_preemption(
     while not (node.io_lease.reboot_reason or node.election.spectator):
         await asyncio.sleep(POLL_S)
         in_doubt = node.io_lease.all_suspended or reservations.problems
-        if in_doubt and (path := await reservations.preempted_path()):
+        if in_doubt and (path := await reservations.find_preempted_member()):
             feed(Preempted(path))
 
 
@@ -166,7 +171,7 @@ def _connected_names(node: Node) -> set[str]:
 
 def _paths_in_use(driver: MdDriver, patterns: Iterable[str]) -> list[str]:
     found, in_use = [], set(driver.in_use.values())
-    for path in listed_devices(patterns).values():
+    for path in devices_matching(patterns).values():
         with suppress(MembersError):  # The device has just been removed.
             if identity_of(path) in in_use:
                 found.append(path)

@@ -19,20 +19,20 @@ from mdcluster.daemon.live_config import LiveConfig
 from mdcluster.daemon.mdstat.publisher import MdstatCopy
 from mdcluster.daemon.node_verbs import NodeVerbs
 from mdcluster.daemon.sites import report_member_sites
-from mdcluster.daemon.startup import Core, EffectParts, Network
+from mdcluster.daemon.startup import Core, EffectHandlers, Network
 from mdcluster.handlers.dispatcher import Dispatcher, Reloader
 from mdcluster.handlers.fence_drill import FenceDrill
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.health_monitor import HealthMonitor
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import Proposals
-from mdcluster.handlers.queries import MeshInfo, Queries
+from mdcluster.handlers.queries import PeerInfoSources, Queries
 from mdcluster.handlers.shutdown import Shutdown
 from mdcluster.requests.requests import RequestBuilder
 from mdcluster.runtime import naming, observe
 from mdcluster.runtime.change_events import ChangeReporter
 from mdcluster.runtime.effects.snapshots import LocalSnapshots
-from mdcluster.runtime.space import SpaceWatch
+from mdcluster.runtime.space import FreeSpaceMonitor
 from mdcluster.runtime.view_cache import ViewCache
 
 CONTROL_SOCKET = "control.sock"
@@ -48,18 +48,23 @@ class Frontend:
     """Connects the handlers of `mdcadm` requests to the daemon's other parts."""
 
     def __init__(
-        self, live: LiveConfig, core: Core, effects: EffectParts, network: Network
+        self, live_config: LiveConfig, core: Core, effects: EffectHandlers, network: Network
     ) -> None:
-        self._live, self._core, self._effects, self._network = live, core, effects, network
+        self._live_config, self._core, self._effects, self._network = (
+            live_config,
+            core,
+            effects,
+            network,
+        )
         self._streams: tuple[observe.EventStream, ...] = ()  # `observe` holds only weak references.
 
     async def start(self, owned: AsyncExitStack, service: ServiceControl) -> MdstatCopy:
         """Start accepting input: connections from other nodes, and requests from `mdcadm`."""
-        live, core, peers = self._live, self._core, self._network.peers
+        live, core, peers = self._live_config, self._core, self._network.peers
         node, runtime, driver, disks = core.node, core.runtime, core.driver, core.disks
         journal, history, sampler = core.journal, core.history, self._effects.sampler
         paths, view = live.settings.paths, ViewCache(node, runtime)
-        forks, space = ForkMonitor(disks.forks), SpaceWatch(paths.state_dir)
+        forks, space = ForkMonitor(disks.forks), FreeSpaceMonitor(paths.state_dir)
         snapshots, scope = LocalSnapshots(driver, disks, view), Scope(live.settings.policy.stop)
         access = NodeAccess(runtime, node.view, view, driver, disks.registry, scope)
 
@@ -68,7 +73,7 @@ class Frontend:
 
         monitor = HealthMonitor(access, peers.mesh.links, disk_waits, sampler, forks)
         runtime.wait_exchange.local_waits = monitor.local_waits
-        mesh = MeshInfo(peers.mesh.links, live.spectators, self._add_mesh_status)
+        mesh = PeerInfoSources(peers.mesh.links, live.spectators, self._add_mesh_status)
         queries = Queries(access, monitor, mesh, snapshots, forks)
         mdstat: MdstatCopy = MdstatCopy(
             paths.run_dir,
@@ -84,8 +89,10 @@ class Frontend:
         events_after, stall_ms = history.entries_after, self._effects.fencing.stall_ms
         checker = NodeChecker(live.snapshot, view, disks.registry, self._live_findings)
         bundle = SupportBundle(live.snapshot, queries.metrics_snapshot, events_after)
-        drill = FenceDrill(runtime.remote, node.view, stall_ms, runtime.fall_silent)
-        verbs = NodeVerbs(runtime.remote, view, checker, bundle, drill, driver, service.set_speed)
+        drill = FenceDrill(runtime.remote_calls, node.view, stall_ms, runtime.fall_silent)
+        verbs = NodeVerbs(
+            runtime.remote_calls, view, checker, bundle, drill, driver, service.set_speed
+        )
         handler = Dispatcher(
             access, queries, monitor, proposals, verbs, events_after, service, shutdown
         )
@@ -128,7 +135,7 @@ class Frontend:
 
     def _add_mesh_status(self, status: ClusterStatus) -> ClusterStatus:
         status = self._network.peers.add_mesh_status(status)
-        sites = {line.name: line.site for line in self._live.config.cluster_file.nodes}
+        sites = {line.name: line.site for line in self._live_config.config.cluster_file.nodes}
         risks = (*self._network.revocations.warnings(), *self._reservation_problems())
         return status._replace(
             nodes=tuple(node._replace(site=sites.get(node.name, "")) for node in status.nodes),

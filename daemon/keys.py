@@ -16,12 +16,12 @@ def print_key(state_dir: Path, *, rotate: bool, as_json: bool) -> None:
     print(json.dumps({"key": key}) if as_json else f"key={key}")
 
 
-def is_one_machine(file: ClusterFile) -> bool:
+def all_nodes_on_one_machine(file: ClusterFile) -> bool:
     return all(_is_loopback(address.host) for node in file.nodes for address in node.addresses)
 
 
-def plain_text_warnings(file: ClusterFile) -> Iterator[str]:
-    if not file.uses_keys and not is_one_machine(file):
+def unencrypted_link_warnings(file: ClusterFile) -> Iterator[str]:
+    if not file.uses_keys and not all_nodes_on_one_machine(file):
         yield (
             "clusterips has no keys, so the mesh is neither authenticated nor encrypted; run "
             "mdclusterd --keygen on each node and append the output to its line (SECURITY.md)"

@@ -16,7 +16,7 @@ async def write_leave_records(
     new_records: Sequence[LeaveRecord], store: Store, disks: MemberDisks
 ) -> None:
     """Store the records on the members, after journaling them for this node's next daemon."""
-    start = store.contents.start
+    start = store.contents.start_record
     records = (*start.leave_records, *new_records)
     kept = {one.array: one for one in records if one.incarnation == new_records[0].incarnation}
     try:

@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from mdcluster.config.address import Address
-from mdcluster.config.clusterips import ClusterFile, NodeLine, find_self, load_cluster_file
+from mdcluster.config.clusterips import ClusterFile, NodeLine, find_own_line, load_cluster_file
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
 from mdcluster.core.events import NodeSpec
 from mdcluster.core.model.array import SyncLimits
 from mdcluster.daemon.checks.checkup import Configuration
-from mdcluster.fence.build import check_names
+from mdcluster.fence.build import check_agent_node_names
 
 SECTORS_PER_KIB = 2
 
@@ -39,9 +39,11 @@ class LiveConfig:
     def read_files(self) -> tuple[Settings, ClusterFile, NodeLine]:
         """Read the files without applying them. Raise ConfigError if a reload cannot apply them."""
         settings, new = self.config.read_settings(), load_cluster_file(self.config.clusterips)
-        check_names(settings, (node.name for node in new.nodes))  # Start-up has the same check.
+        check_agent_node_names(
+            settings, (node.name for node in new.nodes)
+        )  # Start-up has the same check.
         file, before = self.config.clusterips, self.config.own_node
-        line = find_self(new, before.name, ())
+        line = find_own_line(new, before.name, ())
         if (line.name, line.addresses) != (before.name, before.addresses):
             raise ConfigError(
                 f"{file}: the name or addresses of this node ({line.name}) have changed; restart "
@@ -54,7 +56,7 @@ class LiveConfig:
             )
         return settings, new, line
 
-    def override_speed(self, speed_kib: int | None) -> None:
+    def override_sync_speed(self, speed_kib: int | None) -> None:
         resync = self.loaded_settings.resync
         if speed_kib is not None:
             resync = dataclasses.replace(resync, speed_max_kib=speed_kib)

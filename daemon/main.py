@@ -16,7 +16,7 @@ from mdcluster.config.clusterips import (
     CLUSTER_FILE,
     ClusterFile,
     NodeLine,
-    find_self,
+    find_own_line,
     load_cluster_file,
 )
 from mdcluster.config.errors import ConfigError
@@ -32,7 +32,7 @@ from mdcluster.daemon.keys import print_key
 from mdcluster.daemon.resources import tune_process
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.errors import MdclusterError
-from mdcluster.fence.build import check_names, describe_fencing
+from mdcluster.fence.build import check_agent_node_names, describe_fencing
 from mdcluster.fence.watchdog import WatchdogError, configured_watchdog
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.resolve import listen_address, resolve
@@ -43,7 +43,7 @@ from mdcluster.version import VERSION
 if TYPE_CHECKING:
     from mdcluster.daemon.service import Service
 
-_OTHER_IOCTL_ENCODING = ("ppc", "mips", "sparc", "alpha", "parisc")
+_UNSUPPORTED_ARCHITECTURES = ("ppc", "mips", "sparc", "alpha", "parisc")
 
 EPILOG = """\
 signals:
@@ -125,7 +125,7 @@ def main(argv: list[str] | None = None) -> int:
         parser().error("--sites needs --sandbox; a real cluster's sites are in its settings")
     if args.rotate and not args.keygen:
         parser().error("--rotate needs --keygen")
-    if (machine := os.uname().machine).startswith(_OTHER_IOCTL_ENCODING):
+    if (machine := os.uname().machine).startswith(_UNSUPPORTED_ARCHITECTURES):
         text = f"{machine} is not supported; use an x86_64 or aarch64 host"
         return _report_error(ConfigError(text))
     if args.guard_shutdown:
@@ -145,8 +145,8 @@ def _run_node(args: argparse.Namespace) -> int:
             return 0
         file = load_cluster_file(args.clusterips)
         hosts = [address.host for node in file.nodes for address in node.addresses]
-        check_names(settings, (node.name for node in file.nodes))
-        line = find_self(file, args.name, local_hosts(hosts) if args.name is None else ())
+        check_agent_node_names(settings, (node.name for node in file.nodes))
+        line = find_own_line(file, args.name, local_hosts(hosts) if args.name is None else ())
         load_key_pair(settings.paths.state_dir, line, args.clusterips)  # Report a bad key early.
     except MdclusterError as error:
         return _report_error(error)

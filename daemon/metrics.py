@@ -31,11 +31,11 @@ def start_metrics(
     recorder = Recorder(node.env.name)
     ProcessCollector(registry=recorder.registry)
     runtime.on_effects = recorder.on_effects
-    journal.on_written = recorder.journal_fsync.observe
+    journal.on_written = recorder.journal_fsync_histogram.observe
     notifications.connect(recorder.on_event)
 
     def collect() -> Iterator[Metric]:
-        suspended_s = recorder.suspended_ages_s(node.suspensions.reports())
+        suspended_s = recorder.suspended_range_ages_s(node.suspensions.reports())
         counters = member_counters(driver) if driver else ()
         yield from metric_families(*queries.metrics_snapshot(), suspended_s, counters)
         yield from recorder.registry.collect()

@@ -13,7 +13,7 @@ from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
 from mdcluster.daemon.checks.bundle import SupportBundle
-from mdcluster.daemon.checks.checkup import DEADLINE_MS, NodeChecker
+from mdcluster.daemon.checks.checkup import CHECK_TIMEOUT_MS, NodeChecker
 from mdcluster.errors import MdclusterError
 from mdcluster.handlers.fence_drill import FenceDrill
 from mdcluster.md.driver import MdDriver
@@ -23,9 +23,9 @@ from mdcluster.requests.names import find_nodes
 from mdcluster.runtime.remote import CallRequest, RemoteCalls
 from mdcluster.status import views
 
-CHECKUP_TIMEOUT_S = 2 * DEADLINE_MS / 1000 + 10
+CHECKUP_TIMEOUT_S = 2 * CHECK_TIMEOUT_MS / 1000 + 10
 """Twice the time limit of a node's `--doctor` checks plus a margin, as two requests may queue."""
-FILE_TIMEOUT_S = 30.0
+DIAGNOSTICS_TIMEOUT_S = 30.0
 CALL_TIMEOUT_S = 5.0
 COUNTERS_TIMEOUT_S = 0.5
 
@@ -43,20 +43,20 @@ class NodeVerbs:
 
     def __init__(
         self,
-        remote: RemoteCalls,
+        remote_calls: RemoteCalls,
         view: Callable[[], NodeView],
         checker: NodeChecker,
         bundle: SupportBundle,
-        drill: FenceDrill,
+        fence_drill: FenceDrill,
         driver: MdDriver,
         set_speed: Callable[[int | None], None],
     ) -> None:
-        self._remote = remote
+        self._remote_calls = remote_calls
         self._view = view
-        self._drill = drill
+        self._fence_drill = fence_drill
         self._driver = driver
         self._set_speed = set_speed
-        remote.methods |= {
+        remote_calls.methods |= {
             "checkup": lambda _caller, _argument: checker.check(),
             "diagnostics": lambda _caller, name: bundle.file(name),
             "member_io": self._on_member_io,
@@ -66,39 +66,43 @@ class NodeVerbs:
     async def answer(self, args: Args, sink: ReplySink) -> None:
         if isinstance(args, verbs.CheckupArgs):
             node = self._connected_node(args.node)
-            sink.done("", await self._remote.call(node, "checkup", "", CHECKUP_TIMEOUT_S))
+            sink.done("", await self._remote_calls.call(node, "checkup", "", CHECKUP_TIMEOUT_S))
         elif isinstance(args, verbs.DiagnosticsArgs):
             node, name = self._connected_node(args.node), args.file[:60]
-            sink.done("", await self._remote.call(node, "diagnostics", name, FILE_TIMEOUT_S))
+            sink.done(
+                "", await self._remote_calls.call(node, "diagnostics", name, DIAGNOSTICS_TIMEOUT_S)
+            )
         elif isinstance(args, verbs.NoArgs):
-            sink.done("", await self._member_io())
+            sink.done("", await self._collect_member_io())
         elif isinstance(args, SyncSpeedArgs):
-            sink.done(await self._sync_speed(args))
+            sink.done(await self._set_speed_on_voters(args))
         else:
             assert isinstance(args, NodeArgs)
-            sink.done(await self._drill.run(self._connected_node(args.node), sink.waiting))
+            sink.done(await self._fence_drill.run(self._connected_node(args.node), sink.waiting))
 
     def plan(self, args: Args) -> DryRunData:
         if isinstance(args, NodeArgs):
-            return self._drill.plan(self._connected_node(args.node))
+            return self._fence_drill.plan(self._connected_node(args.node))
         assert isinstance(args, SyncSpeedArgs)
         nodes = tuple(NodePlan(x, ("applies the limit",)) for x in self._connected_voters(args))
         return DryRunData(self._view().name, (ChangePlan("SyncSpeed", nodes=nodes),))
 
     def _connected_node(self, word: str) -> NodeId:
         view = self._view()
-        names = views.names_of(view)
-        node = next((x for x in find_nodes(names, word) if x in views.alive(view)), None)
+        names = views.node_names(view)
+        node = next((x for x in find_nodes(names, word) if x in views.connected_nodes(view)), None)
         if node is None:
             raise RequestError(Reason(Code.PREPARE_FAILED, f"{word} is not connected"))
         if node != view.me.node and dict(view.levels).get(node, 0) < CallRequest.SINCE:
             raise RequestError(Reason(Code.NEEDS_UPGRADE, f"the daemon on {word} is too old"))
         return node
 
-    async def _member_io(self) -> dict[str, object]:
+    async def _collect_member_io(self) -> dict[str, object]:
         view = self._view()
-        nodes = views.alive(view) - view.suspects
-        calls = (self._remote.call(node, "member_io", "", COUNTERS_TIMEOUT_S) for node in nodes)
+        nodes = views.connected_nodes(view) - view.suspects
+        calls = (
+            self._remote_calls.call(node, "member_io", "", COUNTERS_TIMEOUT_S) for node in nodes
+        )
         results = await asyncio.gather(*calls, return_exceptions=True)
         return {"nodes": [one for one in results if isinstance(one, dict)]}
 
@@ -111,14 +115,18 @@ class NodeVerbs:
         view = self._view()
         if view.cluster.voter(view.me.node) is None:
             raise RequestError(Reason(Code.CONFLICT, "this node has no vote", "use a voter"))
-        voters = (voter for voter in view.cluster.voters if voter.node in views.alive(view))
+        voters = (
+            voter for voter in view.cluster.voters if voter.node in views.connected_nodes(view)
+        )
         return {voter.name: self._connected_node(str(voter.node)) for voter in voters}
 
-    async def _sync_speed(self, args: SyncSpeedArgs) -> str:
+    async def _set_speed_on_voters(self, args: SyncSpeedArgs) -> str:
         """Set the sync speed limit on all connected voters, since any may become the writer."""
         voters = self._connected_voters(args)
         speed = "" if args.speed_max_kib is None else str(args.speed_max_kib)
-        calls = (self._remote.call(x, "sync_speed", speed, CALL_TIMEOUT_S) for x in voters.values())
+        calls = (
+            self._remote_calls.call(x, "sync_speed", speed, CALL_TIMEOUT_S) for x in voters.values()
+        )
         results = zip(voters, await asyncio.gather(*calls, return_exceptions=True), strict=True)
         if failed := [f"{name}: {error}" for name, error in results if error]:
             cause = f"the limit is not set everywhere: {'; '.join(failed)}"

@@ -33,7 +33,7 @@ class Peers:
     def __init__(
         self,
         hello: Hello,
-        file: ClusterFile,
+        cluster_file: ClusterFile,
         me: NodeLine,
         runtime: Runtime,
         view: Callable[[], NodeView],
@@ -44,21 +44,21 @@ class Peers:
         self._runtime = runtime
         self._view = view
         self._on_peer_up = on_peer_up
-        self._file = file
-        self._listed = peer_specs(file, me)
-        self._departing: dict[str, PeerSpec] = {}
-        self._timer: asyncio.TimerHandle | None = None
+        self._cluster_file = cluster_file
+        self._listed_peers = peer_specs(cluster_file, me)
+        self._departing_peers: dict[str, PeerSpec] = {}
+        self._departure_timer: asyncio.TimerHandle | None = None
         self.mesh = Mesh(
             hello,
             peer_spec(me),
-            self._listed,
+            self._listed_peers,
             on_message=runtime.message,
             on_up=self._handle_peer_up,
             on_down=lambda node, _reason: runtime.peer_down(node),
             committed_name=self._voter_name,
             key=key,
         )
-        runtime.on_bootstrapped = self._announce_formed
+        runtime.on_bootstrapped = self._announce_cluster_uuid
 
     def _handle_peer_up(self, peer: Hello) -> None:
         self._on_peer_up(NodeId(peer.node), peer.name)
@@ -68,7 +68,7 @@ class Peers:
         voter = self._view().cluster.voter(NodeId(node))
         return voter.name if voter is not None else ""
 
-    def _announce_formed(self) -> None:
+    def _announce_cluster_uuid(self) -> None:
         self._set_hello(dataclasses.replace(self._hello, cluster_uuid=self._runtime.cluster_uuid))
 
     def update_hello(self, change: Callable[[Hello], Hello]) -> None:
@@ -78,10 +78,14 @@ class Peers:
         self._hello = hello
         self.mesh.update_hello(hello)
 
-    def cut_off_by(self, file: ClusterFile, me: NodeLine) -> list[str]:
+    def names_cut_off_by(self, file: ClusterFile, me: NodeLine) -> list[str]:
         """Return the names of connected nodes that `file` renames or moves to other addresses."""
         up = {link.name for link in self.mesh.links() if link.state is LinkState.UP}
-        return [name for name in renamed_or_moved(self._listed, peer_specs(file, me)) if name in up]
+        return [
+            name
+            for name in renamed_or_moved_peers(self._listed_peers, peer_specs(file, me))
+            if name in up
+        ]
 
     def set_key(self, file: ClusterFile, me: NodeLine, path: Path, key: KeyPair | None) -> None:
         """Install this node's key, or raise ConfigError. Call `reload` next, which cannot fail."""
@@ -100,34 +104,36 @@ class Peers:
             refused=tuple(RefusalCount(reason, total, latest[reason]) for reason, total in counts),
             warnings=(
                 *status.warnings,
-                *keys.plain_text_warnings(self._file),
+                *keys.unencrypted_link_warnings(self._cluster_file),
                 *keys.key_change_warnings(self.mesh.roster),
                 *self.departure_warnings(),
             ),
         )
 
     def departure_warnings(self) -> list[str]:
-        return [*keys.departure_warnings(self._departing.values())]
+        return [*keys.departure_warnings(self._departing_peers.values())]
 
     def reload(self, file: ClusterFile, me: NodeLine) -> None:
         """Apply a reloaded clusterips. A deleted node stays connected until it has left."""
         new = peer_specs(file, me)
         names = {spec.name for spec in new}
-        self._departing.update({x.name: x for x in self._listed if x.name not in names})
-        self._file, self._listed = file, new
+        self._departing_peers.update({x.name: x for x in self._listed_peers if x.name not in names})
+        self._cluster_file, self._listed_peers = file, new
         self._update_mesh()
         self._set_hello(dataclasses.replace(self._hello, voters_digest=file.voters_digest()))
 
-    def rejected_by(self, file: ClusterFile) -> set[str]:
+    def names_rejected_by(self, file: ClusterFile) -> set[str]:
         """Return the peers whose keys a daemon started with `file` would reject."""
         keys = {node.name: set(node.keys) for node in file.nodes}
-        peers = (*self._listed, *self._departing.values())
+        peers = (*self._listed_peers, *self._departing_peers.values())
         return {x.name for x in peers if x.keys and keys.get(x.name, set()).isdisjoint(x.keys)}
 
     def revoke(self, names: set[str]) -> None:
         """Disconnect the named peers at once, as `key=revoked` in clusterips does."""
-        self._departing = {name: x for name, x in self._departing.items() if name not in names}
-        self._listed = [x for x in self._listed if x.name not in names]
+        self._departing_peers = {
+            name: x for name, x in self._departing_peers.items() if name not in names
+        }
+        self._listed_peers = [x for x in self._listed_peers if x.name not in names]
         self._update_mesh()
 
     async def stop(self) -> None:
@@ -135,22 +141,24 @@ class Peers:
         await self.mesh.stop()
 
     def _cancel_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._departure_timer is not None:
+            self._departure_timer.cancel()
 
     def _update_mesh(self) -> None:
         self._cancel_timer()
         needed = active_node_names(self._view())
-        taken = {a for spec in self._listed for a in spec.addresses}
-        names = {spec.name for spec in self._listed}
-        self._departing = {
+        taken = {a for spec in self._listed_peers for a in spec.addresses}
+        names = {spec.name for spec in self._listed_peers}
+        self._departing_peers = {
             name: spec
-            for name, spec in self._departing.items()
+            for name, spec in self._departing_peers.items()
             if name in needed and name not in names and not taken & set(spec.addresses)
         }
-        self.mesh.reload([*self._listed, *self._departing.values()])
-        if self._departing:
-            self._timer = asyncio.get_running_loop().call_later(DEPARTURE_POLL_S, self._update_mesh)
+        self.mesh.reload([*self._listed_peers, *self._departing_peers.values()])
+        if self._departing_peers:
+            self._departure_timer = asyncio.get_running_loop().call_later(
+                DEPARTURE_POLL_S, self._update_mesh
+            )
 
 
 def active_node_names(view: NodeView) -> set[str]:
@@ -162,7 +170,7 @@ def active_node_names(view: NodeView) -> set[str]:
     return {name for node, name in view.names if node in nodes}
 
 
-def renamed_or_moved(old: Iterable[PeerSpec], new: Iterable[PeerSpec]) -> list[str]:
+def renamed_or_moved_peers(old: Iterable[PeerSpec], new: Iterable[PeerSpec]) -> list[str]:
     """Return the names in `old` that `new` renames, moves, or replaces at the same address."""
     lines = {spec.name: set(spec.addresses) for spec in new}
     taken = {address for addresses in lines.values() for address in addresses}

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 from mdcluster.config.fencing import FenceSettings
 from mdcluster.config.settings import Settings
-from mdcluster.daemon.timings import READ_AT_START
+from mdcluster.daemon.timings import NON_RELOADABLE_TIMINGS
 
 
-def reloadable_part(running: Settings, new: Settings) -> Settings:
+def settings_after_reload(running: Settings, new: Settings) -> Settings:
     """Return the settings in force after a daemon that uses `running` has reloaded `new`."""
-    at_start = {name: getattr(running.timing, name) for name in READ_AT_START}
+    at_start = {name: getattr(running.timing, name) for name in NON_RELOADABLE_TIMINGS}
     same_watchdog = running.timing.watchdog_ms == new.timing.watchdog_ms
     return replace(
         running,

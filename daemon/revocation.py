@@ -18,14 +18,14 @@ from mdcluster.config.errors import ConfigError
 from mdcluster.core.events import ChangeRequested, Event, KeysRevoked
 from mdcluster.core.model.changes import TransferWriter
 from mdcluster.core.model.ids import Incarnation, NodeId
-from mdcluster.core.quorum.revocation import have_quorum, revoked_with_quorum
+from mdcluster.core.quorum.revocation import have_quorum, revoked_voters_if_quorum
 from mdcluster.core.rules.cluster.witness_votes import next_step
 from mdcluster.core.view import NodeView
 from mdcluster.daemon.peers import Peers
 from mdcluster.errors import MdclusterError
 from mdcluster.files import read_bounded, sync_dir
 from mdcluster.md.driver import MdDriver
-from mdcluster.status.views import names_of
+from mdcluster.status.views import node_names
 
 log = logging.getLogger(__name__)
 
@@ -33,18 +33,18 @@ TRANSFER_TIMEOUT_S = 10.0
 """The time limit for moving the writer role. It allows for an election if the writer just died."""
 VOTE_REMOVAL_TIMEOUT_S = 5.0
 POLL_S = 0.1
-NAMES_FILE = "revoked.json"
+REVOKED_NAMES_FILE = "revoked.json"
 """The file of revoked nodes' names, which the fence agent needs after the journal drops them."""
-NAMES_MAX_BYTES = 1 << 16
+NAMES_FILE_MAX_BYTES = 1 << 16
 
 
 class Revocations:
     def __init__(
-        self, state_dir: Path, view: Callable[[], NodeView], feed: Callable[[Event], None]
+        self, state_dir: Path, view: Callable[[], NodeView], feed_event: Callable[[Event], None]
     ) -> None:
-        self._path = state_dir / NAMES_FILE
-        self._view, self._feed = view, feed
-        self._revoked: frozenset[str] = frozenset()
+        self._path = state_dir / REVOKED_NAMES_FILE
+        self._view, self._feed_event = view, feed_event
+        self._revoked_names: frozenset[str] = frozenset()
         self._names = _load_names(self._path)
 
     def unfenced_names(self, running_nodes: Iterable[Incarnation]) -> dict[NodeId, str]:
@@ -53,19 +53,21 @@ class Revocations:
 
     def revoke(self, names: set[str]) -> None:
         """Record that these peers were cut off. Each counts as revoked until it connects again."""
-        if names <= self._revoked:
+        if names <= self._revoked_names:
             return
-        self._revoked |= names
-        nodes = {n: name for n, name in names_of(self._view()).items() if name in self._revoked}
+        self._revoked_names |= names
+        nodes = {
+            n: name for n, name in node_names(self._view()).items() if name in self._revoked_names
+        }
         if nodes != self._names:
             self._names = nodes
             _save_names(self._path, nodes)
-        self._feed(KeysRevoked(self._revoked))
+        self._feed_event(KeysRevoked(self._revoked_names))
 
     def on_connected(self, name: str) -> None:
-        if name in self._revoked:
-            self._revoked -= {name}
-            self._feed(KeysRevoked(self._revoked))
+        if name in self._revoked_names:
+            self._revoked_names -= {name}
+            self._feed_event(KeysRevoked(self._revoked_names))
 
     def warnings(self) -> list[str]:
         view = self._view()
@@ -75,7 +77,7 @@ class Revocations:
             f"the key of {voter.name} is revoked, but it still has a vote: with the witness it can "
             f"be the writer and fence this node; power {voter.name} off, or withdraw its access to "
             "the witness"
-            for voter in revoked_with_quorum(view.cluster, self._revoked)
+            for voter in revoked_voters_if_quorum(view.cluster, self._revoked_names)
         ]
 
     def _could_be_elected(self, names: set[str]) -> bool:
@@ -84,30 +86,30 @@ class Revocations:
         others = {v.name for v in view.cluster.voters if v.node not in (None, view.me.node)}
         return bool(others & names) and have_quorum(view.cluster, others)
 
-    async def wait_until_safe(self, names: Callable[[], set[str]]) -> None:
+    async def wait_until_safe_to_revoke(self, names: Callable[[], set[str]]) -> None:
         """Wait until the named peers can be cut off safely. Raise ConfigError on a timeout."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + TRANSFER_TIMEOUT_S
         while self._could_be_elected(revoked := names()):
             view = self._view()
-            if not (problem := _why_unsafe(view, revoked)):
+            if not (problem := _why_unsafe_to_revoke(view, revoked)):
                 return
             if loop.time() > deadline_s:
                 raise ConfigError(problem)
             if _writer_name(view) in revoked and view.cluster.voter(view.me.node):
                 # The proposal ID is constant within a term, so repeats count as retries.
                 proposal = f"revoke/{view.me.boot_id}/{view.term}"
-                self._feed(ChangeRequested(proposal, TransferWriter(view.me.node)))
+                self._feed_event(ChangeRequested(proposal, TransferWriter(view.me.node)))
             await asyncio.sleep(POLL_S)
 
-    async def before_stop(self, clusterips: Path, peers: Peers, driver: MdDriver) -> None:
+    async def revoke_before_stop(self, clusterips: Path, peers: Peers, driver: MdDriver) -> None:
         """Revoke now the peers whose keys this node will reject after a restart. If one is the
         writer, the role must move first, since the restarted daemon could not reach that peer."""
         names = await _rejected_by_next_daemon(clusterips, peers, driver)
         if self._could_be_elected(names):
             log.warning("revoking the key of %s before the stop", ", ".join(sorted(names)))
             try:
-                await self.wait_until_safe(lambda: names)
+                await self.wait_until_safe_to_revoke(lambda: names)
             except ConfigError as error:
                 log.error("stopping without that: %s", error)
                 return
@@ -121,20 +123,20 @@ class Revocations:
         while loop.time() < deadline_s:
             view = self._view()
             witness = view.cluster.witness
-            if view.role != "writer" or witness is None or not self._revoked:
+            if view.role != "writer" or witness is None or not self._revoked_names:
                 return
             # A voter's removal also changes the witness's vote count, in a later step. Await both.
             adjusted = next_step(view.cluster, witness) == witness
-            if adjusted and not revoked_with_quorum(view.cluster, self._revoked):
+            if adjusted and not revoked_voters_if_quorum(view.cluster, self._revoked_names):
                 return
             await asyncio.sleep(POLL_S)
 
 
-def revoked_in(file: ClusterFile) -> set[str]:
+def revoked_names_in(file: ClusterFile) -> set[str]:
     return {line.name for line in file.nodes if line.revoked}
 
 
-def rekeyed(old: ClusterFile, new: ClusterFile) -> set[str]:
+def rekeyed_nodes(old: ClusterFile, new: ClusterFile) -> set[str]:
     """Return the nodes that keep none of their old keys in `new`."""
     before = {line.name: set(line.keys) for line in old.nodes if line.keys}
     return {x.name for x in new.nodes if x.name in before and before[x.name].isdisjoint(x.keys)}
@@ -148,10 +150,10 @@ async def _rejected_by_next_daemon(clusterips: Path, peers: Peers, driver: MdDri
         file = load_cluster_file(clusterips)
     except ConfigError:
         return set()
-    refused = peers.rejected_by(file) if file.uses_keys else set()
-    if refused - revoked_in(file) and await _leaves_arrays_running(driver):
+    refused = peers.names_rejected_by(file) if file.uses_keys else set()
+    if refused - revoked_names_in(file) and await _leaves_arrays_running(driver):
         return refused
-    return refused & revoked_in(file)
+    return refused & revoked_names_in(file)
 
 
 async def _leaves_arrays_running(driver: MdDriver) -> bool:
@@ -163,10 +165,10 @@ async def _leaves_arrays_running(driver: MdDriver) -> bool:
 
 
 def _writer_name(view: NodeView) -> str:
-    return names_of(view).get(view.writer, "") if view.writer else ""
+    return node_names(view).get(view.writer, "") if view.writer else ""
 
 
-def _why_unsafe(view: NodeView, revoked: set[str]) -> str:
+def _why_unsafe_to_revoke(view: NodeView, revoked: set[str]) -> str:
     """Return why cutting off the `revoked` nodes now could get this node fenced, or '' if safe."""
     linked = {name for node, name in view.names if node in view.up}
     if not linked & revoked:
@@ -177,7 +179,7 @@ def _why_unsafe(view: NodeView, revoked: set[str]) -> str:
         step = "run mdcadm --transfer with the name of a trusted node"
     elif not writer or (view.role == "writer" and not view.ready):
         cause, step = "there is no writer", "wait until mdcadm --cluster shows a trusted writer"
-    elif revoked_with_quorum(view.cluster, revoked) and not view.witness_usable:
+    elif revoked_voters_if_quorum(view.cluster, revoked) and not view.witness_usable:
         cause, step = "this node cannot use the witness", "repair its access to the witness"
     else:
         return ""
@@ -189,7 +191,7 @@ def _why_unsafe(view: NodeView, revoked: set[str]) -> str:
 
 def _load_names(path: Path) -> dict[NodeId, str]:
     try:
-        names = json.loads(read_bounded(path, NAMES_MAX_BYTES))
+        names = json.loads(read_bounded(path, NAMES_FILE_MAX_BYTES))
         if not isinstance(names, dict) or not all(isinstance(x, str) for x in names.values()):
             raise ValueError("expected a JSON object of node names")
     except FileNotFoundError:

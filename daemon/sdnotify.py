@@ -13,7 +13,7 @@ class SystemdNotifier:
         usec = os.environ.pop("WATCHDOG_USEC", "")
         pid = os.environ.pop("WATCHDOG_PID", "")
         meant = pid in ("", str(os.getpid()))
-        self.watchdog_s = int(usec) / 1_000_000 if usec.isdecimal() and meant else 0.0
+        self.watchdog_timeout_s = int(usec) / 1_000_000 if usec.isdecimal() and meant else 0.0
 
     def notify(self, *states: str) -> None:
         """Send states such as `READY=1`. This call never blocks or raises."""

@@ -21,38 +21,38 @@ from mdcluster.daemon._cpu_demand import watch_cpu_demand
 from mdcluster.daemon.checks.config import configuration_findings
 from mdcluster.daemon.frontend import Frontend
 from mdcluster.daemon.live_config import DaemonConfig, LiveConfig
-from mdcluster.daemon.reloading import reloadable_part
+from mdcluster.daemon.reloading import settings_after_reload
 from mdcluster.daemon.resources import lower_priority
-from mdcluster.daemon.revocation import rekeyed, revoked_in
+from mdcluster.daemon.revocation import rekeyed_nodes, revoked_names_in
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.runtime import observe
 from mdcluster.runtime.loop import Runtime
-from mdcluster.status.views import states_of
+from mdcluster.status.views import array_states
 from mdcluster.version import VERSION
 
 log = logging.getLogger("mdcluster.daemon")
 
 STOP_DEADLINE_S = 5.0
 """How long the core may take to stop cleanly before the daemon exits anyway."""
-ANNOUNCED_RESTART_MS = 60_000
+RESTART_GRACE_MS = 60_000
 
 
 class Service:
     """One daemon. Call `run` once. Signal handlers call the `request_*` methods."""
 
     _core: startup.Core  # `_start` assigns these three parts.
-    _effects: startup.EffectParts
+    _effects: startup.EffectHandlers
     _network: startup.Network
 
     def __init__(self, config: DaemonConfig, notifier: SystemdNotifier) -> None:
-        self._live = LiveConfig(config)
+        self._live_config = LiveConfig(config)
         self._notifier = notifier
         self._logger = observe.EventLogger()
         self._stop = asyncio.Event()
         self._restart_requested = False
         self._can_reload = False
         self._reload_deferred = False  # True if a SIGHUP arrived too early in start-up
-        self._reloads: set[asyncio.Task[None]] = set()
+        self._reload_tasks: set[asyncio.Task[None]] = set()
 
     async def run(self) -> BaseException | None:
         """Run until a stop request or a fatal fault, and return the fault or None.
@@ -60,7 +60,9 @@ class Service:
         async with AsyncExitStack() as owned:
             await self._start(owned)
             runtime, view = self._core.runtime, self._core.node.view
-            self._notifier.notify("READY=1", f"STATUS=node {self._live.config.own_node.name}")
+            self._notifier.notify(
+                "READY=1", f"STATUS=node {self._live_config.config.own_node.name}"
+            )
             feeding = asyncio.create_task(self._feed_systemd_watchdog(runtime))
             warning = asyncio.create_task(self._log_config_warnings())
             await self._until_stopped(runtime, view)
@@ -71,39 +73,39 @@ class Service:
             return runtime.fault
 
     async def _start(self, owned: AsyncExitStack) -> None:
-        live = self._live
+        live = self._live_config
         self._core = core = await startup.open_core(owned, live)
-        self._effects = effects = await startup.start_effects(owned, live, core)
+        self._effects = effects = await startup.start_effect_handlers(owned, live, core)
         network = startup.build_network(owned, live, core, effects.executor, self._logger)
         self._network, self._can_reload = network, True
         self._frontend = Frontend(live, core, effects, network)
         effects.executor.on_applied = (await self._frontend.start(owned, self)).on_applied
         # Record the start only now, so that repeated failed starts cannot flood the event log.
-        start, me = core.store.contents.start.start_count, core.runtime.me
+        start, me = core.store.contents.start_record.start_count, core.runtime.me
         observe.notify("daemon_started", {"start": start, "version": VERSION})
         core.runtime.start()
         if core.driver.outlives_daemon:
             owned.callback(asyncio.create_task(watch_cpu_demand(self._on_cpu_demand)).cancel)
-        network.revocations.revoke(revoked_in(live.config.cluster_file))
+        network.revocations.revoke(revoked_names_in(live.config.cluster_file))
         for text in network.revocations.warnings():
             log.warning("%s", text)
         if self._reload_deferred:
             self.request_reload()
-        self._forget_old_lease_later()
+        self._schedule_storing_lease_ms()
         facts = live.config.own_node.name, me.node, live.settings.cluster_name, start, me.boot_id
         log.info("node %s is %s in cluster %s, start %d, incarnation %s", *facts)
 
-    def _forget_old_lease_later(self) -> None:
+    def _schedule_storing_lease_ms(self) -> None:
         """If `lease_ms` was lowered, journal the new value once the older, longer leases expire."""
-        core, timing = self._core, self._live.settings.timing
+        core, timing = self._core, self._live_config.settings.timing
         if core.previous_lease_ms > timing.lease_ms:
-            record = dataclasses.replace(core.store.contents.start, lease_ms=timing.lease_ms)
+            record = dataclasses.replace(core.store.contents.start_record, lease_ms=timing.lease_ms)
             wait_s = vote_delay_ms(timing, core.previous_lease_ms) / 1000
             asyncio.get_running_loop().call_later(wait_s, core.runtime.persist, record)
 
     async def _log_config_warnings(self) -> None:
         """Log the warnings of `mdclusterd --check`, since not every administrator runs it."""
-        settings, config = self._live.settings, self._live.config
+        settings, config = self._live_config.settings, self._live_config.config
         found = configuration_findings(
             settings, config.cluster_file, config.settings_file, config.clusterips
         )
@@ -113,22 +115,22 @@ class Service:
     async def _feed_systemd_watchdog(self, runtime: Runtime) -> None:
         """Feed systemd's watchdog while the core still processes events. A `Tick` forces a step,
         because an isolated non-voter has no events of its own."""
-        if not self._notifier.watchdog_s:
+        if not self._notifier.watchdog_timeout_s:
             return
         while True:
             steps = runtime.steps
             runtime.feed(events.Tick())
             if runtime.steps != steps:
                 self._notifier.notify("WATCHDOG=1")
-            await asyncio.sleep(self._notifier.watchdog_s / 3)
+            await asyncio.sleep(self._notifier.watchdog_timeout_s / 3)
 
     def request_reload(self) -> None:
         self._reload_deferred = not self._can_reload
         if self._reload_deferred:
             return
         task = asyncio.create_task(self._reload_on_signal())
-        self._reloads.add(task)
-        task.add_done_callback(self._reloads.discard)
+        self._reload_tasks.add(task)
+        task.add_done_callback(self._reload_tasks.discard)
 
     async def _reload_on_signal(self) -> None:
         with contextlib.suppress(ConfigError):
@@ -139,40 +141,45 @@ class Service:
         """Wait until the nodes that clusterips revokes can be cut off, or raise ConfigError."""
         revocations = self._network.revocations
         try:
-            await revocations.wait_until_safe(lambda: revoked_in(self._read_files()[1]))
+            await revocations.wait_until_safe_to_revoke(
+                lambda: revoked_names_in(self._read_files()[1])
+            )
         except ConfigError as error:
-            _log_refusal(error)
+            _log_reload_error(error)
             raise
 
     def _read_files(self) -> tuple[Settings, ClusterFile, NodeLine, KeyPair | None]:
-        settings, new, line = self._live.read_files()
-        clusterips = self._live.config.clusterips
+        settings, new, line = self._live_config.read_files()
+        clusterips = self._live_config.config.clusterips
         # Refuse to cut off a running node, because that node would then have to be fenced.
-        for name in self._network.peers.cut_off_by(new, line):
+        for name in self._network.peers.names_cut_off_by(new, line):
             raise ConfigError(
                 f"{clusterips}: running node {name} would be cut off by its new name or address; "
                 "stop its daemon first and start it after the reload"
             )
-        key = load_key_pair(self._live.settings.paths.state_dir, line, clusterips)
+        key = load_key_pair(self._live_config.settings.paths.state_dir, line, clusterips)
         return settings, new, line, key
 
     def reload(self) -> str:
         """Reload clusterips and the settings. Return warnings, such as changes that need a restart.
         If either file is invalid, raise ConfigError and apply neither."""
-        live, config = self._live, self._live.config
+        live, config = self._live_config, self._live_config.config
         try:
             settings, new, line, key = self._read_files()
             self._network.peers.set_key(new, line, config.clusterips, key)
         except ConfigError as error:
-            _log_refusal(error)
+            _log_reload_error(error)
             raise
         runtime, network = self._core.runtime, self._network
-        live.settings, live.loaded_settings = reloadable_part(live.settings, settings), settings
+        live.settings, live.loaded_settings = (
+            settings_after_reload(live.settings, settings),
+            settings,
+        )
         others = changed_keys(live.settings, settings)
         self._effects.fencing.configure(live.settings)
         live.config = dataclasses.replace(config, cluster_file=new, own_node=line)
         network.peers.reload(new, line)
-        network.revocations.revoke(revoked_in(new) | rekeyed(config.cluster_file, new))
+        network.revocations.revoke(revoked_names_in(new) | rekeyed_nodes(config.cluster_file, new))
         runtime.feed(events.ClusteripsChanged(live.node_specs(), new.voters_digest()))
         network.witnesses.configure(settings.quorum)
         runtime.feed(events.LimitsChanged(live.sync_limits()))
@@ -187,12 +194,12 @@ class Service:
         return "; ".join(notes)
 
     def set_speed(self, speed_kib: int | None) -> None:
-        self._live.override_speed(speed_kib)
-        self._core.runtime.feed(events.LimitsChanged(self._live.sync_limits()))
+        self._live_config.override_sync_speed(speed_kib)
+        self._core.runtime.feed(events.LimitsChanged(self._live_config.sync_limits()))
 
     def _on_cpu_demand(self, is_scarce: bool) -> None:
-        self._live.cpu_is_scarce = is_scarce
-        self._core.runtime.feed(events.LimitsChanged(self._live.sync_limits()))
+        self._live_config.cpu_is_scarce = is_scarce
+        self._core.runtime.feed(events.LimitsChanged(self._live_config.sync_limits()))
 
     def request_stop(self) -> None:
         log.info("shutdown requested")
@@ -208,15 +215,17 @@ class Service:
         ended = asyncio.create_task(runtime.ended.wait())
         await asyncio.wait([requested, ended], return_when=asyncio.FIRST_COMPLETED)
         requested.cancel()
-        for task in self._reloads:
+        for task in self._reload_tasks:
             task.cancel()
         deadline_s = STOP_DEADLINE_S
         if not runtime.ended.is_set():
-            clusterips, network = self._live.config.clusterips, self._network
-            await network.revocations.before_stop(clusterips, network.peers, self._core.driver)
+            clusterips, network = self._live_config.config.clusterips, self._network
+            await network.revocations.revoke_before_stop(
+                clusterips, network.peers, self._core.driver
+            )
             deadline_s += shutdown_extra_ms(len(view().states)) / 1000
             if self._restart_requested:
-                runtime.feed(events.RestartRequested(ANNOUNCED_RESTART_MS))
+                runtime.feed(events.RestartRequested(RESTART_GRACE_MS))
             runtime.feed(events.ShutdownRequested())
             await asyncio.wait([ended], timeout=deadline_s)
         ended.cancel()
@@ -227,10 +236,10 @@ class Service:
 
 
 def _log_arrays_left_running(runtime: Runtime, view: Callable[[], NodeView]) -> None:
-    if not runtime.left_running:
+    if not runtime.arrays_left_running:
         return
-    known = {state.uuid: state.name for state in states_of(view())}
-    names = ", ".join(known.get(array, array) for array in runtime.left_running)
+    known = {state.uuid: state.name for state in array_states(view())}
+    names = ", ".join(known.get(array, array) for array in runtime.arrays_left_running)
     log.warning(
         "in use and left running: %s; other nodes will wait for this one, and may have it "
         "fenced, unless mdclusterd is started again",
@@ -238,6 +247,6 @@ def _log_arrays_left_running(runtime: Runtime, view: Callable[[], NodeView]) -> 
     )
 
 
-def _log_refusal(error: ConfigError) -> None:
+def _log_reload_error(error: ConfigError) -> None:
     for text in str(error).splitlines():
         log.error("not reloaded: %s", text)

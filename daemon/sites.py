@@ -39,7 +39,7 @@ def _sites_of(settings: SiteSettings, paths: dict[DeviceId, str]) -> SitesFound:
 
 
 def site_warnings(settings: Settings, file: ClusterFile) -> Iterator[str]:
-    by_device = settings.sites.by_device()
+    by_device = settings.sites.sites_by_device()
     for path, sites in sorted(by_device.items()):
         if len(sites) > 1:
             yield f"[sites] lists {path} at {' and '.join(sites)}, so it has no site; list it once"

@@ -15,17 +15,17 @@ from dataclasses import dataclass
 from functools import partial
 
 from mdcluster.config.errors import IdentityError
-from mdcluster.config.identity import StateLock, finalize_identity, load_or_create
+from mdcluster.config.identity import StateLock, finalize_identity, load_or_create_identity
 from mdcluster.config.keystore import load_key_pair
 from mdcluster.config.settings import Settings
 from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
-from mdcluster.core.model.features import FIRST_LEVEL, LEVEL
+from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.timing import digest
-from mdcluster.daemon.fencing import ReloadableChain, start_fencing
+from mdcluster.daemon.fencing import ReloadableFenceChain, start_fencing
 from mdcluster.daemon.leave_record_writer import write_leave_records
 from mdcluster.daemon.live_config import DaemonConfig, LiveConfig
 from mdcluster.daemon.peers import Peers
@@ -61,7 +61,7 @@ from mdcluster.write_gate import WriteGate, boottime_ms
 
 log = logging.getLogger("mdcluster.daemon")
 
-PROTOCOL_VERSIONS = (FIRST_LEVEL, LEVEL)
+PROTOCOL_VERSIONS = (FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL)
 """The lowest and highest wire protocol version. See `tests/unit/wire/test_formats.py`."""
 CLOSE_DEADLINE_S = 5.0
 
@@ -79,16 +79,16 @@ class Core:
     driver: MdDriver
     disks: MemberDisks
     ownership: Ownership
-    known: list[ArrayState]  # the arrays in the journal
-    inherited: tuple[ArrayId, ...]  # the arrays that md already ran when this daemon started
+    known_arrays: list[ArrayState]  # the arrays in the journal
+    inherited_arrays: tuple[ArrayId, ...]  # the arrays that md already ran when this daemon started
 
 
 @dataclass(frozen=True, slots=True)
-class EffectParts:
+class EffectHandlers:
     """The parts that carry out the core's effects on md, the member disks and fence devices."""
 
     executor: Executor
-    fencing: ReloadableChain
+    fencing: ReloadableFenceChain
     reservations: MemberReservations | None
     sampler: HealthSampler
 
@@ -160,7 +160,9 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     return Core(store, lease_before_ms, *parts, known, inherited)
 
 
-async def start_effects(owned: AsyncExitStack, live: LiveConfig, core: Core) -> EffectParts:
+async def start_effect_handlers(
+    owned: AsyncExitStack, live: LiveConfig, core: Core
+) -> EffectHandlers:
     node, runtime, driver, disks = core.node, core.runtime, core.driver, core.disks
     spectator, saved = live.config.own_node.spectator, SectorBackups(live.settings.paths.state_dir)
     settings = with_live_timing(live.settings, node)
@@ -168,7 +170,12 @@ async def start_effects(owned: AsyncExitStack, live: LiveConfig, core: Core) -> 
         owned, settings, node, driver, disks.registry, runtime.feed, live.addresses
     )
     arrays = LocalArrays(
-        runtime.me, driver, disks, spectator=spectator, known=core.known, sector_backups=saved
+        runtime.me,
+        driver,
+        disks,
+        spectator=spectator,
+        known=core.known_arrays,
+        sector_backups=saved,
     )
     sampler = HealthSampler(driver, disks.registry, node.stable_state.array)
 
@@ -186,12 +193,12 @@ async def start_effects(owned: AsyncExitStack, live: LiveConfig, core: Core) -> 
         fencing,
         runtime.feed,
         runtime.broken,
-        inherited=core.inherited,
+        inherited=core.inherited_arrays,
         reservations=reservations,
-        ownership=watch,
+        header_poller=watch,
     )
     owned.push_async_callback(runtime.close)
-    return EffectParts(executor, fencing, reservations, sampler)
+    return EffectHandlers(executor, fencing, reservations, sampler)
 
 
 def build_network(
@@ -210,7 +217,7 @@ def build_network(
         node=me.node,
         name=config.own_node.name,
         boot_id=me.boot_id,
-        boot_count=core.store.contents.start.start_count,
+        boot_count=core.store.contents.start_record.start_count,
         versions=PROTOCOL_VERSIONS,
         voters_digest=config.cluster_file.voters_digest(),
         timing_digest=digest(settings.timing),
@@ -241,16 +248,16 @@ def _open_state_dir(
 ) -> tuple[NodeId, Store, int]:
     """Lock the state directory. Return the node ID, the journal and the last run's `lease_ms`."""
     lock = StateLock.acquire(settings.paths.state_dir)
-    owned.callback(cleanup.release_unless_persisting, lock.release)
-    identity = load_or_create(lock)
+    owned.callback(cleanup.release_if_journal_idle, lock.release)
+    identity = load_or_create_identity(lock)
     store = Store.open(settings.paths.state_dir, fresh=identity.new)
-    owned.callback(cleanup.release_unless_persisting, store.close)
-    if store.torn_warning:
-        log.warning("%s", store.torn_warning)
+    owned.callback(cleanup.release_if_journal_idle, store.close)
+    if store.torn_write_warning:
+        log.warning("%s", store.torn_write_warning)
     lease_before_ms = store.previous_lease_ms
     # Leases that the previous daemon acknowledged may still be valid, so keep the longer time.
     lease_ms = max(lease_before_ms, starting_timing(settings, store).lease_ms)
-    start = store.contents.start
+    start = store.contents.start_record
     store.append([StartRecord(start.start_count + 1, lease_ms, start.leave_records)])
     if identity.new:
         finalize_identity(lock)
@@ -321,9 +328,9 @@ def _node_config(
 def _stored_state(store: Store, lease_before_ms: int) -> StoredState:
     state = store.contents
     entries = [record.entry for record in state.entries.values()]
-    starts, leave_records = state.start.start_count, state.start.leave_records
+    starts, leave_records = state.start_record.start_count, state.start_record.leave_records
     return StoredState(
-        state.hard_state, entries, state.on_members, starts, lease_before_ms, leave_records
+        state.hard_state, entries, state.versions_on_members, starts, lease_before_ms, leave_records
     )
 
 
@@ -348,7 +355,12 @@ class _Cleanup:
 
     async def write_leave_records(self, store: Store, disks: MemberDisks) -> None:
         runtime = self.runtime
-        if runtime and runtime.leave_records and self._io_drained and not runtime.persisting:
+        if (
+            runtime
+            and runtime.leave_records
+            and self._io_drained
+            and not runtime.is_journal_thread_alive
+        ):
             await write_leave_records(runtime.leave_records, store, disks)
 
     def close_watchdog(self, watchdog: Watchdog | NoWatchdog, driver_kind: str) -> None:
@@ -357,10 +369,10 @@ class _Cleanup:
         ended = driver_kind == "embedded" or watchdog.may_disarm
         watchdog.close(stop=self._io_drained and ended)
 
-    def release_unless_persisting(self, release: Callable[[], None]) -> None:
+    def release_if_journal_idle(self, release: Callable[[], None]) -> None:
         """Call `release` unless a journal write is still in flight. That write could corrupt the
         journal of a new daemon, so the state directory must stay locked."""
-        if self.runtime is None or not self.runtime.persisting:
+        if self.runtime is None or not self.runtime.is_journal_thread_alive:
             release()
 
     def release_process_lock(self, process_lock: ProcessLock) -> None:

@@ -6,14 +6,14 @@ from typing import cast
 from mdcluster.config.settings import Settings
 from mdcluster.core.env import Env
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.model.features import LEVEL
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.core.node import Node
 from mdcluster.core.timing import Timing, digest
 from mdcluster.mesh.hello import Hello
 from mdcluster.runtime.store import Store
 
-READ_AT_START = ("watchdog_ms", "write_deadline_ms", "hold_deadline_ms")
+NON_RELOADABLE_TIMINGS = ("watchdog_ms", "write_deadline_ms", "hold_deadline_ms")
 """Timings that a reload cannot change, because the watchdog and the md drivers read them once."""
 
 
@@ -29,14 +29,16 @@ def starting_timing(settings: Settings, store: Store) -> Timing:
 def current_hello(node: Node, hello: Hello) -> Hello:
     """Return `hello` with the feature level and the timings of the stored cluster entry."""
     cluster, upgrade = node.stable_state.cluster, node.upgrade
-    timing = upgrade.base_timing
+    timing = upgrade.timing_before_change
     return replace(
         hello,
-        versions=(cluster.level, LEVEL),
+        versions=(cluster.level, MAX_FEATURE_LEVEL),
         # "/reset" keeps nodes started with `--reset-timing` apart from nodes that use committed
         # timings, because mixing the two is unsafe.
-        timing_digest=digest(timing) + "/reset" * upgrade.resetting_timing,
-        watchdog_ms=timing.watchdog_ms if cluster.timing and not upgrade.resetting_timing else None,
+        timing_digest=digest(timing) + "/reset" * upgrade.overrides_committed_timing,
+        watchdog_ms=timing.watchdog_ms
+        if cluster.timing and not upgrade.overrides_committed_timing
+        else None,
     )
 
 

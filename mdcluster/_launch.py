@@ -4,7 +4,7 @@ import sys
 from importlib import import_module
 
 
-def _run(module: str, function: str = "main") -> int:
+def _run_entry_point(module: str, function: str = "main") -> int:
     if hook := sys.modules.get("mdcluster.compat.aliases"):
         hook.uninstall()
     code: int = getattr(import_module(f"mdcluster.{module}"), function)()
@@ -12,12 +12,12 @@ def _run(module: str, function: str = "main") -> int:
 
 
 def mdclusterd() -> int:
-    return _run("daemon.main")
+    return _run_entry_point("daemon.main")
 
 
 def mdcadm() -> int:
-    return _run("tools.launch", "mdcadm")
+    return _run_entry_point("tools.launch", "mdcadm")
 
 
 def mdcinspect() -> int:
-    return _run("tools.mdcinspect")
+    return _run_entry_point("tools.mdcinspect")

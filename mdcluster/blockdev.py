@@ -25,7 +25,7 @@ def sysfs_dir(path: str) -> Path | None:
         return Path(link)
 
 
-def attribute(device: Path, name: str) -> str:
+def read_attribute(device: Path, name: str) -> str:
     try:
         return (device / name).read_text(errors="replace").strip()
     except OSError:
@@ -33,25 +33,25 @@ def attribute(device: Path, name: str) -> str:
 
 
 def is_error_gate(device: Path) -> bool:
-    return attribute(device, "dm/name").startswith(ERROR_GATE_PREFIX)
+    return read_attribute(device, "dm/name").startswith(ERROR_GATE_PREFIX)
 
 
 def write_cache_mode(device: Path) -> str:
     """Return "write back" or "write through". A partition has the cache mode of its disk."""
-    return attribute(
-        device / ".." if attribute(device, "partition") else device, "queue/write_cache"
+    return read_attribute(
+        device / ".." if read_attribute(device, "partition") else device, "queue/write_cache"
     )
 
 
-def names_above(device: Path) -> set[str]:
+def partitions_and_holders(device: Path) -> set[str]:
     """Return the names of all partitions and holders above a device, recursively."""
     above = [*device.glob("holders/*"), *(one.parent for one in device.glob("*/partition"))]
-    return {name for one in above for name in (one.name, *names_above(one))}
+    return {name for one in above for name in (one.name, *partitions_and_holders(one))}
 
 
 def disks_below(device: Path) -> list[Path]:
     """Return the whole disks below a partition or mapped device, or else the device itself."""
-    if attribute(device, "partition"):
+    if read_attribute(device, "partition"):
         device = device.parent
     slaves = sorted(device.glob("slaves/*"))
     return [disk for slave in slaves for disk in disks_below(slave.resolve())] or [device]
@@ -64,7 +64,7 @@ def path_states(path: str) -> dict[str, bool]:
     for disk in disks_below(device) if device else ():
         for one in sorted(disk.glob("device/nvme*/state")) or [disk / "device/state"]:
             name = disk.name if one.parent.name == "device" else one.parent.name
-            found[name] = attribute(one.parent, "state") in ("", "running", "live")
+            found[name] = read_attribute(one.parent, "state") in ("", "running", "live")
     return found or {path: True}
 
 
@@ -72,7 +72,7 @@ def wwid(path: str) -> str:
     """Return the WWID of the single LUN or namespace below the device, or '' if it is unknown."""
     device = sysfs_dir(path)
     disks = disks_below(device) if device else []
-    found = {attribute(disk, "device/wwid") or attribute(disk, "wwid") for disk in disks}
+    found = {read_attribute(disk, "device/wwid") or read_attribute(disk, "wwid") for disk in disks}
     return found.pop() if len(found) == 1 else ""
 
 
@@ -84,14 +84,14 @@ def command_timeout_ms(path: str) -> int:
 
 def _timeout_ms(disk: Path) -> int:
     """Return a disk's timeout. For multipath NVMe, which has none, use the kernel's default."""
-    own = attribute(disk, "queue/io_timeout")
+    own = read_attribute(disk, "queue/io_timeout")
     if own.isdecimal():
         return int(own)
-    default_s = attribute(SYS, "module/nvme_core/parameters/io_timeout")
+    default_s = read_attribute(SYS, "module/nvme_core/parameters/io_timeout")
     return 1000 * int(default_s) if disk.name.startswith("nvme") and default_s.isdecimal() else 0
 
 
-def duplicate_advice(one: str, other: str) -> str:
+def duplicate_device_advice(one: str, other: str) -> str:
     """Return advice for two devices with equal metadata: paths to the same disk, or clones."""
     first, second = wwid(one), wwid(other)
     if first and first == second:

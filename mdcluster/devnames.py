@@ -11,7 +11,7 @@ FIRST_NAMED_MINOR: Final = 512
 _NUMERIC_NAMES: Final = frozenset(map(str, range(FIRST_NAMED_MINOR)))
 
 
-def is_number(name: str) -> bool:
+def is_numeric_name(name: str) -> bool:
     """Return whether `name` can become `/dev/mdN`: a number below 512 without leading zeros."""
     return name in _NUMERIC_NAMES
 
@@ -19,7 +19,7 @@ def is_number(name: str) -> bool:
 def kernel_names(name: str) -> tuple[str, ...]:
     """Return the kernel names that an array can have, in order of preference."""
     always = f"md_{name}"
-    return (f"md{name}", always) if is_number(name) else (always,)
+    return (f"md{name}", always) if is_numeric_name(name) else (always,)
 
 
 def array_name_of(text: str) -> str:
@@ -28,4 +28,4 @@ def array_name_of(text: str) -> str:
         if text.startswith(prefix):
             return text[len(prefix) :]
     number = text.removeprefix("/dev/md")
-    return number if is_number(number) else text
+    return number if is_numeric_name(number) else text

@@ -14,7 +14,7 @@ from pathlib import Path
 
 SHARE_DIR = Path(__file__).parent / "share"
 COMMANDS = ("mdclusterd", "mdcadm", "mdcinspect")
-TARGETS = {
+INSTALL_PATHS = {
     "systemd/*": "etc/systemd/system/{}",
     "drop-ins/mdcluster-shutdown.conf": "etc/systemd/system/shutdown.target.d/{}",
     "generators/*": "etc/systemd/system-generators/{}",
@@ -33,13 +33,13 @@ TARGETS = {
 }
 
 
-def files(root: Path) -> Iterator[tuple[Path, Path]]:
-    for pattern, target in TARGETS.items():
+def files_to_install(root: Path) -> Iterator[tuple[Path, Path]]:
+    for pattern, target in INSTALL_PATHS.items():
         for source in sorted(SHARE_DIR.glob(pattern)):
             yield source, root / target.format(source.name)
 
 
-def links(root: Path) -> Iterator[tuple[Path, Path]]:
+def symlinks_to_install(root: Path) -> Iterator[tuple[Path, Path]]:
     """Yield (executable, symlink to create) for our commands outside systemd's search path."""
     scripts = Path(sysconfig.get_path("scripts"))
     if scripts not in (Path("/usr/bin"), Path("/usr/local/bin")):
@@ -50,13 +50,13 @@ def links(root: Path) -> Iterator[tuple[Path, Path]]:
 
 def install(root: Path, python: str | None) -> Iterator[Path]:
     interpreter = os.fsencode(f"\nPYTHON={shlex.quote(python or sys.executable)}\n")
-    for source, target in files(root):
+    for source, target in files_to_install(root):
         data = source.read_bytes().replace(b"\nPYTHON=/usr/bin/python3\n", interpreter)
         staged = _staging_path(target)
         staged.write_bytes(data)
         staged.chmod(0o755 if data.startswith(b"#!") else 0o644)
         yield staged.replace(target)
-    for source, target in () if python else links(root):
+    for source, target in () if python else symlinks_to_install(root):
         staged = _staging_path(target)
         staged.symlink_to(source)
         yield staged.replace(target)
@@ -71,7 +71,7 @@ def _staging_path(target: Path) -> Path:
 
 
 def uninstall(root: Path) -> Iterator[Path]:
-    for _, target in (*files(root), *links(root)):
+    for _, target in (*files_to_install(root), *symlinks_to_install(root)):
         if os.path.lexists(target):
             target.unlink()
             yield target

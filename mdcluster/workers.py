@@ -26,9 +26,9 @@ class IoTimeoutError(MdclusterError):
 THREADS_MAX = 128
 IDLE_THREADS_MAX = 8
 """The number of idle threads to keep. Starting a thread takes longer than a write of 4 KiB."""
-START_INTERVAL_S = 0.02
+THREAD_START_PAUSE_S = 0.02
 """To pace thread starts, a call blocks one of `IDLE_THREADS_MAX` start permits for this long."""
-BUSY_START_INTERVAL_S = 2.0
+THREAD_START_PAUSE_MAX_S = 2.0
 """The longest pause between thread starts under CPU load, when they could starve the event loop."""
 T = TypeVar("T")
 _Jobs = queue.SimpleQueue[Callable[[], None] | None]
@@ -50,14 +50,14 @@ class Workers:
         self._last_start_s = 0.0  # when a thread last began a call
         self._threads_max = threads_max
         self._idle_threads = 0
-        self._start_limiter = asyncio.Semaphore(IDLE_THREADS_MAX)
+        self._thread_start_limiter = asyncio.Semaphore(IDLE_THREADS_MAX)
         self._jobs: _Jobs = queue.SimpleQueue()
         self._idle = asyncio.Event()
         self._idle.set()
         weakref.finalize(self, _stop_idle_threads, self._jobs)
 
     @property
-    def outstanding(self) -> int:
+    def running_calls(self) -> int:
         """The number of calls still running in threads, even if their deadline has passed."""
         return self._busy_threads
 
@@ -98,11 +98,13 @@ class Workers:
         future: asyncio.Future[T] | None = None
         queued_s = loop.time()
         try:
-            async with self._start_limiter:
+            async with self._thread_start_limiter:
                 await self._wait_for_thread(key, deadline_ms)
                 end_s += loop.time() - queued_s  # The wait for a thread extends the deadline.
-                future = self._start(key, queue, call)
-                await _wait_until_blocked(future, min(loop.time() + BUSY_START_INTERVAL_S, end_s))
+                future = self._start_call(key, queue, call)
+                await _wait_until_done_or_in_io(
+                    future, min(loop.time() + THREAD_START_PAUSE_MAX_S, end_s)
+                )
         finally:
             if future is None:
                 queue.lock.release()
@@ -120,14 +122,16 @@ class Workers:
         while self._busy_threads >= self._threads_max:
             if (time.monotonic() - self._last_start_s) * 1000 >= deadline_ms:
                 raise IoTimeoutError(f"{key}: {self._busy_threads} device I/O requests are hung")
-            await asyncio.sleep(START_INTERVAL_S)
+            await asyncio.sleep(THREAD_START_PAUSE_S)
 
     def _leave_queue(self, key: str, queue: _DeviceQueue) -> None:
         queue.callers -= 1
         if not queue.callers:
             self._queues.pop(key, None)
 
-    def _start(self, key: str, queue: _DeviceQueue, call: Callable[[], T]) -> "asyncio.Future[T]":
+    def _start_call(
+        self, key: str, queue: _DeviceQueue, call: Callable[[], T]
+    ) -> "asyncio.Future[T]":
         loop = asyncio.get_running_loop()
         future: asyncio.Future[T] = loop.create_future()
 
@@ -177,12 +181,12 @@ class Workers:
             self._jobs.put(None)
 
 
-async def _wait_until_blocked(access: "asyncio.Future[T]", end_s: float) -> None:
+async def _wait_until_done_or_in_io(access: "asyncio.Future[T]", end_s: float) -> None:
     """Wait until `access` is done, or is waiting for its device rather than for the CPU."""
     clock_s = asyncio.get_running_loop().time
     while not access.done() and (began_s := clock_s()) < end_s:
         cpu_s = time.process_time()
-        await asyncio.wait({access}, timeout=min(START_INTERVAL_S, end_s - began_s))
+        await asyncio.wait({access}, timeout=min(THREAD_START_PAUSE_S, end_s - began_s))
         if time.process_time() - cpu_s < (clock_s() - began_s) / 2:
             return
 

@@ -27,7 +27,7 @@ class Machine(NamedTuple):
 MACHINES = {
     "sync": Machine(phases.TRANSITIONS, (phases.SyncPhase.NEW,), phases.SyncPhase.DONE),
     "error gate": Machine(
-        state.TRANSITIONS, tuple(state.INHERITED_PHASES.values()), state.GatePhase.RELEASED
+        state.TRANSITIONS, tuple(state.INITIAL_PHASE_BY_POSITION.values()), state.GatePhase.RELEASED
     ),
 }
 

@@ -89,18 +89,22 @@ def _run(words: list[str], output: Output) -> int:
 
 def _run_action(command: Command, output: Output) -> int:
     action = ACTIONS[command.action]
-    if command.action == "activate" and command.has("timeout") and not command.has("dry-run"):
+    if (
+        command.action == "activate"
+        and command.has_option("timeout")
+        and not command.has_option("dry-run")
+    ):
         action = ACTIVATE_WITH_TIMEOUT
     if action.call_style is CallStyle.NOTHING:
-        return int(action.load()(command, output))
+        return int(action.load_function()(command, output))
     from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
 
     path = socket_path(command.options.get("socket"))
     if action.call_style is CallStyle.SOCKET:
-        return int(action.load()(command, path, output))
+        return int(action.load_function()(command, path, output))
     with Client(path) as client:
         if action.call_style is CallStyle.CLIENT:
-            return int(action.load()(command, client, output))
+            return int(action.load_function()(command, client, output))
         from mdcluster.tools.commands.changes import ChangeRunner  # noqa: PLC0415
 
         return ChangeRunner(command, client, output).run()

@@ -33,7 +33,7 @@ EXIT_OK: Final = 0
 EXIT_DAMAGED: Final = 1
 EXIT_UNUSABLE: Final = 2
 EXIT_INTERRUPTED: Final = 130
-RING_MEMBERS_MAX: Final = 64
+MEMBERS_MAX_WITH_RINGS: Final = 64
 """The most members per command. Each one's commit rings take up to 4 MiB, and more once decoded."""
 SCANS_MAX: Final = 5
 SCAN_PAUSE_S: Final = 0.1
@@ -51,24 +51,24 @@ class View(NamedTuple):
 
 VIEWS: Final = {
     "superblock": View(
-        inspect_views.superblocks,
+        inspect_views.superblock_report,
         "md superblock and header of the cluster area",
         "mdcinspect superblock /dev/sdb",
     ),
     "checkpoint": View(
-        inspect_views.checkpoints,
+        inspect_views.checkpoint_report,
         "progress of resync and recovery",
         "mdcinspect checkpoint /dev/sdb /dev/sdc",
         needs_rings=True,
     ),
     "bitmap": View(
-        inspect_bitmaps.bitmaps,
+        inspect_bitmaps.bitmap_report,
         "dirty chunks in the bitmap slots",
         "mdcinspect --json bitmap /dev/sdb | jq '.bitmap[].union.dirty_chunks'",
         needs_rings=True,
     ),
     "rings": View(
-        inspect_views.rings,
+        inspect_views.ring_report,
         "commits in the voters' rings",
         "mdcinspect --json rings member0.img | jq '.rings[-1].state'",
         needs_rings=True,
@@ -92,13 +92,13 @@ VIEWS: Final = {
         needs_rings=True,
     ),
 }
-EXTRACT: Final = View(
+EXTRACT_VIEW: Final = View(
     lambda _: Report(),
     "the array's data, copied to a new image file; also of one half of a fork",
     "mdcinspect extract --output=half.img /dev/sdc",
     needs_rings=True,
 )
-_COMMANDS: Final = VIEWS | {"extract": EXTRACT}
+_COMMANDS: Final = VIEWS | {"extract": EXTRACT_VIEW}
 _HELP_FOOTER: Final = (
     "Members are opened read-only; a running array is not disturbed. Metadata that\nchanges "
     "during a read is read again.\nExit codes: 0 fine, 1 damage found, 2 wrong usage or a device "
@@ -123,7 +123,7 @@ def _parser() -> argparse.ArgumentParser:
             epilog=_example(view),
             formatter_class=argparse.RawDescriptionHelpFormatter,
         )
-        if view is EXTRACT:
+        if view is EXTRACT_VIEW:
             one.add_argument("--output", required=True, metavar="FILE", help="must not exist")
         one.add_argument("member", nargs="+", help="block device or image file")
         one.add_argument(
@@ -149,12 +149,12 @@ def _run(argv: Sequence[str] | None) -> int:
     parser = _parser()
     options = parser.parse_args(argv)
     view = _COMMANDS[options.view]
-    most = RING_MEMBERS_MAX if view.needs_rings else MAX_DEVICES
+    most = MEMBERS_MAX_WITH_RINGS if view.needs_rings else MAX_DEVICES
     if len(options.member) > most:
         parser.error(f"{len(options.member)} members, at most {most}")
     problems: list[MetadataError] = []
     try:
-        if view is EXTRACT:
+        if view is EXTRACT_VIEW:
             report = extract(scan(options.member), options.output)
             problems = report.problems
         else:

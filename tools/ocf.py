@@ -21,7 +21,7 @@ from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.commands.changes import new_proposal_id
 from mdcluster.tools.output import one_line
-from mdcluster.tools.render.health import describe
+from mdcluster.tools.render.health import describe_wait
 
 SUCCESS, ERR_GENERIC, ERR_CONFIGURED, NOT_RUNNING = 0, 1, 6, 7
 RETRY_S = 0.5
@@ -34,9 +34,9 @@ class ResourceAgent:
     """The OCF actions for one array. An action raises ControlError to request a retry."""
 
     def __init__(
-        self, name: str, client: Client, *, start_degraded: bool, limit_s: float = 90
+        self, name: str, client: Client, *, start_degraded: bool, timeout_s: float = 90
     ) -> None:
-        self._limit_s = limit_s
+        self._timeout_s = timeout_s
         self._began_s = time.monotonic()
         self._seen_running = False  # whether `stop` has ever found the array running
         self._name = name
@@ -53,7 +53,7 @@ class ResourceAgent:
             return NOT_RUNNING
         # Only warn. If `monitor` failed, Pacemaker would try a stop, hang, and fence this node.
         for problem in array.problems:
-            print(f"WARNING: {array.health}: {one_line(describe(problem))}", file=sys.stderr)
+            print(f"WARNING: {array.health}: {one_line(describe_wait(problem))}", file=sys.stderr)
         return SUCCESS if array.nbd_uri or _runs_in_kernel(array.name) else NOT_RUNNING
 
     def start(self) -> int:
@@ -84,7 +84,7 @@ class ResourceAgent:
             if runs or self._needs_stop_request():
                 args = StopArgs(new_proposal_id(), self._name, Scope.NODE)
                 with Client(self._client.path, reconnect_timeout_s=0) as client:
-                    client.call(Verb.STOP, args, self._on_waiting)
+                    client.call(Verb.STOP, args, self._on_stop_progress)
         except ControlError:
             if not self._is_stopped():  # Ignore the error if possible: a failed stop means fencing.
                 raise
@@ -92,12 +92,12 @@ class ResourceAgent:
             raise ControlError(f"{self._name} still runs on this node; see mdcadm --why")
         return SUCCESS
 
-    def _on_waiting(self, reply: Reply) -> None:
+    def _on_stop_progress(self, reply: Reply) -> None:
         """Handle the daemon's progress reply to a stop: give up once the array has stopped here or
         time is up. Committing the stop may need a quorum or fencing, and so outlast Pacemaker's
         timeout. The daemon then finishes the stop alone."""
         waited_s = time.monotonic() - self._began_s
-        if waited_s >= STOP_COMMIT_WAIT_S and (waited_s >= self._limit_s or self._is_stopped()):
+        if waited_s >= STOP_COMMIT_WAIT_S and (waited_s >= self._timeout_s or self._is_stopped()):
             raise ControlError(f"cannot stop {self._name}: {reply.text}")
 
     def _is_stopped(self) -> bool:
@@ -146,19 +146,19 @@ def main(action: str) -> int:
         return SUCCESS if action == "stop" else _fail(ERR_CONFIGURED, f"parameter array: {error}")
     if action == "validate-all":
         return SUCCESS
-    degraded = _parameter("start_degraded").lower() in ("true", "yes", "on", "1")
-    timeout = _parameter("CRM_meta_timeout")
+    degraded = _ocf_parameter("start_degraded").lower() in ("true", "yes", "on", "1")
+    timeout = _ocf_parameter("CRM_meta_timeout")
     limit_s = 0.75 * (int(timeout) / 1000 if timeout.isdecimal() else 20)
-    with Client(socket_path(_parameter("socket")), reconnect_timeout_s=0) as client:
-        agent = ResourceAgent(name, client, start_degraded=degraded, limit_s=limit_s)
+    with Client(socket_path(_ocf_parameter("socket")), reconnect_timeout_s=0) as client:
+        agent = ResourceAgent(name, client, start_degraded=degraded, timeout_s=limit_s)
         actions = (agent.start, agent.stop, agent.monitor, agent.migrate_to, agent.migrate_from)
         return _retry({one.__name__: one for one in actions}[action], limit_s)
 
 
 def _array_name() -> str:
-    if not _parameter("array"):
+    if not _ocf_parameter("array"):
         raise values.UsageError("it is missing; example: array=data")
-    name = values.array_name(_parameter("array"))
+    name = values.array_name(_ocf_parameter("array"))
     values.check_new_name(name)
     return name
 
@@ -175,7 +175,7 @@ def _retry(action: Callable[[], int], limit_s: float) -> int:
         time.sleep(RETRY_S)
 
 
-def _parameter(name: str) -> str:
+def _ocf_parameter(name: str) -> str:
     return os.environ.get(f"OCF_RESKEY_{name}", "")
 
 

@@ -10,11 +10,11 @@ from contextlib import suppress
 from typing import Any, TextIO
 
 from mdcluster.control.json_records import to_json
-from mdcluster.devnames import is_number
+from mdcluster.devnames import is_numeric_name
 from mdcluster.formatting import printable
 from mdcluster.tools.cli.values import NAME_MAX
 
-NAME = "mdcadm"
+PROGRAM_NAME = "mdcadm"
 PROMPTS_MAX = 5
 _COLOURS = {"green": "32", "yellow": "33", "red": "31", "bold": "1"}
 
@@ -45,7 +45,7 @@ class Output:
 
     def error(self, text: str) -> None:
         with suppress(OSError):  # A failure of stderr cannot be reported anywhere.
-            self.err.write(f"{NAME}: {one_line(text)}\n")
+            self.err.write(f"{PROGRAM_NAME}: {one_line(text)}\n")
             self.err.flush()
 
     def ask(self, reason: str, question: str) -> bool | None:
@@ -67,7 +67,7 @@ class Output:
             self.err.write(text)
             self.err.flush()
 
-    def has_reader(self) -> bool:
+    def stdout_has_reader(self) -> bool:
         try:
             poll = select.poll()
             poll.register(self.out, select.POLLERR)
@@ -126,7 +126,7 @@ def duration(ms: int) -> str:
 def array_path(name: str) -> str:
     """Return the array's path. Array "0" is /dev/md0, unless another array uses that device."""
     link, device = array_link(name), f"/dev/md{name}"
-    if not is_number(name):
+    if not is_numeric_name(name):
         return link
     free = not os.path.exists(device) and not os.path.exists(link)
     return device if free or os.path.realpath(link) == device else link

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Final
 
 from mdcluster.tools.cli.options import Mode, Option, OptionSupport
-from mdcluster.tools.cli.table import GROUPS, OPTIONS
+from mdcluster.tools.cli.table import OPTION_GROUPS, OPTIONS
 
-_HEAD: Final = """\
+_MDADM_MD_INTRO: Final = """\
 # mdadm options in mdcadm
 
 Made from `tools/cli/table.py` by `make generated`; do not edit. All long options of mdadm 4.0 to
@@ -29,7 +29,7 @@ unchanged (see [CONTROL.md](CONTROL.md)).
 mdadm silently drops an action that no device follows (`--detail x --stop`) and one of two options
 that contradict each other. mdcadm refuses these, unless the dropped action only reports or waits.
 """
-_MDCADM_OPTIONS_HEAD: Final = """
+_OWN_OPTIONS_HEADING: Final = """
 ## Options that mdadm does not have
 
 | option | meaning |
@@ -37,18 +37,18 @@ _MDCADM_OPTIONS_HEAD: Final = """
 """
 
 
-def files() -> dict[str, str]:
+def generated_files() -> dict[str, str]:
     return {
         "docs/reference/MDADM.md": mdadm_table(),
         "docs/man/mdcadm.8": _man_page(),
-        "tools/completion/mdcadm.bash": _bash(),
-        "tools/completion/_mdcadm": _zsh(),
-        "tools/completion/mdcadm.fish": _fish(),
+        "tools/completion/mdcadm.bash": _bash_completion(),
+        "tools/completion/_mdcadm": _zsh_completion(),
+        "tools/completion/mdcadm.fish": _fish_completion(),
     }
 
 
 def main(root: str = ".") -> int:
-    for name, text in files().items():
+    for name, text in generated_files().items():
         path = Path(root, name)
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
@@ -56,48 +56,48 @@ def main(root: str = ".") -> int:
 
 
 def mdadm_table() -> str:
-    parts = [_HEAD]
-    for title, group in GROUPS.items():
+    parts = [_MDADM_MD_INTRO]
+    for title, group in OPTION_GROUPS.items():
         theirs = [option for option in group if option.support is not OptionSupport.MDCADM_ONLY]
         if theirs:
             parts.append(
                 f"\n## {title}\n\n| option | modes | support | description |\n|---|---|---|---|\n"
             )
-            parts += [_row(option) for option in theirs]
-    parts.append(_MDCADM_OPTIONS_HEAD)
+            parts += [_option_row(option) for option in theirs]
+    parts.append(_OWN_OPTIONS_HEADING)
     own = [option for option in OPTIONS.values() if option.support is OptionSupport.MDCADM_ONLY]
-    parts += [f"| {_names(option)} | {option.help_text} |\n" for option in own]
+    parts += [f"| {_names_cell(option)} | {option.help_text} |\n" for option in own]
     return "".join(parts)
 
 
-def _row(option: Option) -> str:
+def _option_row(option: Option) -> str:
     text = option.help_text
     if option.note:
         text = option.note if option.support is OptionSupport.REFUSED else f"{text}; {option.note}"
-    text = ". ".join([text, *_refusals(option)])
-    return f"| {_names(option)} | {_modes(option)} | {option.support} | {_cell(text)} |\n"
+    text = ". ".join([text, *_refusal_sentences(option)])
+    return f"| {_names_cell(option)} | {_modes_cell(option)} | {option.support} | {_escape_cell(text)} |\n"
 
 
-def _refusals(option: Option) -> Iterator[str]:
+def _refusal_sentences(option: Option) -> Iterator[str]:
     for why in dict.fromkeys(option.refused_in.values()):
         modes = ", ".join(mode for mode, reason in option.refused_in.items() if reason == why)
         yield f"Refused in {modes} mode: {why}"
 
 
-def _names(option: Option) -> str:
+def _names_cell(option: Option) -> str:
     names = [f"`--{name}`" for name in (option.name, *option.synonyms)]
     if option.letter:
         names.append(f"`-{option.letter}`")
     return " ".join(names)
 
 
-def _modes(option: Option) -> str:
+def _modes_cell(option: Option) -> str:
     if option.required_mode:
         return f"sets {option.required_mode}"
     return "any" if set(option.modes) == set(Mode) else ", ".join(option.modes)
 
 
-def _cell(text: str) -> str:
+def _escape_cell(text: str) -> str:
     return text.replace("|", "\\|").replace("<", "&lt;")
 
 
@@ -105,7 +105,7 @@ def _supported_options() -> list[Option]:
     return [o for o in OPTIONS.values() if any(not o.refusal(mode) for mode in o.modes)]
 
 
-def _options_taking(*words: str) -> str:
+def _options_with_metavar(*words: str) -> str:
     return "|".join(f"--{o.name}" for o in _supported_options() if o.metavar in words)
 
 
@@ -119,14 +119,14 @@ _VALUE_COMPLETIONS: Final = {
 }
 
 
-def _bash() -> str:
+def _bash_completion() -> str:
     options = " ".join(f"--{o.name}" for o in _supported_options())
     cases = "".join(
-        f'    {_options_taking(value)}) words="{words}" ;;\n'
+        f'    {_options_with_metavar(value)}) words="{words}" ;;\n'
         for value, words in _VALUE_COMPLETIONS.items()
-        if _options_taking(value)
+        if _options_with_metavar(value)
     )
-    paths = _options_taking("FILE", "PATH", "PROGRAM")
+    paths = _options_with_metavar("FILE", "PATH", "PROGRAM")
     return f"""\
 # bash completion of mdcadm; made from tools/cli/table.py by `make generated`.
 _mdcadm() {{
@@ -135,7 +135,7 @@ _mdcadm() {{
   if [ "$cur" = "=" ]; then cur=""; fi
   case "$prev" in
 {cases}    {paths}) COMPREPLY=($(compgen -f -- "$cur")); return ;;
-    {_options_taking("NODE")}) words="$(_mdcadm_names nodes)" ;;
+    {_options_with_metavar("NODE")}) words="$(_mdcadm_names nodes)" ;;
     *)
       case "$cur" in
         -*) words="{options}" ;;
@@ -157,7 +157,7 @@ complete -o filenames -F _mdcadm mdcadm
 """
 
 
-def _zsh() -> str:
+def _zsh_completion() -> str:
     lines = [f"  '--{o.name}{_zsh_value(o)}' \\\n" for o in _supported_options()]
     return (
         "#compdef mdcadm\n"
@@ -177,7 +177,7 @@ def _zsh_value(option: Option) -> str:
     return f"={text}:{option.metavar.lower().strip('[]')}:{values}"
 
 
-def _fish() -> str:
+def _fish_completion() -> str:
     lines = ["# fish completion of mdcadm; made from tools/cli/table.py by `make generated`.\n"]
     for option in _supported_options():
         line = f"complete -c mdcadm -l {option.name} -d '{_shell_safe(option.help_text)}'"
@@ -232,7 +232,7 @@ def _man_page() -> str:
         '.TH MDCADM 8 "" "mdcluster" "System Administration"\n',
         ".SH NAME\nmdcadm \\- manage the arrays that the nodes of a cluster share\n",
         ".SH SYNOPSIS\n",
-        *(f".B mdcadm\n{_roff(line)}\n.br\n" for line in synopsis),
+        *(f".B mdcadm\n{_escape_roff(line)}\n.br\n" for line in synopsis),
         ".SH DESCRIPTION\n"
         "mdcadm is mdadm for arrays on disks that several hosts share: the same grammar, messages\n"
         "and exit codes, carried out by the local\n.BR mdclusterd (8)\n"
@@ -243,7 +243,7 @@ def _man_page() -> str:
         "/dev/md0 as well, unless the host has an array of its own there.\n",
         ".SH OPTIONS\n",
     ]
-    for title, group in GROUPS.items():
+    for title, group in OPTION_GROUPS.items():
         parts.append(f".SS {title}\n")
         parts += [_man_option(option) for option in group]
     parts += [
@@ -269,19 +269,21 @@ def _man_option(option: Option) -> str:
         text += f" It is ignored for cluster arrays: {option.note}."
     elif option.note:
         text += f" {option.note[0].upper()}{option.note[1:]}."
-    return _man_item(names, text + "".join(f" {refusal}." for refusal in _refusals(option)))
+    return _man_item(
+        names, text + "".join(f" {refusal}." for refusal in _refusal_sentences(option))
+    )
 
 
 def _man_item(name: str, text: str) -> str:
-    return f".TP\n.B {_roff(name)}\n{_roff(text)}\n"
+    return f".TP\n.B {_escape_roff(name)}\n{_escape_roff(text)}\n"
 
 
 def _man_example(title: str, *commands: str) -> str:
-    lines = "".join(f"{_roff(command)}\n" for command in commands)
+    lines = "".join(f"{_escape_roff(command)}\n" for command in commands)
     return f".PP\n{title}:\n.PP\n.nf\n.RS\n{lines}.RE\n.fi\n"
 
 
-def _roff(text: str) -> str:
+def _escape_roff(text: str) -> str:
     escaped = text.replace("\\", "\\e").replace("-", "\\-")
     return "\\&" + escaped if escaped.startswith((".", "'")) else escaped
 

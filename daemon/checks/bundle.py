@@ -23,10 +23,10 @@ from mdcluster.version import VERSION
 from mdcluster.workers import Workers
 
 COMMAND_TIMEOUT_S = 10
-_JOURNAL = ("journalctl", "--quiet", "--no-pager", "--output=short-iso", "--lines=2000")
+_JOURNALCTL = ("journalctl", "--quiet", "--no-pager", "--output=short-iso", "--lines=2000")
 _COMMANDS = {
-    "daemon.log": (*_JOURNAL, "--unit=mdclusterd"),
-    "kernel.log": (*_JOURNAL, "--dmesg"),
+    "daemon.log": (*_JOURNALCTL, "--unit=mdclusterd"),
+    "kernel.log": (*_JOURNALCTL, "--dmesg"),
     "disks.txt": ("lsblk", "--output=NAME,MAJ:MIN,SIZE,TYPE,STATE,WWN,MODEL,LOG-SEC"),
 }
 
@@ -37,11 +37,11 @@ class SupportBundle:
     def __init__(
         self,
         configuration: Callable[[], Configuration],
-        snapshot: Callable[[], tuple[Any, list[Any]]],
+        get_statuses: Callable[[], tuple[Any, list[Any]]],
         history: Callable[[int], HistoryData],
     ) -> None:
         self._configuration = configuration
-        self._snapshot = snapshot
+        self._get_statuses = get_statuses
         self._history = history
         self._workers = Workers()
 
@@ -53,20 +53,20 @@ class SupportBundle:
         elif name == "host.txt":
             lines = await self._workers.run(name, 1000 * COMMAND_TIMEOUT_S, _host_summary)
         else:
-            lines = self._daemon_file(name, config)
+            lines = self._live_state_lines(name, config)
         secrets = secret_values(config.running) | secret_values(config.loaded)
         return Diagnostics(_tail_within_limit([without_secrets(line, secrets) for line in lines]))
 
-    def _daemon_file(self, name: str, config: Configuration) -> list[str]:
+    def _live_state_lines(self, name: str, config: Configuration) -> list[str]:
         match name:
             case "settings.txt":
                 return _settings_lines(config.running)
             case "clusterips":
                 return [render_line(node) for node in config.cluster_file.nodes]
             case "cluster.json":
-                return json.dumps(to_json(self._snapshot()[0]), indent=1).splitlines()
+                return json.dumps(to_json(self._get_statuses()[0]), indent=1).splitlines()
             case "arrays.jsonl":
-                return _json_lines(self._snapshot()[1])
+                return _json_lines(self._get_statuses()[1])
             case "history.jsonl":
                 entries = [*self._history(0).entries]
                 while entries and (more := self._history(entries[-1].number).entries):
@@ -75,7 +75,7 @@ class SupportBundle:
         raise MdclusterError(f"its daemon has no file {name[:60]!r}; upgrade it")
 
 
-def offline_files(settings_file: Path, clusterips: Path) -> Iterator[tuple[str, list[str]]]:
+def files_without_daemon(settings_file: Path, clusterips: Path) -> Iterator[tuple[str, list[str]]]:
     """Yield the name and lines of each file that needs no running daemon. This call blocks."""
     files = {"host.txt": _host_summary()} | {name: _run(x) for name, x in _COMMANDS.items()}
     settings = Settings()

@@ -15,7 +15,7 @@ from tenacity import AsyncRetrying, retry_if_result, stop_after_attempt, wait_ra
 from mdcluster.blockdev import path_states
 from mdcluster.config.clusterips import ClusterFile, load_cluster_file, render_line
 from mdcluster.config.errors import ConfigError
-from mdcluster.config.flat_settings import changed_keys, shared_settings
+from mdcluster.config.flat_settings import changed_keys, cluster_wide_settings
 from mdcluster.config.settings import Settings
 from mdcluster.control import checkup
 from mdcluster.control.checkup import Finding, MemberPaths, PowerStatus, Topic, errors, warnings
@@ -23,16 +23,16 @@ from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
 from mdcluster.core.model.cures import DEVICE, mdcadm
 from mdcluster.core.view import NodeView
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
-from mdcluster.daemon.reloading import reloadable_part
+from mdcluster.daemon.reloading import settings_after_reload
 from mdcluster.fence.agent import AgentFence
-from mdcluster.fence.build import check_names, systemd_property
+from mdcluster.fence.build import check_agent_node_names, systemd_property
 from mdcluster.fence.power import query_power_state
 from mdcluster.members.discovery.registry import DeviceRegistry
-from mdcluster.status.views import names_of, states_of
+from mdcluster.status.views import array_states, node_names
 from mdcluster.version import VERSION
 from mdcluster.workers import IoTimeoutError, Workers
 
-DEADLINE_MS = 45_000
+CHECK_TIMEOUT_MS = 45_000
 """The time limit for each topic (host, witness, fence agent) that `mdcadm --doctor` checks."""
 
 
@@ -68,17 +68,19 @@ class NodeChecker:
             config = self._configuration()
             witness = partial(witness_findings, config.running, config.cluster_file)
             of_host, of_witness, (members, of_members), power = await asyncio.gather(
-                self._in_thread(Topic.HOST, partial(_host_findings, config)),
-                self._in_thread(Topic.WITNESS, witness),
+                self._check_in_thread(Topic.HOST, partial(_host_findings, config)),
+                self._check_in_thread(Topic.WITNESS, witness),
                 self._check_members(),
                 self._check_power(config.running),
             )
         of_agent = (f"the fence agent fails for {x.node}: {x.problem}" for x in power if x.problem)
         found = [*of_host, *of_witness, *of_members, *self._live_findings()]
         found += _unlisted_voters(self._view(), config.cluster_file)
-        found += (one for state in states_of(self._view()) for one in _array_findings(state))
+        found += (one for state in array_states(self._view()) for one in _array_findings(state))
         found += errors(Topic.FENCING, *of_agent)
-        settings = shared_settings(config.running) | {"clusterips": _checksum(config.cluster_file)}
+        settings = cluster_wide_settings(config.running) | {
+            "clusterips": _checksum(config.cluster_file)
+        }
         return checkup.Checkup(
             self._view().name,
             time.time_ns() // 1_000_000,
@@ -89,15 +91,17 @@ class NodeChecker:
             power,
         )
 
-    async def _in_thread(self, topic: Topic, check: Callable[[], list[Finding]]) -> list[Finding]:
+    async def _check_in_thread(
+        self, topic: Topic, check: Callable[[], list[Finding]]
+    ) -> list[Finding]:
         try:
-            return await self._workers.run(topic, DEADLINE_MS, check)
+            return await self._workers.run(topic, CHECK_TIMEOUT_MS, check)
         except IoTimeoutError:
             return errors(topic, "the check hangs on a file or device; see the kernel log")
 
     async def _check_members(self) -> tuple[tuple[MemberPaths, ...], list[Finding]]:
         """Check the paths to each member. A dead path can look healthy, so each member is read."""
-        states = states_of(self._view())
+        states = array_states(self._view())
         scans = await self._registry.scan() if states else ()
         readable = {scan.device: scan.path for scan in scans if scan.device}
         members, found = [], []
@@ -115,7 +119,7 @@ class NodeChecker:
         agent, view = settings.fence.agent, self._view()
         if agent is None or view.role == "spectator":
             return ()
-        fence, names = AgentFence(agent, 0, read_agent_metadata=True), names_of(view)
+        fence, names = AgentFence(agent, 0, read_agent_metadata=True), node_names(view)
         alive = {names.get(node) for node in view.up - view.suspects}
         peers = sorted(agent.nodes.keys() - {view.name}, key=lambda name: (name < view.name, name))
         if not agent.verify:  # With `verify` off, the agent may be unable to report power states.
@@ -123,15 +127,15 @@ class NodeChecker:
         late = "no answer in time; check its device"
         found = {name: PowerStatus(name, "unknown", late) for name in peers}
         with suppress(TimeoutError):
-            async with asyncio.timeout(DEADLINE_MS / 1000):
+            async with asyncio.timeout(CHECK_TIMEOUT_MS / 1000):
                 await fence.metadata()
                 for name in peers:
                     is_up = name in alive
-                    found[name] = await _retrying()(query_power_state, fence, name, alive=is_up)
+                    found[name] = await _retry_policy()(query_power_state, fence, name, alive=is_up)
         return tuple(found.values())
 
 
-def _retrying() -> AsyncRetrying:
+def _retry_policy() -> AsyncRetrying:
     return AsyncRetrying(
         retry=retry_if_result(lambda power: power.power == "unknown"),
         wait=wait_random(0.2, 2),
@@ -188,12 +192,12 @@ def _host_findings(config: Configuration) -> list[Finding]:
 def _unapplied_changes(config: Configuration) -> Iterator[Finding]:
     try:
         settings, file = config.read_settings(), load_cluster_file(config.clusterips)
-        check_names(settings, (node.name for node in file.nodes))
+        check_agent_node_names(settings, (node.name for node in file.nodes))
     except ConfigError as error:
         first = str(error).splitlines()[0]
         yield from errors(Topic.SETTINGS, f"the next start will fail: {first}")
         return
-    reloaded = reloadable_part(config.running, settings)
+    reloaded = settings_after_reload(config.running, settings)
     restart = changed_keys(reloaded, settings)
     reload = [key for key in changed_keys(config.loaded, settings) if key not in restart]
     reload += ["clusterips"] * (_checksum(file) != _checksum(config.cluster_file))

@@ -11,7 +11,7 @@ from mdcluster.config.settings import Settings
 from mdcluster.control.access import group_warnings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.daemon.checks import host
-from mdcluster.daemon.keys import is_one_machine, plain_text_warnings
+from mdcluster.daemon.keys import all_nodes_on_one_machine, unencrypted_link_warnings
 from mdcluster.daemon.sites import site_warnings
 from mdcluster.fence.corosync import corosync_warnings
 from mdcluster.witness.backends import quorum_warnings
@@ -33,7 +33,7 @@ def configuration_findings(
     yield from warnings(
         Topic.SETTINGS, *file.warnings, *group_warnings(settings.control.read_group)
     )
-    yield from warnings(Topic.KEYS, *plain_text_warnings(file))
+    yield from warnings(Topic.KEYS, *unencrypted_link_warnings(file))
     with suppress(OSError):
         if file.uses_keys and clusterips.stat().st_mode & stat.S_IWOTH:
             text = f"any user can add a key to {clusterips}; run chmod 644 {clusterips}"
@@ -47,7 +47,7 @@ def witness_findings(settings: Settings, file: ClusterFile) -> list[Finding]:
 
 def _fencing_gaps(settings: Settings, file: ClusterFile) -> Iterator[Finding]:
     fence = settings.fence
-    by_lock = "process" in fence.providers(settings.driver.kind) and is_one_machine(file)
+    by_lock = "process" in fence.providers(settings.driver.kind) and all_nodes_on_one_machine(file)
     has_other = bool(fence.reservations or fence.watchdog or by_lock)
     if len(file.voters) < 2:
         return

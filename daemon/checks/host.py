@@ -6,13 +6,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import attribute, sysfs_dir, write_cache_mode
+from mdcluster.blockdev import read_attribute, sysfs_dir, write_cache_mode
 from mdcluster.config.settings import PARTITIONS, Settings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.fence import checks
 from mdcluster.fence.build import host_fencing_problems
 from mdcluster.fence.stall import longest_stall_ms, stall_warnings
-from mdcluster.md.kernel.device.array_device import OLD_MD_SERIES, TESTED_KERNELS, kernel_version
+from mdcluster.md.kernel.device.array_device import (
+    OLDEST_KERNEL_SERIES,
+    TESTED_KERNELS,
+    kernel_version,
+)
 from mdcluster.md.kernel.error_gates.gates import has_multipath
 from mdcluster.members.discovery.device_scan import candidate_paths
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE, load_path_cache
@@ -25,7 +29,7 @@ CHRONY_CONFIG_GLOBS: Final = (
 )
 CHRONY_DEFAULT_SLEW_PPM: Final = 83333.333
 """chronyd's default `maxslewrate`: how far it may change the clock's rate (chrony.conf(5))."""
-UNORDERED_FLUSH_SINCE: Final = (6, 12)
+FIRST_KERNEL_WITH_FLUSH_BUG: Final = (6, 12)
 
 
 def finding_texts(settings: Settings, settings_file: Path | None = None) -> Iterator[str]:
@@ -50,11 +54,11 @@ def findings(
     yield from errors(Topic.FENCING, *unfenced)
     if settings.driver.kind == "kernel":
         yield from errors(Topic.HOST, *_error_gate_problems(settings))
-        yield from warnings(Topic.CACHES, *_volatile_caches(settings))
-        yield from warnings(Topic.VERSIONS, *_untested_kernel())
+        yield from warnings(Topic.CACHES, *_write_cache_warnings(settings))
+        yield from warnings(Topic.VERSIONS, *_untested_kernel_warnings())
 
 
-def _untested_kernel() -> Iterator[str]:
+def _untested_kernel_warnings() -> Iterator[str]:
     if kernel_version() not in TESTED_KERNELS:
         running, *tested = (f"{a}.{b}" for a, b in (kernel_version(), *TESTED_KERNELS))
         yield (
@@ -73,7 +77,7 @@ def _error_gate_problems(settings: Settings) -> Iterator[str]:
             f"this kernel has no dm-multipath, so members get no error gates and {risk}; install "
             "the modules dm-multipath and dm-round-robin, and restart the daemon"
         )
-    elif attribute(timeout, "queue_if_no_path_timeout_secs") not in ("", "0"):
+    elif read_attribute(timeout, "queue_if_no_path_timeout_secs") not in ("", "0"):
         yield (
             f"dm_multipath.queue_if_no_path_timeout_secs is set, so while the daemon is down {risk}"
             "; set it to 0"
@@ -91,13 +95,13 @@ def _likely_members(settings: Settings) -> list[str]:
     return _known_members(settings) or list(candidate_paths(named))
 
 
-def _volatile_caches(settings: Settings) -> Iterator[str]:
+def _write_cache_warnings(settings: Settings) -> Iterator[str]:
     """Warn about write-back caches. The kernel's `md_flush_request` can issue a write without
     waiting for the flush that must precede the write."""
     # Only this kernel series is known to be safe. Vendors may have backported the flaw to others.
-    if kernel_version() == OLD_MD_SERIES:
+    if kernel_version() == OLDEST_KERNEL_SERIES:
         return
-    since = ".".join(map(str, UNORDERED_FLUSH_SINCE))
+    since = ".".join(map(str, FIRST_KERNEL_WITH_FLUSH_BUG))
     if paths := [path for path in _likely_members(settings) if _has_volatile_cache(path)]:
         yield (
             f"volatile write cache on {', '.join(paths)}: since Linux {since}, and in older vendor "

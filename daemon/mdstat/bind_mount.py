@@ -27,7 +27,7 @@ CHILD_TIMEOUT_S: Final = 5.0
 """How long the child process may take to start or to exit."""
 RETRY_MIN_S: Final = 1.0
 RETRY_MAX_S: Final = 300.0
-NAMESPACE: Final = "/proc/1/ns/mnt"
+INIT_MOUNT_NAMESPACE: Final = "/proc/1/ns/mnt"
 STALE_MOUNTS_MAX: Final = 16
 CLONE_NEWNS: Final = 0x00020000  # linux/sched.h
 MS_BIND: Final = 0x1000  # linux/mount.h
@@ -43,13 +43,13 @@ class BindMount:
         self._child: subprocess.Popen[bytes] | None = None
         self._backoff_s = RETRY_MIN_S
         self._retry_at_s = 0.0
-        self._began_s = 0.0
+        self._child_started_s = 0.0
 
     def start_child(self) -> None:
         """Start the child, which removes stale mounts. Call this before opening `target`."""
         command = [sys.executable, "-I", __file__, str(self.file), str(self._target)]
         pipe = subprocess.PIPE
-        self._began_s = time.monotonic()
+        self._child_started_s = time.monotonic()
         self._child = child = subprocess.Popen(
             command, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
         )
@@ -75,7 +75,7 @@ class BindMount:
     def _on_child_exit(self, child: "subprocess.Popen[bytes]") -> None:
         assert child.stderr is not None
         # The child ran long enough for its mount to have worked, so reset the backoff.
-        if time.monotonic() - self._began_s > KEEPALIVE_TIMEOUT_S:
+        if time.monotonic() - self._child_started_s > KEEPALIVE_TIMEOUT_S:
             self._backoff_s = RETRY_MIN_S
         why = child.stderr.read(4096).decode(errors="replace").strip() or "it was killed"
         log.error(
@@ -111,9 +111,9 @@ def run_mount_child(file: str, target: str) -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     libc = ctypes.CDLL(None, use_errno=True)
-    if not os.path.samefile(NAMESPACE, "/proc/self/ns/mnt"):
-        namespace = os.open(NAMESPACE, os.O_RDONLY | os.O_CLOEXEC)
-        _check_errno(libc.setns(namespace, CLONE_NEWNS), f"enter {NAMESPACE}")
+    if not os.path.samefile(INIT_MOUNT_NAMESPACE, "/proc/self/ns/mnt"):
+        namespace = os.open(INIT_MOUNT_NAMESPACE, os.O_RDONLY | os.O_CLOEXEC)
+        _check_errno(libc.setns(namespace, CLONE_NEWNS), f"enter {INIT_MOUNT_NAMESPACE}")
     for _ in range(STALE_MOUNTS_MAX):
         if not is_mounted_over(file, target):
             break

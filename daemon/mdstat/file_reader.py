@@ -10,7 +10,7 @@ import os
 import sys
 
 MDSTAT_MAX_BYTES = 1 << 20
-HEADER_BYTES = 4
+LENGTH_PREFIX_BYTES = 4
 
 
 def read_all(fd: int) -> bytes:
@@ -35,8 +35,8 @@ class ChildReader:
     def read(self) -> bytes:
         assert self._child.stdin is not None and self._child.stdout is not None
         os.write(self._child.stdin.fileno(), b"\n")
-        header = self._child.stdout.read(HEADER_BYTES)
-        if len(header) < HEADER_BYTES:
+        header = self._child.stdout.read(LENGTH_PREFIX_BYTES)
+        if len(header) < LENGTH_PREFIX_BYTES:
             raise OSError("its reader has ended")
         return self._child.stdout.read(int.from_bytes(header))
 
@@ -51,7 +51,7 @@ if __name__ == "__main__":
     try:
         while os.read(0, 1):
             data = read_all(int(sys.argv[1]))
-            sys.stdout.buffer.write(len(data).to_bytes(HEADER_BYTES) + data)
+            sys.stdout.buffer.write(len(data).to_bytes(LENGTH_PREFIX_BYTES) + data)
             sys.stdout.buffer.flush()
     except OSError:
         os._exit(1)

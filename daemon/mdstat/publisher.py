@@ -32,9 +32,9 @@ log = logging.getLogger("mdcluster.daemon")
 
 KERNEL_FILE: Final = Path("/proc/mdstat")
 REFRESH_S: Final = 1.0
-MAX_LOOP_SHARE: Final = 0.01
+MAX_EVENT_LOOP_SHARE: Final = 0.01
 """The largest share of the event loop's time that rewriting the mdstat file may take."""
-DEADLINE_MS: Final = 15_000
+REFRESH_TIMEOUT_MS: Final = 15_000
 
 
 class MdstatCopy:
@@ -46,37 +46,37 @@ class MdstatCopy:
     def __init__(
         self,
         run_dir: Path,
-        source: Callable[[], MdstatData],
+        get_arrays: Callable[[], MdstatData],
         bind: Path | None = None,
         *,
         has_error_gates: bool = False,
     ) -> None:
         self._file = run_dir / "mdstat"
-        self._source = source
+        self._get_arrays = get_arrays
         self._mount = None if bind is None else BindMount(run_dir / "mdstat.bound", bind)
         own = None if self._mount is None else self._mount.file
-        self._kernel = _KernelFile(bind or KERNEL_FILE, own, in_child=has_error_gates)
+        self._kernel_mdstat = _KernelFile(bind or KERNEL_FILE, own, reads_in_child=has_error_gates)
         self._workers = Workers()  # A read of the kernel's file can hang.
         self._text = ""
         self._renderer = MdstatRenderer()
-        self._cost_s = 0.0
+        self._refresh_cpu_time_s = 0.0
         self._last_error = ""
         self._changed = asyncio.Event()
         self._lock = asyncio.Lock()
         self._closed = False
-        self._applied_count = self._published_count = 0  # Both count commits.
-        self._stalled = False
+        self._commits_applied = self._commits_published = 0  # Both count commits.
+        self._refresh_timed_out = False
         self.unreported_states: list[ArrayState] = []  # applied to md, not yet reported to the core
-        observe.notifications.connect(self._observe, sender="changed")
+        observe.notifications.connect(self._on_change_event, sender="changed")
 
-    def _observe(self, kind: str, facts: observe.EventFields) -> None:
+    def _on_change_event(self, kind: str, facts: observe.EventFields) -> None:
         self._changed.set()
 
     async def run(self) -> None:
         while True:
             self._changed.clear()
             await self._refresh()
-            await asyncio.sleep(min(self._cost_s / MAX_LOOP_SHARE, REFRESH_S))
+            await asyncio.sleep(min(self._refresh_cpu_time_s / MAX_EVENT_LOOP_SHARE, REFRESH_S))
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._changed.wait(), REFRESH_S)
 
@@ -84,15 +84,15 @@ class MdstatCopy:
         """Update a bind-mounted mdstat before this node acknowledges a commit, so that the file is
         current when `mdcadm` returns on any node. Writes may await the acknowledgement, so wait at
         most `REFRESH_S`, and not at all if the last update timed out."""
-        if self._mount is None or self._stalled:
+        if self._mount is None or self._refresh_timed_out:
             self._changed.set()
             return
         self.unreported_states.append(state)
-        self._applied_count += 1
+        self._commits_applied += 1
         try:
-            await asyncio.wait_for(asyncio.shield(self._refresh(self._applied_count)), REFRESH_S)
+            await asyncio.wait_for(asyncio.shield(self._refresh(self._commits_applied)), REFRESH_S)
         except TimeoutError:
-            self._stalled = True
+            self._refresh_timed_out = True
         finally:
             self.unreported_states.remove(state)
 
@@ -103,15 +103,15 @@ class MdstatCopy:
     async def _refresh(self, commit: int = 0) -> None:
         """Rewrite the mdstat files. Log errors instead of raising, since commands wait on this."""
         async with self._lock:
-            if self._closed or 0 < commit <= self._published_count:
+            if self._closed or 0 < commit <= self._commits_published:
                 return
-            self._published_count = self._applied_count
+            self._commits_published = self._commits_applied
             began_s = time.thread_time()
-            call = partial(self._publish, self._source())
-            self._cost_s = time.thread_time() - began_s
+            call = partial(self._publish, self._get_arrays())
+            self._refresh_cpu_time_s = time.thread_time() - began_s
             try:
-                await self._workers.run(str(self._file), DEADLINE_MS, call)
-                self._last_error, self._stalled = "", False
+                await self._workers.run(str(self._file), REFRESH_TIMEOUT_MS, call)
+                self._last_error, self._refresh_timed_out = "", False
             except Exception as error:  # noqa: BLE001 - a failed refresh must not fail a command
                 if str(error) != self._last_error:
                     log.error("%s is not up to date: %s", self._file, error)
@@ -120,14 +120,14 @@ class MdstatCopy:
     def _publish(self, data: MdstatData) -> None:
         if self._mount is not None and not self._text:
             self._mount.start_child()
-        text = self._renderer.render(data.arrays, self._kernel.read())
+        text = self._renderer.render(data.arrays, self._kernel_mdstat.read())
         if text != self._text:
-            _replace(self._file, text.encode())
+            _replace_atomically(self._file, text.encode())
             if self._mount is not None:
                 rewrite_in_place(self._mount.file, text.encode())
             self._text = text
         # The bind mount hides the kernel's mdstat, so that file must be open first.
-        if self._mount is not None and self._kernel.opened:
+        if self._mount is not None and self._kernel_mdstat.opened:
             self._mount.keep_mounted()
 
     async def close(self) -> None:
@@ -141,7 +141,7 @@ class MdstatCopy:
         if self._mount is not None:
             self._mount.close()
             self._mount.file.unlink(missing_ok=True)
-        self._kernel.close()
+        self._kernel_mdstat.close()
         with contextlib.suppress(OSError):
             self._file.unlink()
 
@@ -149,11 +149,11 @@ class MdstatCopy:
 class _KernelFile:
     """The kernel's mdstat, which exists while md is loaded. `bound_copy` gets mounted over it."""
 
-    def __init__(self, path: Path, bound_copy: Path | None, *, in_child: bool) -> None:
-        self._in_child = in_child
+    def __init__(self, path: Path, bind_mounted_copy: Path | None, *, reads_in_child: bool) -> None:
+        self._reads_in_child = reads_in_child
         self._child: ChildReader | None = None
         self._path = path
-        self._bound_copy = bound_copy
+        self._bind_mounted_copy = bind_mounted_copy
         self._fd = -1
 
     @property
@@ -167,7 +167,7 @@ class _KernelFile:
                 self._fd = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
             except OSError:
                 return ""
-            self._refuse_own_copy()
+            self._check_no_stale_mount()
         for _ in range(2):  # Retry once, in case the child process was killed.
             try:
                 return self._read()
@@ -181,15 +181,15 @@ class _KernelFile:
             self._child.close()
             self._child = None
 
-    def _refuse_own_copy(self) -> None:
+    def _check_no_stale_mount(self) -> None:
         found = os.fstat(self._fd)
-        own = self._bound_copy
+        own = self._bind_mounted_copy
         if own is not None and own.exists() and os.path.samestat(found, own.stat()):
             self.close()
             raise OSError(f"{own} is still bound over {self._path}: umount {self._path}")
 
     def _read(self) -> str:
-        if self._in_child and self._child is None:
+        if self._reads_in_child and self._child is None:
             self._child = ChildReader(self._fd)
         content = self._child.read() if self._child else read_all(self._fd)
         return content.decode(errors="replace")
@@ -201,7 +201,7 @@ class _KernelFile:
             self._fd = -1
 
 
-def _replace(path: Path, content: bytes) -> None:
+def _replace_atomically(path: Path, content: bytes) -> None:
     new = path.with_name(f"{path.name}.new")
     new.write_bytes(content)
     new.chmod(0o644)

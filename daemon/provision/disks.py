@@ -14,7 +14,7 @@ from mdcluster.witness.disk import QuorumDisk
 
 def describe(path: str) -> DiskInfo:
     seen = scan_device(path)
-    contents, reservable = _contents(seen), False
+    contents, reservable = _describe_contents(seen), False
     if not contents and (lun := Lun(path)).instance_id:
         try:
             lun.check_support()
@@ -35,7 +35,7 @@ def _is_used_witness(path: str) -> bool:
         return True
 
 
-def _contents(seen: DeviceScan) -> str:
+def _describe_contents(seen: DeviceScan) -> str:
     if seen.problem:
         return seen.problem
     if seen.superblock is not None or seen.md_problem or seen.member_ids is not None:
@@ -51,6 +51,9 @@ def _contents(seen: DeviceScan) -> str:
 
 def _serial(path: str, device: Path) -> str:
     disks = blockdev.disks_below(device)
-    if any(blockdev.attribute(one, "size") != blockdev.attribute(device, "size") for one in disks):
+    if any(
+        blockdev.read_attribute(one, "size") != blockdev.read_attribute(device, "size")
+        for one in disks
+    ):
         return ""
-    return blockdev.wwid(path) or (blockdev.attribute(disks[0], "serial") * (len(disks) == 1))
+    return blockdev.wwid(path) or (blockdev.read_attribute(disks[0], "serial") * (len(disks) == 1))

@@ -7,9 +7,9 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from mdcluster.config.clusterips import find_self, load_cluster_file
+from mdcluster.config.clusterips import find_own_line, load_cluster_file
 from mdcluster.config.errors import ConfigError
-from mdcluster.config.identity import NODE_FILE
+from mdcluster.config.identity import IDENTITY_FILE
 from mdcluster.config.keystore import keygen, newest_public_key
 from mdcluster.config.localhost import local_addresses, local_hosts
 from mdcluster.config.settings import FILE_BYTES_MAX, Settings, load_settings
@@ -49,7 +49,7 @@ class LocalHost:
             addresses=tuple(sorted(filter(_is_routable, local_addresses()))),
             node=self._own_name(),
             key=newest_public_key(state_dir),
-            has_state=(state_dir / NODE_FILE).exists(),
+            has_state=(state_dir / IDENTITY_FILE).exists(),
             running=self.status() is not None,
             virtual=not system.run(["systemd-detect-virt", "--vm"]).code,
             watchdog_users=tuple(system.watchdog_users()),
@@ -59,7 +59,7 @@ class LocalHost:
         with suppress(ConfigError):
             file = load_cluster_file(self._files[ConfigFile.CLUSTERIPS])
             hosts = [address.host for node in file.nodes for address in node.addresses]
-            return find_self(file, self._name, () if self._name else local_hosts(hosts)).name
+            return find_own_line(file, self._name, () if self._name else local_hosts(hosts)).name
         return ""
 
     def read(self, file: ConfigFile) -> str:

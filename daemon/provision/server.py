@@ -31,7 +31,7 @@ def serve(host: LocalHost) -> int:
         lock = None
         for line in sys.stdin:
             try:
-                lock = _lock(host) if lock is None else lock
+                lock = _lock_provisioning(host) if lock is None else lock
                 request = json.loads(line)
                 reply = {"result": to_json(getattr(host, Op(request["op"]))(**request["args"]))}
             except (MdclusterError, OSError) as error:
@@ -46,12 +46,12 @@ def _send(replies: TextIO, line: str) -> None:
     print(line, file=replies, flush=True)
 
 
-def _announce_wait(state: RetryCallState) -> None:
+def _report_lock_wait(state: RetryCallState) -> None:
     if state.attempt_number == 10:
         print(f"mdclusterd: {os.uname().nodename}: waiting for another set-up", file=sys.stderr)
 
 
-def _lock(host: LocalHost) -> int:
+def _lock_provisioning(host: LocalHost) -> int:
     run_dir = host.settings.paths.run_dir
     run_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
     fd = os.open(run_dir / "provision.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -59,7 +59,7 @@ def _lock(host: LocalHost) -> int:
         retry=retry_if_exception_type(BlockingIOError),
         wait=wait_fixed(0.2),
         stop=stop_after_delay(LOCK_WAIT_S),
-        before_sleep=_announce_wait,
+        before_sleep=_report_lock_wait,
         reraise=True,
     )
     try:

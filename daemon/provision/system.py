@@ -20,7 +20,7 @@ COMMAND_TIMEOUT_S: Final = 600
 UNITS: Final = ("mdclusterd.service", "mdcluster-monitor.service", "mdcluster-check.timer")
 SYSTEMD: Final = Path("/etc/systemd")
 # The service loads softdog itself, because modules-load.d skips it where it is blacklisted.
-_SOFTDOG: Final = "[Service]\nExecStartPre=+modprobe softdog\n"
+_SOFTDOG_DROP_IN: Final = "[Service]\nExecStartPre=+modprobe softdog\n"
 _NO_REBOOT_WATCHDOG: Final = "[Manager]\nRebootWatchdogSec=off\n"
 
 
@@ -82,7 +82,7 @@ def watchdog_users(proc: Path = Path("/proc")) -> Iterator[tuple[str, str]]:
 def prepare_watchdog(device: Path) -> None:
     """Prepare the host for watchdog fencing, as `docs/guide/FENCING.md` describes."""
     if not device.exists() or Path("/sys/module/softdog").exists():
-        replace_file(SYSTEMD / "system/mdclusterd.service.d/softdog.conf", _SOFTDOG)
+        replace_file(SYSTEMD / "system/mdclusterd.service.d/softdog.conf", _SOFTDOG_DROP_IN)
         run_checked("modprobe", "softdog")
     replace_file(SYSTEMD / "system.conf.d/mdcluster.conf", _NO_REBOOT_WATCHDOG)
     if systemd_property("LoadState", "sleep.target") != "masked":

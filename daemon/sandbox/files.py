@@ -24,9 +24,9 @@ DISKS: Final = ("a", "b", "c", "d")
 SITES: Final = {"alpha": ("east", ("a", "c")), "beta": ("west", ("b", "d"))}
 """Maps a node to its site and that site's disks. The node gamma votes from a third site."""
 DISK_BYTES: Final = 256 << 20
-MARKER: Final = ".mdcluster-sandbox"
+MARKER_FILE: Final = ".mdcluster-sandbox"
 # A socket path has at most 107 bytes. This limit leaves 16 for NAME in ROOT/alpha/nbd/NAME.sock.
-ROOT_MAX_BYTES: Final = 75
+ROOT_PATH_MAX_BYTES: Final = 75
 # These ports are below the ephemeral range, so no outgoing connection takes one between two runs.
 PORTS: Final = range(12_000, 17_000)
 
@@ -36,9 +36,9 @@ def open_sandbox(directory: str, *, sites: bool = False) -> Iterator[Path]:
     root = Path(os.path.realpath(os.path.expanduser(directory)))
     _check_path(root)
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if not (root / MARKER).exists() and any(root.iterdir()):
+    if not (root / MARKER_FILE).exists() and any(root.iterdir()):
         raise ConfigError(f"{root} is not empty and is not a sandbox; choose a new directory")
-    with (root / MARKER).open("a") as marker:
+    with (root / MARKER_FILE).open("a") as marker:
         try:
             fcntl.flock(marker, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -66,9 +66,9 @@ def _check_path(root: Path) -> None:
         raise ConfigError(
             f"{str(root)!r} contains a wildcard or unprintable character; choose another directory"
         )
-    if len(bytes(root)) > ROOT_MAX_BYTES:
+    if len(bytes(root)) > ROOT_PATH_MAX_BYTES:
         raise ConfigError(
-            f"{root} is too long for Unix sockets; choose a path of at most {ROOT_MAX_BYTES} bytes"
+            f"{root} is too long for Unix sockets; choose a path of at most {ROOT_PATH_MAX_BYTES} bytes"
         )
 
 
@@ -82,7 +82,7 @@ def _create(root: Path, *, sites: bool) -> None:
     for name in NODES:
         (root / name).mkdir(mode=0o700, exist_ok=True)
         (root / name / "mdcluster.toml").write_text(_settings(root, name, sites), encoding="utf-8")
-    ports = list(islice(filter(_is_free, random.sample(PORTS, 100)), len(NODES)))
+    ports = list(islice(filter(_is_port_free, random.sample(PORTS, 100)), len(NODES)))
     if len(ports) < len(NODES):
         raise MeshError("cannot listen on 127.0.0.1; check that the loopback interface is up")
     options = {name: f" site={SITES.get(name, ['third'])[0]}" * sites for name in NODES}
@@ -128,14 +128,14 @@ def _check_config(root: Path) -> None:
             )
     for node in load_cluster_file(root / "clusterips").nodes:
         port = node.addresses[0].port
-        if node.name in NODES and not _is_free(port):
+        if node.name in NODES and not _is_port_free(port):
             raise MeshError(
                 f"port {port} of node {node.name} is in use; "
                 f"free it or change it in {root / 'clusterips'}"
             )
 
 
-def _is_free(port: int) -> bool:
+def _is_port_free(port: int) -> bool:
     try:
         socket.create_server(("127.0.0.1", port)).close()
     except OSError:

@@ -9,12 +9,12 @@ from mdcluster.config.errors import ConfigError
 class SiteStorage:
     def __init__(self, root: Path, site: str, disks: tuple[str, ...]) -> None:
         self._site = site
-        self._off_file = root / f"{site}.off"
+        self._power_off_marker = root / f"{site}.off"
         self._disks = [(root / "disks" / name, root / f"{site}-{name}.kept") for name in disks]
 
     @property
     def is_off(self) -> bool:
-        return self._off_file.exists()
+        return self._power_off_marker.exists()
 
     def apply_power_state(self) -> None:
         off = self.is_off

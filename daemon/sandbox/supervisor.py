@@ -24,7 +24,7 @@ RESTART_DELAY_S: Final = 10
 STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 PR_SET_PDEATHSIG: Final = 1
 
-NEXT_STEPS: Final = """\
+INSTRUCTIONS: Final = """\
 The sandbox is ready. In another terminal (qemu-io is in the package qemu-utils):
 
   cd {root} && . ./env
@@ -37,7 +37,7 @@ The sandbox is ready. In another terminal (qemu-io is in the package qemu-utils)
 To crash a node for {delay} s: kill -9 $(cat gamma/pid). Its log is gamma/log.
 Ctrl-C stops the sandbox. Arrays are kept for the next run, until you delete the directory."""
 
-SITE_STEPS: Final = """\
+TWO_SITE_INSTRUCTIONS: Final = """\
 The sandbox is ready. Site east has node alpha and disks a and c, site west has beta, b and d.
 gamma votes from a third place. In another terminal (qemu-io is in the package qemu-utils):
 
@@ -162,7 +162,7 @@ def _run(root: Path) -> None:
                 node.supervise()
             if not ready and all(node.has_writer() for node in powered):
                 ready = True
-                steps = SITE_STEPS if storages else NEXT_STEPS
+                steps = TWO_SITE_INSTRUCTIONS if storages else INSTRUCTIONS
                 print(steps.format(root=shlex.quote(str(root)), delay=RESTART_DELAY_S), flush=True)
             if not ready and time.monotonic() > deadline:
                 raise ConfigError(f"no writer after {START_TIMEOUT_S} s; see {root}/*/log")

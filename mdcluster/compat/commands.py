@@ -4,7 +4,7 @@ from mdcluster.tools.cli.actions import ACTIONS
 from mdcluster.tools.commands.changes import ChangeRunner
 
 _REPORTS = ("detail", "mdstat", "cluster", "why", "history", "wait", "wait-clean")
-REPORTS = {name: ACTIONS[name].load() for name in _REPORTS}
+REPORTS = {name: ACTIONS[name].load_function() for name in _REPORTS}
 
 
 class Changer(ChangeRunner):

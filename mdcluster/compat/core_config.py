@@ -11,7 +11,7 @@ from mdcluster.core.env import Env
 from mdcluster.core.leader.auto_re_add import ReAdder
 from mdcluster.core.leader.commit.outages import SuperblockOutages
 from mdcluster.core.leader.commit.round_planner import RoundPlanner
-from mdcluster.core.leader.sync.unowned_schedule import UnownedSyncs
+from mdcluster.core.leader.sync.unowned_schedule import InactiveArraySyncs
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.model.array import SyncLimits
 from mdcluster.core.model.ids import Incarnation, NodeId
@@ -78,7 +78,7 @@ add_settings(Departures, local_fault="local_fault")
 add_settings(ReAdder, delay_ms="re_add_delay_ms")
 add_settings(ReAdder, only_after_site_loss="re_add_only_after_site_loss")
 add_settings(SuperblockOutages, retry_ms="path_retry_ms")
-add_settings(UnownedSyncs, delay_ms="unowned_sync_delay_ms")
+add_settings(InactiveArraySyncs, delay_ms="unowned_sync_delay_ms")
 START_DELAY_MS = NodeConfig.__dataclass_fields__["unowned_sync_delay_ms"].default
 
 RoundPlanner.degraded_wait_ms = property(  # type: ignore[attr-defined]

@@ -24,7 +24,7 @@ from mdcluster.core.leader.deferred_fences import DeferredFences
 from mdcluster.core.leader.joins import Joins
 from mdcluster.core.leader.leave_records import LeaveRecords
 from mdcluster.core.leader.memory import WriterMemory
-from mdcluster.core.leader.reconciler import TRANSFER_WAIT_MS, Reconciler
+from mdcluster.core.leader.reconciler import WRITER_TRANSFER_WAIT_MS, Reconciler
 from mdcluster.core.leader.site_reconciler import SiteReconciler
 from mdcluster.core.leader.sync.runner import SyncRunner
 from mdcluster.core.leader.term import WriterTerm
@@ -41,7 +41,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.quorum import explain
 from mdcluster.core.quorum.reconfigure import WitnessSetup
 from mdcluster.core.quorum.stable_state import StableState
-from mdcluster.core.quorum.waiver import Waiver
+from mdcluster.core.quorum.waiver import DeadPeerWaiver
 from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.upgrade import Upgrade
 
@@ -120,7 +120,7 @@ _add_end_term(
     Commits,
     """pipelines _recommits _next_catch_up_ms _unblocked_by_node applied._restarted_ms
     outages._since_ms""",
-    _digest=None,
+    _cached_digest=None,
 )
 
 # --- the classes that were split ------------------------------------------------------------
@@ -193,7 +193,7 @@ class Keeper:
 
     def begin_term(self) -> None:
         self._term.syncs.stopping = False
-        self._term.reconciler._next_transfer_ms = self._env.now_ms + TRANSFER_WAIT_MS
+        self._term.reconciler._next_transfer_ms = self._env.now_ms + WRITER_TRANSFER_WAIT_MS
         _clear(self._term, "syncs.begun joins.missing_members joins.errors")
         _clear(self._term.joins, "_degraded_wait_done _next_join_ms")
 
@@ -220,7 +220,7 @@ class Keeper:
 
     def forget(self, array: Any) -> None:
         self._memory.unowned_syncs.forget(array)
-        WriterTerm.forget(self._term, array)
+        WriterTerm.forget_array(self._term, array)
 
     def note_missing(self, array: str, incarnation: Any, missing: Any, problem: str) -> None:
         WriterTerm.note_missing(self._term, array, incarnation, missing, problem)
@@ -317,7 +317,7 @@ _forward(
 
 # --- the node -------------------------------------------------------------------------------
 
-_compose = Node._compose
+_compose = Node._create_components
 
 
 def _compose_with_released_parts(node: Any) -> None:
@@ -333,7 +333,7 @@ def _compose_with_released_parts(node: Any) -> None:
         setattr(node, name, _part(node, name))
 
 
-Node._compose = _compose_with_released_parts  # type: ignore[method-assign,assignment]
+Node._create_components = _compose_with_released_parts  # type: ignore[method-assign,assignment]
 
 for _name in ("on_fence_waits", "on_fenced", "on_sync_reached", "on_sync_stopped"):
     setattr(Node, _name, lambda self, ev: self._dispatch(type(ev), ev))
@@ -341,7 +341,7 @@ for _name in ("on_fence_waits", "on_fenced", "on_sync_reached", "on_sync_stopped
 
 @released(Node, "to_pass")
 def _to_pass(self: Any, array: Any, hear: Any) -> None:
-    _term(self).syncs.forward(array, hear)
+    _term(self).syncs.forward_to_job(array, hear)
 
 
 def _routes(node: Any, kind: str) -> dict[Any, Any]:
@@ -405,10 +405,11 @@ def _takes_node(cls: type, arguments: Callable[[Any], tuple[Any, ...]]) -> None:
 _takes_node(DeferredFences, lambda n: (*_leader(n), n.rounds, n.replica))
 _takes_node(LeaveRecords, lambda n: (*_leader(n), n.election))
 _takes_node(SiteReconciler, lambda n: (*_leader(n), n.writer_memory))
-_takes_node(Waiver, lambda n: (*_local(n), n.connections, lambda: n.term))
+_takes_node(DeadPeerWaiver, lambda n: (*_local(n), n.connections, lambda: n.term))
 _takes_node(WitnessSetup, lambda n: (*_local(n), n.witness, n.waiver, lambda: n.term))
 _takes_node(
-    WitnessVoter, lambda n: (*_local(n), lambda: n.term, lambda: n.witness_setup.is_verified)
+    WitnessVoter,
+    lambda n: (*_local(n), lambda: n.term, lambda: n.witness_setup.all_see_writer_on_witness),
 )
 
 
@@ -467,7 +468,7 @@ def _rounds(self: Any, env: Any) -> None:
 
 @released(Rounds, "begin_term")
 def _begin_rounds(self: Any, term: int) -> None:
-    self._term, self._op = term, term << 32
+    self._term, self._last_round_id = term, term << 32
     self._abandoned.clear()
 
 
@@ -497,5 +498,5 @@ def _preparing(
     parts = env, ledger, membership, None, rounds, SimpleNamespace(answering=set())
     construct(self, RoundPlanner, *parts, note_missing, WriterMemory(env))
     rounds.version_on_members = ledger.version_on_members
-    rounds.missed_stop = lambda *args: self._commits.missed_stop(*args)  # noqa: PLW0108
-    rounds.awaits_readonly = lambda *args: self._commits.awaits_readonly(*args)  # noqa: PLW0108
+    rounds.has_unapplied_stop = lambda *args: self._commits.has_unapplied_stop(*args)  # noqa: PLW0108
+    rounds.has_unapplied_readonly = lambda *args: self._commits.has_unapplied_readonly(*args)  # noqa: PLW0108

@@ -15,12 +15,12 @@ from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.view import NodeView
-from mdcluster.handlers.dispatcher import Dispatcher, NodeVerbHandler, Reloader
+from mdcluster.handlers.dispatcher import Dispatcher, PerNodeRequestHandler, Reloader
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.health_monitor import HealthMonitor
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import Proposals
-from mdcluster.handlers.queries import MeshInfo, Queries
+from mdcluster.handlers.queries import PeerInfoSources, Queries
 from mdcluster.handlers.shutdown import Shutdown
 from mdcluster.md.driver import MdDriver
 from mdcluster.members.discovery.registry import DeviceRegistry
@@ -59,7 +59,7 @@ class HandlerContext:
 
 
 class Handler:
-    node_verbs: NodeVerbHandler  # The caller assigns this after construction.
+    node_verbs: PerNodeRequestHandler  # The caller assigns this after construction.
 
     def __init__(
         self,
@@ -75,7 +75,7 @@ class Handler:
             runtime, view, brief_view or view, context.driver, context.registry, builder.scope
         )
         self._health = HealthMonitor(node, context.links, disk_waits, context.health_sampler, forks)
-        mesh = MeshInfo(context.links, context.spectators, context.add_mesh_status)
+        mesh = PeerInfoSources(context.links, context.spectators, context.add_mesh_status)
         self._queries = Queries(node, self._health, mesh, snapshots, forks, context.version)
         node_verbs = SimpleNamespace(
             answer=lambda args, sink: self.node_verbs.answer(args, sink),  # noqa: PLW0108
@@ -87,7 +87,7 @@ class Handler:
             self._queries,
             self._health,
             Proposals(node, builder, context.flush_mdstat, snapshots, forks),
-            cast(NodeVerbHandler, node_verbs),
+            cast(PerNodeRequestHandler, node_verbs),
             context.history,
             cast(Reloader, SimpleNamespace(prepare_reload=prepare_reload, reload=context.reload)),
             context.shutdown or cast(Shutdown, SimpleNamespace(plan=_refuse_shutdown)),

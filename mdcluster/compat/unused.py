@@ -6,7 +6,7 @@ from typing import Final
 
 from mdcluster.core.model.array import SyncKind
 from mdcluster.md.driver import DriverError
-from mdcluster.md.faults import Access
+from mdcluster.md.faults import DiskAccess
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.parts.userspace_copy import copy_range
 from mdcluster.mesh.options import is_ipv6
@@ -35,7 +35,7 @@ class Freeze:
         self.reached = threading.Event()
         self._thawed = threading.Event()
 
-    def __call__(self, access: Access) -> None:
+    def __call__(self, access: DiskAccess) -> None:
         self.reached.set()
         self._thawed.wait()
 

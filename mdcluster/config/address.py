@@ -41,18 +41,20 @@ def parse_address(text: str) -> Address:
             raise AddressError("expected ']' after the IPv6 address", len(text))
         if rest and not rest.startswith(":"):
             raise AddressError(f"expected ':PORT' after ']', found {rest!r}", len(inner) + 2)
-        return Address(_ipv6(inner), _port(rest[1:], len(inner) + 3) if rest else DEFAULT_PORT)
+        return Address(
+            _parse_ipv6(inner), _parse_port(rest[1:], len(inner) + 3) if rest else DEFAULT_PORT
+        )
     if text.count(":") > 1:
         raise AddressError(f"an IPv6 address needs brackets: {_suggest_brackets(text)}")
     host, colon, port = text.partition(":")
-    port_number = _port(port, len(host) + 1) if colon else DEFAULT_PORT
+    port_number = _parse_port(port, len(host) + 1) if colon else DEFAULT_PORT
     if not host:
         raise AddressError(
             "expected an address, found nothing before ':'" if colon else _EMPTY_ADDRESS_ERROR
         )
     if re.fullmatch(r"[0-9.]+", host):
-        return Address(_ipv4(host), port_number)
-    return Address(_host_name(host), port_number)
+        return Address(_parse_ipv4(host), port_number)
+    return Address(_parse_host_name(host), port_number)
 
 
 _EMPTY_ADDRESS_ERROR = "expected an address, found nothing"
@@ -66,13 +68,13 @@ def _suggest_brackets(text: str) -> str:
     return f"[{text}]"
 
 
-def _port(text: str, offset: int) -> int:
+def _parse_port(text: str, offset: int) -> int:
     if not re.fullmatch(r"[0-9]{1,5}", text, re.ASCII) or not 1 <= int(text) <= 65535:
         raise AddressError(f"expected a port from 1 to 65535, found {text!r}", offset)
     return int(text)
 
 
-def _ipv4(text: str) -> str:
+def _parse_ipv4(text: str) -> str:
     octets = text.split(".")
     if len(octets) != 4:
         raise AddressError(f"expected four octets as in 192.0.2.1, found {text!r}")
@@ -88,7 +90,7 @@ def _ipv4(text: str) -> str:
     return _require_unicast(ipaddress.IPv4Address(text))
 
 
-def _ipv6(text: str) -> str:
+def _parse_ipv6(text: str) -> str:
     bare, percent, zone = text.partition("%")
     try:
         address = ipaddress.IPv6Address(bare)
@@ -109,7 +111,7 @@ def _require_unicast(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> 
     return str(address)
 
 
-def _host_name(text: str) -> str:
+def _parse_host_name(text: str) -> str:
     if len(text) > _HOST_CHARS_MAX:
         raise AddressError(f"a host name has at most {_HOST_CHARS_MAX} characters")
     offset = 0

@@ -32,7 +32,7 @@ ADDRESSES_MAX = 8
 NAME_CHARS_MAX = 63
 PRIORITY_DEFAULT = 100
 PRIORITY_MAX = 1000
-KEYS_MAX = 2
+KEYS_PER_NODE_MAX = 2
 REVOKED = "revoked"
 
 _OPTIONS = ("spectator", "priority")
@@ -110,13 +110,13 @@ def render_line(node: NodeLine) -> str:
     return " ".join(words)
 
 
-def find_self(
+def find_own_line(
     cluster_file: ClusterFile, name: str | None, local_addresses: Iterable[str]
 ) -> NodeLine:
     """Return this node's line, selected by `name` or else by this machine's host names and
     canonical IP addresses (without zones). Raise `SelfNotFoundError` unless exactly one matches."""
     if name is not None:
-        return _find_name(cluster_file, name)
+        return _find_node_by_name(cluster_file, name)
     local = frozenset(local_addresses)
     found = [
         node
@@ -142,7 +142,7 @@ def _is_local_host(host: str, local: frozenset[str]) -> bool:
     return host.partition("%")[0] in local or bool(re.fullmatch(r"127(\.[0-9]+){3}", host))
 
 
-def _find_name(cluster_file: ClusterFile, name: str) -> NodeLine:
+def _find_node_by_name(cluster_file: ClusterFile, name: str) -> NodeLine:
     for node in cluster_file.nodes:
         if node.name.lower() == name.lower():
             return node
@@ -404,7 +404,11 @@ class _Parser:
                 f"this key is already on line {self._line_by_key[key]}; each node needs its own "
                 "(mdclusterd --keygen; add --rotate for a new one)"
             )
-        return f"more than {KEYS_MAX} keys; remove the oldest" if index == KEYS_MAX else ""
+        return (
+            f"more than {KEYS_PER_NODE_MAX} keys; remove the oldest"
+            if index == KEYS_PER_NODE_MAX
+            else ""
+        )
 
     def _parse_priority(self, number: int, column: int, token: str, value: str) -> int:
         if re.fullmatch(r"[0-9]{1,4}", value, re.ASCII) and int(value) <= PRIORITY_MAX:

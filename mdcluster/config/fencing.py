@@ -16,8 +16,8 @@ NODES_MAX = 64
 AGENT_STDIN_BYTES_MAX = 3500
 """The size limit for the options on a fence agent's stdin, which must fit in one pipe write."""
 RESERVED_OPTIONS = ("action", "option")
-DEADLINE_LIMITS_MS = (100, 600_000)
-SETTLE_LIMITS_MS = (0, 3_600_000)
+AGENT_DEADLINE_RANGE_MS = (100, 600_000)
+SETTLE_TIME_RANGE_MS = (0, 3_600_000)
 
 Options = Mapping[str, str]
 

@@ -30,7 +30,7 @@ def flatten_settings(settings: Settings) -> dict[str, str]:
     return found
 
 
-def shared_settings(settings: Settings) -> dict[str, str]:
+def cluster_wide_settings(settings: Settings) -> dict[str, str]:
     flat = flatten_settings(settings)
     found = {key: value for key, value in flat.items() if key.startswith(_CLUSTER_WIDE_PREFIXES)}
     return found | {"fence.order": ", ".join(settings.fence.providers(settings.driver.kind))}

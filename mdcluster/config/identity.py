@@ -24,8 +24,8 @@ from typing import Self
 from mdcluster.config.errors import IdentityError, StateInUseError
 from mdcluster.files import read_bounded, sync_dir, write_synced
 
-NODE_FILE = "node"
-PROVISIONAL_NODE_FILE = "node.begun"
+IDENTITY_FILE = "node"
+PROVISIONAL_IDENTITY_FILE = "node.begun"
 LOCK_FILE = "lock"
 KEYS_DIR = "keys"
 _TEMP_PREFIX = ".node-"
@@ -33,7 +33,7 @@ _IDENTITY_LINE = re.compile(
     rb"mdcluster-node 1 ([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}) crc32 ([0-9a-f]{8})\n"
 )
 _FILE_BYTES_MAX = 256
-_NON_STATE_FILES = frozenset({LOCK_FILE, NODE_FILE, KEYS_DIR, "lost+found"})
+_NON_STATE_FILES = frozenset({LOCK_FILE, IDENTITY_FILE, KEYS_DIR, "lost+found"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +64,7 @@ class StateLock:
             os.ftruncate(fd, 0)
             os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
         except OSError as error:
-            pid = _pid_in(fd)
+            pid = _read_pid(fd)
             os.close(fd)
             if error.errno in (errno.EWOULDBLOCK, errno.EACCES):
                 raise _in_use_error(state_dir, pid) from None
@@ -84,12 +84,12 @@ class StateLock:
         self.release()
 
 
-def load_or_create(lock: StateLock) -> Identity:
+def load_or_create_identity(lock: StateLock) -> Identity:
     """Load the node's identity, or create one if the state directory holds no state. Raise
     `IdentityError` and change nothing if the file is unusable, or missing beside other state."""
-    if (node := _read(lock.state_dir / NODE_FILE)) is not None:
+    if (node := _read(lock.state_dir / IDENTITY_FILE)) is not None:
         return Identity(node, new=False)
-    path = lock.state_dir / PROVISIONAL_NODE_FILE
+    path = lock.state_dir / PROVISIONAL_IDENTITY_FILE
     if (node := _read(path)) is None:
         _require_no_state(lock.state_dir)
         node = uuid.uuid4()
@@ -103,9 +103,9 @@ def load_or_create(lock: StateLock) -> Identity:
 def finalize_identity(lock: StateLock) -> None:
     """Make a new node's identity permanent, or raise `IdentityError`. Call this after creating the
     journal and before sending any message. Afterwards a missing identity or journal is an error."""
-    path = lock.state_dir / NODE_FILE
+    path = lock.state_dir / IDENTITY_FILE
     try:
-        os.rename(lock.state_dir / PROVISIONAL_NODE_FILE, path)
+        os.rename(lock.state_dir / PROVISIONAL_IDENTITY_FILE, path)
         sync_dir(lock.state_dir)
     except OSError as error:
         raise _unusable_error(path, error) from error
@@ -152,7 +152,7 @@ def _require_no_state(state_dir: Path) -> None:
     if others:
         raise IdentityError(
             f"{state_dir} holds state ({', '.join(map(ascii, others[:5]))}) but no identity file "
-            f"{NODE_FILE!r}; restore it from a backup, or move all of {state_dir} away to join as "
+            f"{IDENTITY_FILE!r}; restore it from a backup, or move all of {state_dir} away to join as "
             "a new node"
         )
 
@@ -169,7 +169,7 @@ def _write_atomically(path: Path, data: bytes) -> None:
         sync_dir(directory)
 
 
-def _pid_in(fd: int) -> int:
+def _read_pid(fd: int) -> int:
     text = os.pread(fd, 32, 0).strip()
     return int(text) if re.fullmatch(rb"[0-9]{1,10}", text) else 0
 

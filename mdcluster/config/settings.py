@@ -19,7 +19,7 @@ from mdcluster.config.metrics import MetricsSettings
 from mdcluster.config.quorum import QuorumSettings
 from mdcluster.config.sites import SITE_NAME, SITE_NAME_DESCRIPTION, SITES_MAX, SiteSettings
 from mdcluster.config.timing_repair import timing_errors
-from mdcluster.core.timing import LEVEL_2_DEFAULTS, Timing, limits, violations
+from mdcluster.core.timing import LEVEL_2_DEFAULTS, Timing, allowed_range, violations
 from mdcluster.files import read_bounded
 
 SETTINGS_FILE = "/etc/mdcluster.toml"
@@ -183,7 +183,7 @@ def _describe_value(value: object) -> str:
     return f"{kind}, {shown.lower() if isinstance(value, bool) else shown[:60]}"
 
 
-def _integer(low: int, high: int) -> Callable[[object], int]:
+def _integer_validator(low: int, high: int) -> Callable[[object], int]:
     def check(value: object) -> int:
         if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
             raise InvalidValueError(f"an integer from {low} to {high}")
@@ -198,7 +198,7 @@ def _boolean(value: object) -> bool:
     return value
 
 
-def _choice(*words: str) -> Callable[[object], str]:
+def _choice_validator(*words: str) -> Callable[[object], str]:
     expected = " or ".join(f'"{word}"' for word in words)
 
     def check(value: object) -> str:
@@ -217,7 +217,7 @@ def _cluster_name(value: object) -> str:
     return value
 
 
-def _group(value: object) -> str:
+def _parse_group_name(value: object) -> str:
     if not isinstance(value, str) or not value.isprintable():
         raise InvalidValueError("the name of a group")
     return value
@@ -268,23 +268,27 @@ def _glob(item: object) -> str:
 _Validators = dict[str, Callable[[object], object]]
 _VALIDATORS: dict[str, _Validators] = {
     "cluster": {"name": _cluster_name},
-    "timing": {f.name: _integer(*limits(f.name)) for f in fields(Timing)},
+    "timing": {f.name: _integer_validator(*allowed_range(f.name)) for f in fields(Timing)},
     "paths": {f.name: _path for f in fields(Paths)},
-    "driver": {"kind": _choice("embedded", "kernel"), "members": _globs, "error_gate": _boolean},
+    "driver": {
+        "kind": _choice_validator("embedded", "kernel"),
+        "members": _globs,
+        "error_gate": _boolean,
+    },
     "policy": {
-        "local_fault": _choice("fail", "leave"),
-        "stop": _choice("cluster", "node"),
-        "path_retry_ms": _integer(0, 300_000),
-        "no_path": _choice("queue", "fail"),
+        "local_fault": _choice_validator("fail", "leave"),
+        "stop": _choice_validator("cluster", "node"),
+        "path_retry_ms": _integer_validator(0, 300_000),
+        "no_path": _choice_validator("queue", "fail"),
         "auto_re_add": _boolean,
         "re_add_after_site_loss": _boolean,
-        "re_add_delay_ms": _integer(100, 3_600_000),
-        "degraded_wait_ms": _integer(1000, 86_400_000),
+        "re_add_delay_ms": _integer_validator(100, 3_600_000),
+        "degraded_wait_ms": _integer_validator(1000, 86_400_000),
     },
     "resync": {
-        "speed_max_kib": _integer(0, SPEED_KIB_MAX),
-        "window_min_kib": _integer(*WINDOW_KIB_LIMITS),
-        "window_max_kib": _integer(*WINDOW_KIB_LIMITS),
+        "speed_max_kib": _integer_validator(0, SPEED_KIB_MAX),
+        "window_min_kib": _integer_validator(*WINDOW_KIB_LIMITS),
+        "window_max_kib": _integer_validator(*WINDOW_KIB_LIMITS),
         "repair_after_crash": _boolean,
     },
     "quorum": {
@@ -297,30 +301,30 @@ _VALIDATORS: dict[str, _Validators] = {
         "etcd_key_file": _absolute_or_none,
         "etcd_user": quorum.parse_user,
         "etcd_password_file": _absolute_or_none,
-        "etcd_timeout_ms": _integer(*quorum.TIMEOUT_LIMITS_MS),
+        "etcd_timeout_ms": _integer_validator(*quorum.TIMEOUT_LIMITS_MS),
     },
     "mdstat": {"bind": _path_or_none},
     "metrics": {"listen": metrics.parse_listen},
-    "control": {"read_group": _group},
+    "control": {"read_group": _parse_group_name},
     "log": {
-        "format": _choice("text", "json"),
-        "level": _choice("debug", "info", "warning", "error"),
+        "format": _choice_validator("text", "json"),
+        "level": _choice_validator("debug", "info", "warning", "error"),
     },
     "fence": {
         "watchdog": _path,
         "order": fencing.parse_order,
         "reservations": fencing.parse_devices,
         "preempt_abort": _boolean,
-        "stall_limit_ms": _integer(1, 86_400_000),
+        "stall_limit_ms": _integer_validator(1, 86_400_000),
     },
     "fence.agent": {
         "command": _path,
         "options": fencing.parse_options,
         "nodes": fencing.parse_nodes,
-        "deadline_ms": _integer(*fencing.DEADLINE_LIMITS_MS),
-        "settle_ms": _integer(*fencing.SETTLE_LIMITS_MS),
+        "deadline_ms": _integer_validator(*fencing.AGENT_DEADLINE_RANGE_MS),
+        "settle_ms": _integer_validator(*fencing.SETTLE_TIME_RANGE_MS),
         "verify": _boolean,
-        "action": _choice("off", "reboot"),
+        "action": _choice_validator("off", "reboot"),
     },
 }
 _TOP_LEVEL_SECTIONS = [name for name in _VALIDATORS if "." not in name] + ["sites"]
@@ -342,13 +346,13 @@ class _SettingsReader:
                     f"{did_you_mean(section, _TOP_LEVEL_SECTIONS)}; "
                     f"expected one of {', '.join(_TOP_LEVEL_SECTIONS)}",
                 )
-        values = {name: self._section(name, _table_of(document, name)) for name in _VALIDATORS}
+        values = {name: self._read_section(name, _table_of(document, name)) for name in _VALIDATORS}
         timing, level_2_timing = _timings_with_defaults(values["timing"])
         settings = Settings(
             cluster_name=values["cluster"].get("name", Settings().cluster_name),
             timing=timing,
             level_2_timing=level_2_timing,
-            paths=_paths(values["paths"]),
+            paths=_paths_with_defaults(values["paths"]),
             driver=DriverSettings(**values["driver"]),
             policy=PolicySettings(**values["policy"]),
             resync=ResyncSettings(**values["resync"]),
@@ -357,8 +361,10 @@ class _SettingsReader:
             control=ControlSettings(**values["control"]),
             metrics=MetricsSettings(**values["metrics"]),
             log=LogSettings(**values["log"]),
-            fence=FenceSettings(**values["fence"], agent=self._agent(values["fence.agent"])),
-            sites=self._sites(_table_of(document, "sites")),
+            fence=FenceSettings(
+                **values["fence"], agent=self._agent_settings(values["fence.agent"])
+            ),
+            sites=self._read_sites(_table_of(document, "sites")),
         )
         self._check_conflicts(settings)
         if self._errors:
@@ -372,7 +378,7 @@ class _SettingsReader:
         if len(self._errors) < ERRORS_MAX:
             self._errors.append(ConfigProblem(self._file, line, column, text))
 
-    def _section(self, name: str, table: object) -> dict[str, Any]:
+    def _read_section(self, name: str, table: object) -> dict[str, Any]:
         if not isinstance(table, dict):
             self._add_error(
                 name, "", f"expected a section [{name}], found {_describe_value(table)}"
@@ -399,7 +405,7 @@ class _SettingsReader:
                 )
         return values
 
-    def _sites(self, table: object) -> SiteSettings:
+    def _read_sites(self, table: object) -> SiteSettings:
         """Read the `[sites]` section, whose keys are site names that the administrator chooses."""
         if not isinstance(table, dict) or len(table) > SITES_MAX:
             self._add_error("sites", "", f"expected a section [sites] with up to {SITES_MAX} sites")
@@ -415,7 +421,7 @@ class _SettingsReader:
                 self._add_error("sites", name, text)
         return SiteSettings(tuple(sites))
 
-    def _agent(self, values: dict[str, Any]) -> AgentSettings | None:
+    def _agent_settings(self, values: dict[str, Any]) -> AgentSettings | None:
         if values and "command" not in values:
             text = "fence.agent.command is missing: the path of a fence agent"
             self._add_error("fence.agent", "", text)
@@ -459,7 +465,7 @@ def _table_of(document: dict[str, Any], section: str) -> object:
     return table
 
 
-def _paths(values: dict[str, Path]) -> Paths:
+def _paths_with_defaults(values: dict[str, Path]) -> Paths:
     """Put `lock_dir` and `nbd_dir` under `run_dir` by default. A test daemon with its own
     `run_dir` then needs no root, and cannot disturb a production daemon."""
     run_dir = values.get("run_dir", Paths().run_dir)

@@ -14,7 +14,7 @@ SITE_NAME_DESCRIPTION = "a site name of up to 32 letters, digits, '.', '_' and '
 class SiteSettings:
     devices: tuple[tuple[str, tuple[str, ...]], ...] = ()  # pairs of site name and device globs
 
-    def by_device(self) -> dict[str, list[str]]:
+    def sites_by_device(self) -> dict[str, list[str]]:
         """Map the real path of each existing device to the sites that list it. This call blocks."""
         found: dict[str, list[str]] = {}
         for site, patterns in self.devices:
@@ -24,6 +24,6 @@ class SiteSettings:
 
     def sites_of(self, paths: list[str]) -> list[str]:
         """Return each path's site, or '' unless exactly one site lists it. This call blocks."""
-        found = self.by_device()
+        found = self.sites_by_device()
         sites = (found.get(os.path.realpath(path), []) for path in paths)
         return [listed[0] if len(listed) == 1 else "" for listed in sites]

@@ -5,7 +5,7 @@ from dataclasses import asdict, replace
 
 from mdcluster.core.timing import RULES, Timing, suggest_fixes, violations
 
-_STEPS_MAX = 100
+_SEARCH_STEPS_MAX = 100
 _HARDWARE_SETTINGS = ("device_timeout_ms", "drift_ppm", "watchdog_ms")
 """Timings that state facts about the hardware, so the search must not change them."""
 
@@ -16,7 +16,7 @@ def find_safe_timings(timing: Timing, user_set: Collection[str]) -> dict[str, in
     changes: dict[str, int] = {}
     # Each setting may move in only one direction, so the search cannot cycle.
     is_rising: dict[str, bool] = {}
-    for _ in range(_STEPS_MAX):
+    for _ in range(_SEARCH_STEPS_MAX):
         trial = replace(timing, **changes)
         broken = next((rule for rule in RULES if not rule.is_satisfied(trial)), None)
         if broken is None:

@@ -40,7 +40,7 @@ class UserNames:
     def __init__(self) -> None:
         self._lookups: dict[int, asyncio.Future[str]] = {}
 
-    async def caller(self, credentials: Credentials) -> Caller:
+    async def look_up_caller(self, credentials: Credentials) -> Caller:
         return Caller(await self._name(credentials.uid), await self._name(credentials.login_uid))
 
     async def _name(self, uid: int) -> str:

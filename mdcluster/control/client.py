@@ -20,11 +20,11 @@ CONNECT_TIMEOUT_S = 2.0
 RETRY_S = 0.25
 RECONNECT_TIMEOUT_S = 60.0
 """How long to try to reconnect. A daemon can take 10 s to stop, and longer to start under load."""
-WAIT_RECONNECT_FACTOR = 10
+WAIT_VERB_TIMEOUT_FACTOR = 10
 """`mdcadm --wait` tries to reconnect this many times longer, since it may have run for days."""
 
 T = TypeVar("T")
-Progress = Callable[[protocol.Reply], None]
+ProgressCallback = Callable[[protocol.Reply], None]
 
 
 def socket_path(option: str | None = None) -> str:
@@ -81,13 +81,20 @@ class Client:
         self._socket = None
         self._buffer.clear()
 
-    def query(self, verb: Verb, args: Args, data: type[T], progress: Progress | None = None) -> T:
+    def query(
+        self, verb: Verb, args: Args, data: type[T], progress: ProgressCallback | None = None
+    ) -> T:
         """Send a request, and return the data of its final reply as an instance of `data`."""
         reply = self.call(verb, args, progress)
         return from_json(data, reply.data, f"answer to {verb}", strict=False)
 
     def call(
-        self, verb: Verb, args: Args, progress: Progress | None = None, *, dry_run: bool = False
+        self,
+        verb: Verb,
+        args: Args,
+        progress: ProgressCallback | None = None,
+        *,
+        dry_run: bool = False,
     ) -> protocol.Reply:
         """Send a request and return its final `done` reply, or raise RefusedError.
 
@@ -97,11 +104,13 @@ class Client:
         """
         lost: errors.ConnectionLostError | None = None
         is_change = isinstance(args, ChangeArgs) and not dry_run
-        timeout_s = self._reconnect_timeout_s * (WAIT_RECONNECT_FACTOR if verb is Verb.WAIT else 1)
+        timeout_s = self._reconnect_timeout_s * (
+            WAIT_VERB_TIMEOUT_FACTOR if verb is Verb.WAIT else 1
+        )
         self._last_received_s = time.monotonic()
         while True:
             try:
-                return self._exchange(verb, args, progress, dry_run)
+                return self._send_and_await_reply(verb, args, progress, dry_run)
             except RefusedError as error:
                 if lost is None or not is_change or error.code not in _LOCAL_REFUSAL_CODES:
                     raise
@@ -156,8 +165,8 @@ class Client:
         self._buffer = bytearray(rest)
         return [protocol.decode_daemon_line(bytes(line)) for line in lines]
 
-    def _exchange(
-        self, verb: Verb, args: Args, progress: Progress | None, dry_run: bool
+    def _send_and_await_reply(
+        self, verb: Verb, args: Args, progress: ProgressCallback | None, dry_run: bool
     ) -> protocol.Reply:
         number = self._send(verb, args, dry_run)
         while True:

@@ -102,11 +102,11 @@ def format_fields(facts: Mapping[str, object]) -> str:
     if isinstance(done, int) and isinstance(end, int):
         return f"{facts.get('sync')}, at {done / 2048:.0f} of {end / 2048:.0f} MiB"
     return ", ".join(
-        str(value) if key in _UNLABELLED_FIELDS else _labelled(key, value)
+        str(value) if key in _UNLABELLED_FIELDS else _format_field(key, value)
         for key, value in facts.items()
     )
 
 
-def _labelled(key: str, value: object) -> str:
+def _format_field(key: str, value: object) -> str:
     unit = " ms" * key.endswith("_ms")
     return f"{key.removesuffix('_ms').replace('_', ' ')} {value}{unit}"

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-PAGE_MAX = 100
+EVENTS_PER_PAGE_MAX = 100
 """The most events in one reply, chosen so that a fully escaped reply fits in `LINE_MAX_BYTES`."""
 TEXT_MAX = 1024
 """The maximum length of `HistoryEntry.text`, in characters. Longer texts are truncated."""

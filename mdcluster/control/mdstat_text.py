@@ -99,11 +99,15 @@ def _parse_kernel_text(kernel: str, ours: Container[str]) -> tuple[list[str], li
             arrays.append([line])
         elif arrays:
             arrays[-1].append(line)
-    others = (array for array in arrays if not (_name(array) in ours and _is_cluster_array(array)))
+    others = (
+        array
+        for array in arrays
+        if not (_array_device_name(array) in ours and _is_cluster_array(array))
+    )
     return names, [line for array in others for line in array], unused
 
 
-def _name(array: list[str]) -> str:
+def _array_device_name(array: list[str]) -> str:
     return array[0].split(" ", 1)[0]
 
 
@@ -114,7 +118,7 @@ def _is_cluster_array(array: list[str]) -> bool:
 def _array_lines(array: MdstatArray) -> Iterator[str]:
     running = array.state is not ArrayStateName.INACTIVE
     level = f"{' (read-only)' * array.readonly} raid{array.level}" if running else ""
-    members = "".join(f" {_member(member)}" for member in array.members)
+    members = "".join(f" {_member_text(member)}" for member in array.members)
     yield f"{array.device} : {'' if running else 'in'}active{level}{members}"
     blocks = f"      {array.array_sectors // 2} blocks super 1.2"
     # Print only cause codes: monitoring tools would match "resync" or "check" in free text.
@@ -128,12 +132,12 @@ def _array_lines(array: MdstatArray) -> Iterator[str]:
     yield f"{blocks}{_geometry_text(array)} {_role_status_text(array)}"
     if array.sync is not None:
         yield f"      {sync_line(array.sync)}"
-    bitmap = [] if array.bitmap is None else [f"      {_bitmap(array.bitmap)}"]
+    bitmap = [] if array.bitmap is None else [f"      {_bitmap_line(array.bitmap)}"]
     yield from [*bitmap, *health] or ["      "]
     yield ""
 
 
-def _member(member: MemberInfo) -> str:
+def _member_text(member: MemberInfo) -> str:
     name = printable(os.path.basename(member.path)) or f"missing-{member.number}"
     name = "".join("_" if char.isspace() or char in "[]()" else char for char in name)
     flag = ""
@@ -174,7 +178,7 @@ def sync_line(sync: SyncInfo) -> str:
     )
 
 
-def _bitmap(bitmap: BitmapInfo) -> str:
+def _bitmap_line(bitmap: BitmapInfo) -> str:
     """Format md's bitmap line. Pages in memory differ between hosts, so they are shown as 0."""
     pages = -(-bitmap.chunks // _BITS_PER_PAGE)
     return f"bitmap: 0/{pages} pages [0KB], {bitmap.chunk_sectors // 2}KB chunk"

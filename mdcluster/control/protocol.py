@@ -22,7 +22,7 @@ SOCKET_ENV = "MDCLUSTER_SOCKET"
 
 LINE_MAX_BYTES = 1024 * 1024
 CLIENTS_MAX = 64
-IN_FLIGHT_MAX = 16
+OPEN_REQUESTS_MAX = 16
 """The most requests that one client may have without a final reply."""
 ID_MAX = (1 << 53) - 1
 """The largest request ID, which is the largest integer that every JSON parser keeps exact."""
@@ -137,11 +137,11 @@ def decode_daemon_line(line: bytes) -> Reply | EventLine:
         code = raw.get("code", "")
         if not isinstance(code, str):
             raise ProtocolError("field 'code': expected a string")
-        text = refusal_texts.parse_refusal(code, text, _cures(raw.get("cures", [])))
+        text = refusal_texts.parse_refusal(code, text, _parse_cures(raw.get("cures", [])))
     return Reply(number, ReplyState(state), text, raw.get("data"))
 
 
-def _cures(raw: object) -> tuple[Cure, ...]:
+def _parse_cures(raw: object) -> tuple[Cure, ...]:
     if not isinstance(raw, list):
         raise ProtocolError("field 'cures': expected a list")
     return tuple(from_json(Cure, one, "field 'cures'", strict=False) for one in raw)
@@ -153,7 +153,7 @@ def parsed_request_id(raw: object) -> int:
     return number if type(number) is int and 1 <= number <= ID_MAX else NO_ID
 
 
-def id_of_line(line: bytes) -> int:
+def request_id_of_line(line: bytes) -> int:
     """Return the request ID in a possibly malformed line, or `NO_ID`, for use in an error reply."""
     try:
         return parsed_request_id(_parse_object(line))
@@ -165,7 +165,7 @@ def _parse_object(line: bytes) -> dict[str, Any]:
     if len(line) > LINE_MAX_BYTES:
         raise ProtocolError(f"a line of more than {LINE_MAX_BYTES} bytes")
     try:
-        raw = json.loads(line.decode(), parse_constant=_reject_constant)
+        raw = json.loads(line.decode(), parse_constant=_reject_nan_or_infinity)
     except RecursionError:
         raise ProtocolError("not a line of JSON: nested too deeply") from None
     except ValueError as bad:  # ValueError also covers invalid UTF-8.
@@ -175,5 +175,5 @@ def _parse_object(line: bytes) -> dict[str, Any]:
     return raw
 
 
-def _reject_constant(word: str) -> object:
+def _reject_nan_or_infinity(word: str) -> object:
     raise ValueError(f"{word} is not a JSON number")

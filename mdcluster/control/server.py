@@ -19,17 +19,17 @@ from mdcluster.control.credentials import peer_credentials
 from mdcluster.control.errors import ProtocolError, SocketInUseError
 from mdcluster.control.protocol import (
     CLIENTS_MAX,
-    IN_FLIGHT_MAX,
     KEEPALIVE_S,
     LINE_MAX_BYTES,
     NO_ID,
+    OPEN_REQUESTS_MAX,
     EventLine,
     Reply,
     ReplyState,
     Request,
     decode_request,
     encode,
-    id_of_line,
+    request_id_of_line,
 )
 from mdcluster.control.verbs import EventsArgs, Verb, parse_args
 from mdcluster.core.model.reasons import Code, Reason, prefixed
@@ -54,13 +54,13 @@ class ReplySink:
         self.caller = caller
         self._request_id = request_id
         self._send = send
-        self._last_wait: Reply | None = None
+        self._last_waiting_reply: Reply | None = None
         self.finished = False
 
     def waiting(self, text: str, data: Any = None) -> None:
         assert not self.finished, "a final reply was given"
-        self._last_wait = Reply(self._request_id, ReplyState.WAITING, text, data)
-        self._send(self._last_wait)
+        self._last_waiting_reply = Reply(self._request_id, ReplyState.WAITING, text, data)
+        self._send(self._last_waiting_reply)
 
     def done(self, text: str = "", data: Any = None) -> None:
         """Send the final success reply. `data` is a named tuple, JSON values or None."""
@@ -72,7 +72,7 @@ class ReplySink:
     def send_keepalive(self) -> None:
         """Repeat the last `waiting` reply, so that the client does not time out."""
         if not self.finished:
-            self._send(self._last_wait or Reply(self._request_id, ReplyState.WAITING))
+            self._send(self._last_waiting_reply or Reply(self._request_id, ReplyState.WAITING))
 
     def _finish(self, reply: Reply) -> None:
         assert not self.finished, "a final reply was given"
@@ -102,7 +102,7 @@ class ControlServer:
         self._server: asyncio.Server | None = None
         self._clients: set[_Client] = set()
         self._lock_fd = -1
-        self._inode = 0
+        self._socket_inode = 0
         self._read_gid = read_gid
         self._read_only_throttle = asyncio.Lock()
         self._users = access.UserNames()
@@ -118,7 +118,7 @@ class ControlServer:
                 f"{self.path}: a socket path can have at most {SUN_PATH_MAX_BYTES} bytes; set a "
                 "shorter [paths] run_dir"
             )
-        self._lock_fd = _lock(self.path)
+        self._lock_fd = _lock_socket_path(self.path)
         try:
             await self._listen()
         except BaseException:
@@ -139,7 +139,7 @@ class ControlServer:
                 self.path.chmod(0o660)
             except OSError as error:
                 log.warning("cannot open %s to control.read_group: %s", self.path, error.strerror)
-        self._inode = self.path.stat().st_ino
+        self._socket_inode = self.path.stat().st_ino
         await self._server.start_serving()
 
     async def close(self) -> None:
@@ -153,7 +153,7 @@ class ControlServer:
         await self._server.wait_closed()
         self._server = None
         with contextlib.suppress(FileNotFoundError):
-            if self.path.stat().st_ino == self._inode:
+            if self.path.stat().st_ino == self._socket_inode:
                 self.path.unlink()
         os.close(self._lock_fd)
 
@@ -183,7 +183,7 @@ class ControlServer:
         self._clients.add(client)
         try:
             if not read_only:
-                client.caller = await self._users.caller(credentials)
+                client.caller = await self._users.look_up_caller(credentials)
             await client.serve()
         finally:
             self._clients.discard(client)
@@ -294,7 +294,11 @@ class _Client:
             args = parse_args(request)
         except ProtocolError as bad:
             self.send(
-                Reply(id_of_line(line), ReplyState.REFUSED, prefixed("bad request", bad.refusal))
+                Reply(
+                    request_id_of_line(line),
+                    ReplyState.REFUSED,
+                    prefixed("bad request", bad.refusal),
+                )
             )
             return
         if self.read_only and not access.is_read_only(request):
@@ -304,8 +308,8 @@ class _Client:
             return
         if request.id in self._requests:
             text = f"bad request: id {request.id} is already in use by a request in flight"
-        elif len(self._requests) >= IN_FLIGHT_MAX:
-            text = f"too many requests: {IN_FLIGHT_MAX} are in flight on this connection"
+        elif len(self._requests) >= OPEN_REQUESTS_MAX:
+            text = f"too many requests: {OPEN_REQUESTS_MAX} are in flight on this connection"
         else:
             if isinstance(args, EventsArgs):
                 self._subscribed_kinds = args.kinds
@@ -355,7 +359,7 @@ class _Client:
                 self._queued_bytes -= len(line)
 
 
-def _lock(path: Path) -> int:
+def _lock_socket_path(path: Path) -> int:
     """Lock the socket path and return the lock's descriptor. A socket found there is then stale."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o755)

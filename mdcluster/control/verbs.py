@@ -427,7 +427,7 @@ def parse_args(request: Request) -> Args:
     return args
 
 
-_FIRST_RELEASE_OPTIONAL_COUNTS: Final[dict[type, int]] = {
+_OPTIONAL_ARG_COUNTS_IN_FIRST_RELEASE: Final[dict[type, int]] = {
     ArrayArgs: 1,
     EventsArgs: 1,
     HistoryArgs: 1,
@@ -449,7 +449,7 @@ def build_request(number: int, verb: Verb, args: Args, *, dry_run: bool = False)
     given = to_json(args)
     # An older daemon refuses unknown arguments, so omit each newer argument that is at its default.
     for name, default in list(args._field_defaults.items())[
-        _FIRST_RELEASE_OPTIONAL_COUNTS.get(type(args), 0) :
+        _OPTIONAL_ARG_COUNTS_IN_FIRST_RELEASE.get(type(args), 0) :
     ]:
         if getattr(args, name) == default:
             del given[name]

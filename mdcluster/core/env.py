@@ -19,43 +19,45 @@ class Timers:
     """Deadlines by key. Setting a key again replaces its deadline."""
 
     def __init__(self) -> None:
-        self._at_ms: dict[TimerKey, int] = {}
+        self._deadlines_ms: dict[TimerKey, int] = {}
 
     def set(self, key: TimerKey, at_ms: int) -> None:
-        self._at_ms[key] = at_ms
+        self._deadlines_ms[key] = at_ms
 
     def cancel(self, key: TimerKey) -> None:
-        self._at_ms.pop(key, None)
+        self._deadlines_ms.pop(key, None)
 
     def cancel_all(self, *prefix: str) -> None:
-        for key in [k for k in self._at_ms if k[: len(prefix)] == prefix]:
-            del self._at_ms[key]
+        for key in [k for k in self._deadlines_ms if k[: len(prefix)] == prefix]:
+            del self._deadlines_ms[key]
 
     def at_ms(self, key: TimerKey) -> int | None:
-        return self._at_ms.get(key)
+        return self._deadlines_ms.get(key)
 
     def take_due(self, now_ms: int) -> list[TimerKey]:
         """Remove and return the keys that are due, earliest first. Ties are ordered by key."""
-        due = sorted((at, key) for key, at in self._at_ms.items() if at <= now_ms)
+        due = sorted((at, key) for key, at in self._deadlines_ms.items() if at <= now_ms)
         for _, key in due:
-            del self._at_ms[key]
+            del self._deadlines_ms[key]
         return [key for _, key in due]
 
     @property
     def next_ms(self) -> int | None:
-        return min(self._at_ms.values(), default=None)
+        return min(self._deadlines_ms.values(), default=None)
 
 
 class Jitter:
     """Knuth's 64-bit linear congruential generator (MMIX), for reproducible random timeouts."""
 
     def __init__(self, seed: int) -> None:
-        self._state = seed & 0xFFFFFFFFFFFFFFFF
+        self._generator_state = seed & 0xFFFFFFFFFFFFFFFF
 
     def between(self, low: int, high: int) -> int:
         """Return an integer from `low` to `high`, inclusive."""
-        self._state = (self._state * 6364136223846793005 + 1442695040888963407) & 0xFFFFFFFFFFFFFFFF
-        return low + (self._state >> 33) % (high - low + 1)
+        self._generator_state = (
+            self._generator_state * 6364136223846793005 + 1442695040888963407
+        ) & 0xFFFFFFFFFFFFFFFF
+        return low + (self._generator_state >> 33) % (high - low + 1)
 
 
 class Env:

@@ -6,7 +6,7 @@ from mdcluster.core.messages import Message
 from mdcluster.core.model.array import LeaveRecord, SyncLimits
 from mdcluster.core.model.changes import Change, FailureKind
 from mdcluster.core.model.cluster import Witness
-from mdcluster.core.model.features import LEVEL
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
@@ -32,7 +32,7 @@ class PeerUp:
     incarnation: Incarnation
     name: str
     start_number: int = 0  # rises with each start of the peer's daemon
-    level: int = LEVEL  # the highest feature level that the peer supports
+    level: int = MAX_FEATURE_LEVEL  # the highest feature level that the peer supports
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,7 +50,7 @@ class JointTiming(Timing):
         )
 
 
-def joint(old: Timing, new: Timing) -> JointTiming:
+def joint_timing_of(old: Timing, new: Timing) -> JointTiming:
     values = {
         name: (min if name in _SHORTER_WINS_FIELDS else max)(getattr(old, name), getattr(new, name))
         for name in _COMMITTED_FIELDS
@@ -62,10 +62,14 @@ def committed_values(timing: Timing) -> TimingValues:
     return tuple((name, getattr(timing, name)) for name in _COMMITTED_FIELDS)
 
 
-def with_values(local: Timing, values: TimingValues) -> Timing:
+def with_committed_values(local: Timing, values: TimingValues) -> Timing:
     return replace(local, **{name: value for name, value in values if name in _COMMITTED_FIELDS})
 
 
 def effective_timing(cluster: ClusterState, local: Timing) -> Timing:
-    old = with_values(local, cluster.timing)
-    return joint(old, with_values(local, cluster.next_timing)) if cluster.next_timing else old
+    old = with_committed_values(local, cluster.timing)
+    return (
+        joint_timing_of(old, with_committed_values(local, cluster.next_timing))
+        if cluster.next_timing
+        else old
+    )

@@ -20,14 +20,14 @@ from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.liveness.io_lease import IoLease
 from mdcluster.core.local import departures, proposer, read_lease, replica, responder
-from mdcluster.core.local._restarts import Restarts
+from mdcluster.core.local._restarts import RestartAnnouncer
 from mdcluster.core.local.block_sizes import BlockSizes
 from mdcluster.core.local.departures import DAEMON_STOPPING, NO_VOTER, Departures
 from mdcluster.core.local.proposer import PROPOSALS_MAX, Proposer
 from mdcluster.core.local.read_lease import ReadLeases
 from mdcluster.core.local.read_pinning import ReadPinning
 from mdcluster.core.local.replica import Replica
-from mdcluster.core.local.responder import Responder
+from mdcluster.core.local.responder import RoundResponder
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
 from mdcluster.core.model.array import ArrayState, LeaveRecord
@@ -48,12 +48,12 @@ from mdcluster.core.quorum import election, witness
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.reconfigure import WitnessSetup
 from mdcluster.core.quorum.stable_state import StableState
-from mdcluster.core.quorum.waiver import Waiver
+from mdcluster.core.quorum.waiver import DeadPeerWaiver
 from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.rules.sync.bad_sectors import SUSPECT_RANGES_MAX
 from mdcluster.core.upgrade import Upgrade
 from mdcluster.core.view import NodeView, view_of
-from mdcluster.core.why import no_writer
+from mdcluster.core.why import no_writer_wait
 
 GATED_EFFECTS = (
     effects.StartSync,
@@ -62,7 +62,7 @@ GATED_EFFECTS = (
     effects.EraseSuperblock,
     effects.WriteSuperblocks,
 )
-GATED_COMPLETIONS = (
+GATED_EFFECT_RESULTS = (
     events.SyncStopped,
     events.SlotZeroed,
     events.NoncesWritten,
@@ -91,13 +91,13 @@ class Node:
 
     def __init__(self, config: NodeConfig, stored: StoredState, now_ms: int) -> None:
         self.env = Env(config, now_ms)
-        self._lease_before_ms = stored.lease_before_ms
+        self._previous_lease_ms = stored.lease_before_ms
         self.me = config.me
         self._start_number = stored.start_number
         self.gated_in_flight = 0  # the number of `GATED_EFFECTS` effects in progress
         self._report_requested_by: tuple[NodeId, int] | None = None
-        self._apply_wait_ms: dict[str, int] = {}
-        self._late_reports: set[Incarnation] = set()
+        self._apply_retry_ms: dict[str, int] = {}
+        self._reported_after_step_down: set[Incarnation] = set()
         self.term: WriterTerm | None = None  # None unless this node is the writer
         self.writer_memory = WriterMemory(self.env)
         self.stable_state = StableState(
@@ -110,18 +110,18 @@ class Node:
         )
         # The lambda is needed because every new cluster entry replaces `stable_state.cluster`.
         self.env.voter_of = lambda node: self.stable_state.cluster.voter(node)  # noqa: PLW0108
-        self.stable_state.on_cluster = self._on_cluster_stored
-        self._compose()
+        self.stable_state.on_cluster_stored = self._on_cluster_stored
+        self._create_components()
         self.departures.leave_records = {
             one.array: one for one in stored.leave_records if one.incarnation == self.me
         }
         self.departures.may_save_leave_records = lambda: (
             self.stable_state.cluster.level >= LeaveRecord.SINCE
         )
-        self._inherit(frozenset(config.inherited))
+        self._inherit_arrays(frozenset(config.inherited))
         self._handlers = self._base_handlers()
 
-    def _compose(self) -> None:
+    def _create_components(self) -> None:
         env = self.env
         self.election = Election(
             env,
@@ -137,8 +137,8 @@ class Node:
         self.upgrade = Upgrade(*base, self.connections)
         self.suspensions = Suspensions(
             env,
-            serial_suspend=self.config.serial_suspend,
-            numbered_turns=lambda: self.stable_state.cluster.level >= 3,
+            one_node_at_a_time=self.config.serial_suspend,
+            has_unique_serials=lambda: self.stable_state.cluster.level >= 3,
         )
         self.replica = Replica(
             env,
@@ -151,7 +151,7 @@ class Node:
             env,
             self.known_writer,
             lambda: self.stable_state.term,
-            lambda: no_writer(self).text,
+            lambda: no_writer_wait(self).text,
             self._start_number,
         )
         self.departures = Departures(
@@ -162,21 +162,21 @@ class Node:
             quiesce=self._quiesce,
             join_epoch_in=self._join_epoch_in,
             arrays_outlive_daemon=self.config.arrays_outlive_daemon,
-            behind=self._start_number > 1,
+            may_lack_commits=self._start_number > 1,
         )
         self.watchdog_deadline = WatchdogDeadline(env, self.stable_state, self.replica)
-        self.restarts = Restarts(
+        self.restarts = RestartAnnouncer(
             env,
             self.stable_state,
             self.proposer,
             self._start_number,
             arrays_outlive_daemon=self.config.arrays_outlive_daemon,
         )
-        self.responder = Responder(
+        self.responder = RoundResponder(
             env,
             self.departures,
             self.watchdog_deadline,
-            in_use=self.replica.in_use,
+            is_member_in_use=self.replica.in_use,
             spectator=lambda: self.config.spectator,
         )
         self.read_pinning = ReadPinning(env)
@@ -184,9 +184,9 @@ class Node:
         self.read_leases = ReadLeases(
             *base, self.replica, self.departures, self.known_writer, self._start_number
         )
-        self.waiver = Waiver(*base, self.connections, lambda: self.term)
+        self.waiver = DeadPeerWaiver(*base, self.connections, lambda: self.term)
         self.witness = WitnessVoter(
-            *base, lambda: self.term, lambda: self.witness_setup.is_verified
+            *base, lambda: self.term, lambda: self.witness_setup.all_see_writer_on_witness
         )
         self.witness_setup: WitnessSetup = WitnessSetup(
             *base, self.witness, self.waiver, lambda: self.term
@@ -206,7 +206,7 @@ class Node:
             events.TimingChanged: self.upgrade.on_timing_changed,
             events.ChangeRequested: self.on_change_requested,
             events.DryRunRequested: self.on_dry_run,
-            events.FenceAcked: self.on_fence_acked,
+            events.FenceAcked: self.on_manual_fence_ack,
             events.FenceStarted: self.connections.on_fence_started,
             events.Preempted: self.io_lease.on_preempted,
             events.RestartRequested: self.restarts.announce,
@@ -216,7 +216,7 @@ class Node:
             events.Prepared: self.responder.on_prepared,
             events.Probed: self.responder.on_probed,
             events.Applied: self.on_applied,
-            events.AdoptedElsewhere: self.departures.array_adopted,
+            events.AdoptedElsewhere: self.departures.on_adopted_elsewhere,
             events.MembersOverwritten: self.departures.members_overwritten,
             events.ArrayLeft: self.departures.array_left,
             events.StoppedUncleanly: self.departures.stopped_uncleanly,
@@ -255,16 +255,16 @@ class Node:
             read_lease.TIMER: self.read_leases.on_timer,
             responder.TIMER: lambda k: self.responder.on_timer(int(k[1])),
             proposer.TIMER: lambda k: self.proposer.on_timer(k[1]),
-            "apply": lambda k: self.replica.retry(k[1]),
-            upgrade.TIMER: lambda _: self.upgrade.announce(),
-            departures.FAILURE_RETRY_TIMER: self.on_failed_timer,
-            departures.DEPARTURE_RETRY_TIMER: self.on_left_timer,
+            "apply": lambda k: self.replica.retry_apply(k[1]),
+            upgrade.TIMER: lambda _: self.upgrade.send_profile(),
+            departures.FAILURE_RETRY_TIMER: self.on_failure_retry_timer,
+            departures.DEPARTURE_RETRY_TIMER: self.on_departure_retry_timer,
             departures.SHUTDOWN_TIMER: lambda _: self.departures.on_shutdown_timer(),
             # These handlers serve late arrivals after a step-down. A writer has its own handlers.
             events.NoncesWritten: lambda e: self.env.emit(effects.DropNonces(e.op)),
             messages.PrepareReply: self._on_late_round_reply,
             messages.ProbeReply: self._on_late_round_reply,
-            messages.NodeReport: self._on_late_report,
+            messages.NodeReport: self._on_report_after_step_down,
         }
 
     def _dispatch(self, key: type | str, *args: object) -> None:
@@ -272,7 +272,7 @@ class Node:
         if handler := (self.term and self.term.handlers.get(key)) or self._handlers.get(key):
             handler(*args)
 
-    def _inherit(self, arrays: frozenset[ArrayId]) -> None:
+    def _inherit_arrays(self, arrays: frozenset[ArrayId]) -> None:
         self.replica.inherit(arrays)
         for array in sorted(arrays):
             self.suspensions.inherit(array)
@@ -286,17 +286,17 @@ class Node:
     # --- the runtime's interface --------------------------------------------------------
 
     def start(self) -> list[effects.Effect]:
-        self.election.start(max(self._lease_before_ms, self.upgrade.committed_timing.lease_ms))
+        self.election.start(max(self._previous_lease_ms, self.upgrade.committed_timing.lease_ms))
         self.read_leases.start()
         for array in self._not_running:
-            self.departures.not_running(array)
+            self.departures.report_crashed_array(array)
         return self._finish_step()
 
     def step(self, event: events.Event, now_ms: int) -> list[effects.Effect]:
         """Handle one event and return its effects. The node's time never goes backwards."""
         self.env.now_ms = max(now_ms, self.env.now_ms)
         self.election.check_lease()
-        if isinstance(event, GATED_COMPLETIONS):
+        if isinstance(event, GATED_EFFECT_RESULTS):
             self.gated_in_flight = max(self.gated_in_flight - 1, 0)
         self._dispatch(type(event), event)
         return self._finish_step()
@@ -316,23 +316,25 @@ class Node:
             self.replica.states,
             self.liveness.possibly_dead,
             without_writer=not self._hears_writer(),
-            changed=self.replica.take_changed(),
+            changed=self.replica.take_changed_keys(),
         )
         self._try_complete_transfer()
-        self._try_report()
+        self._try_send_node_report()
         if (
             self.stable_state.cluster.restarts
             and self.watchdog_deadline.has_fed
             and not self.io_lease.all_suspended
         ):
             self.restarts.withdraw()
-        self.departures.behind &= not self.election.ready  # a ready writer has every commit
+        self.departures.may_lack_commits &= (
+            not self.election.ready
+        )  # a ready writer has every commit
         if self.election.transfer_target is None:
-            self.departures.try_stop()
+            self.departures.continue_shutdown()
         self.witness.access_if_due()
         out = self.env.take_effects()
         for effect in out:
-            self.responder.pauses.note(effect)
+            self.responder.split_pauses.observe_effect(effect)
             if isinstance(effect, GATED_EFFECTS):
                 self.gated_in_flight += 1
         self.watchdog_deadline.update(self.io_lease.until_ms, writing=self.is_writing)
@@ -360,7 +362,7 @@ class Node:
         )
 
     def _on_elected(self, newest: dict[str, Entry], on_members: dict[str, CommitVersion]) -> None:
-        self._late_reports.clear()
+        self._reported_after_step_down.clear()
         self.term = self._new_term()
         self.term.begin(newest, on_members)
 
@@ -381,9 +383,9 @@ class Node:
         if msg.op in self.writer_memory.ended_rounds:  # the high bits of `op` are the round's term
             self.env.send(sender.node, messages.Abandon(msg.op >> 32, msg.op))
 
-    def _on_late_report(self, sender: Incarnation, _: messages.NodeReport) -> None:
-        if sender not in self._late_reports:
-            self._late_reports.add(sender)
+    def _on_report_after_step_down(self, sender: Incarnation, _: messages.NodeReport) -> None:
+        if sender not in self._reported_after_step_down:
+            self._reported_after_step_down.add(sender)
             self.env.notify("node_reported", node=sender.node)
 
     @property
@@ -396,11 +398,11 @@ class Node:
         for key in self.env.timers.take_due(self.env.now_ms):
             self._dispatch(key[0], key)
 
-    def on_failed_timer(self, key: TimerKey) -> None:
+    def on_failure_retry_timer(self, key: TimerKey) -> None:
         _, array, device, why, how = key
         self.departures.propose_failure(ArrayId(array), DeviceId(device), why, FailureKind(how))
 
-    def on_left_timer(self, key: TimerKey) -> None:
+    def on_departure_retry_timer(self, key: TimerKey) -> None:
         self.departures.propose_departure(ArrayId(key[1]), int(key[2]), clean=key[3] == "clean")
 
     # --- checking the sender and term of a message --------------------------------------
@@ -409,10 +411,10 @@ class Node:
         sender, msg = ev.sender, ev.message
         if sender != self.me and self.connections.incarnations.get(sender.node) != sender:
             return  # the sender is not the node's current incarnation
-        if self._is_current(sender, msg):
+        if self._check_message_term(sender, msg):
             self._dispatch(type(msg), sender, msg)
 
-    def _is_current(self, sender: Incarnation, msg: messages.Message) -> bool:
+    def _check_message_term(self, sender: Incarnation, msg: messages.Message) -> bool:
         """Adopt a higher term, and return whether `msg` is recent enough to be handled."""
         if isinstance(msg, messages.PreVote | messages.RequestVote | messages.NodeProfile):
             return True
@@ -446,7 +448,7 @@ class Node:
                 f"two writers in term {self.stable_state.term}: {sender} and this node"
             )
         new = self.election.writer != sender.node
-        self.responder.forget_before(self.stable_state.term)
+        self.responder.forget_rounds_before(self.stable_state.term)
         self.election.follow_writer(sender.node)
         self.env.set_timer_in(("silence",), self.env.timing.suspect_ms + 1)
         if new:
@@ -463,15 +465,19 @@ class Node:
     def known_writer(self) -> NodeId | None:
         if self.election.is_writer:
             return self.me.node if self.election.ready else None
-        return self.election.writer if self.election.sticky or self._hears_writer() else None
+        return (
+            self.election.writer
+            if self.election.must_refuse_candidates or self._hears_writer()
+            else None
+        )
 
     # --- heartbeats and reports ---------------------------------------------------------
 
     def on_heartbeat(self, sender: Incarnation, msg: messages.Heartbeat) -> None:
         self.witness_setup.report_to(sender.node)
-        self.departures.behind &= msg.behind
+        self.departures.may_lack_commits &= msg.behind
         if msg.granted_request:
-            self.read_leases.on_grant(msg.term)
+            self.read_leases.on_io_lease_granted(msg.term)
         self.connections.suspects = frozenset(msg.suspects)
         self.io_lease.on_heartbeat(sender, msg, self.replica.digest, writing=self.is_writing)
 
@@ -482,7 +488,7 @@ class Node:
     def on_report_request(self, sender: Incarnation, msg: messages.ReportRequest) -> None:
         self._report_requested_by = (sender.node, msg.term)
 
-    def _try_report(self) -> None:
+    def _try_send_node_report(self) -> None:
         """Send the requested `NodeReport` once no write-gated I/O or range change is in progress,
         and this daemon has caught up on the arrays that it inherited."""
         if (
@@ -491,7 +497,7 @@ class Node:
             or self.suspensions.is_moving_range
         ):
             return
-        if self.replica.catching_up:
+        if self.replica.arrays_catching_up:
             return
         (writer, term), self._report_requested_by = self._report_requested_by, None
         running = tuple(self.replica.running)
@@ -512,9 +518,9 @@ class Node:
     # --- storing and applying entries ---------------------------------------------------
 
     def _on_cluster_stored(self) -> None:
-        self.upgrade.on_cluster()
+        self.upgrade.on_cluster_stored()
         if self.term:
-            self.term.upgrade.on_cluster()
+            self.term.upgrade.on_cluster_entry()
 
     def on_replicate(self, sender: Incarnation, msg: messages.Replicate) -> None:
         self.replica.on_replicate(sender.node, msg)
@@ -524,7 +530,7 @@ class Node:
         entry = msg.entry
         is_new = entry.version > self.replica.applied.get(entry.key, ZERO_VERSION)
         if is_new and isinstance(entry.state, ArrayState):
-            self.departures.before_apply(entry.state)
+            self.departures.honour_leave_record(entry.state)
         self.read_leases.on_apply(sender.node, msg)
 
     def on_applied(self, ev: events.Applied) -> None:
@@ -532,14 +538,14 @@ class Node:
         self.block_sizes.on_applied(ev.key, ev.block_bytes)
         t = self.env.timing
         if ev.problem:
-            wait_ms = min(2 * self._apply_wait_ms.get(ev.key, t.retry_min_ms), t.retry_max_ms)
-            self._apply_wait_ms[ev.key] = wait_ms
+            wait_ms = min(2 * self._apply_retry_ms.get(ev.key, t.retry_min_ms), t.retry_max_ms)
+            self._apply_retry_ms[ev.key] = wait_ms
             self.env.set_timer_in(("apply", ev.key), wait_ms)
             self.env.notify("apply_failed", key=ev.key, why=ev.problem)
             if ev.member_lost:
-                self.departures.member_lost(ArrayId(ev.key))
+                self.departures.leave_if_last_copy_lost(ArrayId(ev.key))
         else:
-            self._apply_wait_ms.pop(ev.key, None)
+            self._apply_retry_ms.pop(ev.key, None)
         writer = self.known_writer()
         if writer is not None:
             self.replica.send_apply_ack(writer, ev.key, self.stable_state.term, ev.problem)
@@ -567,7 +573,7 @@ class Node:
                 self.departures.forget(array)
                 self.writer_memory.unowned_syncs.forget(array)
                 if self.term:
-                    self.term.forget(array)
+                    self.term.forget_array(array)
                 self.suspensions.on_array_stopped(array)
 
     # --- member failures and bad sectors ------------------------------------------------
@@ -636,26 +642,26 @@ class Node:
         if self.term:
             self.term.reconcile()
 
-    def _refuse_above_level(self, proposal: str, changes: tuple[Change, ...]) -> bool:
+    def _refuse_if_needs_upgrade(self, proposal: str, changes: tuple[Change, ...]) -> bool:
         """Refuse `changes` if they need a higher feature level, and return whether they do."""
         if why := self.upgrade.refusal(changes, self.stable_state.cluster):
             self.env.emit(effects.ClientReply(proposal, "refused", why))
         return bool(why)
 
     def on_dry_run(self, ev: events.DryRunRequested) -> None:
-        if not self._refuse_above_level(ev.proposal, ev.changes):
+        if not self._refuse_if_needs_upgrade(ev.proposal, ev.changes):
             self.proposer.propose_for_client(ev.proposal, ev.changes, ev.force, dry_run=True)
 
     def on_change_requested(self, ev: events.ChangeRequested) -> None:
-        if self._refuse_above_level(ev.proposal, (ev.change,)):
+        if self._refuse_if_needs_upgrade(ev.proposal, (ev.change,)):
             return
         if isinstance(ev.change, StartArray):
             self.departures.on_assemble_requested(ev.change.array)
         elif isinstance(ev.change, StopArray) and ev.change.node in (None, self.me.node):
-            self.proposer.cancel_activations(ev.change)
+            self.proposer.cancel_exclusive_starts(ev.change)
         self.proposer.propose_for_client(ev.proposal, (ev.change,), ev.force)
 
-    def on_fence_acked(self, ev: events.FenceAcked) -> None:
+    def on_manual_fence_ack(self, ev: events.FenceAcked) -> None:
         """Pass on an administrator's word that a node is dead, for its known incarnations only."""
         writer, stored = self.known_writer(), self.stable_state
         known = stored.running_incarnations.union(

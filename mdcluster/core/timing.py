@@ -24,13 +24,13 @@ CLOCK_TICK_MS = 1
 ELECTION_SPREAD_MIN_MS = 100
 """The smallest range of election timeouts. It is enough for an election on a LAN, with fsync."""
 
-WATCHDOG_PERIODS = 3
+WATCHDOG_TIMEOUTS_TO_RESET = 3
 """Up to this many watchdog timeouts pass between a node's last permitted feed and its reset."""
 
-FEED_INTERVAL_MAX_MS = 500
+WATCHDOG_FEED_MAX_MS = 500
 """Feeding at least this often leaves a paused daemon nearly the whole watchdog timeout."""
 
-WATCHDOG_STEP_MS = 1000
+WATCHDOG_RESOLUTION_MS = 1000
 """Linux sets a watchdog in whole seconds (WDIOC_SETTIMEOUT, Documentation/watchdog)."""
 
 
@@ -125,19 +125,19 @@ class Timing:
         """
         if self.watchdog_ms == 0:
             return None
-        silent_ms = self.io_lease_ms + self.grace_ms + WATCHDOG_PERIODS * self.watchdog_ms
+        silent_ms = self.io_lease_ms + self.grace_ms + WATCHDOG_TIMEOUTS_TO_RESET * self.watchdog_ms
         return self.on_any_clock(silent_ms + self.device_timeout_ms)
 
     @property
     def watchdog_reset_ms(self) -> int:
         """How long until the watchdog has reset a silent host. Its last writes may land later."""
         return self.on_any_clock(
-            self.io_lease_ms + self.grace_ms + WATCHDOG_PERIODS * self.watchdog_ms
+            self.io_lease_ms + self.grace_ms + WATCHDOG_TIMEOUTS_TO_RESET * self.watchdog_ms
         )
 
     @property
     def watchdog_feed_ms(self) -> int:
-        return min(self.watchdog_ms // 4, FEED_INTERVAL_MAX_MS)
+        return min(self.watchdog_ms // 4, WATCHDOG_FEED_MAX_MS)
 
     @property
     def write_settle_ms(self) -> int:
@@ -183,7 +183,7 @@ _LIMITS: dict[str, tuple[int, int]] = {
 _DEFAULT_LIMITS = (1, 60 * _MINUTE_MS)
 
 
-def limits(field: str) -> tuple[int, int]:
+def allowed_range(field: str) -> tuple[int, int]:
     return _LIMITS.get(field, _DEFAULT_LIMITS)
 
 
@@ -370,8 +370,8 @@ RULES: tuple[TimingRule, ...] = (
     ),
     TimingRule(
         "watchdog in whole seconds",
-        f"watchdog_ms modulo {WATCHDOG_STEP_MS}",
-        lambda t: t.watchdog_ms % WATCHDOG_STEP_MS,
+        f"watchdog_ms modulo {WATCHDOG_RESOLUTION_MS}",
+        lambda t: t.watchdog_ms % WATCHDOG_RESOLUTION_MS,
         "0",
         lambda t: 0,
         "Linux sets watchdogs in whole seconds; a rounded value would break the fencing time.",
@@ -439,9 +439,9 @@ def violations(timing: Timing) -> list[str]:
     ]
 
 
-def proof(timing: Timing) -> list[str]:
+def safety_proof_text(timing: Timing) -> list[str]:
     """Return the safety argument for these timings as readable text, one line per step."""
-    low, high = limits("drift_ppm")
+    low, high = allowed_range("drift_ppm")
     if not low <= timing.drift_ppm <= high:
         return _out_of_limits(timing)
     fence_ms = timing.watchdog_fence_ms
@@ -454,7 +454,7 @@ def proof(timing: Timing) -> list[str]:
         f"io_lease_usable_ms = {timing.io_lease_usable_ms}: io_lease_ms minus drift.",
         "watchdog_fence_ms: none, there is no watchdog; a silent node needs another fencing method."
         if fence_ms is None
-        else f"watchdog_fence_ms = {fence_ms}: io_lease_ms + grace_ms + {WATCHDOG_PERIODS} x "
+        else f"watchdog_fence_ms = {fence_ms}: io_lease_ms + grace_ms + {WATCHDOG_TIMEOUTS_TO_RESET} x "
         "watchdog_ms (a late keepalive, the kernel's keepalive at process exit, the reset) + "
         "device_timeout_ms, plus drift of both clocks, since the node's last request.",
         f"landed_ms = {timing.write_settle_ms}: device_timeout_ms plus drift; the time for which a "
@@ -492,11 +492,11 @@ def vote_delay_ms(timing: Timing, lease_before_ms: int) -> int:
 def suggest_fixes(rule: TimingRule, timing: Timing) -> list[tuple[str, int]]:
     """Return (field, nearest value) pairs, each of which alone would fix the broken rule."""
     changes = [
-        (name, _nearest_valid_value(rule, timing, name, limits(name)[1]))
+        (name, _nearest_valid_value(rule, timing, name, allowed_range(name)[1]))
         for name in rule.fields_to_raise
     ]
     changes += [
-        (name, _nearest_valid_value(rule, timing, name, limits(name)[0]))
+        (name, _nearest_valid_value(rule, timing, name, allowed_range(name)[0]))
         for name in rule.fields_to_lower
     ]
     return [(name, value) for name, value in changes if value is not None]
@@ -506,8 +506,8 @@ def _nearest_valid_value(rule: TimingRule, timing: Timing, name: str, limit: int
     """Return the nearest value of field `name`, towards `limit`, that meets the rule, or None."""
     bad, good = int(getattr(timing, name)), limit
     if rule.name == "watchdog in whole seconds":
-        step_ms = bad // WATCHDOG_STEP_MS * WATCHDOG_STEP_MS
-        return step_ms if limit < bad else min(step_ms + WATCHDOG_STEP_MS, limit)
+        step_ms = bad // WATCHDOG_RESOLUTION_MS * WATCHDOG_RESOLUTION_MS
+        return step_ms if limit < bad else min(step_ms + WATCHDOG_RESOLUTION_MS, limit)
     if not rule.is_satisfied(replace(timing, **{name: good})):
         return None
     while abs(good - bad) > 1:
@@ -531,7 +531,7 @@ def _fix_text(rule: TimingRule, timing: Timing) -> str:
 def _out_of_limits(timing: Timing) -> list[str]:
     found = []
     for field in fields(timing):
-        value, (low, high) = getattr(timing, field.name), limits(field.name)
+        value, (low, high) = getattr(timing, field.name), allowed_range(field.name)
         if not low <= value <= high:
             found.append(f"{field.name} = {value}: expected {low} to {high}")
     return found

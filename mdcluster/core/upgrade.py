@@ -15,12 +15,12 @@ from dataclasses import replace
 
 from mdcluster.core.env import Env
 from mdcluster.core.events import PeerUp, TimingChanged
-from mdcluster.core.joint_timing import committed_values, effective_timing, with_values
+from mdcluster.core.joint_timing import committed_values, effective_timing, with_committed_values
 from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.messages import NodeProfile
 from mdcluster.core.model.changes import Change, Reconfigure
 from mdcluster.core.model.cluster import ClusterState, Entry
-from mdcluster.core.model.features import FIRST_LEVEL, LEVEL, required_level
+from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL, required_level
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.model.waits import Wait, WaitCause
@@ -31,13 +31,13 @@ from mdcluster.core.timing import Timing
 TIMER = "profile"
 
 
-def level_refusal(
+def why_needs_upgrade(
     changes: tuple[Change, ...],
     cluster: ClusterState,
     behind: Callable[[int], list[str]] = lambda _: [],
 ) -> str:
     """Return why the feature level forbids `changes`, or ''. `behind` names the outdated nodes."""
-    if cluster.level >= LEVEL or not cluster.uuid:
+    if cluster.level >= MAX_FEATURE_LEVEL or not cluster.uuid:
         return ""
     level = required_level(tuple(x for x in changes if not isinstance(x, Reconfigure)))
     if level <= cluster.level:
@@ -58,40 +58,40 @@ class Upgrade:
         self._connections = connections
         self._local_timing = env.timing  # these timings apply until the cluster commits its own
         self.configured_timing = committed_values(env.config.configured_timing or env.timing)
-        self._version = env.config.version
-        self.resetting_timing = env.config.reset_timing
-        self.levels: dict[NodeId, int] = {env.me.node: LEVEL}
-        self.profiles: dict[NodeId, NodeProfile] = {env.me.node: self._profile()}
+        self._program_version = env.config.version
+        self.overrides_committed_timing = env.config.reset_timing
+        self.feature_levels: dict[NodeId, int] = {env.me.node: MAX_FEATURE_LEVEL}
+        self.profiles: dict[NodeId, NodeProfile] = {env.me.node: self._own_profile()}
         self._adopt_timing()
 
     def on_peer_up(self, ev: PeerUp) -> None:
-        self.levels[ev.incarnation.node] = ev.level
+        self.feature_levels[ev.incarnation.node] = ev.level
         self.profiles.pop(ev.incarnation.node, None)
-        self._env.send(ev.incarnation.node, self._profile(), urgent=True)
+        self._env.send(ev.incarnation.node, self._own_profile(), urgent=True)
 
     def on_profile(self, sender: Incarnation, msg: NodeProfile) -> None:
         self.profiles[sender.node] = msg
 
     def on_timing_changed(self, ev: TimingChanged) -> None:
-        if not self.resetting_timing:
+        if not self.overrides_committed_timing:
             self.configured_timing = committed_values(ev.timing)
-            self.profiles[self._env.me.node] = self._profile()
-            self.announce()
+            self.profiles[self._env.me.node] = self._own_profile()
+            self.send_profile()
 
-    def _profile(self) -> NodeProfile:
-        return NodeProfile(0, self._version, self.configured_timing)
+    def _own_profile(self) -> NodeProfile:
+        return NodeProfile(0, self._program_version, self.configured_timing)
 
-    def announce(self) -> None:
+    def send_profile(self) -> None:
         for peer in sorted(self._connections.up):
-            self._env.send(peer, self._profile(), urgent=True)
-        self._announce_again()
+            self._env.send(peer, self._own_profile(), urgent=True)
+        self._schedule_profile_resend()
 
-    def _announce_again(self) -> None:
+    def _schedule_profile_resend(self) -> None:
         """Schedule resending this node's configured timings, unless they are already in force."""
         if self._stable_state.cluster.timing not in ((), self.configured_timing):
             self._env.set_timer_in((TIMER,), self._env.timing.retry_max_ms)
 
-    def on_cluster(self) -> None:
+    def on_cluster_stored(self) -> None:
         election, before = self._election, self._env.timing
         granted_ms = election.lease_until_ms
         self._adopt_timing()
@@ -103,23 +103,24 @@ class Upgrade:
     def _adopt_timing(self) -> None:
         cluster = self._stable_state.cluster
         if cluster.timing in ((), self.configured_timing) and not cluster.next_timing:
-            self.resetting_timing = False
-        if not self.resetting_timing:
+            self.overrides_committed_timing = False
+        if not self.overrides_committed_timing:
             self._env.timing = self.committed_timing
-        self._announce_again()
+        self._schedule_profile_resend()
 
     @property
     def committed_timing(self) -> Timing:
         return effective_timing(self._stable_state.cluster, self._local_timing)
 
     @property
-    def base_timing(self) -> Timing:
+    def timing_before_change(self) -> Timing:
         """The committed timings, ignoring any change in progress. A new peer must match them."""
-        return with_values(
-            self._local_timing, () if self.resetting_timing else self._stable_state.cluster.timing
+        return with_committed_values(
+            self._local_timing,
+            () if self.overrides_committed_timing else self._stable_state.cluster.timing,
         )
 
-    def participants(self) -> dict[NodeId, str]:
+    def voters_and_array_users(self) -> dict[NodeId, str]:
         """Return the names of all voters and of all nodes that run an array, by node ID."""
         stable_state = self._stable_state
         running_nodes = {
@@ -132,28 +133,30 @@ class Upgrade:
     def nodes_below_level(self, level: int) -> list[str]:
         """Return the names of the nodes that do not support `level` or are not connected."""
         present = {n: self._env.name_of(n) for n in (*self._connections.up, self._env.me.node)}
-        names = {name for n, name in present.items() if self.levels[n] < level}
-        names |= {name for n, name in self.participants().items() if n not in present}
+        names = {name for n, name in present.items() if self.feature_levels[n] < level}
+        names |= {name for n, name in self.voters_and_array_users().items() if n not in present}
         names |= {x.name for x in self._env.config.node_specs if x.spectator} - set(
             present.values()
         )
         return sorted(names)
 
     def refusal(self, changes: tuple[Change, ...], cluster: ClusterState) -> str:
-        return level_refusal(changes, cluster, self.nodes_below_level)
+        return why_needs_upgrade(changes, cluster, self.nodes_below_level)
 
     def nodes_with_other_timing(self) -> list[str]:
         agree = {
             n for n, profile in self.profiles.items() if profile.timing == self.configured_timing
         }
         agree &= {*self._connections.up, self._env.me.node}
-        return sorted(name for n, name in self.participants().items() if n not in agree)
+        return sorted(name for n, name in self.voters_and_array_users().items() if n not in agree)
 
     def waiting(self) -> list[Wait]:
         cluster = self._stable_state.cluster
         if cluster.next_timing:
             present = {*self._connections.up, self._env.me.node}
-            names = sorted(name for n, name in self.participants().items() if n not in present)
+            names = sorted(
+                name for n, name in self.voters_and_array_users().items() if n not in present
+            )
             text = "the cluster is changing its timings"
             ends = "every voter has stored them and the old leases have expired"
         elif cluster.timing not in ((), self.configured_timing):
@@ -165,10 +168,10 @@ class Upgrade:
         text += f"; waiting for {', '.join(names)}" if names else ""
         return [Wait(CLUSTER_KEY, WaitCause.TIMING, text, tuple(names), ends)]
 
-    def bootstrap(self, entry: Entry) -> Entry:
+    def with_initial_level(self, entry: Entry) -> Entry:
         """Give the first cluster entry the highest feature level that all known nodes support."""
-        level = min(self.levels.values())
-        if level == FIRST_LEVEL or not isinstance(entry.state, ClusterState):
+        level = min(self.feature_levels.values())
+        if level == FIRST_FEATURE_LEVEL or not isinstance(entry.state, ClusterState):
             return entry
         state = replace(entry.state, level=level, timing=committed_values(self._local_timing))
         return replace(entry, state=state)

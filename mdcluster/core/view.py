@@ -5,11 +5,11 @@ from typing import Protocol
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
-from mdcluster.core.model.features import LEVEL
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, CommitVersion, Incarnation, NodeId
 from mdcluster.core.model.waits import Wait
 from mdcluster.core.quorum.reconfigure import WitnessSetup
-from mdcluster.core.why import Parts, waits
+from mdcluster.core.why import NodeComponents, waits
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,11 +43,11 @@ class NodeView:
     silent: frozenset[Incarnation] = frozenset()  # unreachable peers, which may not be serving I/O
 
 
-class ViewedParts(Parts, Protocol):
+class ViewableNode(NodeComponents, Protocol):
     witness_setup: WitnessSetup
 
 
-def view_of(node: ViewedParts, *, with_waits: bool = True) -> NodeView:
+def view_of(node: ViewableNode, *, with_waits: bool = True) -> NodeView:
     """Copy the node's state between two steps. `with_waits` costs O(arrays * nodes)."""
     stable_state, replica, election = node.stable_state, node.replica, node.election
     jobs = node.term.syncs.jobs if node.term else {}
@@ -65,7 +65,7 @@ def view_of(node: ViewedParts, *, with_waits: bool = True) -> NodeView:
         cluster=stable_state.cluster,
         entries=tuple(stable_state.entries[k] for k in sorted(stable_state.entries)),
         applied=tuple(sorted(replica.applied.items())),
-        unblocked=tuple(sorted(replica.unblocked.items())),
+        unblocked=tuple(sorted(replica.unblocked_versions.items())),
         states=tuple(
             replica.states[k] for k in sorted(replica.states) if replica.accepts_commits(k)
         ),
@@ -75,13 +75,13 @@ def view_of(node: ViewedParts, *, with_waits: bool = True) -> NodeView:
         waiting=tuple(waits(node)) if with_waits else (),
         names=tuple(sorted(node.env.names.items())),
         up=frozenset(node.connections.up),
-        witness_usable=node.witness.shows_writer_heartbeats,
+        witness_usable=node.witness.sees_writer_heartbeats,
         witness_warning=node.witness_setup.warning,
         waived=node.waiver.peer,
         silent=frozenset(filter(node.liveness.is_silent, others)),
-        levels=tuple(node.upgrade.levels.items()),
+        levels=tuple(node.upgrade.feature_levels.items()),
         versions=tuple((n, profile.version) for n, profile in node.upgrade.profiles.items()),
-        to_upgrade=tuple(node.upgrade.nodes_below_level(LEVEL))
-        if stable_state.cluster.level < LEVEL
+        to_upgrade=tuple(node.upgrade.nodes_below_level(MAX_FEATURE_LEVEL))
+        if stable_state.cluster.level < MAX_FEATURE_LEVEL
         else (),
     )

@@ -21,13 +21,13 @@ from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.explain import shortfall
 from mdcluster.core.quorum.stable_state import StableState
-from mdcluster.core.quorum.waiver import Waiver
+from mdcluster.core.quorum.waiver import DeadPeerWaiver
 from mdcluster.core.quorum.witness import WitnessVoter
-from mdcluster.core.rules.cluster.capacity import voter_problem
+from mdcluster.core.rules.cluster.capacity import voter_limit_refusal
 from mdcluster.core.upgrade import Upgrade
 
 
-class Parts(Protocol):
+class NodeComponents(Protocol):
     """The components of a `Node` from which waits are collected."""
 
     env: Env
@@ -41,7 +41,7 @@ class Parts(Protocol):
     departures: Departures
     read_leases: ReadLeases
     witness: WitnessVoter
-    waiver: Waiver
+    waiver: DeadPeerWaiver
     term: WriterTerm | None
 
     @property
@@ -51,7 +51,7 @@ class Parts(Protocol):
     def known_writer(self) -> NodeId | None: ...
 
 
-def waits(node: Parts) -> list[Wait]:
+def waits(node: NodeComponents) -> list[Wait]:
     out = node.term.waiting() if node.term else []
     out += [*node.departures.waiting(), *node.liveness.waiting()]
     writer, me = node.known_writer(), (node.env.name,)
@@ -59,8 +59,8 @@ def waits(node: Parts) -> list[Wait]:
     if why := node.io_lease.reboot_reason:
         out.append(Wait(CLUSTER_KEY, WaitCause.HUNG, why, me, "the host has restarted"))
     elif writer is None:
-        out.append(no_writer(node))
-    out.extend(_without_vote(node))
+        out.append(no_writer_wait(node))
+    out.extend(_changed_identity_waits(node))
     out.extend(_clusterips_differs(node))
     out.extend(_too_many_voters(node))
     out.extend(_stuck_windows(node, by))
@@ -68,11 +68,11 @@ def waits(node: Parts) -> list[Wait]:
     out.extend(node.upgrade.waiting())
     out.extend(node.read_leases.waiting())
     if writer not in (None, node.env.me.node):
-        out.extend(_not_running_here(node, *by))
+        out.extend(_not_running_waits(node, *by))
     if node.io_lease.all_suspended and node.replica.states and node.role != "spectator":
         text = "all writes are suspended: this node's I/O lease has expired"
         out.append(Wait(node.env.me.node, WaitCause.LEASE, text, by, "the writer renews the lease"))
-    for array in node.replica.catching_up:
+    for array in node.replica.arrays_catching_up:
         text = "writes are suspended while the restarted daemon catches up"
         ends = "this node has applied the latest commit"
         out.append(Wait(array, WaitCause.CATCHING_UP, text, by, ends))
@@ -83,11 +83,11 @@ def waits(node: Parts) -> list[Wait]:
     return out
 
 
-def no_writer(node: Parts) -> Wait:
-    return Wait(CLUSTER_KEY, WaitCause.WRITER, *_no_writer(node))
+def no_writer_wait(node: NodeComponents) -> Wait:
+    return Wait(CLUSTER_KEY, WaitCause.WRITER, *_why_no_writer(node))
 
 
-def _no_writer(node: Parts) -> tuple[str, tuple[str, ...], str]:
+def _why_no_writer(node: NodeComponents) -> tuple[str, tuple[str, ...], str]:
     """Return why there is no writer, the nodes responsible, and what would end the wait."""
     env, cluster = node.env, node.stable_state.cluster
     if node.election.ineligible_reason:
@@ -111,7 +111,7 @@ def _no_writer(node: Parts) -> tuple[str, tuple[str, ...], str]:
         text = (
             f"no quorum: {there} of {len(bound)} voters reachable; unreachable: {', '.join(gone)}"
         )
-        ends = Hint(f"{short.hosts} more voter(s) can be reached", short.ends)
+        ends = Hint(f"{short.missing_hosts} more voter(s) can be reached", short.remedy)
         return text + short.cause, gone, ends
     if node.role == "spectator":
         text = "this spectator hears no writer: it is unreachable, or an election is in progress"
@@ -119,7 +119,7 @@ def _no_writer(node: Parts) -> tuple[str, tuple[str, ...], str]:
     return "an election is in progress", (), "a writer is elected"
 
 
-def _without_vote(node: Parts) -> Iterator[Wait]:
+def _changed_identity_waits(node: NodeComponents) -> Iterator[Wait]:
     """Yield a wait for each node with a voter's name but a new UUID, as after a reinstallation."""
     cluster = node.stable_state.cluster
     for other in sorted(node.connections.up | {node.env.me.node}):
@@ -132,7 +132,7 @@ def _without_vote(node: Parts) -> Iterator[Wait]:
         yield Wait(other, WaitCause.VOTE, text, (name,), ends)
 
 
-def _clusterips_differs(node: Parts) -> Iterator[Wait]:
+def _clusterips_differs(node: NodeComponents) -> Iterator[Wait]:
     """Yield a wait if clusterips differs between nodes, which delays changes of the voters."""
     if node.term is None:
         return
@@ -148,20 +148,22 @@ def _clusterips_differs(node: Parts) -> Iterator[Wait]:
         yield Wait(CLUSTER_KEY, WaitCause.CLUSTERIPS, text, others, ends)
 
 
-def _too_many_voters(node: Parts) -> Iterator[Wait]:
+def _too_many_voters(node: NodeComponents) -> Iterator[Wait]:
     cluster = node.stable_state.cluster
     new = tuple(
         x.name
         for x in node.env.config.node_specs
         if not x.spectator and cluster.voter_named(x.name) is None
     )
-    if new and (why := voter_problem(len(cluster.voters) + 1, len(node.stable_state.entries) - 1)):
+    if new and (
+        why := voter_limit_refusal(len(cluster.voters) + 1, len(node.stable_state.entries) - 1)
+    ):
         text = f"cannot add {', '.join(new)}: {why}"
         ends = "the cluster has room for another voter"
         yield Wait(CLUSTER_KEY, WaitCause.CLUSTERIPS, text, new, ends)
 
 
-def _not_running_here(node: Parts, writer: str) -> Iterator[Wait]:
+def _not_running_waits(node: NodeComponents, writer: str) -> Iterator[Wait]:
     me, left = node.env.me, node.departures.left
     if node.stable_state.cluster.voter(me.node) is None:
         return
@@ -173,9 +175,9 @@ def _not_running_here(node: Parts, writer: str) -> Iterator[Wait]:
             yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (node.env.name,), ends)
 
 
-def _stuck_windows(node: Parts, writer: tuple[str, ...]) -> Iterator[Wait]:
+def _stuck_windows(node: NodeComponents, writer: tuple[str, ...]) -> Iterator[Wait]:
     """Yield a wait for each stuck resync window. A moving window delays writes only briefly."""
-    for array, lo, hi, age_ms in node.suspensions.suspended():
+    for array, lo, hi, age_ms in node.suspensions.suspended_ranges():
         state = node.stable_state.array(array)
         if state is None or age_ms <= node.env.timing.suspect_ms:
             continue
@@ -190,7 +192,7 @@ def _stuck_windows(node: Parts, writer: tuple[str, ...]) -> Iterator[Wait]:
         yield Wait(array, WaitCause.SUSPENDED, text, names or writer, ends, age_ms)
 
 
-def _blocked_writes(node: Parts, writer: tuple[str, ...]) -> Iterator[Wait]:
+def _blocked_writes(node: NodeComponents, writer: tuple[str, ...]) -> Iterator[Wait]:
     for array, age_ms in node.replica.blocked_arrays():
         if age_ms > node.env.timing.suspect_ms:
             text = f"writes on {node.env.name} wait after a start or a member's failure"

@@ -42,12 +42,12 @@ from mdcluster.write_gate import boottime_ms
 
 BACKOFF_MIN_MS = 2_000
 BACKOFF_MAX_MS = 60_000
-INCARNATIONS_MAX = 256
-TIMEOUTS_PER_ATTEMPT = 3
+REMEMBERED_INCARNATIONS_MAX = 256
+AGENT_TIMEOUTS_PER_FENCE = 3
 """A fence attempt gets three agent timeouts: for the power-off, status polling and a last poll."""
 KILL_TIMEOUT_S = 5.0
 """The extra time that a fence attempt gets for killing a hung agent and its child processes."""
-SETTLE_AFTER_ANSWER_MS = 2_000
+SILENCE_AFTER_POWER_OFF_MS = 2_000
 """The least wait after a power-off during which the node still sent messages, to see them stop."""
 
 
@@ -91,12 +91,12 @@ class AgentFence:
         self._delay_ends_ms: dict[tuple[Incarnation, int], int] = {}
         self._power_offs: dict[Incarnation, _PowerOff] = {}
         self._failed_attempts: dict[Incarnation, _FailedAttempt] = {}
-        self._powering_on: dict[str, asyncio.Task[RunResult]] = {}
+        self._power_on_tasks: dict[str, asyncio.Task[RunResult]] = {}
 
     @property
     def deadline_s(self) -> float:
         run_s = max(map(self._run_deadline_s, self._agent.nodes), default=0)
-        return max(TIMEOUTS_PER_ATTEMPT * run_s, METADATA_TIMEOUT_S) + KILL_TIMEOUT_S
+        return max(AGENT_TIMEOUTS_PER_FENCE * run_s, METADATA_TIMEOUT_S) + KILL_TIMEOUT_S
 
     def _run_deadline_s(self, name: str) -> float:
         return (self._metadata or AgentMetadata()).deadline_ms(self._agent, name) / 1000
@@ -107,7 +107,7 @@ class AgentFence:
             self._metadata = await read_metadata(self._agent.command) or self._metadata
         return self._metadata
 
-    def inherit(self, old: "AgentFence") -> None:
+    def copy_state_from(self, old: "AgentFence") -> None:
         """After a settings reload, copy `old`'s agent metadata and still valid power statuses."""
         before, now = old._agent, self._agent
         same = {
@@ -117,7 +117,7 @@ class AgentFence:
             self._metadata = old._metadata
             if old._monitor is not None:
                 self._monitor = AgentMonitor(self.status, tuple, int, self._clock_ms)
-                self._monitor.inherit(old._monitor, same)
+                self._monitor.copy_results_from(old._monitor, same)
 
     async def monitor(
         self, connected: Callable[[], Collection[str]], term: Callable[[], int]
@@ -130,11 +130,11 @@ class AgentFence:
                 self.status, lambda: self._agent.nodes.keys() & connected(), term, self._clock_ms
             )
             if inherited is not None:
-                self._monitor.inherit(inherited, self._agent.nodes)
+                self._monitor.copy_results_from(inherited, self._agent.nodes)
             await self._monitor.run()
 
     async def status(self, name: str) -> RunResult:
-        return await self._run(name, "status")
+        return await self._run_agent(name, "status")
 
     async def fence(self, ask: Fence) -> Confirmed | NotConfirmed:
         if self._heard_since_power_off(ask):
@@ -150,7 +150,9 @@ class AgentFence:
         _evict_oldest(self._power_offs)
         self._power_offs[ask.incarnation] = _PowerOff(self._clock_ms(), ask.last_request_ms)
         if self._agent.action == "reboot":  # The fence is valid even if the power-on fails.
-            self._powering_on[ask.name] = asyncio.create_task(self._run_logged(ask.name, "on"))
+            self._power_on_tasks[ask.name] = asyncio.create_task(
+                self._run_agent_logged(ask.name, "on")
+            )
         return self._confirm_when_settled(ask)
 
     def _heard_since_power_off(self, request: Fence) -> bool:
@@ -198,9 +200,9 @@ class AgentFence:
             return NotConfirmed(f"{command.name} is about to run", 1)
         if refusal := self._metadata.why_unusable(self._agent):
             return NotConfirmed(refusal)
-        if self._monitor is None or not self._monitor.distrusts(request):
+        if self._monitor is None or not self._monitor.distrusts_agent(request):
             return None
-        if (await self._run_logged(request.name, "status")).code == STATUS_ON:
+        if (await self._run_agent_logged(request.name, "status")).code == STATUS_ON:
             self._monitor.forget(request.name)
             return NotConfirmed(f"{command.name} is about to run", 1)
         why = (
@@ -212,7 +214,9 @@ class AgentFence:
         off = self._power_offs[request.incarnation]
         answered = off.last_request_ms < request.last_request_ms <= off.at_ms
         left_ms = (
-            off.at_ms + max(self._settle_ms(), SETTLE_AFTER_ANSWER_MS * answered) - self._clock_ms()
+            off.at_ms
+            + max(self._settle_ms(), SILENCE_AFTER_POWER_OFF_MS * answered)
+            - self._clock_ms()
         )
         if left_ms > 0:
             return NotConfirmed(
@@ -235,7 +239,7 @@ class AgentFence:
     async def _switch_off(self, name: str) -> str:
         """Power the host off. Return '' if that is confirmed, or else an error message."""
         command = self._agent.command
-        off = await self._run_logged(name, "off")
+        off = await self._run_agent_logged(name, "off")
         if off.code != 0:
             return f"{command.name} could not switch {name} off: {off.summary}"
         status = await self._poll_until_off(name) if self._agent.verify else None
@@ -250,18 +254,18 @@ class AgentFence:
             stop=stop_after_delay(self._run_deadline_s(name)),
             retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
         )
-        result: RunResult = await retrying(self._run_logged, name, "status")
+        result: RunResult = await retrying(self._run_agent_logged, name, "status")
         return result
 
-    async def _run_logged(self, name: str, action: str) -> RunResult:
+    async def _run_agent_logged(self, name: str, action: str) -> RunResult:
         result = RunResult(None, "cancelled")
         try:
-            result = await self._run(name, action)
+            result = await self._run_agent(name, action)
             return result
         finally:
             self._observer.command_finished(name, self._agent.command.name, action, result.summary)
 
-    async def _run(self, name: str, action: str) -> RunResult:
+    async def _run_agent(self, name: str, action: str) -> RunResult:
         command = self._agent.command
         options = (self._metadata or AgentMetadata()).without_unset_flags(
             self._agent.options_of(name)
@@ -278,5 +282,5 @@ class AgentFence:
 
 
 def _evict_oldest(memory: dict[Any, Any]) -> None:
-    if len(memory) >= INCARNATIONS_MAX:
+    if len(memory) >= REMEMBERED_INCARNATIONS_MAX:
         del memory[next(iter(memory))]

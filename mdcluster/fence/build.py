@@ -48,7 +48,7 @@ def settle_ms(settings: Settings) -> int:
     return settings.timing.on_any_clock(agent.settle_ms) if agent.settle_ms else 0
 
 
-def check_names(settings: Settings, names: Iterable[str]) -> None:
+def check_agent_node_names(settings: Settings, names: Iterable[str]) -> None:
     known = sorted(names)
     for name in settings.fence.agent.nodes if settings.fence.agent is not None else ():
         if name not in known:

@@ -13,7 +13,7 @@ from mdcluster.config.fencing import AgentSettings
 from mdcluster.config.settings import Settings
 from mdcluster.fence.agent_metadata import AgentMetadata, read_metadata
 from mdcluster.fence.pr_commands import Lun, ReservationError
-from mdcluster.fence.registrations import listed_devices
+from mdcluster.fence.registrations import devices_matching
 
 SECRET_OPTION_PATTERN = re.compile(
     r"(passw(or)?d|secret([_-]key)?|token|api[_-]?key|community|hexadecimal_kg)$"
@@ -63,9 +63,9 @@ def timeout_warnings(settings: Settings, members: Collection[str]) -> Iterator[s
 
 def reservation_warnings(patterns: Collection[str], members: Collection[str]) -> Iterator[str]:
     for pattern in patterns:
-        if not listed_devices([pattern]):
+        if not devices_matching([pattern]):
             yield f"[fence] reservations: no device matches {pattern}"
-    listed = listed_devices(patterns)
+    listed = devices_matching(patterns)
     for path in listed.values():
         try:
             Lun(path).check_support()

@@ -11,13 +11,13 @@ from mdcluster.fence.stall import power_off_ms
 TOKEN_MS = 3_000
 TOKEN_COEFFICIENT_MS = 650
 """corosync adds this time to its token timeout for each node beyond two (corosync.conf(5))."""
-CONSENSUS_PER_TOKEN = 1.2
+CONSENSUS_TO_TOKEN_RATIO = 1.2
 _TIE_BREAKER = re.compile(r"^\s*(?:(?:two_node|auto_tie_breaker)\s*:\s*1\b|device\s*\{)", re.M)
 _DLM_FENCING_OFF = re.compile(r"(?:enable_fencing[= ]\s*|(?<![\w-])-f\s*)0\b")
 
 
 def corosync_warnings(settings: Settings, voters: int, root: Path) -> Iterator[str]:
-    conf = _read(root, "etc/corosync/corosync.conf")
+    conf = _read_config(root, "etc/corosync/corosync.conf")
     nodes = len(re.findall(r"^\s*node\s*\{", conf, re.M))
     if nodes < 2:  # corosync is not installed, or still has its packaged example configuration.
         return
@@ -34,10 +34,10 @@ def corosync_warnings(settings: Settings, voters: int, root: Path) -> Iterator[s
             f"reads are pinned; raise it above timing.suspect_ms = {settings.timing.suspect_ms}"
         )
     if nodes % 2 == 0 and _TIE_BREAKER.search(conf):
-        consensus_ms = _config_number(conf, "consensus", round(token_ms * CONSENSUS_PER_TOKEN))
-        yield from _tie_warnings(token_ms + consensus_ms, power_off_ms(settings))
+        consensus_ms = _config_number(conf, "consensus", round(token_ms * CONSENSUS_TO_TOKEN_RATIO))
+        yield from _tie_breaker_warnings(token_ms + consensus_ms, power_off_ms(settings))
     if _DLM_FENCING_OFF.search(
-        _read(root, "etc/dlm/dlm.conf", "etc/default/dlm", "etc/sysconfig/dlm")
+        _read_config(root, "etc/dlm/dlm.conf", "etc/default/dlm", "etc/sysconfig/dlm")
     ):
         yield (
             "the DLM's fencing is switched off, so GFS2 and lvmlockd can take the locks of a host "
@@ -45,13 +45,13 @@ def corosync_warnings(settings: Settings, voters: int, root: Path) -> Iterator[s
         )
 
 
-def _tie_warnings(decides_ms: int, off_ms: int | None) -> Iterator[str]:
+def _tie_breaker_warnings(decides_ms: int, off_ms: int | None) -> Iterator[str]:
     """Warn if corosync, which ignores the witness, picks a side before mdcluster fences one."""
     risk = "if the network splits evenly, each side can fence the other"
     if off_ms is None:
         yield f"corosync has its own tie-breaker: {risk}; add a [fence] agent or watchdog"
     elif decides_ms < off_ms:
-        seconds = -(-off_ms // round(1000 * (1 + CONSENSUS_PER_TOKEN)))
+        seconds = -(-off_ms // round(1000 * (1 + CONSENSUS_TO_TOKEN_RATIO)))
         yield (
             f"corosync breaks a tie after {decides_ms / 1000:.0f} s, and mdcluster can take "
             f"{off_ms / 1000:.0f} s: {risk}; set token: {seconds}000 and no consensus in "
@@ -59,7 +59,7 @@ def _tie_warnings(decides_ms: int, off_ms: int | None) -> Iterator[str]:
         )
 
 
-def _read(root: Path, *files: str) -> str:
+def _read_config(root: Path, *files: str) -> str:
     text = ""
     for file in files:
         with suppress(OSError):

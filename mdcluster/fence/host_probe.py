@@ -10,10 +10,10 @@ CONNECT_TIMEOUT_S = 0.3
 
 async def host_answers(addresses: Iterable[Address]) -> bool:
     """Return whether any address accepts or refuses a connection. Either proves a live kernel."""
-    return any(await asyncio.gather(*map(_answers, addresses)))
+    return any(await asyncio.gather(*map(_address_answers, addresses)))
 
 
-async def _answers(address: Address) -> bool:
+async def _address_answers(address: Address) -> bool:
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             _, stream = await asyncio.open_connection(address.host, address.port)

@@ -35,13 +35,13 @@ class AgentMonitor:
 
     def __init__(
         self,
-        status: Callable[[str], Awaitable[RunResult]],
-        connected: Callable[[], Collection[str]],
+        query_status: Callable[[str], Awaitable[RunResult]],
+        connected_nodes: Callable[[], Collection[str]],
         term: Callable[[], int],
         clock_ms: Callable[[], int],
     ) -> None:
-        self._status = status
-        self._connected = connected
+        self._query_status = query_status
+        self._connected_nodes = connected_nodes
         self._term = term
         self._clock_ms = clock_ms
         self._results: dict[str, _StatusResult] = {}
@@ -53,19 +53,19 @@ class AgentMonitor:
 
     async def check(self) -> None:
         """Query each due node's power state, one at a time, as power switches allow few logins."""
-        for name in sorted(self._connected()):
+        for name in sorted(self._connected_nodes()):
             last = self._results.get(name)
-            if name in self._connected() and (last is None or self._is_due(last)):
-                await self._check(name, last)
+            if name in self._connected_nodes() and (last is None or self._is_check_due(last)):
+                await self._check_node(name, last)
 
-    def _is_due(self, last: _StatusResult) -> bool:
+    def _is_check_due(self, last: _StatusResult) -> bool:
         age_ms = self._clock_ms() - last.at_ms
         if last.code == STATUS_OFF and not last.proven_wrong:
             return age_ms >= RECHECK_OFF_MS or last.term != self._term()
         return last.code != STATUS_ON and age_ms >= RETRY_FAILED_MS
 
-    async def _check(self, name: str, last: _StatusResult | None) -> None:
-        status = await self._status(name)
+    async def _check_node(self, name: str, last: _StatusResult | None) -> None:
+        status = await self._query_status(name)
         now_ms = self._clock_ms()
         wrong = False
         if status.code != STATUS_ON and (last is None or last.code != status.code):
@@ -79,7 +79,7 @@ class AgentMonitor:
             wrong = last.proven_wrong or (twice and now_ms - last.at_ms >= RECHECK_OFF_MS)
         self._results[name] = _StatusResult(status.code, now_ms, self._term(), wrong)
 
-    def distrusts(self, request: Fence) -> bool:
+    def distrusts_agent(self, request: Fence) -> bool:
         last = self._results.get(request.name)
         if last is None:
             return False
@@ -87,7 +87,7 @@ class AgentMonitor:
         heard_since = last.term == self._term() and request.last_request_ms > last.at_ms
         return last.proven_wrong or (last.code == STATUS_OFF and heard_since)
 
-    def inherit(self, old: "AgentMonitor", names: Collection[str]) -> None:
+    def copy_results_from(self, old: "AgentMonitor", names: Collection[str]) -> None:
         self._results |= {name: one for name, one in old._results.items() if name in names}
 
     def forget(self, name: str) -> None:

@@ -12,7 +12,7 @@ Both methods use the clock of `Fence.last_request_ms`, which is this node's CLOC
 from collections.abc import Callable
 
 from mdcluster.core.effects import NEVER, Fence
-from mdcluster.core.timing import WATCHDOG_PERIODS, Timing
+from mdcluster.core.timing import WATCHDOG_TIMEOUTS_TO_RESET, Timing
 from mdcluster.fence.provider import Confirmed, NotConfirmed
 from mdcluster.write_gate import boottime_ms
 
@@ -51,7 +51,9 @@ def confirm_by_watchdog(timing: Timing, request: Fence, now_ms: int) -> Confirme
         return NotConfirmed("watchdog_ms is 0: there are no watchdogs")
     silent_ms, reset_ms = now_ms - request.last_request_ms, timing.watchdog_reset_ms
     if request.restart_ms > timing.watchdog_ms:
-        more_ms = timing.on_any_clock(WATCHDOG_PERIODS * (request.restart_ms - timing.watchdog_ms))
+        more_ms = timing.on_any_clock(
+            WATCHDOG_TIMEOUTS_TO_RESET * (request.restart_ms - timing.watchdog_ms)
+        )
         fence_ms, reset_ms = fence_ms + more_ms, reset_ms + more_ms
     if silent_ms < fence_ms:
         stopped = silent_ms >= reset_ms

@@ -23,7 +23,7 @@ from mdcluster import blockdev
 from mdcluster.core.model.ids import NodeId
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.pr_status import (
-    ATTEMPTS,
+    COMMAND_ATTEMPTS,
     ReservationStatus,
     nvme_lacks_all_registrants,
     nvme_status,
@@ -60,10 +60,10 @@ def key_of(node: NodeId) -> int:
 
 
 def _is_multipath(device: Path) -> bool:
-    return blockdev.attribute(device, "dm/uuid").startswith("mpath-")
+    return blockdev.read_attribute(device, "dm/uuid").startswith("mpath-")
 
 
-def _unflushed_cache_disks(device: Path) -> list[str]:
+def _hidden_write_back_disks(device: Path) -> list[str]:
     """Return the write-back disks below `device` if `device` itself claims to be write-through."""
     disks = (
         blockdev.disks_below(device) if blockdev.write_cache_mode(device) == "write through" else ()
@@ -82,14 +82,14 @@ class Lun:
     def instance_id(self) -> str:
         """An ID of the device that, unlike its device number, is not reused after its removal."""
         device = blockdev.sysfs_dir(self.path)
-        return f"{device.name}-{blockdev.attribute(device, 'diskseq')}" if device else ""
+        return f"{device.name}-{blockdev.read_attribute(device, 'diskseq')}" if device else ""
 
     @property
     def can_abort(self) -> bool:
         """Whether PREEMPT AND ABORT is safe. It can deadlock Linux's own SCSI target (LIO)."""
         device = blockdev.sysfs_dir(self.path)
         disks = blockdev.disks_below(device) if device else []
-        return all(blockdev.attribute(disk, "device/vendor") != LIO_VENDOR for disk in disks)
+        return all(blockdev.read_attribute(disk, "device/vendor") != LIO_VENDOR for disk in disks)
 
     def paths(self) -> list["Lun"]:
         """Return the I/O paths that are up, or all if none is. An NVMe disk counts as one path."""
@@ -101,7 +101,9 @@ class Lun:
             raise ReservationError(
                 f"{self.path}: a partition or logical volume cannot be reserved; use whole disks"
             )
-        up = [one for one in disks if blockdev.attribute(one, "device/state") in ("running", "")]
+        up = [
+            one for one in disks if blockdev.read_attribute(one, "device/state") in ("running", "")
+        ]
         return [self] if disks == [device] else [Lun(f"/dev/{one.name}") for one in up or disks]
 
     def _is_whole_disk(self, device: Path, disks: list[Path]) -> bool:
@@ -111,8 +113,8 @@ class Lun:
             return True
         if _is_multipath(device):
             return not any(device.glob("slaves/*/partition"))
-        size = blockdev.attribute(device, "size")
-        same_size = all(blockdev.attribute(disk, "size") == size for disk in disks)
+        size = blockdev.read_attribute(device, "size")
+        same_size = all(blockdev.read_attribute(disk, "size") == size for disk in disks)
         return same_size and (len(disks) == 1 or bool(blockdev.wwid(self.path)))
 
     @property
@@ -181,7 +183,7 @@ class Lun:
         if device is None:
             return
         for disk in blockdev.disks_below(device):
-            if blockdev.attribute(disk, "queue/write_cache") != "write back":
+            if blockdev.read_attribute(disk, "queue/write_cache") != "write back":
                 try:
                     for rescan in disk.glob("device/rescan"):
                         rescan.write_text("1")
@@ -191,16 +193,16 @@ class Lun:
     def update_map_cache_mode(self) -> None:
         """Reload a multipath map that is write-through although its paths are now write-back."""
         device = blockdev.sysfs_dir(self.path)
-        if device is None or not _unflushed_cache_disks(device):
+        if device is None or not _hidden_write_back_disks(device):
             return
         if _is_multipath(device):
             program = shutil.which("multipathd") or "/sbin/multipathd"
-            command = [program, "reload", "map", blockdev.attribute(device, "dm/name")]
+            command = [program, "reload", "map", blockdev.read_attribute(device, "dm/name")]
             with suppress(OSError, subprocess.SubprocessError):
                 subprocess.run(
                     command, capture_output=True, timeout=_MAP_RELOAD_TIMEOUT_S, check=False
                 )
-        if disks := _unflushed_cache_disks(device):
+        if disks := _hidden_write_back_disks(device):
             raise ReservationError(
                 f"{self.path} would not flush the write cache of {', '.join(disks)}; reload its "
                 "table (multipath -r), or set every path to write through (WRITE-CACHES.md)"
@@ -208,7 +210,7 @@ class Lun:
 
     def _command(self, request: int, argument: bytes) -> bool:
         with self._open() as fd:
-            for _ in range(ATTEMPTS):
+            for _ in range(COMMAND_ATTEMPTS):
                 status: int = fcntl.ioctl(fd, request, bytearray(argument))
                 if status == 0 or status & 0xFF in CONFLICT_STATUSES:
                     return status == 0

@@ -26,7 +26,7 @@ _NVME_IOCTL_ADMIN_CMD = 0xC0484E41
 _NVME_IDENTIFY = 0x06
 NVME_REPORT = 0x0E
 NVME_ALL_REGISTRANTS = 6
-ATTEMPTS = 4
+COMMAND_ATTEMPTS = 4
 """How often a command is tried, because each pending SCSI UNIT ATTENTION fails one command."""
 
 
@@ -39,7 +39,7 @@ class ReservationStatus(NamedTuple):
 
 
 def scsi_status(fd: int) -> ReservationStatus:
-    keys, reservation = (_reserve_in(fd, action) for action in (READ_KEYS, READ_RESERVATION))
+    keys, reservation = (_pr_in(fd, action) for action in (READ_KEYS, READ_RESERVATION))
     found = frozenset(key for (key,) in struct.iter_unpack(">Q", keys))
     kind = reservation[13] & 0x0F if reservation else 0
     return ReservationStatus(found, bool(reservation), kind == SCSI_ALL_REGISTRANTS)
@@ -48,7 +48,7 @@ def scsi_status(fd: int) -> ReservationStatus:
 def scsi_lacks_all_registrants(fd: int) -> bool:
     """Return whether REPORT CAPABILITIES (SPC-4) rules out Exclusive Access, All Registrants."""
     try:
-        capabilities = _reserve_in_with_header(fd, _REPORT_CAPABILITIES)
+        capabilities = _pr_in_with_header(fd, _REPORT_CAPABILITIES)
     except OSError:
         return False
     is_mask_valid, has_type = capabilities[3] & 0x80, capabilities[5] & 0x01
@@ -63,18 +63,18 @@ def nvme_lacks_all_registrants(fd: int) -> bool:
     return status == 0 and not data.raw[31] >> NVME_ALL_REGISTRANTS & 1
 
 
-def _reserve_in(fd: int, action: int) -> bytes:
+def _pr_in(fd: int, action: int) -> bytes:
     """Send PERSISTENT RESERVE IN, and return the response without its header."""
-    answer = _reserve_in_with_header(fd, action)
+    answer = _pr_in_with_header(fd, action)
     return answer[8 : 8 + int.from_bytes(answer[4:8])]
 
 
-def _reserve_in_with_header(fd: int, action: int) -> bytes:
+def _pr_in_with_header(fd: int, action: int) -> bytes:
     command = ctypes.create_string_buffer(struct.pack(">BB5xHx", 0x5E, action, RESPONSE_BYTES), 10)
     data = ctypes.create_string_buffer(RESPONSE_BYTES)
     where = ctypes.addressof(data), ctypes.addressof(command)
     fields = (ord("S"), SG_FROM_DEVICE, len(command), 0, 0, RESPONSE_BYTES, *where, *[0] * 14)
-    for _ in range(ATTEMPTS):
+    for _ in range(COMMAND_ATTEMPTS):
         header = bytearray(SG_HEADER.pack(*fields))
         fcntl.ioctl(fd, SG_IO, header)
         if not any(SG_HEADER.unpack(header)[index] for index in SG_STATUS_INDEXES):

@@ -26,7 +26,7 @@ from mdcluster.errors import MdclusterError
 from mdcluster.fence.provider import Confirmed, NotConfirmed
 
 DEADLINE_S = 2.0
-INCARNATIONS_MAX = 32
+LOCK_FILE_LINES_KEPT = 32
 _FILE_MAX_BYTES = 16 * 1024
 _INCARNATION_LINE = re.compile(rb"mdcluster-life 1 ([0-9a-f-]{36}) ([!-~]{1,64})\n")
 _NODE_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -135,7 +135,7 @@ def _evaluate_lock_file(fd: int, path: Path, incarnation: Incarnation) -> Confir
         return NotConfirmed(f"{path} is not a regular file")
     # Try the lock before reading: while this process holds it, no daemon can append to the file.
     free = _try_shared_lock(fd)
-    incarnations = [Incarnation(NodeId(node), boot_id) for node, boot_id in _incarnations(fd)]
+    incarnations = [Incarnation(NodeId(node), boot_id) for node, boot_id in _read_incarnations(fd)]
     if incarnation not in incarnations:
         return NotConfirmed(f"{path} does not name that incarnation of the node")
     if incarnation != incarnations[-1]:
@@ -145,20 +145,20 @@ def _evaluate_lock_file(fd: int, path: Path, incarnation: Incarnation) -> Confir
     return NotConfirmed(f"its process is alive and holds {path}; kill it, or wait until it answers")
 
 
-def _incarnations(fd: int) -> list[tuple[str, str]]:
+def _read_incarnations(fd: int) -> list[tuple[str, str]]:
     found = _INCARNATION_LINE.findall(os.pread(fd, _FILE_MAX_BYTES, 0))
     return [(node.decode(), boot_id.decode()) for node, boot_id in found]
 
 
 def _append_incarnation(fd: int, incarnation: Incarnation) -> None:
-    """Add `incarnation` to the lock file, which is trimmed to `INCARNATIONS_MAX` now and then."""
+    """Add `incarnation` to the lock file, which is trimmed to `LOCK_FILE_LINES_KEPT` now and then."""
     line = f"mdcluster-life 1 {incarnation.node} {incarnation.boot_id}\n".encode()
-    incarnations = _incarnations(fd)
-    if len(incarnations) < 2 * INCARNATIONS_MAX:
+    incarnations = _read_incarnations(fd)
+    if len(incarnations) < 2 * LOCK_FILE_LINES_KEPT:
         os.pwrite(fd, line, os.fstat(fd).st_size)
         return
     kept = b"".join(
-        f"mdcluster-life 1 {n} {b}\n".encode() for n, b in incarnations[-INCARNATIONS_MAX:]
+        f"mdcluster-life 1 {n} {b}\n".encode() for n, b in incarnations[-LOCK_FILE_LINES_KEPT:]
     )
     os.ftruncate(fd, 0)
     os.pwrite(fd, kept + line, 0)

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-INPUT_MAX = 4096
+INPUT_MAX_BYTES = 4096
 """The limit for standard input. PIPE_BUF bytes fit into a pipe before the program reads them."""
-OUTPUT_MAX = 64 * 1024
+OUTPUT_MAX_BYTES = 64 * 1024
 QUOTED_CHARS_MAX = 300
 KILL_WAIT_S = 1.0
 """The wait after SIGTERM, and again after SIGKILL. A process stuck in the kernel is left behind."""
@@ -30,13 +30,13 @@ class RunResult:
 async def run_bounded(
     command: Path, stdin: bytes, deadline_s: float, redact: Callable[[str], str] = str
 ) -> RunResult:
-    """Run a program with `stdin` (at most `INPUT_MAX` bytes) on its standard input.
+    """Run a program with `stdin` (at most `INPUT_MAX_BYTES` bytes) on its standard input.
 
-    The program's process group is killed if the output exceeds `OUTPUT_MAX`, the deadline passes or
+    The program's process group is killed if the output exceeds `OUTPUT_MAX_BYTES`, the deadline passes or
     the caller is cancelled. `redact` filters the output quoted in `RunResult.summary`. Raise
     `OSError` if the program cannot be started.
     """
-    source, (output, sink) = _filled_pipe(stdin), os.pipe()
+    source, (output, sink) = _pipe_containing(stdin), os.pipe()
     try:
         process = await asyncio.create_subprocess_exec(
             *_at_normal_priority(command),
@@ -54,7 +54,7 @@ async def run_bounded(
         os.close(source)
         os.close(sink)
     # With asyncio's own pipes, `wait()` would also wait for any child process that inherited them.
-    reader = _OutputReader(output, lambda: _signal(process.pid, signal.SIGKILL))
+    reader = _OutputReader(output, lambda: _signal_group(process.pid, signal.SIGKILL))
     try:
         async with asyncio.timeout(deadline_s):
             await process.wait()
@@ -66,7 +66,7 @@ async def run_bounded(
         await _terminate(process)
         reader.close()
     if reader.overflowed:
-        return RunResult(None, f"more than {OUTPUT_MAX} bytes of output, killed")
+        return RunResult(None, f"more than {OUTPUT_MAX_BYTES} bytes of output, killed")
     code = process.returncode
     if code is None or code < 0:
         return RunResult(None, f"killed by signal {-(code or 0)}{reader.last_line(redact)}")
@@ -85,9 +85,9 @@ def _at_normal_priority(command: Path) -> list[str | Path]:
     return [command]
 
 
-def _filled_pipe(data: bytes) -> int:
-    if len(data) > INPUT_MAX:
-        raise ValueError(f"{len(data)} bytes of options, more than {INPUT_MAX}")
+def _pipe_containing(data: bytes) -> int:
+    if len(data) > INPUT_MAX_BYTES:
+        raise ValueError(f"{len(data)} bytes of options, more than {INPUT_MAX_BYTES}")
     source, sink = os.pipe()
     os.write(sink, data)
     os.close(sink)
@@ -99,13 +99,13 @@ async def _terminate(process: asyncio.subprocess.Process) -> None:
     if process.returncode is not None:
         return
     for number in (signal.SIGTERM, signal.SIGKILL):
-        _signal(process.pid, number)
+        _signal_group(process.pid, number)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(KILL_WAIT_S):
                 await process.wait()
 
 
-def _signal(group: int, number: signal.Signals) -> None:
+def _signal_group(group: int, number: signal.Signals) -> None:
     with contextlib.suppress(ProcessLookupError):  # All processes of the group have exited.
         os.killpg(group, number)
 
@@ -122,11 +122,11 @@ class _OutputReader:
 
     def _on_readable(self) -> None:
         try:
-            data = os.read(self._fd, OUTPUT_MAX)
+            data = os.read(self._fd, OUTPUT_MAX_BYTES)
         except BlockingIOError:
             return
         self.data += data
-        self.overflowed = len(self.data) > OUTPUT_MAX
+        self.overflowed = len(self.data) > OUTPUT_MAX_BYTES
         if self.overflowed:
             self._kill()
         if self.overflowed or not data:

@@ -33,7 +33,7 @@ PREEMPT_CHECK_TIMEOUT_S = 1.0
 """How long to wait for a member's reservation keys. A slower member counts as not preempted."""
 
 
-def listed_devices(patterns: Iterable[str]) -> dict[str, str]:
+def devices_matching(patterns: Iterable[str]) -> dict[str, str]:
     """Return the paths that match the glob patterns, keyed by their resolved device paths."""
     return {os.path.realpath(name): name for one in patterns for name in sorted(iglob(one))}
 
@@ -48,7 +48,7 @@ class Registrations:
     def __init__(
         self,
         me: Incarnation,
-        patterns: Collection[str],
+        device_patterns: Collection[str],
         timing: Timing,
         marker_dir: Path | None,
         *,
@@ -58,15 +58,15 @@ class Registrations:
     ) -> None:
         self._me = me
         self._key = key_of(me.node)
-        self.patterns = patterns
+        self.device_patterns = device_patterns
         self._timing = timing
         self._marker_dir = marker_dir
         self._members_in_use = members_in_use
         self._knows_writer = knows_writer
         self._make_lun = make_lun
         self._workers = Workers()
-        self._listed_devices: dict[str, str] = {}
-        self._listed_patterns: tuple[str, ...] = ()
+        self._cached_devices: dict[str, str] = {}
+        self._cached_patterns: tuple[str, ...] = ()
         # For each device, the `Lun.instance_id` of each I/O path that has this host's key.
         self._registered_paths: dict[str, set[str]] = {}
         self.reserved_since_ms: dict[str, int] = {}
@@ -74,22 +74,22 @@ class Registrations:
 
     def is_listed(self, path: str) -> bool:
         """Return whether `[fence] reservations` lists the device. The costly globbing is cached."""
-        device, patterns = os.path.realpath(path), tuple(self.patterns)
-        name = self._listed_devices.get(device) if patterns == self._listed_patterns else None
+        device, patterns = os.path.realpath(path), tuple(self.device_patterns)
+        name = self._cached_devices.get(device) if patterns == self._cached_patterns else None
         if name is None or os.path.realpath(name) != device:
-            self._listed_devices, self._listed_patterns = listed_devices(patterns), patterns
-        return device in self._listed_devices
+            self._cached_devices, self._cached_patterns = devices_matching(patterns), patterns
+        return device in self._cached_devices
 
     async def is_locked_out(self, path: str) -> bool:
         try:
-            return await self._run(path, lambda lun: lun.is_locked_out())
+            return await self._run_on_lun(path, lambda lun: lun.is_locked_out())
         except MdclusterError:
             return False
 
     async def is_unreachable(self, path: str) -> bool:
         """Return whether a read fails. A reservation conflict or a hanging read does not count."""
         try:
-            await self._run(path, lambda lun: lun.is_locked_out())
+            await self._run_on_lun(path, lambda lun: lun.is_locked_out())
         except ReservationError:
             return True
         except MdclusterError:
@@ -103,11 +103,11 @@ class Registrations:
         """
 
         def preempted(lun: Lun) -> bool:
-            status = _status(lun)
+            status = _reservation_status(lun)
             return status.reserved and self._key not in status.keys
 
         try:
-            return await self._run(path, preempted)
+            return await self._run_on_lun(path, preempted)
         except MdclusterError:
             return False
 
@@ -135,7 +135,7 @@ class Registrations:
         # Until the writer knows of this boot, it may preempt this host's key to fence the previous
         # boot. Such an early registration is not recorded as done, so that it can be repeated.
         final = verify or in_use or self._knows_writer()
-        await self._run(path, partial(self._register, unlock=unlock, write_marker=final))
+        await self._run_on_lun(path, partial(self._register, unlock=unlock, write_marker=final))
 
     async def refresh(self, path: str) -> None:
         """Register this host's key on new I/O paths, or on all if the storage has lost its keys."""
@@ -144,18 +144,18 @@ class Registrations:
             paths = {one.instance_id for one in lun.paths()}
             if (
                 not paths <= self._registered_paths.get(path, set())
-                or self._key not in _status(lun).keys
+                or self._key not in _reservation_status(lun).keys
             ):
                 self._register(lun, unlock=False, write_marker=True)
 
-        await self._run(path, refresh)
+        await self._run_on_lun(path, refresh)
 
     def _register_paths(self, lun: Lun, *, unlock: bool) -> list[Lun]:
         """Register this host's key on every I/O path, and return the paths that answered."""
         key, fenced = self._key, f"{lun.path}: this host has been fenced; reboot it"
         known = _on_each_path(lun, lambda one: one.register(key, key))
         if new := [one for one, registered in known if not registered]:
-            before = _status(lun)
+            before = _reservation_status(lun)
             if before.reserved and key not in before.keys and not unlock:
                 raise ReservationError(fenced)
             # Never replace another key, or its node could keep access that no preemption revokes.
@@ -190,7 +190,7 @@ class Registrations:
 
     async def reserve(self, path: str) -> None:
         await self.register(path)
-        if not await self._run(path, self._reserve):
+        if not await self._run_on_lun(path, self._reserve):
             self.reserved_since_ms.pop(path, None)
             raise ReservationError(
                 f"{path}: this host's key is gone, or other software has reserved the device"
@@ -198,20 +198,20 @@ class Registrations:
         self.reserved_since_ms.setdefault(path, boottime_ms())
 
     def _reserve(self, lun: Lun) -> bool:
-        status = _status(lun)
+        status = _reservation_status(lun)
         if not status.reserved:
             self.reserved_since_ms.pop(lun.path, None)
             self._register_paths(lun, unlock=False)
             if _on_any_path(lun, lambda one: one.reserve(self._key)):
                 return True
-            status = _status(lun)
+            status = _reservation_status(lun)
         # Linux's NVMe target refuses RESERVE from all but the first holder, so go by the status.
         return status.all_registrants and self._key in status.keys
 
     async def keep_reserved(self, path: str, users: Collection[NodeId]) -> None:
         """Keep the device reserved. Create a missing reservation only if all `users` have keys."""
         await self.register(path)
-        status = await self._run(path, _status)
+        status = await self._run_on_lun(path, _reservation_status)
         if status.reserved and path in self.reserved_since_ms:
             return
         self.reserved_since_ms.pop(path, None)
@@ -238,9 +238,9 @@ class Registrations:
             raise ReservationError(f"{path}: the node has rebooted, so its key stays")
         keys = self._key, key_of(victim.node)
         preempt = partial(_on_any_path, call=lambda one: one.preempt(*keys, abort=abort))
-        removed = await self._run(path, preempt)
+        removed = await self._run_on_lun(path, preempt)
         await self.reserve(path)  # Raise if the preemption failed because this host lost its key.
-        if keys[1] in (await self._run(path, _status)).keys:
+        if keys[1] in (await self._run_on_lun(path, _reservation_status)).keys:
             raise ReservationError(f"{path}: the key of the node is still there")
         return removed
 
@@ -248,7 +248,9 @@ class Registrations:
         """Remove the device's reservation and all its keys. A failure is only logged."""
         try:
             await self.register(path, verify=True)
-            if not await self._run(path, partial(_on_any_path, call=lambda x: x.clear(self._key))):
+            if not await self._run_on_lun(
+                path, partial(_on_any_path, call=lambda x: x.clear(self._key))
+            ):
                 raise ReservationError(f"{path}: this host's key is gone")
             self.forget(path)
         except MdclusterError as error:
@@ -265,7 +267,7 @@ class Registrations:
             and self._marker_dir / f"{self._me.boot_id}-{self._make_lun(path).instance_id}"
         )
 
-    async def _run(self, path: str, call: Callable[[Lun], T]) -> T:
+    async def _run_on_lun(self, path: str, call: Callable[[Lun], T]) -> T:
         deadline_ms = self._timing.probe_deadline_ms
         return await self._workers.run(path, deadline_ms, partial(call, self._make_lun(path)))
 
@@ -288,7 +290,7 @@ def _on_any_path(lun: Lun, call: Callable[[Lun], bool]) -> bool:
     return any(answer for _, answer in _results_by_path(lun, call))
 
 
-def _status(lun: Lun) -> ReservationStatus:
+def _reservation_status(lun: Lun) -> ReservationStatus:
     return next(_results_by_path(lun, lambda one: one.status()))[1]
 
 

@@ -3,7 +3,7 @@
 A reserved member accepts I/O only from registered hosts, and a preempted host does not register
 again (see `registrations.py`). The fence is confirmed when the node is locked out of all members
 that it may use, and its earlier writes were aborted or have had `write_settle_ms` to land. A
-lockout counts only while the member has stayed reserved. `PreemptionTargets.stages` sets the order.
+lockout counts only while the member has stayed reserved. `PreemptionTargets.preemption_stages` sets the order.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed, rea
 from mdcluster.fence.registrations import Registrations
 from mdcluster.write_gate import boottime_ms
 
-COMMANDS_PER_ATTEMPT = 16
+DEVICE_TIMEOUTS_PER_FENCE = 16
 """A fence attempt may last as long as this many device commands of `probe_deadline_ms` each."""
 
 
@@ -44,7 +44,7 @@ class _Lockout:
     settled_at_ms: int  # from this time on, no write of the preempted node can be in flight
 
 
-async def _assume_up(_name: str) -> bool:
+async def _assume_host_up(_name: str) -> bool:
     return True
 
 
@@ -65,14 +65,14 @@ class ReservationFence:
         timing: Timing,
         observer: FenceObserver,
         clock_ms: Callable[[], int] = boottime_ms,
-        host_up: Callable[[str], Awaitable[bool]] = _assume_up,
+        is_host_up: Callable[[str], Awaitable[bool]] = _assume_host_up,
         abort: bool | None = None,
         *,
-        rebooted: Callable[[Incarnation], bool] = lambda _: False,
+        has_rebooted: Callable[[Incarnation], bool] = lambda _: False,
     ) -> None:
-        self._rebooted = rebooted
+        self._has_rebooted = has_rebooted
         self.abort = abort
-        self._host_up = host_up
+        self._is_host_up = is_host_up
         self._registrations = registrations
         self._targets = targets
         self._find_path = find_path
@@ -80,11 +80,11 @@ class ReservationFence:
         self._observer = observer
         self._clock_ms = clock_ms
         self._lockouts: dict[tuple[Incarnation, DeviceId], _Lockout] = {}
-        self._optional_preemptions: set[asyncio.Task[Preemption]] = set()
+        self._background_preemptions: set[asyncio.Task[Preemption]] = set()
 
     @property
     def deadline_s(self) -> float:
-        return COMMANDS_PER_ATTEMPT * self._timing.probe_deadline_ms / 1000
+        return DEVICE_TIMEOUTS_PER_FENCE * self._timing.probe_deadline_ms / 1000
 
     async def fence(self, ask: Fence) -> Confirmed | NotConfirmed:
         if ask.successor_seen_ms != NEVER and (result := self._confirm_after_reboot(ask)):
@@ -107,9 +107,9 @@ class ReservationFence:
             return NotConfirmed(obstacle)
         for device in () if results else targets.optional:
             task = asyncio.create_task(self._preempt(ask, device))
-            self._optional_preemptions.add(task)
-            task.add_done_callback(self._optional_preemptions.discard)
-        results |= await self._lock_out(ask, targets.without(results))
+            self._background_preemptions.add(task)
+            task.add_done_callback(self._background_preemptions.discard)
+        results |= await self._lock_out(ask, targets.without_arrays_of(results))
         if problems := [one.problem for one in results.values() if one.problem]:
             unreachable = tuple(device for device, one in results.items() if one.unreachable)
             return NotConfirmed(
@@ -117,7 +117,7 @@ class ReservationFence:
                 max((one.settle_left_ms for one in results.values()), default=0),
                 unreachable=unreachable,
                 locked_out=tuple(device for device, one in results.items() if one.locked_out),
-                host_up=bool(unreachable) and not ask.deferred and await self._host_up(ask.name),
+                host_up=bool(unreachable) and not ask.deferred and await self._is_host_up(ask.name),
             )
         if not ask.deferred and not set(self._targets(ask.incarnation).required) <= set(
             targets.required
@@ -167,7 +167,7 @@ class ReservationFence:
     ) -> dict[DeviceId, Preemption]:
         """Preempt the node's key on one group of members after another, until a member fails."""
         results: dict[DeviceId, Preemption] = {}
-        for stage in targets.stages:
+        for stage in targets.preemption_stages:
             if all(result.locked_out for result in results.values()):
                 done = await asyncio.gather(*(self._preempt(request, device) for device in stage))
                 results |= zip(stage, done, strict=True)
@@ -178,7 +178,7 @@ class ReservationFence:
             path = await self._find_path(device)
             abort = self._registrations.can_abort(path) if self.abort is None else self.abort
             preempt = partial(
-                self._registrations.preempt, path, request.incarnation, rebooted=self._rebooted
+                self._registrations.preempt, path, request.incarnation, rebooted=self._has_rebooted
             )
             try:
                 removed = await preempt(abort=abort)

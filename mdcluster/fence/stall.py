@@ -20,7 +20,7 @@ O2CB_THRESHOLD = 31
 """The default O2CB_HEARTBEAT_THRESHOLD. OCFS2 resets a host (threshold - 1) intervals after its
 last disk heartbeat, so it tolerates a stall one interval shorter (fs/ocfs2/cluster/heartbeat.h)."""
 SANLOCK_IO_TIMEOUT_S = 10
-SANLOCK_STALL_MS_PER_S = 6_000
+SANLOCK_STALL_MS_PER_TIMEOUT_S = 6_000
 """Tolerated stall per second of sanlock's `io_timeout`: leases last 8 timeouts, renewed every 2."""
 
 
@@ -32,7 +32,7 @@ def stall_ms_by_provider(settings: Settings, metadata: AgentMetadata) -> dict[st
     alone, which costs a wait of `write_settle_ms`.
     """
     timing, agent = settings.timing, settings.fence.agent
-    start_ms = _fence_start_ms(timing)
+    start_ms = _wait_before_fence_ms(timing)
     reboot_ms = timing.write_settle_ms if settings.driver.kind == "kernel" else 0
     found = {}
     if settings.fence.reservations:
@@ -57,11 +57,13 @@ def power_off_ms(settings: Settings) -> int | None:
     found = [timing.watchdog_reset_ms] if timing.watchdog_ms else []
     if agent is not None and agent.nodes:
         delay_ms = max(seconds_as_ms(agent.options_of(node), "delay") for node in agent.nodes)
-        found.append(_two_elections_ms(timing) + _fence_start_ms(timing) + delay_ms + POWER_OFF_MS)
+        found.append(
+            _two_elections_ms(timing) + _wait_before_fence_ms(timing) + delay_ms + POWER_OFF_MS
+        )
     return min(found, default=None)
 
 
-def _fence_start_ms(timing: Timing) -> int:
+def _wait_before_fence_ms(timing: Timing) -> int:
     return max(RESTART_GRACE_MS, timing.fence_delay_ms, timing.evict_ms)
 
 
@@ -119,11 +121,11 @@ def stall_warnings(
                 f"{stall}, longer than [fence] stall_limit_ms = {limit_ms}: lower "
                 "timing.watchdog_ms or fence.agent.deadline_ms, or use [fence] reservations"
             )
-    elif io_timeout_s and stall_ms > io_timeout_s * SANLOCK_STALL_MS_PER_S:
+    elif io_timeout_s and stall_ms > io_timeout_s * SANLOCK_STALL_MS_PER_TIMEOUT_S:
         yield (
             f"{stall}, and sanlock gives up its leases after "
-            f"{io_timeout_s * SANLOCK_STALL_MS_PER_S // 1000} s: set its io_timeout to "
-            f"{-(-stall_ms // SANLOCK_STALL_MS_PER_S)} or more{otherwise}"
+            f"{io_timeout_s * SANLOCK_STALL_MS_PER_TIMEOUT_S // 1000} s: set its io_timeout to "
+            f"{-(-stall_ms // SANLOCK_STALL_MS_PER_TIMEOUT_S)} or more{otherwise}"
         )
 
 

@@ -215,10 +215,12 @@ class Watchdog:
             port.close(stop=self.may_disarm)
             raise
         self._device = port
-        self._tick()
+        self._feed_periodically()
 
-    def _tick(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(self._feed_interval_s, self._tick)
+    def _feed_periodically(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(
+            self._feed_interval_s, self._feed_periodically
+        )
         self._feed()
 
     def _feed(self) -> None:

@@ -32,7 +32,7 @@ class VerbHandlers(NamedTuple):
     dry_run: Callable[[Any, ReplySink], Awaitable[DryRunData | None]] | None = None
 
 
-class NodeVerbHandler(Protocol):
+class PerNodeRequestHandler(Protocol):
     """The handler of requests that address individual daemons instead of the cluster's state."""
 
     async def answer(self, args: Args, sink: ReplySink) -> None: ...
@@ -57,27 +57,27 @@ class Dispatcher:
         queries: Queries,
         monitor: HealthMonitor,
         proposals: Proposals,
-        node_verbs: NodeVerbHandler,
+        per_node_handler: PerNodeRequestHandler,
         history: Callable[[int], HistoryData],
         reloader: Reloader,
         shutdown: Shutdown,
     ) -> None:
-        self._node, self._proposals, self._node_verbs = node, proposals, node_verbs
+        self._node, self._proposals, self._per_node_handler = node, proposals, per_node_handler
         self._history, self._reloader, self._shutdown = history, reloader, shutdown
-        self.rows = {
+        self.handlers_by_verb = {
             Verb.STATUS: VerbHandlers(queries.status),
             Verb.ARRAYS: VerbHandlers(queries.arrays),
             Verb.DETAIL: VerbHandlers(queries.detail),
             Verb.MDSTAT: VerbHandlers(queries.mdstat),
             Verb.WAIT: VerbHandlers(queries.wait),
             Verb.WHY: VerbHandlers(monitor.why),
-            Verb.EVENTS: VerbHandlers(self._refuse_events),
+            Verb.EVENTS: VerbHandlers(self._refuse_event_stream),
             Verb.HISTORY: VerbHandlers(self._send_history),
-            Verb.MEMBER_IO: VerbHandlers(node_verbs.answer),
-            Verb.CHECKUP: VerbHandlers(node_verbs.answer),
-            Verb.DIAGNOSTICS: VerbHandlers(node_verbs.answer),
-            Verb.FENCE_DRILL: VerbHandlers(node_verbs.answer, self._plan_node_verb),
-            Verb.SYNC_SPEED: VerbHandlers(node_verbs.answer, self._plan_node_verb),
+            Verb.MEMBER_IO: VerbHandlers(per_node_handler.answer),
+            Verb.CHECKUP: VerbHandlers(per_node_handler.answer),
+            Verb.DIAGNOSTICS: VerbHandlers(per_node_handler.answer),
+            Verb.FENCE_DRILL: VerbHandlers(per_node_handler.answer, self._plan_per_node_request),
+            Verb.SYNC_SPEED: VerbHandlers(per_node_handler.answer, self._plan_per_node_request),
             Verb.FENCE_ACK: VerbHandlers(self._fence_ack, self._plan_fence_ack),
             Verb.CONTINUE_WITHOUT: VerbHandlers(
                 self._continue_without, self._plan_continue_without
@@ -87,46 +87,46 @@ class Dispatcher:
         }
         for verb in BUILDERS:  # These requests become proposals to the writer.
             propose, plan = partial(proposals.propose, verb), partial(proposals.dry_run, verb)
-            self.rows[verb] = VerbHandlers(propose, plan)
+            self.handlers_by_verb[verb] = VerbHandlers(propose, plan)
 
     async def handle(self, request: Request, sink: ReplySink) -> None:
         """Answer the request through `sink`. Raise MdclusterError to refuse it."""
         verb, args = Verb(request.verb), verbs.parse_args(request)
-        handlers = self.rows[verb]
+        handlers = self.handlers_by_verb[verb]
         if request.dry_run:
             if handlers.dry_run is None:
                 raise RequestError(f"{verb} changes nothing, so it has no dry run")
             if plan := await handlers.dry_run(args, sink):
                 sink.done("nothing was changed", plan)
         elif isinstance(args, verbs.ChangeArgs):
-            await self._change(verb, args, sink)
+            await self._handle_change(verb, args, sink)
         else:
             await handlers.answer(args, sink)
 
-    async def _change(self, verb: Verb, args: verbs.ChangeArgs, sink: ReplySink) -> None:
+    async def _handle_change(self, verb: Verb, args: verbs.ChangeArgs, sink: ReplySink) -> None:
         """Execute a change request, and emit events that name its user and any refusal."""
         facts = attribution.request_fields(verb, args, sink.caller)
         if sink.caller is not None:
-            is_known = self._proposals.is_known
+            is_known = self._proposals.is_cached_or_stored
             proposal = attribution.verified_proposal_id(args.proposal, sink.caller, is_known)
             args = args._replace(proposal=proposal)
         if not self._proposals.is_cached(args.proposal):  # A retry emits no second event.
             observe.notify("asked", facts)
         try:
-            await self.rows[verb].answer(args, sink)
+            await self.handlers_by_verb[verb].answer(args, sink)
         except MdclusterError as error:
             observe.notify("refused", {**facts, "why": str(error)})
             raise
 
-    async def _refuse_events(self, _args: Args, _sink: ReplySink) -> None:
+    async def _refuse_event_stream(self, _args: Args, _sink: ReplySink) -> None:
         """Refuse `events`, which only `ControlServer` itself can answer."""
         raise RequestError(f"this daemon does not support {Verb.EVENTS}")
 
     async def _send_history(self, args: verbs.HistoryArgs, sink: ReplySink) -> None:
         sink.done("", self._history(args.after))
 
-    async def _plan_node_verb(self, args: Args, _sink: ReplySink) -> DryRunData:
-        return self._node_verbs.plan(args)
+    async def _plan_per_node_request(self, args: Args, _sink: ReplySink) -> DryRunData:
+        return self._per_node_handler.plan(args)
 
     async def _fence_ack(self, args: verbs.NodeArgs, sink: ReplySink) -> None:
         sink.done(await confirm_fencing(args.node, self._node.view, self._node.runtime.feed))
@@ -138,7 +138,7 @@ class Dispatcher:
     async def _continue_without(self, args: ContinueWithoutArgs, sink: ReplySink) -> None:
         request = ContinueWithoutRequest(self._node.view(), self._node.registry, args)
         if self._node.view().waived != request.peer:
-            self._node.runtime.feed(await request.waive_peer())
+            self._node.runtime.feed(await request.declare_peer_dead())
         while (view := self._node.view()).waived and not view.ready:
             sink.waiting(self._node.runtime.persist_problem)
             await self._node.next_event()
@@ -168,4 +168,4 @@ class Dispatcher:
             await self._shutdown.stop_peers()
             sink.done("; ".join([f"stopping the daemons of {names}", *planned.risks]))
         finally:
-            self._shutdown.stop_here()
+            self._shutdown.stop_this_daemon()

@@ -24,7 +24,7 @@ async def confirm_fencing(
     """Send `FenceAcked` until the node is dropped. The writer ignores it before the eviction."""
     view = get_view()
     nodes, name = nodes_to_confirm(node_name, view)
-    known, end_s = _listed_incarnations(view, nodes), time.monotonic() + CONFIRM_TIMEOUT_S
+    known, end_s = _writing_incarnations(view, nodes), time.monotonic() + CONFIRM_TIMEOUT_S
     awaited = known & view.silent or known  # Do not wait for an incarnation that is answering.
     listed = known
     while True:
@@ -34,7 +34,7 @@ async def confirm_fencing(
         if not awaited:
             return f"{name} runs no array, so it needs no fencing"
         await asyncio.sleep(RESEND_INTERVAL_S)
-        if not awaited & (listed := _listed_incarnations(get_view(), nodes)):
+        if not awaited & (listed := _writing_incarnations(get_view(), nodes)):
             return f"{name} is declared fenced"
         if time.monotonic() > end_s:
             cause = f"{name} has not been dropped: the writer still hears it, or cannot commit"
@@ -43,7 +43,7 @@ async def confirm_fencing(
 
 def nodes_to_confirm(node_name: str, view: NodeView) -> tuple[list[NodeId], str]:
     """Return the node UUIDs seen under this name (several for a replaced host), and the name."""
-    names = views.names_of(view)
+    names = views.node_names(view)
     found = find_nodes(names, node_name)
     nodes, name = [node for node in found if node != view.me.node], names[found[0]]
     if not nodes:
@@ -62,6 +62,6 @@ def nodes_to_confirm(node_name: str, view: NodeView) -> tuple[list[NodeId], str]
     return nodes, name
 
 
-def _listed_incarnations(view: NodeView, nodes: list[NodeId]) -> set[Incarnation]:
+def _writing_incarnations(view: NodeView, nodes: list[NodeId]) -> set[Incarnation]:
     """Return the incarnations of these nodes that may still write to a member."""
     return {x for x in views.writing_incarnations(view) if x.node in nodes}

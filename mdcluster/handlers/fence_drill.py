@@ -31,16 +31,16 @@ class FenceDrill:
 
     def __init__(
         self,
-        remote: RemoteCalls,
+        remote_calls: RemoteCalls,
         view: Callable[[], NodeView],
         limit_ms: Callable[[], int | None],
-        fall_silent: Callable[[float], None],
+        drop_messages_for: Callable[[float], None],
     ) -> None:
-        self._remote = remote
+        self._remote_calls = remote_calls
         self._view = view
         self._limit_ms = limit_ms
-        self._fall_silent = fall_silent
-        remote.methods["fall_silent"] = self._on_request
+        self._drop_messages_for = drop_messages_for
+        remote_calls.methods["fall_silent"] = self._on_request
 
     async def _on_request(self, caller: NodeId, seconds: str) -> None:
         view = self._view()
@@ -50,13 +50,13 @@ class FenceDrill:
             view.role == views.WRITER_ROLE
         ):  # With a witness, a silent writer would fence the others.
             raise MdclusterError(Hint("it is the writer; ", run_first("--transfer", NODE)))
-        observe.notify("drill_started", {"by": views.names_of(view)[caller]})
-        self._fall_silent(min(int(seconds), SILENCE_MAX_S))
+        observe.notify("drill_started", {"by": views.node_names(view)[caller]})
+        self._drop_messages_for(min(int(seconds), SILENCE_MAX_S))
 
     def plan(self, node: NodeId) -> DryRunData:
         name, limit_s = (
-            views.names_of(view := self._view())[node],
-            self._checked_limit_s(view, node),
+            views.node_names(view := self._view())[node],
+            self._validate_and_get_limit_s(view, node),
         )
         steps = (NodePlan(name, ("stops answering, and its I/O waits",)),)
         end = f"{name} is fenced, and may lose its power; if not, it resumes after {limit_s} s"
@@ -65,12 +65,12 @@ class FenceDrill:
 
     async def run(self, node: NodeId, progress: Callable[[str], None]) -> str:
         name, limit_s = (
-            views.names_of(view := self._view())[node],
-            self._checked_limit_s(view, node),
+            views.node_names(view := self._view())[node],
+            self._validate_and_get_limit_s(view, node),
         )
         incarnations, began_s, reason = _incarnations(view, node), time.monotonic(), ""
         try:
-            await self._remote.call(node, "fall_silent", str(limit_s), CALL_TIMEOUT_S)
+            await self._remote_calls.call(node, "fall_silent", str(limit_s), CALL_TIMEOUT_S)
         except MdclusterError as error:
             raise RequestError(f"{name} did not begin the drill: {error}") from None
         progress(f"{name} has fallen silent; fencing has {limit_s} s to stop it")
@@ -83,9 +83,13 @@ class FenceDrill:
             await asyncio.sleep(POLL_S)
         return f"{name} was fenced after {time.monotonic() - began_s:.0f} s"
 
-    def _checked_limit_s(self, view: NodeView, node: NodeId) -> int:
+    def _validate_and_get_limit_s(self, view: NodeView, node: NodeId) -> int:
         """Return the drill's time limit in seconds. Raise RequestError if the drill cannot run."""
-        name, quorum, limit_ms = views.names_of(view)[node], views.quorum_of(view), self._limit_ms()
+        name, quorum, limit_ms = (
+            views.node_names(view)[node],
+            views.quorum_of(view),
+            self._limit_ms(),
+        )
         voters = {voter.node for voter in view.cluster.voters}
         if node == view.me.node or view.me.node not in voters:
             cause, cure = "this node cannot watch the drill", "run it on another voter"
@@ -103,6 +107,6 @@ class FenceDrill:
 
 
 def _incarnations(view: NodeView, node: NodeId) -> set[Incarnation]:
-    states = views.states_of(view)
+    states = views.array_states(view)
     listed = (x for s in states for x in (*s.running, *(y for y, _ in s.deferred_fences)))
     return {incarnation for incarnation in listed if incarnation.node == node}

@@ -11,7 +11,12 @@ from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.forks import is_forked
 from mdcluster.errors import MdclusterError
-from mdcluster.members.forks import ForkDetector, ForkedMember, fork_reason, resolve_fork_hint
+from mdcluster.members.forks import (
+    ForkDetector,
+    ForkedMember,
+    fork_error_message,
+    resolve_fork_hint,
+)
 
 log = logging.getLogger(__name__)
 
@@ -24,7 +29,7 @@ class ForkMonitor:
 
     def __init__(self, detector: ForkDetector) -> None:
         self._detector = detector
-        self._forked: tuple[ForkedMember, ...] = ()
+        self._forked_members: tuple[ForkedMember, ...] = ()
 
     async def run(self) -> None:
         """Scan for diverged members at start-up, then with backoff while a member is absent."""
@@ -32,12 +37,12 @@ class ForkMonitor:
         while True:
             await asyncio.sleep(TICK_S)
             watched, left_s = self._members_to_check(), left_s - TICK_S
-            if watched != before or (left_s <= 0 and (watched or self._forked)):
+            if watched != before or (left_s <= 0 and (watched or self._forked_members)):
                 pause_s = TICK_S if watched != before else min(2 * pause_s, RESCAN_MAX_S)
                 before, left_s = watched, pause_s
                 await self.refresh()
 
-    def _states(self) -> list[ArrayState]:
+    def _array_states(self) -> list[ArrayState]:
         states = (entry.state for entry in self._detector.entries().values())
         return [state for state in states if isinstance(state, ArrayState)]
 
@@ -45,7 +50,7 @@ class ForkMonitor:
         """Return the members of every array that is incomplete or fails to start."""
         return {
             (member.device, member.state)
-            for state in self._states()
+            for state in self._array_states()
             if state.degraded
             or state.writable != state.members
             or state.active > bool(state.running)
@@ -54,8 +59,8 @@ class ForkMonitor:
 
     async def refresh(self) -> None:
         """Scan for diverged members. A device that cannot be read keeps its previous result."""
-        states = self._states()
-        known, found = {one.scan.path: one for one in self._forked}, []
+        states = self._array_states()
+        known, found = {one.scan.path: one for one in self._forked_members}, []
         for seen in await self._detector.scan(states) if states else ():
             last = known.get(seen.path)
             try:
@@ -63,14 +68,14 @@ class ForkMonitor:
             except MdclusterError:
                 one = last
             if one is not None and last is None:
-                log.error("%s", fork_reason(seen.path, one.commit.state.name))
+                log.error("%s", fork_error_message(seen.path, one.commit.state.name))
             found += [one] if one is not None else []
-        self._forked = tuple(found)
+        self._forked_members = tuple(found)
 
     def _forked_by_array(self) -> dict[str, list[ForkedMember]]:
         """Return the diverged members by array UUID, except any resolved since the last scan."""
         entries, halves = self._detector.entries(), dict[str, list[ForkedMember]]()
-        for one in self._forked:
+        for one in self._forked_members:
             if (current := entries.get(one.commit.key)) and is_forked(one.commit, current):
                 halves.setdefault(current.key, []).append(one)
         return halves

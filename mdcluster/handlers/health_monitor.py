@@ -16,7 +16,7 @@ from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.md.error_gate_driver import ErrorGateDriver
 from mdcluster.mesh.roster import LinkState, LinkStatus
-from mdcluster.requests.names import with_paths
+from mdcluster.requests.names import replace_uuids_with_paths
 from mdcluster.runtime import observe
 from mdcluster.runtime.health_samples import HealthSampler
 from mdcluster.runtime.wait_exchange import PEER_WAITS_EXPIRY_S, merge_waits
@@ -26,7 +26,7 @@ from mdcluster.status.wait_ages import WaitAges
 from mdcluster.write_gate import boottime_ms
 
 HEALTH_INTERVAL_S: Final = 1.0
-HEALTH_CPU_SHARE: Final = 0.002
+HEALTH_CHECK_CPU_SHARE: Final = 0.002
 """The largest share of an idle daemon's time that the periodic health check may take."""
 HEALTH_INTERVAL_MAX_S: Final = PEER_WAITS_EXPIRY_S / 3
 """The longest interval between health checks. Peers forget problems that are not repeated."""
@@ -39,20 +39,20 @@ class HealthMonitor:
         self,
         node: NodeAccess,
         links: Callable[[], list[LinkStatus]],
-        disk_waits: Callable[[str], tuple[WaitInfo, ...]],
+        state_disk_waits: Callable[[str], tuple[WaitInfo, ...]],
         sampler: HealthSampler | None,
         forks: ForkMonitor | None,
     ) -> None:
-        self._node, self._links, self._disk_waits = node, links, disk_waits
+        self._node, self._links, self._state_disk_waits = node, links, state_disk_waits
         self._sampler, self._forks = sampler, forks
-        self._ages = WaitAges()
+        self._wait_ages = WaitAges()
         self.reports: dict[ArrayId, health.HealthReport] = {}  # the result of the last `refresh`
 
     async def run(self) -> None:
         """Reassess health periodically, because a wait can become a problem by its age alone."""
         cost_s = 0.0
         while True:
-            pause_s = HEALTH_INTERVAL_S + cost_s / HEALTH_CPU_SHARE
+            pause_s = HEALTH_INTERVAL_S + cost_s / HEALTH_CHECK_CPU_SHARE
             await asyncio.sleep(min(pause_s, HEALTH_INTERVAL_MAX_S))
             began_s = time.thread_time()
             self.refresh()
@@ -61,62 +61,68 @@ class HealthMonitor:
     def refresh(self) -> dict[ArrayId, health.HealthReport]:
         view = self._node.view()
         waits = self.waits(view)
-        self._node.runtime.wait_exchange.announce(view.up, health.waits_for_peers(waits))
+        self._node.runtime.wait_exchange.announce(view.up, health.waits_to_share(waits))
         before = _ratings(self.reports)
-        self.reports = self.assess(view, waits).of_arrays(views.states_of(view))
+        self.reports = self.assess(view, waits).rate_arrays(views.array_states(view))
         if (ratings := _ratings(self.reports)) != before:
             blocked = sum(rating is Health.BLOCKED for rating in ratings.values())
             degraded = len(ratings) - blocked
             observe.notify("health_changed", {"blocked": blocked, "degraded": degraded})
         return self.reports
 
-    def assess(self, view: NodeView, waits: tuple[WaitInfo, ...]) -> health.Assessment:
-        names, by_peer = views.names_of(view), self._node.runtime.wait_exchange.peer_waits(view.up)
-        shared = {names[node]: health.waits_for_peers(theirs) for node, theirs in by_peer.items()}
-        return health.Assessment(view, waits, shared, self._node.registry.absent)
+    def assess(self, view: NodeView, waits: tuple[WaitInfo, ...]) -> health.HealthAssessment:
+        names, by_peer = (
+            views.node_names(view),
+            self._node.runtime.wait_exchange.peer_waits(view.up),
+        )
+        shared = {names[node]: health.waits_to_share(theirs) for node, theirs in by_peer.items()}
+        return health.HealthAssessment(view, waits, shared, self._node.registry.absent)
 
     def local_waits(self) -> tuple[WaitInfo, ...]:
         return self.waits(self._node.view())
 
     def waits(self, view: NodeView) -> tuple[WaitInfo, ...]:
-        return self._local_why(view).waiting
+        return self._local_why_reply(view).waiting
 
     async def why(self, _args: NoArgs, sink: ReplySink) -> None:
         await self._node.registry.refresh()
         if self._forks:
             await self._forks.refresh()
-        view = self._node.brief_view()
+        view = self._node.view_without_waits()
         answers = await self._node.runtime.wait_exchange.query_waits(view.up - view.suspects)
-        names = views.names_of(view)
-        own = self._local_why(view := self._node.view())
+        names = views.node_names(view)
+        own = self._local_why_reply(view := self._node.view())
         found = merge_waits(own, {names[node]: waits for node, waits in answers.items()})
-        assessment, states = self.assess(view, own.waiting), views.states_of(view)
+        assessment, states = self.assess(view, own.waiting), views.array_states(view)
         found = found._replace(waiting=assessment.with_slow_members(found.waiting, states))
         listed = {wait.key for wait in found.waiting}
-        reports = assessment.of_arrays(states).values()
+        reports = assessment.rate_arrays(states).values()
         problems = dict.fromkeys(w for one in reports for w in one.problems if w.key not in listed)
         sink.done("", found._replace(problems=tuple(problems)[: health.PROBLEMS_MAX]))
 
-    def _local_why(self, view: NodeView) -> WhyData:
+    def _local_why_reply(self, view: NodeView) -> WhyData:
         driver, registry = self._node.driver, self._node.registry
         problem = self._node.runtime.persist_problem
         found = views.why(
             view, problem, registry.cluster_members, driver.strangers, self._refused_links()
         )
-        states = views.states_of(view)
+        states = views.array_states(view)
         if isinstance(driver, ErrorGateDriver):
             gates = error_gate_waits(driver, states, view.name)
             found = found._replace(waiting=(*found.waiting, *gates))
         if self._sampler and (measured := tuple(self._sampler.waiting(states, view.name))):
             found = found._replace(waiting=merge_measured_waits(found.waiting, measured))
         naming = states, registry.paths, registry.former_paths
-        reasons = {text: with_paths(text, *naming) for text in {w.reason for w in found.waiting}}
+        reasons = {
+            text: replace_uuids_with_paths(text, *naming)
+            for text in {w.reason for w in found.waiting}
+        }
         waits = tuple(w._replace(reason=reasons[w.reason]) for w in found.waiting)
         if not problem:
-            waits += self._disk_waits(view.name)
+            waits += self._state_disk_waits(view.name)
         if self._forks:
             waits += tuple(self._forks.waiting())
-        return found._replace(waiting=self._ages.with_ages(waits, boottime_ms()))
+        return found._replace(waiting=self._wait_ages.with_ages(waits, boottime_ms()))
 
     def _refused_links(self) -> tuple[LinkStatus, ...]:
         """Return one refused link for each node that has no working link to this node."""

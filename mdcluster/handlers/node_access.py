@@ -15,7 +15,7 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.view import NodeView
 from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver
 from mdcluster.members.discovery.registry import DeviceRegistry
-from mdcluster.requests.names import find_array, with_paths
+from mdcluster.requests.names import find_array, replace_uuids_with_paths
 from mdcluster.runtime import observe
 from mdcluster.runtime.loop import Runtime
 from mdcluster.status import views
@@ -26,41 +26,41 @@ PROGRESS_INTERVAL_S: Final = 0.25
 
 
 class NodeAccess:
-    """Gives handlers the core's state (`view`; `brief_view` omits the costly waits) and the driver.
-    `scope` says whether starts and stops default to this node or the whole cluster."""
+    """Gives handlers the core's state (`view`; `view_without_waits` omits the costly waits) and the driver.
+    `default_scope` says whether starts and stops default to this node or the whole cluster."""
 
     def __init__(
         self,
         runtime: Runtime,
         view: Callable[[], NodeView],
-        brief_view: Callable[[], NodeView],
+        view_without_waits: Callable[[], NodeView],
         driver: MdDriver,
         registry: DeviceRegistry,
-        scope: Scope,
+        default_scope: Scope,
     ) -> None:
-        self.runtime, self.view, self.brief_view = runtime, view, brief_view
-        self.driver, self.registry, self.scope = driver, registry, scope
-        self._changed = asyncio.Event()
-        observe.notifications.connect(self._observe)
+        self.runtime, self.view, self.view_without_waits = runtime, view, view_without_waits
+        self.driver, self.registry, self.default_scope = driver, registry, default_scope
+        self._state_changed = asyncio.Event()
+        observe.notifications.connect(self._on_event)
 
-    def _observe(self, kind: str, facts: observe.EventFields) -> None:
+    def _on_event(self, kind: str, facts: observe.EventFields) -> None:
         if kind not in ("health_changed", "sync_moved"):
-            self._changed.set()
+            self._state_changed.set()
 
     async def next_event(self) -> None:
         """Wait for the next event on this node, or at most `PROGRESS_INTERVAL_S`."""
-        self._changed.clear()
+        self._state_changed.clear()
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._changed.wait(), PROGRESS_INTERVAL_S)
+            await asyncio.wait_for(self._state_changed.wait(), PROGRESS_INTERVAL_S)
 
     def states(self) -> tuple[ArrayState, ...]:
-        return views.states_of(self.brief_view())
+        return views.array_states(self.view_without_waits())
 
     def array(self, name: str) -> ArrayState:
         return find_array(self.states(), name)
 
     def stopped_here(self, state: ArrayState) -> bool:
-        return views.is_stopped_here(self.brief_view(), state, self.scope)
+        return views.is_stopped_here(self.view_without_waits(), state, self.default_scope)
 
     def statuses(self, arrays: Iterable[ArrayId]) -> dict[ArrayId, ArrayStatus]:
         """Return the driver's status of these arrays, omitting any that start or stop just now."""
@@ -71,8 +71,8 @@ class NodeAccess:
         return found
 
     def names(self) -> DisplayNames:
-        view = self.brief_view()
-        nodes = views.names_of(view)
+        view = self.view_without_waits()
+        nodes = views.node_names(view)
         writer = self.runtime.me.node if view.role == views.WRITER_ROLE else view.writer
         return DisplayNames(
             writer=nodes.get(writer, "the writer") if writer is not None else "the writer",
@@ -80,7 +80,7 @@ class NodeAccess:
             paths=self.registry.paths,
             voters=tuple(v.name for v in view.cluster.voters if v.node is not None),
             witness_votes=view.cluster.witness.votes if view.cluster.witness else 0,
-            arrays={state.uuid: state.name for state in views.states_of(view)},
+            arrays={state.uuid: state.name for state in views.array_states(view)},
         )
 
     async def submit(
@@ -94,7 +94,9 @@ class NodeAccess:
                 return
             if reply.text:
                 paths = self.registry.paths, self.registry.former_paths
-                reply = replace(reply, text=with_paths(reply.text, self.states(), *paths))
+                reply = replace(
+                    reply, text=replace_uuids_with_paths(reply.text, self.states(), *paths)
+                )
             if reply.state == "waiting":
                 sink.waiting(reply.text)
             else:

@@ -26,7 +26,7 @@ from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.node_access import NodeAccess
-from mdcluster.requests.build import KEYWORDS
+from mdcluster.requests.build import DEVICE_KEYWORDS
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.exclusive import deactivation_note
@@ -37,7 +37,7 @@ from mdcluster.status import dry_run, views
 
 CACHED_REQUESTS_MAX: Final = 256
 """The number of recent requests whose changes are cached for retries."""
-FOLLOW_UP_TIMEOUT_S = 20.0
+TAKE_EFFECT_TIMEOUT_S = 20.0
 """How long a command waits for a second commit that completes it, such as this node's join."""
 
 
@@ -54,7 +54,9 @@ class Proposals:
     ) -> None:
         self._node, self._builder, self._flush_mdstat = node, builder, flush_mdstat
         self._snapshots, self._forks = snapshots, forks
-        self._cache: OrderedDict[str, tuple[tuple[Verb, Args], Changes]] = OrderedDict()
+        self._changes_by_proposal: OrderedDict[str, tuple[tuple[Verb, Args], Changes]] = (
+            OrderedDict()
+        )
         self._tasks: set[asyncio.Task[ClientReply | None]] = set()
 
     async def dry_run(self, verb: Verb, args: Args, sink: ReplySink) -> DryRunData | None:
@@ -70,9 +72,9 @@ class Proposals:
 
     async def propose(self, verb: Verb, args: verbs.ChangeArgs, sink: ReplySink) -> None:
         proposal = args.proposal
-        if proposal not in self._cache:
+        if proposal not in self._changes_by_proposal:
             await self._wait_for_earlier_attempt(proposal, sink)
-        retried = proposal in self._cache
+        retried = proposal in self._changes_by_proposal
         if not retried and self._is_committed(proposal):  # An earlier attempt was committed.
             data = await self._snapshot_reply(verb, args, proposal)
             sink.done("already done", data or self._reply_data(args))
@@ -90,7 +92,9 @@ class Proposals:
         states = self._node.states() if starts else ()
         stopped = {s.uuid for s in states if s.uuid in starts and self._node.stopped_here(s)}
         deactivates = verb is Verb.DEACTIVATE
-        note = deactivation_note(requests[0], self._node.brief_view()) if deactivates else ""
+        note = (
+            deactivation_note(requests[0], self._node.view_without_waits()) if deactivates else ""
+        )
         note = note or "; ".join(request.warning for request in requests if request.warning)
         # The task is shielded so that a client's disconnection leaves no request half done.
         each = asyncio.create_task(self._propose_each(proposal, requests, sink))
@@ -101,7 +105,7 @@ class Proposals:
             raise RequestError(reply.text)
         # Only the last step of `--grow` produces the state to wait for.
         for request in requests[-1:] if verb is Verb.GROW else requests:
-            await self._wait_for_follow_up(request, stopped)
+            await self._wait_until_in_effect(request, stopped)
         if verb is Verb.RESOLVE_FORK and self._forks:
             await self._forks.refresh()
         data = await self._snapshot_reply(verb, args, proposal)
@@ -112,38 +116,40 @@ class Proposals:
         is_committed = partial(self._is_committed, proposal)
         return self._snapshots and await self._snapshots.after_commit(verb, args, is_committed)
 
-    async def _wait_for_follow_up(self, request: ChangeRequest, was_stopped: set[ArrayId]) -> None:
+    async def _wait_until_in_effect(
+        self, request: ChangeRequest, was_stopped: set[ArrayId]
+    ) -> None:
         """Wait until this node runs the array, or every node uses its new bitmap or size."""
-        change, me = request.change, self._node.brief_view().me
+        change, me = request.change, self._node.view_without_waits().me
         if isinstance(change, SetBitmap):
             if not await self._wait_for_state(change.array, lambda x: x.trusts_bitmap == change.on):
                 name = self._node.array(change.array).name
-                raise _unfinished(f"not every node uses the new bitmap of {name} yet")
+                raise _outcome_unknown_error(f"not every node uses the new bitmap of {name} yet")
         elif isinstance(change, SetSize):
             if not await self._wait_for_state(change.array, partial(self._is_resized, change)):
                 name = self._node.array(change.array).name
-                raise _unfinished(f"not every node shows the new size of {name} yet")
+                raise _outcome_unknown_error(f"not every node shows the new size of {name} yet")
         elif isinstance(change, StartArray) and (change.node or change.array in was_stopped):
             joined = await self._wait_for_state(change.array, lambda state: me in state.running)
             if change.node and not joined:
                 name = self._node.array(change.array).name
                 cancel = mdcadm("--stop", name, "--local")
                 hint = Hint("it will start when it can: see mdcadm --why, or cancel with ", cancel)
-                raise _unfinished(f"{name} does not run on this node yet", hint)
+                raise _outcome_unknown_error(f"{name} does not run on this node yet", hint)
 
     def _is_resized(self, change: SetSize, state: ArrayState) -> bool:
         """Return whether the resize is complete and every node has applied it."""
-        view = self._node.brief_view()
+        view = self._node.view_without_waits()
         unblocked, applied = dict(view.unblocked).get(state.uuid, ZERO_VERSION), dict(view.applied)
         is_everywhere = not state.running or unblocked >= applied.get(state.uuid, ZERO_VERSION)
         has_size = state.size_sectors == change.size_sectors and state.old_size_sectors is None
         return has_size and is_everywhere
 
     async def _wait_for_state(self, array: ArrayId, reached: Callable[[ArrayState], bool]) -> bool:
-        """Return whether the local state satisfies `reached` within `FOLLOW_UP_TIMEOUT_S`."""
-        view = self._node.brief_view
+        """Return whether the local state satisfies `reached` within `TAKE_EFFECT_TIMEOUT_S`."""
+        view = self._node.view_without_waits
         with suppress(TimeoutError):
-            async with asyncio.timeout(FOLLOW_UP_TIMEOUT_S):
+            async with asyncio.timeout(TAKE_EFFECT_TIMEOUT_S):
                 while not any(s.uuid == array and reached(s) for s in view().states):
                     await self._node.next_event()
                 return True
@@ -155,7 +161,7 @@ class Proposals:
         event = DryRunRequested(f"before/{proposal}", changes, requests[-1].force)
         reply = await self._node.submit(event, sink)
         if reply.state == "refused":
-            self._cache.pop(proposal, None)
+            self._changes_by_proposal.pop(proposal, None)
             raise RequestError(reply.text)
 
     async def _propose_each(
@@ -174,10 +180,10 @@ class Proposals:
         return reply
 
     def is_cached(self, proposal: str) -> bool:
-        return proposal in self._cache
+        return proposal in self._changes_by_proposal
 
-    def is_known(self, proposal: str) -> bool:
-        return proposal in self._cache or any(self._stored_proposal_ids(proposal))
+    def is_cached_or_stored(self, proposal: str) -> bool:
+        return proposal in self._changes_by_proposal or any(self._stored_proposal_ids(proposal))
 
     def _is_committed(self, proposal: str) -> bool:
         return (proposal, True) in self._stored_proposal_ids(proposal)
@@ -185,7 +191,7 @@ class Proposals:
     def _stored_proposal_ids(self, proposal: str) -> Iterator[tuple[str, bool]]:
         """Yield each stored proposal ID of the request, and whether it is known to be committed.
         An entry that only this node has stored may never be committed."""
-        view = self._node.brief_view()
+        view = self._node.view_without_waits()
         for entry in [e for e in view.entries if proposal in "".join(e.recent_proposals)]:
             committed = dict(view.applied).get(entry.key, ZERO_VERSION) >= entry.version
             for one in entry.recent_proposals:
@@ -202,13 +208,13 @@ class Proposals:
 
     async def _changes_for(self, verb: Verb, args: Args, proposal: str) -> Changes:
         """Return the request's changes. A retry gets the same changes as the first attempt."""
-        if proposal not in self._cache:
+        if proposal not in self._changes_by_proposal:
             requests = await self._builder.build_changes(verb, self._without_committed_steps(args))
-            self._cache[proposal] = ((verb, args), requests)
-            while len(self._cache) > CACHED_REQUESTS_MAX:
-                self._cache.popitem(last=False)
+            self._changes_by_proposal[proposal] = ((verb, args), requests)
+            while len(self._changes_by_proposal) > CACHED_REQUESTS_MAX:
+                self._changes_by_proposal.popitem(last=False)
             return requests
-        original, requests = self._cache[proposal]
+        original, requests = self._changes_by_proposal[proposal]
         if original != (verb, args):
             raise RequestError(
                 f"proposal id {printable(proposal)} was used for another change; use a new one"
@@ -218,7 +224,7 @@ class Proposals:
     def _without_committed_steps(self, args: Args) -> Args:
         """Drop the committed steps of a retried multi-step request, since their device names may no
         longer match. A keyword such as `faulty` matches only remaining members, so it is kept."""
-        if not isinstance(args, ManageArgs) or _has_keywords(args):
+        if not isinstance(args, ManageArgs) or _has_device_keywords(args):
             return args
         total = len(args.steps)
         ids = {n: _step_proposal_id(args.proposal, n) for n in range(1, total)}
@@ -231,7 +237,7 @@ class Proposals:
             if requests is None:
                 return ManageResult(args.steps)
             done = _completed_steps(requests).done
-            before = () if _has_keywords(args) else args.steps[: len(args.steps) - len(done)]
+            before = () if _has_device_keywords(args) else args.steps[: len(args.steps) - len(done)]
             return ManageResult((*before, *done))
         adopted = [x.change.array for x in requests or () if isinstance(x.change, AdoptArray)]
         if adopted:
@@ -242,20 +248,20 @@ class Proposals:
             name = args.array
         else:
             return None
-        view = self._node.brief_view()
+        view = self._node.view_without_waits()
         with suppress(RequestError):  # Another request may have removed the array meanwhile.
-            state = find_array(views.states_of(view), name)
+            state = find_array(views.array_states(view), name)
             status = self._node.statuses((state.uuid,)).get(state.uuid)
-            return views.start_reply(view, state, status)
+            return views.assemble_reply(view, state, status)
         return None
 
 
-def _unfinished(cause: str, hint: str = "see mdcadm --why") -> RequestError:
+def _outcome_unknown_error(cause: str, hint: str = "see mdcadm --why") -> RequestError:
     return RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, hint))
 
 
-def _has_keywords(args: ManageArgs) -> bool:
-    return any(step.device in KEYWORDS for step in args.steps)
+def _has_device_keywords(args: ManageArgs) -> bool:
+    return any(step.device in DEVICE_KEYWORDS for step in args.steps)
 
 
 def _completed_steps(requests: Changes) -> ManageResult:

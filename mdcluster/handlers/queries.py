@@ -45,7 +45,7 @@ STATUS_BATCH_SIZE: Final = 32
 
 
 @dataclass(frozen=True, slots=True)
-class MeshInfo:
+class PeerInfoSources:
     """Sources of facts about other nodes. `add_to_status` adds keys, sites and warnings."""
 
     links: Callable[[], list[LinkStatus]]
@@ -58,21 +58,21 @@ class Queries:
         self,
         node: NodeAccess,
         monitor: HealthMonitor,
-        mesh: MeshInfo,
+        peer_info: PeerInfoSources,
         snapshots: LocalSnapshots | None,
         forks: ForkMonitor | None,
-        version: str = VERSION,
+        program_version: str = VERSION,
     ) -> None:
-        self._node, self._health, self._mesh = node, monitor, mesh
-        self._snapshots, self._forks, self._version = snapshots, forks, version
+        self._node, self._health, self._peer_info = node, monitor, peer_info
+        self._snapshots, self._forks, self._program_version = snapshots, forks, program_version
         self._speeds = SyncSpeeds()
-        self._row_cache = MdstatRows(self._speeds)
-        self._left_without_arrays: set[NodeId] = set()
+        self._mdstat_cache = MdstatRows(self._speeds)
+        self._idle_at_disconnect: set[NodeId] = set()
         self._connected_since_s: dict[NodeId, int] = {}
-        self._versions: dict[str, CommitVersion] = {}
-        self._updated_s: dict[str, int] = {}
+        self._seen_commit_versions: dict[str, CommitVersion] = {}
+        self._commit_times_s: dict[str, int] = {}
         self._refresh_delay_s, self._refresh_scheduled = REFRESH_DELAY_S, False
-        observe.notifications.connect(self._observe)
+        observe.notifications.connect(self._on_event)
 
     async def status(self, _args: NoArgs, sink: ReplySink) -> None:
         sink.done("", self._cluster_status())
@@ -80,24 +80,27 @@ class Queries:
     def _cluster_status(self) -> ClusterStatus:
         view, state = self._node.view(), self._local_state(())
         views.record_progress(view, self._speeds, state.now_ms)
-        status = self._mesh.add_to_status(views.status(view, state, self._version))
+        status = self._peer_info.add_to_status(views.status(view, state, self._program_version))
         waits = self._health.waits(view)
-        assessment, states = self._health.assess(view, waits), views.states_of(view)
-        found = assessment.of_cluster(status, states)
+        assessment, states = self._health.assess(view, waits), views.array_states(view)
+        found = assessment.rate_cluster(status, states)
         waits = trim_to_fit_reply(assessment.with_slow_members(waits, states))
         return status._replace(waiting=waits, health=found.health, problems=found.problems)
 
     async def arrays(self, _args: NoArgs, sink: ReplySink) -> None:
-        view, state = self._node.brief_view(), self._local_state(())
+        view, state = self._node.view_without_waits(), self._local_state(())
         views.record_progress(view, self._speeds, state.now_ms)
-        sink.done("", views.arrays(view, self._node.scope))
+        sink.done("", views.arrays(view, self._node.default_scope))
 
     async def mdstat(self, _args: NoArgs, sink: ReplySink) -> None:
         arrays, statuses = self._node.driver.arrays(), dict[ArrayId, ArrayStatus]()
         for at in range(0, len(arrays), STATUS_BATCH_SIZE):
             statuses |= self._node.statuses(arrays[at : at + STATUS_BATCH_SIZE])
             await asyncio.sleep(0)
-        view, state = self._node.brief_view(), replace(self._local_state(()), statuses=statuses)
+        view, state = (
+            self._node.view_without_waits(),
+            replace(self._local_state(()), statuses=statuses),
+        )
         views.record_progress(view, self._speeds, state.now_ms)
         found, rows = self._health.refresh(), views.mdstat(view, state, self._speeds).arrays
         rated = []
@@ -110,26 +113,28 @@ class Queries:
     def mdstat_rows(self, unreported: Iterable[ArrayState] = ()) -> MdstatData:
         """Return the mdstat rows without querying the driver. `unreported` has the array states
         that the md driver has applied, but has not yet reported to the core."""
-        view, registry = self._node.brief_view(), self._node.registry
+        view, registry = self._node.view_without_waits(), self._node.registry
         view = replace(view, states=(*view.states, *unreported))
         state = views.LocalState(boottime_ms(), registry.paths, registry.device_numbers)
-        return self._row_cache.refresh(view, state, self._node.scope, self._health.reports)
+        return self._mdstat_cache.refresh(
+            view, state, self._node.default_scope, self._health.reports
+        )
 
     def metrics_snapshot(self) -> tuple[ClusterStatus, list[ArrayDetail]]:
         """Return the cluster's and the arrays' status for metrics, without local device paths."""
-        status, view = self._cluster_status(), self._node.brief_view()
+        status, view = self._cluster_status(), self._node.view_without_waits()
         state = views.LocalState(boottime_ms())
         found, details = self._health.refresh(), views.details(view, state, self._speeds)
         return status, [health.detail_with_health(one, found[ArrayId(one.uuid)]) for one in details]
 
     async def detail(self, args: ArrayArgs, sink: ReplySink) -> None:
         if split := find_snapshot(self._node.states(), args.array):
-            view, local_state = self._node.brief_view(), self._local_state((split[1].uuid,))
+            view, local_state = self._node.view_without_waits(), self._local_state((split[1].uuid,))
             sink.done("", views.snapshot_detail(view, local_state, split[0]))
             return
         state = self._node.array(args.array)
         if args.newest:
-            view = self._node.brief_view()
+            view = self._node.view_without_waits()
             await self._node.runtime.wait_exchange.query_waits(view.up - view.suspects)
             state = await self._state_from_writer(state.uuid, sink)
         view, local_state = self._node.view(), self._local_state((state.uuid,))
@@ -139,7 +144,7 @@ class Queries:
         own = (wait for wait in waits if wait.subject == state.name)
         waiting = assessment.with_slow_members(own, (state,))
         detail = views.detail(view, local_state, state, self._speeds)
-        detail = health.detail_with_health(detail, assessment.of_array(state))
+        detail = health.detail_with_health(detail, assessment.rate_array(state))
         detail = detail._replace(stopped_here=self._node.stopped_here(state))
         if self._forks:
             detail = self._forks.with_forks(detail)
@@ -151,7 +156,7 @@ class Queries:
             waited = True
             reasons = (
                 wait.reason
-                for wait in views.waiting(self._node.view())
+                for wait in views.named_waits(self._node.view())
                 if wait.subject == state.name or wait.cause == WaitCause.WRITER
             )
             sink.waiting("; ".join(reasons), sync)
@@ -164,7 +169,7 @@ class Queries:
         while True:
             view = self._node.view()
             views.record_progress(view, self._speeds, boottime_ms())
-            known = next((s for s in views.states_of(view) if s.uuid == array), None)
+            known = next((s for s in views.array_states(view) if s.uuid == array), None)
             if known is None:  # The array has been removed from the cluster.
                 return None
             if sync := views.awaited_sync(view, known, self._speeds):
@@ -190,15 +195,15 @@ class Queries:
         assert isinstance(newest, ArrayState)
         return newest
 
-    def _observe(self, kind: str, facts: observe.EventFields) -> None:
+    def _on_event(self, kind: str, facts: observe.EventFields) -> None:
         if kind == "health_changed":  # `_refresh_status` emits this, and must not trigger itself.
             return
         if kind == "node_down":
             node = NodeId(str(facts["node"]))
             listed = any(
-                x.node == node for x in views.writing_incarnations(self._node.brief_view())
+                x.node == node for x in views.writing_incarnations(self._node.view_without_waits())
             )
-            (self._left_without_arrays.discard if listed else self._left_without_arrays.add)(node)
+            (self._idle_at_disconnect.discard if listed else self._idle_at_disconnect.add)(node)
         if not self._refresh_scheduled:
             self._refresh_scheduled = True
             asyncio.get_running_loop().call_later(self._refresh_delay_s, self._refresh_status)
@@ -210,7 +215,7 @@ class Queries:
             self._snapshots.stop_ended_snapshots()
         began_s = time.thread_time()
         self._health.refresh()
-        view = self._node.brief_view()
+        view = self._node.view_without_waits()
         self._connection_times(view)
         self._commit_times(view)
         views.record_progress(view, self._speeds, boottime_ms())
@@ -226,10 +231,10 @@ class Queries:
             device_numbers=registry.device_numbers,
             statuses=self._node.statuses(arrays),
             links=self._links(),
-            spectators=self._mesh.spectators(),
-            idle_at_disconnect=frozenset(self._left_without_arrays),
-            connected_since_s=self._connection_times(self._node.brief_view()),
-            updated_s=self._commit_times(self._node.brief_view()),
+            spectators=self._peer_info.spectators(),
+            idle_at_disconnect=frozenset(self._idle_at_disconnect),
+            connected_since_s=self._connection_times(self._node.view_without_waits()),
+            updated_s=self._commit_times(self._node.view_without_waits()),
         )
 
     def _connection_times(self, view: NodeView) -> Mapping[NodeId, int]:
@@ -241,20 +246,24 @@ class Queries:
     def _commit_times(self, view: NodeView) -> Mapping[str, int]:
         """Update and return the Unix time of each entry's latest commit, since the core has no
         wall clock. Entries without a commit since this daemon started are missing."""
-        versions, before, now_s = views.versions_of(view), self._versions, int(time.time())
+        versions, before, now_s = (
+            views.commit_versions(view),
+            self._seen_commit_versions,
+            int(time.time()),
+        )
         new = {
             key: now_s
             for key, version in versions.items()
             if (old := before.get(key, version)) is not version and old != version
         }
-        known = self._updated_s | new
-        self._versions = versions
-        self._updated_s = {key: known[key] for key in versions if key in known}
-        return self._updated_s
+        known = self._commit_times_s | new
+        self._seen_commit_versions = versions
+        self._commit_times_s = {key: known[key] for key in versions if key in known}
+        return self._commit_times_s
 
     def _links(self) -> Mapping[str, tuple[LinkInfo, ...]]:
         links: defaultdict[str, tuple[LinkInfo, ...]] = defaultdict(tuple)
-        for link in self._mesh.links():
+        for link in self._peer_info.links():
             up = link.state is LinkState.UP
             refusal = "" if up or link.refusal is None else link.refusal.text
             links[link.name] += (

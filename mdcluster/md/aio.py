@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 BATCH_MAX: Final = 16
-_SYSCALLS: Final = {  # the system call numbers of io_setup, io_submit and io_getevents
+_SYSCALL_NUMBERS: Final = {  # the system call numbers of io_setup, io_submit and io_getevents
     "x86_64": (206, 209, 208),
     "aarch64": (0, 2, 4),
 }.get(os.uname().machine if sys.maxsize > 1 << 32 else "")
@@ -40,16 +40,18 @@ class Context:
 
     def __init__(self) -> None:
         """Raise OSError if this host has no AIO, or has reached fs.aio-max-nr."""
-        if _SYSCALLS is None:
+        if _SYSCALL_NUMBERS is None:
             raise OSError(errno.ENOSYS, "no AIO on this architecture")
-        setup, self._submit, self._get_events = _SYSCALLS
+        setup, self._io_submit_number, self._io_getevents_number = _SYSCALL_NUMBERS
         handle = _Long()
         if _syscall(setup, BATCH_MAX, ctypes.addressof(handle), 0, 0, 0):
-            raise _error()
+            raise _error_from_errno()
         self._handle = handle.value
         self._iocbs = ctypes.create_string_buffer(BATCH_MAX * _IOCB.size)
         first = ctypes.addressof(self._iocbs)
-        self._pointers = (_Long * BATCH_MAX)(*range(first, first + len(self._iocbs), _IOCB.size))
+        self._iocb_pointers = (_Long * BATCH_MAX)(
+            *range(first, first + len(self._iocbs), _IOCB.size)
+        )
         self._events = ctypes.create_string_buffer(BATCH_MAX * _EVENT.size)
 
     def run(self, transfers: Sequence[Transfer]) -> Iterator[list[tuple[int, int]]]:
@@ -60,15 +62,15 @@ class Context:
         for index, (fd, writes, offset_bytes, buffer) in enumerate(transfers):
             fields = index, writes, fd, _address(buffer), len(buffer), offset_bytes
             _IOCB.pack_into(self._iocbs, index * _IOCB.size, *fields)
-        pointers, events = ctypes.addressof(self._pointers), ctypes.addressof(self._events)
-        left = _syscall(self._submit, self._handle, len(transfers), pointers, 0, 0)
+        pointers, events = ctypes.addressof(self._iocb_pointers), ctypes.addressof(self._events)
+        left = _syscall(self._io_submit_number, self._handle, len(transfers), pointers, 0, 0)
         while left > 0:
-            count = _syscall(self._get_events, self._handle, 1, left, events, 0)
+            count = _syscall(self._io_getevents_number, self._handle, 1, left, events, 0)
             if count >= 0:
                 left -= count
                 yield [_EVENT.unpack_from(self._events, n * _EVENT.size) for n in range(count)]
             elif ctypes.get_errno() != errno.EINTR:
-                raise _error()
+                raise _error_from_errno()
 
 
 class ContextPool:
@@ -76,22 +78,22 @@ class ContextPool:
 
     def __init__(self) -> None:
         self._free: list[Context] = []
-        self._exhausted = False
+        self._kernel_limit_reached = False
 
     def acquire(self) -> Context | None:
         with suppress(IndexError):
             return self._free.pop()
-        if not self._exhausted:
+        if not self._kernel_limit_reached:
             with suppress(OSError):
                 return Context()
-        self._exhausted = True
+        self._kernel_limit_reached = True
         return None
 
     def release(self, context: Context) -> None:
         self._free.append(context)
 
 
-def _error() -> OSError:
+def _error_from_errno() -> OSError:
     number = ctypes.get_errno()
     return OSError(number, os.strerror(number))
 

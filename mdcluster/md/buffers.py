@@ -25,7 +25,7 @@ def pooled_buffer(length_bytes: int) -> memoryview:
         return aligned_buffer(length_bytes)
     kind = _pooled_buffer_type(((length_bytes - 1) | (mmap.PAGESIZE - 1)).bit_length())
     try:
-        memory = kind.free.pop()
+        memory = kind.free_list.pop()
     except IndexError:
         memory = mmap.mmap(-1, ctypes.sizeof(kind))
     pooled = kind.from_buffer(memory)
@@ -57,14 +57,14 @@ def as_aligned(data: bytes | bytearray | memoryview) -> memoryview:
 class _PooledBuffer:
     """A buffer that returns its memory to the pool when its last memoryview is gone."""
 
-    free: ClassVar[list[mmap.mmap]]
-    free_max: ClassVar[int]
+    free_list: ClassVar[list[mmap.mmap]]
+    free_list_max: ClassVar[int]
     memory: mmap.mmap
     length_bytes: int
 
     def __del__(self) -> None:
-        if len(self.free) < self.free_max:
-            self.free.append(self.memory)
+        if len(self.free_list) < self.free_list_max:
+            self.free_list.append(self.memory)
 
 
 @cache

@@ -19,24 +19,24 @@ class Direction(StrEnum):
     FLUSH = "flush"
 
 
-class Purpose(StrEnum):
+class IoPurpose(StrEnum):
     DATA = "data"
     BITMAP = "bitmap"
     COPY = "copy"
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
+class DiskAccess:
     """A pending system call. Sectors count from the start of the member, and are 0 for a flush."""
 
     path: str
     direction: Direction
-    purpose: Purpose
+    purpose: IoPurpose
     lo_sectors: int = 0
     hi_sectors: int = 0
 
 
-Action = Callable[[Access], None]
+FaultAction = Callable[[DiskAccess], None]
 """A hook that runs in an I/O thread before an access. It may block, or raise OSError."""
 
 
@@ -46,12 +46,12 @@ class Rule:
 
     path: str
     direction: Direction | None
-    purpose: Purpose | None
+    purpose: IoPurpose | None
     times_left: int | None
-    action: Action
+    action: FaultAction
     hits: int = field(default=0)
 
-    def matches(self, access: Access) -> bool:
+    def matches(self, access: DiskAccess) -> bool:
         if access.path != self.path or self.times_left == 0:
             return False
         return self.direction in (None, access.direction) and self.purpose in (None, access.purpose)
@@ -64,7 +64,7 @@ class FaultInjector:
         self._lock = threading.Lock()
         self._rules: list[Rule] = []
 
-    def run_rules(self, access: Access) -> None:
+    def run_rules(self, access: DiskAccess) -> None:
         with self._lock:
             due = [rule for rule in self._rules if rule.matches(access)]
             for rule in due:
@@ -76,10 +76,10 @@ class FaultInjector:
     def add_hook(
         self,
         path: str,
-        action: Action,
+        action: FaultAction,
         *,
         direction: Direction | None = None,
-        purpose: Purpose | None = None,
+        purpose: IoPurpose | None = None,
         times: int | None = None,
     ) -> Rule:
         rule = Rule(path, direction, purpose, times, action)
@@ -92,12 +92,12 @@ class FaultInjector:
         path: str,
         direction: Direction | None = None,
         *,
-        purpose: Purpose | None = None,
+        purpose: IoPurpose | None = None,
         times: int | None = None,
         error: int = errno.EIO,
     ) -> Rule:
 
-        def refuse(access: Access) -> None:
+        def refuse(access: DiskAccess) -> None:
             raise OSError(error, f"{os.strerror(error)} (injected)", access.path)
 
         return self.add_hook(path, refuse, direction=direction, purpose=purpose, times=times)

@@ -22,7 +22,9 @@ class CountingDriver(Protocol):  # a driver that reports per-member I/O counters
 
 def disk_counters(number: tuple[int, int], errors: int) -> IoCounters:
     """Read a disk's read and write counters from sysfs (Documentation/block/stat.rst)."""
-    fields = blockdev.attribute(blockdev.SYS / "dev/block/{}:{}".format(*number), "stat").split()
+    fields = blockdev.read_attribute(
+        blockdev.SYS / "dev/block/{}:{}".format(*number), "stat"
+    ).split()
     if len(fields) < 8:  # The disk has just been removed.
         return IoCounters(errors=errors)
     return IoCounters(int(fields[0]) + int(fields[4]), int(fields[3]) + int(fields[7]), errors)

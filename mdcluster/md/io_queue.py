@@ -18,19 +18,19 @@ from mdcluster.md.io_counters import IoCounters
 
 THREADS_MAX: Final = 4
 _SPAWN_RETRY_S: Final = 0.05
-_contexts = aio.ContextPool()
+_aio_contexts = aio.ContextPool()
 
 
 class RequestTimeoutError(OSError):
     """A member's I/O request missed its deadline. The request itself is still running."""
 
-    def __init__(self, why: str, path: str, access: "asyncio.Future[Any]") -> None:
+    def __init__(self, why: str, path: str, late_result: "asyncio.Future[Any]") -> None:
         super().__init__(errno.ETIMEDOUT, why, path)
-        self._access = access
+        self._late_result = late_result
 
     async def final_result(self) -> Any:
         """Wait without a deadline for the timed-out request, and return its result or raise."""
-        return await asyncio.shield(self._access)
+        return await asyncio.shield(self._late_result)
 
 
 class IoRequest:
@@ -44,7 +44,7 @@ class IoRequest:
     def __init__(self, call: Callable[..., Any], *arguments: Any) -> None:
         self.call = call
         self.arguments = arguments
-        self.is_write = self.is_sync_write = self.begun = False
+        self.is_write = self.is_resync_write = self.has_started = False
         self.result: Any = None
         self.error: Exception | None = None
         self.late_result: asyncio.Future[Any] | None = None  # gets the outcome after a timeout
@@ -91,7 +91,7 @@ class IoQueue:
         self,
         path: str,
         deadline_ms: int,
-        on_late_write: Callable[["asyncio.Future[Any]"], None] = lambda _: None,
+        on_write_timeout: Callable[["asyncio.Future[Any]"], None] = lambda _: None,
         on_idle: Callable[[], None] = lambda: None,
         before_batch: Callable[[bool], None] = lambda _: None,
     ) -> None:
@@ -99,7 +99,7 @@ class IoQueue:
         self.counters = IoCounters()
         self._path = path
         self._deadline_ms = deadline_ms
-        self._on_late_write = on_late_write
+        self._on_write_timeout = on_write_timeout
         self._on_idle = on_idle
         self._before_batch = before_batch
         self._loop = asyncio.get_running_loop()
@@ -119,7 +119,7 @@ class IoQueue:
         request.started_s = self._loop.time()
         self.outstanding[request] = None
         if self._is_shut_down:
-            self._refuse([request])
+            self._fail_as_shut_down([request])
             return request
         if self._timer is None:
             self._arm_timer(request.started_s)
@@ -134,14 +134,14 @@ class IoQueue:
         with self._lock:
             waiting = list(self._waiting)
             self._waiting.clear()
-        self._refuse(waiting)
+        self._fail_as_shut_down(waiting)
 
     async def wait_for_requests(self, matches: Callable[[IoRequest], bool]) -> None:
         while any(map(matches, self.outstanding)):
             self._request_done = self._request_done or asyncio.Event()
             await self._request_done.wait()
 
-    def _refuse(self, requests: list[IoRequest]) -> None:
+    def _fail_as_shut_down(self, requests: list[IoRequest]) -> None:
         for request in requests:
             request.error = self._shut_down_error()
         self._loop.call_soon(self._complete, requests)
@@ -168,7 +168,7 @@ class IoQueue:
     def _serve_requests(self) -> None:
         self._thread_starting = False
         while True:
-            context = _contexts.acquire() if len(self._waiting) > 1 else None
+            context = _aio_contexts.acquire() if len(self._waiting) > 1 else None
             batch = self._take_batch(aio.BATCH_MAX if context else 1)
             if self._waiting and self._thread_count < THREADS_MAX:
                 self._start_thread()
@@ -176,7 +176,7 @@ class IoQueue:
                 self._run_batch(context, batch)
                 continue
             if context is not None:
-                _contexts.release(context)
+                _aio_contexts.release(context)
             if not batch:
                 return
             batch[0].run()
@@ -194,7 +194,7 @@ class IoQueue:
         self._last_progress_s = now_s = self._loop.time()
         for request in batch:
             request.started_s = now_s
-            request.begun = True
+            request.has_started = True
         return batch
 
     def _run_batch(self, context: aio.Context, batch: list[IoRequest]) -> None:
@@ -214,18 +214,18 @@ class IoQueue:
             self._post_completion(ended)
             for request in left.values():  # The device is responding, so restart the deadlines.
                 request.started_s = self._last_progress_s
-        _contexts.release(context)
-        self._run_each(list(left.values()))
+        _aio_contexts.release(context)
+        self._run_one_by_one(list(left.values()))
 
-    def _run_each(self, requests: list[IoRequest]) -> None:
+    def _run_one_by_one(self, requests: list[IoRequest]) -> None:
         """Run, one by one, the requests that AIO rejected or completed only in part."""
         for request in requests:
-            request.begun = False
+            request.has_started = False
         for request in requests:
             if self._is_shut_down:
                 request.error = self._shut_down_error()
             else:
-                request.started_s, request.begun = self._loop.time(), True
+                request.started_s, request.has_started = self._loop.time(), True
                 request.run()
             self._post_completion([request])
 
@@ -238,7 +238,7 @@ class IoQueue:
     def _complete(self, requests: list[IoRequest]) -> None:
         for request in requests:
             del self.outstanding[request]
-            if request.begun:
+            if request.has_started:
                 self.counters.requests += 1
                 self.counters.time_ms += 1000 * max(request.ended_s - request.started_s, 0)
                 self.counters.errors += (
@@ -266,20 +266,20 @@ class IoQueue:
             if stalled:
                 request.started_s = now_s
             since_s = request.started_s
-            if not request.begun:
+            if not request.has_started:
                 since_s = max(since_s, self._last_progress_s)
             if now_s < since_s + deadline_s:
                 starts_s.append(since_s)
             else:
-                self._expire(request)
+                self._time_out_request(request)
         if starts_s:
             self._arm_timer(min(starts_s))
 
-    def _expire(self, request: IoRequest) -> None:
+    def _time_out_request(self, request: IoRequest) -> None:
         late = self._loop.create_future()
         self.counters.errors += 1
         if request.is_write:
-            self._on_late_write(late)
+            self._on_write_timeout(late)
         request.resolve(
             RequestTimeoutError(f"no answer within {self._deadline_ms} ms", self._path, late)
         )

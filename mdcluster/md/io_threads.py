@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from mdcluster.md.buffers import release_free_buffers
 
-IDLE_S: Final = 2.0
+IDLE_THREAD_TIMEOUT_S: Final = 2.0
 _Inbox = SimpleQueue[Callable[[], None]]
 _idle_threads: list[_Inbox] = []  # reused newest first, so that surplus threads time out
 
@@ -27,14 +27,16 @@ def spawn(work: Callable[[], None]) -> None:
         inbox = _idle_threads.pop()
     except IndexError:
         inbox = SimpleQueue()
-        threading.Thread(target=_serve, args=(inbox,), name="md-io", daemon=True).start()
+        threading.Thread(
+            target=_run_worker_thread, args=(inbox,), name="md-io", daemon=True
+        ).start()
     inbox.put(work)
 
 
-def _serve(inbox: _Inbox) -> None:
+def _run_worker_thread(inbox: _Inbox) -> None:
     while True:
         try:
-            work = inbox.get(timeout=IDLE_S)
+            work = inbox.get(timeout=IDLE_THREAD_TIMEOUT_S)
         except Empty:
             with suppress(ValueError):  # raised if `spawn` has just given this thread work
                 _idle_threads.remove(inbox)
@@ -47,12 +49,12 @@ def _serve(inbox: _Inbox) -> None:
         release_free_buffers()
 
 
-class Completions:
+class CompletionQueue:
     """A queue of calls from threads to the event loop, which wakes once for many calls."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._calls: deque[tuple[Callable[[Any], object], object]] = deque()
-        self._signalled = False
+        self._wakeup_pending = False
         self._fd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         weakref.finalize(self, os.close, self._fd).atexit = False
         loop.add_reader(self._fd, self._run)
@@ -60,22 +62,22 @@ class Completions:
     def post(self, call: Callable[[Any], object], argument: object) -> None:
         """Schedule `call(argument)` on the event loop. Any thread may call this."""
         self._calls.append((call, argument))
-        if not self._signalled:
-            self._signalled = True
+        if not self._wakeup_pending:
+            self._wakeup_pending = True
             os.eventfd_write(self._fd, 1)
 
     def _run(self) -> None:
         os.eventfd_read(self._fd)
-        self._signalled = False
+        self._wakeup_pending = False
         while self._calls:
             call, argument = self._calls.popleft()
             call(argument)
 
 
-_completions = weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, Completions]()
+_completions = weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, CompletionQueue]()
 
 
-def completions_of(loop: asyncio.AbstractEventLoop) -> Completions:
+def completions_of(loop: asyncio.AbstractEventLoop) -> CompletionQueue:
     if loop not in _completions:
-        _completions[loop] = Completions(loop)
+        _completions[loop] = CompletionQueue(loop)
     return _completions[loop]

@@ -25,7 +25,7 @@ from mdcluster.blockdev import DiskIdentity
 from mdcluster.md.aio import Transfer
 from mdcluster.md.buffers import aligned_buffer
 from mdcluster.md.driver import DriverError
-from mdcluster.md.faults import Access, Direction, FaultInjector, Purpose
+from mdcluster.md.faults import Direction, DiskAccess, FaultInjector, IoPurpose
 from mdcluster.md.io_counters import IoCounters
 from mdcluster.md.io_queue import IoQueue, IoRequest
 from mdcluster.metadata.superblock import SECTOR
@@ -34,8 +34,8 @@ ALIGN_MAX_BYTES: Final = 4096
 CLOSE_TIMEOUT_S: Final = 1.0
 _BLKGETSIZE64: Final = 0x80081272
 _PUNCH_HOLE: Final = 0x03  # FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE
-_ZEROES_BYTES: Final = 1 << 20
-_BATCHED_MAX_BYTES: Final = 64 << 10
+_ZERO_BUFFER_BYTES: Final = 1 << 20
+_AIO_REQUEST_MAX_BYTES: Final = 64 << 10
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
@@ -85,7 +85,7 @@ class MemberIo:
         self.identity = opened.identity
         self._fd, self._lock_fd = opened.fd, opened.lock_fd
         self._settings = settings
-        self.can_punch = True  # becomes False once the device rejects hole punching
+        self.can_punch_holes = True  # becomes False once the device rejects hole punching
         self._closing = False
         self._closed: asyncio.Future[None] | None = None
 
@@ -95,7 +95,7 @@ class MemberIo:
         on_late_write = partial(self._settings.timed_out_writes.add, self.identity)
         deadline_ms = self._settings.deadline_ms
         return IoQueue(
-            self.path, deadline_ms, on_late_write, self._close_if_idle, self._before_batch
+            self.path, deadline_ms, on_late_write, self._close_if_idle, self._check_before_aio_batch
         )
 
     @property
@@ -118,7 +118,7 @@ class MemberIo:
             opened = await IoQueue(path, settings.deadline_ms).submit(request).future
         except OSError as error:
             if request.late_result is not None:
-                request.late_result.add_done_callback(_close_after_timeout)
+                request.late_result.add_done_callback(_close_timed_out_open)
                 raise DriverError(
                     f"{path}: opening it took longer than {settings.deadline_ms} ms"
                 ) from None
@@ -145,39 +145,39 @@ class MemberIo:
             )
 
     async def read(
-        self, offset_sectors: int, into: memoryview, purpose: Purpose = Purpose.DATA
+        self, offset_sectors: int, into: memoryview, purpose: IoPurpose = IoPurpose.DATA
     ) -> memoryview:
         """Fill and return `into`. Never reuse it after an error, as a late read may change it."""
         await self.start_read(offset_sectors, into, purpose).future
         return into
 
     def start_read(
-        self, offset_sectors: int, into: memoryview, purpose: Purpose = Purpose.DATA
+        self, offset_sectors: int, into: memoryview, purpose: IoPurpose = IoPurpose.DATA
     ) -> IoRequest:
         request = IoRequest(self._read, offset_sectors, into, purpose)
-        if self._may_batch(into, purpose):
+        if self._may_use_aio(into, purpose):
             request.transfer = Transfer(self._fd, False, offset_sectors * SECTOR, into)
         return self._queue.submit(request)
 
-    def _may_batch(self, buffer: memoryview, purpose: Purpose) -> bool:
-        is_small = len(buffer) <= _BATCHED_MAX_BYTES
-        return is_small and purpose is Purpose.DATA and self._settings.faults is None
+    def _may_use_aio(self, buffer: memoryview, purpose: IoPurpose) -> bool:
+        is_small = len(buffer) <= _AIO_REQUEST_MAX_BYTES
+        return is_small and purpose is IoPurpose.DATA and self._settings.faults is None
 
-    def _before_batch(self, writes: bool) -> None:
+    def _check_before_aio_batch(self, writes: bool) -> None:
         if writes:
             self._check_ownership()
         if self.identity[0]:  # The member is an image file, not a block device.
             _check_image_file(self._fd, self.size_bytes, self.path)
 
-    def _read(self, offset_sectors: int, into: memoryview, purpose: Purpose) -> None:
-        self._before_access(Direction.READ, purpose, offset_sectors, len(into))
+    def _read(self, offset_sectors: int, into: memoryview, purpose: IoPurpose) -> None:
+        self._check_before_io(Direction.READ, purpose, offset_sectors, len(into))
         _read_all(self._fd, into, offset_sectors * SECTOR, self.path)
 
     async def write(
         self,
         offset_sectors: int,
         data: memoryview,
-        purpose: Purpose = Purpose.DATA,
+        purpose: IoPurpose = IoPurpose.DATA,
         *,
         durable: bool = False,
         check: Callable[[], None] | None = None,
@@ -193,14 +193,14 @@ class MemberIo:
         self,
         offset_sectors: int,
         data: memoryview,
-        purpose: Purpose = Purpose.DATA,
+        purpose: IoPurpose = IoPurpose.DATA,
         *,
         durable: bool = False,
         check: Callable[[], None] | None = None,
     ) -> IoRequest:
         request = IoRequest(self._write, offset_sectors, data, purpose, durable, check)
-        request.is_write, request.is_sync_write = True, purpose is Purpose.COPY
-        if not durable and check is None and self._may_batch(data, purpose):
+        request.is_write, request.is_resync_write = True, purpose is IoPurpose.COPY
+        if not durable and check is None and self._may_use_aio(data, purpose):
             request.transfer = Transfer(self._fd, True, offset_sectors * SECTOR, data)
         return self._queue.submit(request)
 
@@ -208,14 +208,14 @@ class MemberIo:
         self,
         offset_sectors: int,
         data: memoryview,
-        purpose: Purpose,
+        purpose: IoPurpose,
         durable: bool,
         check: Callable[[], None] | None,
     ) -> None:
         self._check_ownership()
         if check is not None:
             check()
-        self._before_access(Direction.WRITE, purpose, offset_sectors, len(data))
+        self._check_before_io(Direction.WRITE, purpose, offset_sectors, len(data))
         _write_all(self._fd, data, offset_sectors * SECTOR, durable, self.path)
 
     def start_punch(self, offset_sectors: int, length_sectors: int) -> IoRequest:
@@ -226,18 +226,18 @@ class MemberIo:
 
     def _punch(self, offset_sectors: int, length_bytes: int) -> None:
         self._check_ownership()
-        self._before_access(Direction.WRITE, Purpose.DATA, offset_sectors, length_bytes)
+        self._check_before_io(Direction.WRITE, IoPurpose.DATA, offset_sectors, length_bytes)
         offset_bytes = offset_sectors * SECTOR
         error = _punch_hole(self._fd, offset_bytes, length_bytes)
         if error in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL):
-            self.can_punch = False
+            self.can_punch_holes = False
         if error:  # Write zeros instead, to match other members on which the hole was punched.
-            zeroes = aligned_buffer(_ZEROES_BYTES)
-            for done in range(0, length_bytes, _ZEROES_BYTES):
+            zeroes = aligned_buffer(_ZERO_BUFFER_BYTES)
+            for done in range(0, length_bytes, _ZERO_BUFFER_BYTES):
                 part = zeroes[: length_bytes - done]
                 _write_all(self._fd, part, offset_bytes + done, False, self.path)
 
-    async def flush(self, purpose: Purpose = Purpose.DATA) -> None:
+    async def flush(self, purpose: IoPurpose = IoPurpose.DATA) -> None:
 
         def flush() -> None:
             self._inject_faults(Direction.FLUSH, purpose, 0, 0)
@@ -254,8 +254,8 @@ class MemberIo:
         """Wait without a deadline until no submitted write can still reach the disk."""
         await self._queue.wait_for_requests(lambda request: request.is_write)
 
-    async def wait_for_sync_writes(self) -> None:
-        await self._queue.wait_for_requests(lambda request: request.is_sync_write)
+    async def wait_for_resync_writes(self) -> None:
+        await self._queue.wait_for_requests(lambda request: request.is_resync_write)
 
     def shut_down(self) -> None:
         self._queue.shut_down()
@@ -272,14 +272,14 @@ class MemberIo:
             await asyncio.wait(closes, timeout=CLOSE_TIMEOUT_S)
 
     def _inject_faults(
-        self, direction: Direction, purpose: Purpose, offset: int, length: int
+        self, direction: Direction, purpose: IoPurpose, offset: int, length: int
     ) -> None:
         injector = self._settings.faults
         if injector is not None:
-            injector.run_rules(Access(self.path, direction, purpose, offset, offset + length))
+            injector.run_rules(DiskAccess(self.path, direction, purpose, offset, offset + length))
 
-    def _before_access(
-        self, direction: Direction, purpose: Purpose, offset_sectors: int, length_bytes: int
+    def _check_before_io(
+        self, direction: Direction, purpose: IoPurpose, offset_sectors: int, length_bytes: int
     ) -> None:
         if self._settings.faults is not None:
             self._inject_faults(direction, purpose, offset_sectors, length_bytes // SECTOR)
@@ -296,7 +296,7 @@ class MemberIo:
             self._closed = _close(fd)
 
 
-def _close_after_timeout(future: "asyncio.Future[_OpenedDevice]") -> None:
+def _close_timed_out_open(future: "asyncio.Future[_OpenedDevice]") -> None:
     if not future.cancelled() and future.exception() is None:
         opened = future.result()
         _close(opened.fd)
@@ -320,7 +320,7 @@ def _close(fd: int) -> "asyncio.Future[None]":
 
 def _open(path: str, read_only: bool, settings: IoSettings) -> _OpenedDevice:
     if settings.faults is not None:
-        settings.faults.run_rules(Access(path, Direction.READ, Purpose.DATA))
+        settings.faults.run_rules(DiskAccess(path, Direction.READ, IoPurpose.DATA))
     opened = _open_unlocked(path, read_only)
     try:
         return replace(opened, lock_fd=_lock_exclusive(path, settings.is_only_daemon))

@@ -1,7 +1,7 @@
 """Planning of the driver calls (*steps*) that bring a local array to its committed state.
 
 The number of roles and the size change before the members do. A reshape is committed on a state
-that every node has applied, so all nodes renumber the roles alike (`mdcluster.core.rules.reshape`).
+that every node has applied, so all nodes renumber the roles alike (`mdcluster.core.rules.check_reshape`).
 
 The order of the member steps keeps a good member in the array at all times. Recovered members are
 marked in sync first. A new member is added before others are failed and removed, unless one of them
@@ -141,13 +141,13 @@ def plan(
     if not wanted:
         return () if status is None else (Stop(state.uuid),)
     if status is None:
-        found = _needed_paths(state, state.writable, paths, spectator)
+        found = _required_member_paths(state, state.writable, paths, spectator)
         slot = -1 if spectator else slot_offset_sectors
         return (Start(state, tuple(found.items()), slot, spectator),)
     if state.snapshot is not None and me.node in state.snapshot.readers:
         # md cannot use a disk in two arrays, so a node that reads a snapshot detaches the members
         # split off for it. The other nodes leave those members attached, which keeps them locked.
-        members = tuple(m for m in state.members if not state.is_split(m.device))
+        members = tuple(m for m in state.members if not state.is_snapshot_member(m.device))
         state = replace(state, members=members)
     steps = _member_steps(status, state, paths, spectator)
     if status.unreadable != state.unreadable:  # This step is first, so that no read returns poison.
@@ -167,7 +167,7 @@ def expected_status(state: ArrayState, me: Incarnation) -> ArrayStatus | None:
     if me not in state.running:
         return None
     members = tuple(
-        MemberStatus(m.device, m.role, m.state is MemberState.IN_SYNC, _faulty(m), False, 0)
+        MemberStatus(m.device, m.role, m.state is MemberState.IN_SYNC, _is_faulty(m), False, 0)
         for m in state.members
     )
     return ArrayStatus(
@@ -190,7 +190,7 @@ def expected_status(state: ArrayState, me: Incarnation) -> ArrayStatus | None:
     )
 
 
-def _needed_paths(
+def _required_member_paths(
     state: ArrayState, members: tuple[Member, ...], paths: Mapping[DeviceId, str], spectator: bool
 ) -> dict[DeviceId, str]:
     """Return the members' paths. Only a spare may be missing, or any member on a spectator."""
@@ -223,7 +223,7 @@ def _member_steps(
         for m in state.writable
         if m.device not in here or leaving[m.device] or _is_promoted_spare(here[m.device], m)
     )
-    found = _needed_paths(state, new, paths, spectator)
+    found = _required_member_paths(state, new, paths, spectator)
     # Members whose role is free are added first, so that the array always has a good member.
     for entry in sorted(new, key=lambda m: bool(_conflicting_members(here, m))):
         if entry.device in found:
@@ -247,9 +247,9 @@ def _refuse_uncommitted_failure(here: Mapping[DeviceId, MemberStatus], state: Ar
 
 def _reshape_steps(status: ArrayStatus, state: ArrayState) -> list[Step]:
     steps: list[Step] = []
-    if _compacts_roles(status, state):
+    if _has_renumbered_roles(status, state):
         steps += [Remove(state.uuid, m.device) for m in status.members if m.faulty and m.role >= 0]
-    if status.raid_disks != state.raid_disks or _compacts_roles(status, state):
+    if status.raid_disks != state.raid_disks or _has_renumbered_roles(status, state):
         steps.append(SetRaidDisksStep(state.uuid, state.raid_disks))
     sizes = (state.used_sectors, state.block_device_sectors)
     if (status.size_sectors, status.visible_sectors) != sizes:
@@ -258,7 +258,7 @@ def _reshape_steps(status: ArrayStatus, state: ArrayState) -> list[Step]:
 
 
 def _members_after_reshape(status: ArrayStatus, state: ArrayState) -> list[MemberStatus]:
-    if _compacts_roles(status, state):
+    if _has_renumbered_roles(status, state):
         return _with_compacted_roles([m for m in status.members if not m.faulty or m.role < 0])
     same = status.raid_disks == state.raid_disks
     return list(status.members) if same else _with_compacted_roles(list(status.members))
@@ -270,7 +270,7 @@ def _with_compacted_roles(members: list[MemberStatus]) -> list[MemberStatus]:
     return [*(replace(m, role=rank) for rank, m in enumerate(ranked)), *idle]
 
 
-def _compacts_roles(status: ArrayStatus, state: ArrayState) -> bool:
+def _has_renumbered_roles(status: ArrayStatus, state: ArrayState) -> bool:
     """Whether `state` has renumbered a raid1's roles to close the gaps left by failed members."""
     if state.level != 1 or status.raid_disks != state.raid_disks:
         return False
@@ -289,10 +289,10 @@ def _removal_steps(state: ArrayState, local: MemberStatus) -> tuple[Step, ...]:
         return ()
     if entry is not None and _is_promoted_spare(local, entry):
         return ()
-    to_be_faulty = entry is not None and _faulty(entry)
+    to_be_faulty = entry is not None and _is_faulty(entry)
     steps: list[Step] = []
     if not local.faulty and (local.role >= 0 or to_be_faulty):
-        steps.append(Fail(state.uuid, local.device, state.is_split(local.device)))
+        steps.append(Fail(state.uuid, local.device, state.is_snapshot_member(local.device)))
     if not to_be_faulty:
         steps.append(Remove(state.uuid, local.device))
     return tuple(steps)
@@ -309,12 +309,12 @@ def _conflicting_members(here: Mapping[DeviceId, MemberStatus], entry: Member) -
     ]
 
 
-def _faulty(entry: Member) -> bool:
+def _is_faulty(entry: Member) -> bool:
     return entry.state is MemberState.FAULTY
 
 
 def _matches_commit(local: MemberStatus, entry: Member) -> bool:
-    if _faulty(entry):
+    if _is_faulty(entry):
         return local.faulty
     if local.faulty or local.role != entry.role:
         return False
@@ -330,7 +330,7 @@ def _is_recovered(local: MemberStatus, entry: Member) -> bool:
     return recovering and entry.state is MemberState.IN_SYNC
 
 
-BeforeRun = Callable[[ArrayId], Awaitable[None]]
+BeforeRunHook = Callable[[ArrayId], Awaitable[None]]
 """A hook that sets the suspended range and read policy of an assembled array before it runs."""
 
 
@@ -339,7 +339,7 @@ async def _no_hook(_: ArrayId) -> None:
 
 
 async def run_steps(
-    driver: MdDriver, steps: tuple[Step, ...], before_run: BeforeRun = _no_hook
+    driver: MdDriver, steps: tuple[Step, ...], before_run: BeforeRunHook = _no_hook
 ) -> None:
     """Make the planned driver calls. After an error, a new plan contains the remaining calls.
 
@@ -370,7 +370,7 @@ async def run_steps(
             await driver.take_in(step.array, step.devices)
 
 
-async def _start(driver: MdDriver, step: Start, before_run: BeforeRun) -> None:
+async def _start(driver: MdDriver, step: Start, before_run: BeforeRunHook) -> None:
     await driver.assemble(
         step.state, dict(step.paths), step.slot_offset_sectors, read_only=step.read_only
     )

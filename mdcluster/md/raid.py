@@ -17,7 +17,9 @@ from mdcluster.core.rules.geometry import NEAR_LAYOUT_BASE, copies_of
 from mdcluster.errors import MdclusterError
 
 _SECTOR_BYTES = 512
-_COMPARED_BYTES = 64 * 1024  # data is compared as `bytes` of this size, as memoryviews are slow
+_COMPARE_BLOCK_BYTES = (
+    64 * 1024
+)  # data is compared as `bytes` of this size, as memoryviews are slow
 
 
 class GeometryError(MdclusterError):
@@ -105,9 +107,9 @@ class Geometry:
     def range_to_suspend(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
         """Return the array sectors that cover the per-device sectors [lo, hi), rounded outward."""
         if self.level == 1 or lo_sectors >= hi_sectors:
-            return self._clip(lo_sectors, hi_sectors) if self.level == 1 else (0, 0)
+            return self._clip_to_array(lo_sectors, hi_sectors) if self.level == 1 else (0, 0)
         first = lo_sectors // self.chunk_sectors * self.raid_disks // self.copies
-        return self._clip(first * self.chunk_sectors, self._array_end_sectors(hi_sectors))
+        return self._clip_to_array(first * self.chunk_sectors, self._array_end_sectors(hi_sectors))
 
     def range_to_copy(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
         """Return the array sectors whose first copy lies in the per-device sectors [lo, hi).
@@ -115,15 +117,15 @@ class Geometry:
         Adjacent windows get ranges without overlap or gap, so a sync copies every sector once.
         """
         if self.level == 1 or lo_sectors >= hi_sectors:
-            return self._clip(lo_sectors, hi_sectors) if self.level == 1 else (0, 0)
+            return self._clip_to_array(lo_sectors, hi_sectors) if self.level == 1 else (0, 0)
         first = -(-(lo_sectors // self.chunk_sectors) * self.raid_disks // self.copies)
-        return self._clip(first * self.chunk_sectors, self._array_end_sectors(hi_sectors))
+        return self._clip_to_array(first * self.chunk_sectors, self._array_end_sectors(hi_sectors))
 
     def _array_end_sectors(self, hi_sectors: int) -> int:
         rows = -(-hi_sectors // self.chunk_sectors)
         return -(-rows * self.raid_disks // self.copies) * self.chunk_sectors
 
-    def _clip(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
+    def _clip_to_array(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
         lo = min(max(lo_sectors, 0), self.array_sectors)
         return lo, max(lo, min(hi_sectors, self.array_sectors))
 
@@ -146,8 +148,8 @@ def _is_contiguous(piece: Piece, after: Piece) -> bool:
 
 def differing_sectors(one: bytes | memoryview, two: bytes | memoryview) -> int:
     differing = 0
-    for at in range(0, len(one), _COMPARED_BYTES):
-        ours, theirs = (bytes(copy[at : at + _COMPARED_BYTES]) for copy in (one, two))
+    for at in range(0, len(one), _COMPARE_BLOCK_BYTES):
+        ours, theirs = (bytes(copy[at : at + _COMPARE_BLOCK_BYTES]) for copy in (one, two))
         if ours != theirs:
             starts = range(0, len(ours), _SECTOR_BYTES)
             differing += sum(

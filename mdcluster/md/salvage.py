@@ -40,11 +40,11 @@ class PartialRead(bytes):
 
 
 class SalvageResult(NamedTuple):
-    """The data merged from all mirrors. `writes` lists the ranges to rewrite on each mirror."""
+    """The data merged from all mirrors. `rewrites_per_copy` lists the ranges to rewrite on each mirror."""
 
     data: bytes
     unreadable: Ranges
-    writes: list[Ranges]
+    rewrites_per_copy: list[Ranges]
     mismatched_sectors: int
 
 
@@ -109,10 +109,10 @@ def ranges_for_recovering_member(
     whole = ((lo_sectors, lo_sectors + len(found.data) // SECTOR),)
     if kind not in SCRUB_KINDS:
         return whole
-    return ranges.difference(whole, _round_out_to_units(found.unreadable, lo_sectors, unit_sectors))
+    return ranges.difference(whole, _align_outward(found.unreadable, lo_sectors, unit_sectors))
 
 
-def _round_out_to_units(spans: Ranges, origin: int, unit: int) -> Iterable[tuple[int, int]]:
+def _align_outward(spans: Ranges, origin: int, unit: int) -> Iterable[tuple[int, int]]:
     return ((lo - (lo - origin) % unit, hi + (origin - hi) % unit) for lo, hi in spans)
 
 

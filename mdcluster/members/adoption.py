@@ -16,7 +16,7 @@ from mdcluster.core.model.changes import AdoptArray
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges, union
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.adoption import MD_CLUSTER_BITS_SLOT
+from mdcluster.core.rules.adoption import ADOPTED_BITMAP_SLOT
 from mdcluster.core.rules.geometry import array_size_sectors, copies_of, mirror_sets
 from mdcluster.core.rules.statecheck import level_problem, name_problem
 from mdcluster.members.discovery.device_scan import DeviceScan, identity_of, lock_exclusive
@@ -49,7 +49,7 @@ from mdcluster.metadata.superblock import (
 _SECONDS_MASK = (1 << 40) - 1
 """The bits of ctime and utime that hold seconds. The higher bits hold microseconds."""
 
-_ARRAY_WIDE_FIELDS = (
+_FIELDS_EQUAL_ON_ALL_MEMBERS = (
     "set_uuid",
     "ctime",
     "level",
@@ -68,7 +68,7 @@ class PlainMember:
     identity: DiskIdentity
     size_bytes: int
     superblock: Superblock
-    extra_metadata: BitmapAndBadBlocks
+    bitmap_and_bad_blocks: BitmapAndBadBlocks
     header: AreaHeader | None
     has_md_cluster_bits: bool = False  # whether the kernel's md-cluster left dirty bitmaps on it
     unreadable: Ranges = ()  # ranges that may hold poison, if the disk comes from another cluster
@@ -105,7 +105,7 @@ def read_plain_member(path: str, force: bool) -> PlainMember:
             extents = dirty_extents(device, superblock)
             # md-cluster leaves the resync offset at 0 even after a clean stop.
             interrupted = superblock.resync_offset_sectors not in (0, MAX_SECTOR)
-            blocks = replace(blocks, dirty=extents is None or interrupted)
+            blocks = replace(blocks, bitmap_dirty=extents is None or interrupted)
     header = found.header if superblock.has_guard_bit else None
     plain = PlainMember(path, identity, found.size_bytes, superblock, blocks, header, bool(extents))
     commit = last_commit(found) if superblock.has_guard_bit else None
@@ -165,7 +165,8 @@ def _member_problems(members: Sequence[PlainMember], newest: PlainMember) -> Ite
                 yield f"{path} is the same device as {known[key]}, or a clone of it"
             known[key] = path
         differs = next(
-            (f for f in _ARRAY_WIDE_FIELDS if getattr(sb, f) != getattr(newest_sb, f)), None
+            (f for f in _FIELDS_EQUAL_ON_ALL_MEMBERS if getattr(sb, f) != getattr(newest_sb, f)),
+            None,
         )
         if differs is not None:
             yield f"{path} and {newest.path} belong to different arrays ({differs} differs)"
@@ -192,9 +193,9 @@ def _member_problems(members: Sequence[PlainMember], newest: PlainMember) -> Ite
                 f"{path} is a spare that had just begun to recover in role {role}: let it finish "
                 "under mdadm first"
             )
-        if one.extra_metadata.bad_blocks:
+        if one.bitmap_and_bad_blocks.bad_blocks:
             yield (
-                f"{path} has {one.extra_metadata.bad_blocks} entries in its bad block log, which "
+                f"{path} has {one.bitmap_and_bad_blocks.bad_blocks} entries in its bad block log, which "
                 "would be lost; replace the device under mdadm first, or discard them with mdadm "
                 "--assemble --update=force-no-bbl"
             )
@@ -275,14 +276,14 @@ def _adopted_state(
         next_dev_number=1 + max(one.superblock.dev_number for one in members),
         set_name=newest.set_name if name is None and newest.set_name != own else "",
     )
-    area, bitmap_chunk = _choose_area(members, array_size_sectors(state))
+    area, bitmap_chunk = _choose_cluster_area_layout(members, array_size_sectors(state))
     resync = _resync_sectors(members, state)
     has_bits = any(
         one.has_md_cluster_bits and _role(one.superblock, newest) <= ROLE_MAX for one in members
     )
     return replace(
         state,
-        slots=(MD_CLUSTER_BITS_SLOT,) if has_bits and resync is None else (),
+        slots=(ADOPTED_BITMAP_SLOT,) if has_bits and resync is None else (),
         slot_count=area.slot_count,
         slot_pages=area.slot_bytes // BLOCK,
         bitmap_chunk_sectors=bitmap_chunk,
@@ -304,7 +305,9 @@ def _adopted_member(sb: Superblock, newest: Superblock) -> Member:
     )
 
 
-def _choose_area(members: Sequence[PlainMember], covered_sectors: int) -> tuple[AreaLayout, int]:
+def _choose_cluster_area_layout(
+    members: Sequence[PlainMember], covered_sectors: int
+) -> tuple[AreaLayout, int]:
     """Return a cluster area layout and bitmap chunk size that fit before every member's data.
 
     If an earlier cluster left a cluster area whose bitmap slots are large enough, it is kept.
@@ -326,7 +329,9 @@ def _resync_sectors(members: Sequence[PlainMember], state: ArrayState) -> int | 
     Spares are ignored, because mdadm fills their bitmaps with ones and md never clears them.
     """
     active = [one for one, m in zip(members, state.members, strict=True) if m.role >= 0]
-    if any(one.extra_metadata.dirty or one.superblock.has_guard_bit for one in active):
+    if any(
+        one.bitmap_and_bad_blocks.bitmap_dirty or one.superblock.has_guard_bit for one in active
+    ):
         return 0
     if clustered := sum(is_clustered(one.superblock) for one in active):
         return None if clustered == len(active) else 0

@@ -24,7 +24,7 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, NodeId
 from mdcluster.core.rules.geometry import array_size_sectors
-from mdcluster.core.rules.old_copies import min_version
+from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.members.discovery.device_scan import ExclusiveLock, identity_of, lock_exclusive
 from mdcluster.members.errors import (
     AdoptedByOtherClusterError,
@@ -37,7 +37,7 @@ from mdcluster.members.forks import refuse_fork
 from mdcluster.members.leave_records import RECORDS_OFFSET_BYTES
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.members.records import ENTRY_CODEC
-from mdcluster.members.slots import area_layout, import_node_bits
+from mdcluster.members.slots import area_layout, import_md_cluster_bitmaps
 from mdcluster.members.superblocks import build_superblock, require_uuid
 from mdcluster.members.verification import VerifiedMember, refuse_newer_format, verify_member
 from mdcluster.members.wiping import wipe_after_cluster_area, zeroed_start_with_superblock
@@ -49,7 +49,7 @@ from mdcluster.metadata.scan import read_member, read_ring
 from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES, Superblock, encode
 from mdcluster.write_gate import GateCheck
 
-_ARRAY_LANE: rings.Lane = "array"
+_ARRAY_COMMITS_RING_LANE: rings.Lane = "array"
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,9 @@ class AreaCache:
     header: AreaHeader
     next_ring_index: int  # the index of the next record in this node's commit ring
     has_nonce: bool = False  # whether the member still has a nonce to erase
-    last_contents: tuple[object, ...] = ()  # the newest commit in the ring, without its version
+    last_commit_contents: tuple[
+        object, ...
+    ] = ()  # the newest commit in the ring, without its version
     duplicate_index: int | None = None  # the second newest record, if only its version differs
 
 
@@ -115,7 +117,7 @@ def write_member(
     lock, proof = ExclusiveLock(), None
     if cache is None:
         proof = _verify(path, member, write)
-        if _is_plain(proof) and not locked:
+        if _is_plain_md_member(proof) and not locked:
             lock = lock_exclusive(path)
     try:
         return _write(path, member, write, cache or proof, identity, check)
@@ -141,7 +143,7 @@ def _write(
             cache = replace(known, header=_update_header(known.header, write, gated))
         else:
             assert known is not None
-            cache = _prepare_area(path, member, write, identity, known, gated)
+            cache = _create_or_update_area(path, member, write, identity, known, gated)
             if known.has_nonce and known.superblock is None:
                 wipe = wipe_after_cluster_area(write.state, member, known, gated)
         cache = _write_ring(gated, cache, write)
@@ -179,7 +181,7 @@ def release_member(path: str, member: Member, write: CommitWrite, check: GateChe
                 gated.write(at, bytes(layout.HEADER_BYTES))
 
 
-def _prepare_area(
+def _create_or_update_area(
     path: str,
     member: Member,
     write: CommitWrite,
@@ -217,15 +219,17 @@ def _prepare_area(
         _refuse_newer_superblock(path, proof.superblock, write)
         header = _update_header(header, write, gated)
     if proof.superblock is not None:
-        import_node_bits(path, state, member, proof.superblock, gated)
-    voter = _ring_of(header, require_uuid(write.me, "node"))
+        import_md_cluster_bitmaps(path, state, member, proof.superblock, gated)
+    voter = _commit_ring_index(header, require_uuid(write.me, "node"))
     assert voter is not None
     with DeviceReader(path) as reader:
         at = header.area.ring_offset_bytes(voter)
         raw = reader.read_stable(lambda: read_ring(reader, at, []))
     ring = rings.decode_ring(raw, voter, header, path)
     refuse_newer_format(ring.problems)
-    return AreaCache(term, identity, header, ring.next_index(_ARRAY_LANE), proof.has_nonce)
+    return AreaCache(
+        term, identity, header, ring.next_index(_ARRAY_COMMITS_RING_LANE), proof.has_nonce
+    )
 
 
 def _verify(path: str, member: Member, write: CommitWrite) -> VerifiedMember:
@@ -237,7 +241,7 @@ def _verify(path: str, member: Member, write: CommitWrite) -> VerifiedMember:
     return proof
 
 
-def _is_plain(proof: VerifiedMember) -> bool:
+def _is_plain_md_member(proof: VerifiedMember) -> bool:
     return proof.superblock is not None and not proof.is_cluster_member
 
 
@@ -254,8 +258,12 @@ def _refuse_old_copy(
     path: str, member: Member, superblock: Superblock | None, write: CommitWrite
 ) -> None:
     """Raise OldCopyError if the disk lacks a commit that is known to have been written to it."""
-    least = min_version(write.state, member, write.version_on_members)
-    newest = CommitVersion.of_events(superblock.events) if superblock is not None else ZERO_VERSION
+    least = min_current_version(write.state, member, write.version_on_members)
+    newest = (
+        CommitVersion.from_event_count(superblock.events)
+        if superblock is not None
+        else ZERO_VERSION
+    )
     if newest < least:  # A deposed writer may have reverted the superblock, so check the rings.
         newest = max(newest, CommitVersion(*read_member(path).newest_version))
     if newest < least:
@@ -345,7 +353,7 @@ def _boot_uuid(boot_id: str) -> UUID:
         return UUID(int=0)
 
 
-def _ring_of(header: AreaHeader, node: UUID) -> int | None:
+def _commit_ring_index(header: AreaHeader, node: UUID) -> int | None:
     """Return the index of the node's commit ring, or None if the member has no ring for it."""
     for entry in header.nodes:
         if entry.node_uuid == node and entry.voter_index is not None:
@@ -361,10 +369,10 @@ def _write_ring(gated: DeviceWriter, cache: AreaCache, write: CommitWrite) -> Ar
     """
     header = cache.header
     node = require_uuid(write.me, "node")
-    voter = _ring_of(header, node)
+    voter = _commit_ring_index(header, node)
     assert voter is not None
     version, contents = write.entry.version, (write.entry.state, write.entry.recent_proposals)
-    again, index = contents == cache.last_contents, cache.next_ring_index
+    again, index = contents == cache.last_commit_contents, cache.next_ring_index
     if again and cache.duplicate_index is not None:
         index = cache.duplicate_index + layout.RECORDS_PER_LANE
     record = rings.RingRecord(
@@ -372,17 +380,17 @@ def _write_ring(gated: DeviceWriter, cache: AreaCache, write: CommitWrite) -> Ar
         header.array_uuid,
         node,
         voter,
-        _ARRAY_LANE,
+        _ARRAY_COMMITS_RING_LANE,
         index,
         version.term,
         version.seq,
         encode_ring_payload(write.entry),
     )
-    at = rings.record_offset_bytes(header.area, voter, _ARRAY_LANE, index)
+    at = rings.record_offset_bytes(header.area, voter, _ARRAY_COMMITS_RING_LANE, index)
     gated.write(at, rings.encode_record(record))
     duplicate = cache.next_ring_index - 1 if again else None
     return replace(
-        cache, next_ring_index=index + 1, last_contents=contents, duplicate_index=duplicate
+        cache, next_ring_index=index + 1, last_commit_contents=contents, duplicate_index=duplicate
     )
 
 
@@ -409,7 +417,7 @@ def probe_member(path: str, array: UUID, device: UUID, node: UUID) -> str:
     """
     try:
         proof = verify_member(path, array, device)
-        voter = _ring_of(proof.header, node) if proof.header is not None else None
+        voter = _commit_ring_index(proof.header, node) if proof.header is not None else None
         if proof.header is None or voter is None:
             return ""
         at = proof.header.area.ring_offset_bytes(voter)

@@ -14,8 +14,8 @@ from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
-from mdcluster.core.rules.creation import erase_problem
-from mdcluster.core.rules.hints import already_member_hint, free_member_hint
+from mdcluster.core.rules.creation import why_not_erase
+from mdcluster.core.rules.hints import already_member_hint, remove_member_hint
 from mdcluster.members.discovery.device_scan import (
     DeviceScan,
     ExclusiveLock,
@@ -30,7 +30,7 @@ from mdcluster.members.nonce_format import (
     encode_nonce,
     new_nonce_value,
 )
-from mdcluster.members.ownership import adopted_reason
+from mdcluster.members.ownership import adopted_elsewhere_message
 from mdcluster.members.superblocks import require_uuid
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.superblock import (
@@ -56,7 +56,7 @@ class ClaimedDisk:
     lock: ExclusiveLock = field(default_factory=ExclusiveLock, compare=False)
 
 
-def claim_problem(
+def why_not_claim(
     array: ArrayId,
     members: Sequence[NewMember],
     scans: Sequence[DeviceScan],
@@ -82,12 +82,12 @@ def claim_problem(
             state.member(member.device) or state.removed_member(member.device)
         ):
             in_use = state.member(member.device) in state.writable
-            restored = force and in_use and seen.overwritten_member == (array, member.device)
+            restored = force and in_use and seen.ids_if_overwritten == (array, member.device)
             problem = _size_problem(member, seen) or (
-                "" if restored else _re_add_problem(state, member, seen)
+                "" if restored else _why_not_re_add(state, member, seen)
             )
             if seen.other_cluster:
-                problem = _adopted_refusal(state, member.device, member.path, seen)
+                problem = _adopted_elsewhere_error(state, member.device, member.path, seen)
         else:
             problem = _size_problem(member, seen) or _in_use_problem(member, seen, state, known)
             if state is None or not _is_of_forgotten_array(seen, known):
@@ -125,12 +125,14 @@ def _size_problem(member: NewMember, seen: DeviceScan) -> str:
     return f"{member.path} is too small: {seen.size_bytes // 1024}K, {missing}K are missing"
 
 
-def _adopted_refusal(state: ArrayState, device: DeviceId, path: str, seen: DeviceScan) -> Reason:
+def _adopted_elsewhere_error(
+    state: ArrayState, device: DeviceId, path: str, seen: DeviceScan
+) -> Reason:
     hint = Hint("leave it to that cluster, and run ", mdcadm(state.name, "--remove", device))
-    return adopted_reason(path, seen.other_cluster, hint)
+    return adopted_elsewhere_message(path, seen.other_cluster, hint)
 
 
-def _re_add_problem(state: ArrayState, member: NewMember, seen: DeviceScan) -> str:
+def _why_not_re_add(state: ArrayState, member: NewMember, seen: DeviceScan) -> str:
     """Refuse a re-add unless the disk has the member's metadata and mdadm has not written to it."""
     cause = f"{member.path} does not have that member's metadata: it was wiped or exchanged"
     if (seen.array, seen.device) == (state.uuid, member.device) and not seen.lost_header:
@@ -149,17 +151,17 @@ def _in_use_problem(
     for other in arrays:
         present = other.member(device) if device is not None else None
         if present is None:
-            if device is not None and (why := erase_problem(device, member.path, (other,))):
+            if device is not None and (why := why_not_erase(device, member.path, (other,))):
                 return why
             continue
         if seen.other_cluster:
-            return _adopted_refusal(other, present.device, member.path, seen)
-        if other.snapshot is not None and other.is_split(present.device):
-            return erase_problem(present.device, member.path, (other,))
+            return _adopted_elsewhere_error(other, present.device, member.path, seen)
+        if other.snapshot is not None and other.is_snapshot_member(present.device):
+            return why_not_erase(present.device, member.path, (other,))
         if other is state:
             return Reason(Code.CONFLICT, already_member_hint(other, present, member.path))
         cause = f"{member.path} is a member of array {other.name} (it is {present.state.label})"
-        return Hint(cause, "; ", free_member_hint(other, present))
+        return Hint(cause, "; ", remove_member_hint(other, present))
     return ""
 
 

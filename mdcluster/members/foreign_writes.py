@@ -10,9 +10,9 @@ from typing import NamedTuple
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.ids import CommitVersion
-from mdcluster.core.rules.old_copies import min_version
+from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
-from mdcluster.metadata.cluster_area import may_have_header_of
+from mdcluster.metadata.cluster_area import may_belong_to_member
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import DeviceLocation, MetadataError
 from mdcluster.metadata.scan import read_header_copies, read_member
@@ -34,7 +34,7 @@ def expected_metadata(
     state: ArrayState, member: Member, on_members: CommitVersion, identity: DiskIdentity | None
 ) -> ExpectedMetadata:
     return ExpectedMetadata(
-        state.uuid, member.device, min_version(state, member, on_members), identity
+        state.uuid, member.device, min_current_version(state, member, on_members), identity
     )
 
 
@@ -51,7 +51,7 @@ def find_foreign_write(
         raw, headers = metadata or read_superblock_and_headers(path)
     except MetadataError:
         return ""
-    if _is_as_expected(raw, headers, path, expected):
+    if _metadata_is_intact(raw, headers, path, expected):
         return ""
     # Read again, because the first read may have raced with a write by the cluster.
     seen = scan_device(path, probe=False)
@@ -61,7 +61,7 @@ def find_foreign_write(
     return what and f"{path} was overwritten outside the cluster: {what}"
 
 
-def _is_as_expected(
+def _metadata_is_intact(
     raw: bytes, headers: list[bytes], path: str, expected: ExpectedMetadata
 ) -> bool:
     try:
@@ -70,7 +70,7 @@ def _is_as_expected(
         return False
     is_own = (str(found.set_uuid), str(found.device_uuid)) == expected[:2] and found.has_guard_bit
     is_new = found.events >= expected.min_version.events
-    return is_own and is_new and may_have_header_of(headers, found.set_uuid, found.device_uuid)
+    return is_own and is_new and may_belong_to_member(headers, found.set_uuid, found.device_uuid)
 
 
 def _describe_overwrite(seen: DeviceScan, expected: ExpectedMetadata, *, has_magic: bool) -> str:

@@ -36,7 +36,7 @@ def resolve_fork_hint(name: str) -> str:
     return Hint("choose the half to keep: ", cure)
 
 
-def fork_reason(path: str, name: str) -> Reason:
+def fork_error_message(path: str, name: str) -> Reason:
     cause = f"{name} is forked: {path} was used on its own and may hold writes that the array lacks"
     return Reason(Code.CONFLICT, cause, resolve_fork_hint(name))
 
@@ -76,7 +76,7 @@ def refuse_fork(path: str, superblock: Superblock | None, current: Entry) -> Non
     assert isinstance(state, ArrayState)
     doubtful = superblock is None or may_be_forked(superblock, state)
     if doubtful and read_forked_commit(path, current) is not None:
-        raise MembersError(str(fork_reason(path, state.name)))
+        raise MembersError(str(fork_error_message(path, state.name)))
 
 
 class ForkDetector:
@@ -103,8 +103,8 @@ class ForkDetector:
         state = current.state
         assert isinstance(state, ArrayState)
         ours = str(seen.header.cluster_uuid) == cluster.state.uuid
-        added_anew = seen.claimed_device not in (None, seen.device) and any(
-            member.device == seen.claimed_device for member in state.members
+        added_anew = seen.device_id_in_nonce not in (None, seen.device) and any(
+            member.device == seen.device_id_in_nonce for member in state.members
         )
         if not ours or added_anew or not may_be_forked(seen.superblock, state):
             return None
@@ -116,13 +116,17 @@ class ForkDetector:
             return None
         return ForkedMember(seen, seen.device, commit)
 
-    async def refusal(self, seen: DeviceScan) -> str:
+    async def why_not_use(self, seen: DeviceScan) -> str:
         """Return a refusal if the disk has, or may have, writes that its array lacks, or ''."""
         try:
             found = await self.check(seen)
         except MdclusterError as error:
             return f"cannot check {seen.path} for a fork: {error}"
-        return fork_reason(seen.path, self.entries()[found.commit.key].state.name) if found else ""
+        return (
+            fork_error_message(seen.path, self.entries()[found.commit.key].state.name)
+            if found
+            else ""
+        )
 
     async def scan(self, states: Iterable[ArrayState]) -> tuple[DeviceScan, ...]:
         """Scan for disks that were used apart from these arrays, skipping members in use."""

@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from mdcluster.blockdev import DiskIdentity, duplicate_advice
+from mdcluster.blockdev import DiskIdentity, duplicate_device_advice
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.changes import AdoptArray, DeviceClaim, NewMember
 from mdcluster.core.model.cluster import ClusterState, Entry
@@ -29,9 +29,9 @@ from mdcluster.core.model.ids import (
     NodeId,
 )
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.creation import erase_problem
+from mdcluster.core.rules.creation import why_not_erase
 from mdcluster.core.rules.forks import resolves_fork
-from mdcluster.core.rules.old_copies import min_version
+from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
 from mdcluster.members import area, errors
@@ -41,7 +41,7 @@ from mdcluster.members.adoption import (
     plan_adoption,
     read_plain_member,
 )
-from mdcluster.members.claims import ClaimedDisk, claim_disk, claim_problem, undo_claim
+from mdcluster.members.claims import ClaimedDisk, claim_disk, undo_claim, why_not_claim
 from mdcluster.members.discovery.device_scan import DeviceScan, identity_of, lock_exclusive
 from mdcluster.members.discovery.disks import stable_name
 from mdcluster.members.discovery.registry import DeviceRegistry
@@ -49,7 +49,7 @@ from mdcluster.members.erasing import erase
 from mdcluster.members.foreign_writes import ExpectedMetadata, expected_metadata, find_foreign_write
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.leave_records import LeaveRecordStore
-from mdcluster.members.ownership import Ownership, adopted_reason, other_cluster
+from mdcluster.members.ownership import Ownership, adopted_elsewhere_message, other_cluster
 from mdcluster.members.records import read_last_commit
 from mdcluster.members.slots import zero_slot
 from mdcluster.members.superblocks import require_uuid
@@ -65,7 +65,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class VerifyResult:
+class FoundDevices:
     """The result of `MemberDisks.prepare`, which becomes the core's `Prepared` event."""
 
     problem: str
@@ -116,7 +116,7 @@ class MemberDisks:
         self.leave_records = LeaveRecordStore(self.registry.path_of)
         self._area_caches: dict[DeviceId, area.AreaCache] = {}
         self._claims_by_op: dict[int, list[ClaimedDisk]] = {}
-        self._being_claimed: set[DiskIdentity | None] = set()
+        self._disks_being_claimed: set[DiskIdentity | None] = set()
 
     # --- shared checks and queries ----------------------------------------------------------
 
@@ -150,7 +150,7 @@ class MemberDisks:
             raise errors.OverwrittenError(why)
         return write()
 
-    async def _run_gated(self, path: str, write: Callable[[], T]) -> T:
+    async def _run_metadata_write(self, path: str, write: Callable[[], T]) -> T:
         """Run a metadata write in a thread. `is_writing` counts it even after it has timed out."""
 
         def counted() -> T:
@@ -178,7 +178,7 @@ class MemberDisks:
             if m.device in opened or not opened
         }
 
-    async def _refuse_adopted(self, paths: Iterable[str]) -> None:
+    async def _refuse_if_adopted_elsewhere(self, paths: Iterable[str]) -> None:
         deadline_ms, check = self._timing.probe_deadline_ms, self._ownership.check
         calls = (self.workers.run(path, deadline_ms, partial(check, path)) for path in paths)
         for answer in await asyncio.gather(*calls, return_exceptions=True):
@@ -208,7 +208,9 @@ class MemberDisks:
             await self.registry.scan(only=wanted)
         paths = {device: path for device in wanted if (path := self.registry.path_of(device))}
         opened = self._in_use_by(state.uuid)
-        await self._refuse_adopted(path for device, path in paths.items() if device not in opened)
+        await self._refuse_if_adopted_elsewhere(
+            path for device, path in paths.items() if device not in opened
+        )
         return paths
 
     @property
@@ -253,7 +255,7 @@ class MemberDisks:
             seen.last_commit.version if seen.last_commit else ZERO_VERSION,
         )
         return any(
-            newest < min_version(state, member, self._version_on_members(state.uuid))
+            newest < min_current_version(state, member, self._version_on_members(state.uuid))
             for state in self.arrays()
             for member in state.in_sync
             if seen.member_ids == (state.uuid, member.device)
@@ -315,7 +317,7 @@ class MemberDisks:
                 return Reason(Code.BUSY, f"{path} was claimed by a former writer")
             if commit_write.state.released:
                 call = partial(area.release_member, path, member, commit_write, check)
-                await self._run_gated(path, partial(self._write_if_owned, path, call))
+                await self._run_metadata_write(path, partial(self._write_if_owned, path, call))
             else:
                 expected = expected_metadata(
                     commit_write.state, member, commit_write.version_on_members, opened
@@ -324,7 +326,7 @@ class MemberDisks:
                     area.write_member, path, member, commit_write, cache, check, locked=locked
                 )
                 checked = partial(self._write_if_intact, path, expected, write)
-                self._area_caches[device] = await self._run_gated(path, checked)
+                self._area_caches[device] = await self._run_metadata_write(path, checked)
         except (WriteGateClosedError, errors.NewerCommitError):
             raise
         except errors.AdoptedByOtherClusterError as error:
@@ -353,12 +355,12 @@ class MemberDisks:
         return seen.nonce is not None and not (seen.device == device and seen.member_ids)
 
     @property
-    def _claims(self) -> list[ClaimedDisk]:
+    def _claimed_disks(self) -> list[ClaimedDisk]:
         return [one for marked in self._claims_by_op.values() for one in marked]
 
     def _claim_of(self, array: ArrayId, device: DeviceId) -> ClaimedDisk | None:
         ids = array, device
-        claims = self._claims
+        claims = self._claimed_disks
         return next((m for m in claims if (str(m.nonce.array), str(m.nonce.device)) == ids), None)
 
     def _unlock(self, array: ArrayId, device: DeviceId) -> None:
@@ -421,30 +423,30 @@ class MemberDisks:
             return Reason(Code.NOT_FOUND, f"member {lost} was not found"), ()
         scans = await self.registry.scan_devices(m.path for m in members)
         if adopt is not None and resolves_fork(adopt):
-            problem = _fork_half_mismatch(adopt, scans)
+            problem = _why_fork_members_changed(adopt, scans)
         elif adopt is not None:
             problem = await self._adoption_mismatch(adopt, force)
         else:
-            problem = await self._fork_problem(members, scans, force)
-            problem = problem or claim_problem(array, members, scans, self.arrays(), force)
+            problem = await self._why_forked(members, scans, force)
+            problem = problem or why_not_claim(array, members, scans, self.arrays(), force)
             if not (problem or force):
                 problem = await self._block_size_problem(array, members, scans)
         if problem := problem or self._concurrent_claim_problem(scans):
             return problem, ()
         wanted = {seen.identity for seen in scans}
-        self._being_claimed |= wanted
+        self._disks_being_claimed |= wanted
         try:
             return await self._claim_all(op, array, members, scans)
         finally:
-            self._being_claimed -= wanted
+            self._disks_being_claimed -= wanted
 
-    async def _fork_problem(
+    async def _why_forked(
         self, members: Sequence[NewMember], scans: Sequence[DeviceScan], force: bool
     ) -> str:
         """Return an error if a disk holds a fork of its array. `force` allows it, but no re-add."""
         for member, seen in zip(members, scans, strict=True):
             overruled = force and seen.device != member.device
-            if not overruled and (why := await self.forks.refusal(seen)):
+            if not overruled and (why := await self.forks.why_not_use(seen)):
                 return why
         return ""
 
@@ -475,8 +477,8 @@ class MemberDisks:
         return ""
 
     def _concurrent_claim_problem(self, scans: Sequence[DeviceScan]) -> str:
-        taken = self._being_claimed | {
-            one.identity for one in self._claims if not one.lock.released
+        taken = self._disks_being_claimed | {
+            one.identity for one in self._claimed_disks if not one.lock.released
         }
         busy = next((seen.path for seen in scans if seen.identity in taken), "")
         return busy and Reason(
@@ -487,7 +489,7 @@ class MemberDisks:
         self, op: int, array: ArrayId, members: Sequence[NewMember], scans: Sequence[DeviceScan]
     ) -> tuple[str, tuple[tuple[DeviceId, bytes], ...]]:
         pairs = zip(members, scans, strict=True)
-        answers = await asyncio.gather(*(self._claim(array, m, seen) for m, seen in pairs))
+        answers = await asyncio.gather(*(self._claim_disk(array, m, seen) for m, seen in pairs))
         claimed = [answer for answer in answers if isinstance(answer, ClaimedDisk)]
         problems = [answer for answer in answers if isinstance(answer, str)]
         if problems:
@@ -514,7 +516,7 @@ class MemberDisks:
             path = self.registry.path_of(member.device)
         return member if path is None else replace(member, path=path)
 
-    async def _claim(
+    async def _claim_disk(
         self, array: ArrayId, member: NewMember, seen: DeviceScan
     ) -> ClaimedDisk | str:
         # md on this host keeps a faulty member open with O_EXCL until the member is removed.
@@ -525,7 +527,7 @@ class MemberDisks:
         )
         call = partial(claim_disk, seen, array, member, self._gate.check, exclusive=not attached)
         try:
-            disk = await self._run_gated(member.path, call)
+            disk = await self._run_metadata_write(member.path, call)
         except MdclusterError as error:
             return str(error)
         self._area_caches.pop(member.device, None)
@@ -538,16 +540,17 @@ class MemberDisks:
 
     async def _undo_claims(self, claimed: Sequence[ClaimedDisk]) -> str:
         calls = (
-            self._try_gated(one.path, partial(undo_claim, one, self._gate.check)) for one in claimed
+            self._try_metadata_write(one.path, partial(undo_claim, one, self._gate.check))
+            for one in claimed
         )
         problems = [why for why in await asyncio.gather(*calls) if why]
         for one in claimed:
             self.registry.forget(DeviceId(str(one.nonce.device)))
         return "; ".join(problems)
 
-    async def _try_gated(self, path: str, call: Callable[[], None]) -> str:
+    async def _try_metadata_write(self, path: str, call: Callable[[], None]) -> str:
         try:
-            await self._run_gated(path, call)
+            await self._run_metadata_write(path, call)
         except MdclusterError as error:
             return str(error)
         return ""
@@ -564,22 +567,22 @@ class MemberDisks:
         if len(seen) != 1:
             found = " and ".join(one.path for one in seen) or f"none of {len(scans)} devices"
             return f"{path}: {found} on the writer has that superblock"
-        why = self._erase_problem(seen[0], array, device, force)
-        if why := why or ("" if force else await self.forks.refusal(seen[0])):
+        why = self._why_not_erase(seen[0], array, device, force)
+        if why := why or ("" if force else await self.forks.why_not_use(seen[0])):
             return why
         call = partial(erase, seen[0], self._gate.check)
-        why = await self._try_gated(seen[0].path, call)
+        why = await self._try_metadata_write(seen[0].path, call)
         self._area_caches.pop(device, None)
         self.registry.forget(device)
         return why
 
-    def _erase_problem(
+    def _why_not_erase(
         self, seen: DeviceScan, array: ArrayId, device: DeviceId, force: bool
     ) -> str:
-        if seen.nonce in [one.nonce for one in self._claims]:
+        if seen.nonce in [one.nonce for one in self._claimed_disks]:
             return Reason(Code.BUSY, f"{seen.path} is being added to an array")
         known = self.arrays()
-        if problem := erase_problem(device, seen.path, known):
+        if problem := why_not_erase(device, seen.path, known):
             return problem
         header = seen.header
         ours = any(state.uuid == array for state in known)
@@ -594,7 +597,7 @@ class MemberDisks:
 
     # --- verifying devices in a round before a commit ---------------------------------------
 
-    async def prepare(self, claims: Sequence[DeviceClaim], *, named: bool = False) -> VerifyResult:
+    async def prepare(self, claims: Sequence[DeviceClaim], *, named: bool = False) -> FoundDevices:
         """Find each device by the nonce in its claim or, without one, by its superblock's UUID.
 
         `named` means that the user gave the paths on this host, so each path must lead to the disk
@@ -607,21 +610,21 @@ class MemberDisks:
                 self.registry.add_path_hint(claim.device, claim.path)
         hints = [claim.path for claim in claims if claim.path]
         scans = await self.registry.scan(hints, only=[claim.device for claim in claims])
-        if adopted := _all_missing_if_adopted(claims, scans):
-            return VerifyResult("", (), adopted)
-        if why := await self._in_sync_fork_problem(claims, scans):
-            return VerifyResult(why)
+        if adopted := _missing_if_adopted_elsewhere(claims, scans):
+            return FoundDevices("", (), adopted)
+        if why := await self._why_in_sync_member_forked(claims, scans):
+            return FoundDevices(why)
         found: list[tuple[DeviceId, CommitVersion]] = []
         missing: list[tuple[DeviceId, str]] = []
         for claim in claims:
             seen = [one for one in scans if _matches_claim(one, claim)]
             same = [one for one in scans if one.device == claim.device]
             if len(seen) > 1:
-                return VerifyResult(
+                return FoundDevices(
                     _duplicate_problem(claim, seen, "the nonce" if claim.nonce else "the UUID")
                 )
             if len(same) > 1:  # Disks with one UUID cannot be told apart once the nonce is erased.
-                return VerifyResult(_duplicate_problem(claim, same, "the UUID"))
+                return FoundDevices(_duplicate_problem(claim, same, "the UUID"))
             if not seen:
                 if not same:  # Keep the path if a commit has replaced the nonce by a superblock.
                     self.registry.forget(claim.device)
@@ -634,16 +637,16 @@ class MemberDisks:
             why = why or self._other_cluster_problem(seen[0], claim)
             if seen[0].lost_header and not claim.nonce:
                 why = why or _overwritten_hint(seen[0], self.arrays())
-            why = why or self._stale_size_problem(seen[0], claim)
+            why = why or self._why_too_small_after_grow(seen[0], claim)
             if why := why or await self._in_use_problem(seen[0], claim):
                 missing.append((claim.device, why))
                 continue
             try:
-                found.append((claim.device, await self._disk_version(seen[0], claim)))
+                found.append((claim.device, await self._commit_version_on_disk(seen[0], claim)))
             except IoTimeoutError as error:
                 missing.append((claim.device, str(error)))
         await self.registry.save_paths()
-        return VerifyResult("", tuple(found), tuple(missing))
+        return FoundDevices("", tuple(found), tuple(missing))
 
     async def size_problem(self, array: ArrayId, size_sectors: int) -> str:
         """Return an error if a member is too small for this component size on this host, or ''."""
@@ -654,14 +657,14 @@ class MemberDisks:
         found = (_size_problem(scans[paths[m.device]], m, size_sectors) for m in present)
         return next(filter(None, found), "")
 
-    def _stale_size_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
+    def _why_too_small_after_grow(self, seen: DeviceScan, claim: DeviceClaim) -> str:
         """Return an error if the array grew, but this host still sees the disk's old size."""
         for state in self.arrays() if not claim.nonce else ():
             if member := state.member(claim.device):
                 return _size_problem(seen, member, state.used_sectors)
         return ""
 
-    async def _in_sync_fork_problem(
+    async def _why_in_sync_member_forked(
         self, claims: Sequence[DeviceClaim], scans: Sequence[DeviceScan]
     ) -> str:
         """Return an error if an in-sync member holds a fork, so that no start omits its data."""
@@ -670,12 +673,12 @@ class MemberDisks:
             entry = self._entries().get(seen.array or "")
             in_sync = entry.state.in_sync if entry and isinstance(entry.state, ArrayState) else ()
             if any(m.device == seen.device for m in in_sync) and (
-                why := await self.forks.refusal(seen)
+                why := await self.forks.why_not_use(seen)
             ):
                 return why
         return ""
 
-    async def _disk_version(self, seen: DeviceScan, claim: DeviceClaim) -> CommitVersion:
+    async def _commit_version_on_disk(self, seen: DeviceScan, claim: DeviceClaim) -> CommitVersion:
         """Return the disk's commit version. For a re-add, also consult its commit rings."""
         if seen.device != claim.device or seen.version is None:
             return ZERO_VERSION
@@ -704,11 +707,11 @@ class MemberDisks:
         known = (a.member(claim.device) or a.removed_member(claim.device) for a in self.arrays())
         if not claim.nonce or any(known) or not self._is_only_daemon():
             return ""
-        for one in self._claims:
+        for one in self._claimed_disks:
             if one.identity == seen.identity and not one.lock.released:
                 return "" if one.nonce.value == claim.nonce else f"{seen.path} is already claimed"
         try:
-            call = partial(_test_lock, seen.path)
+            call = partial(_raise_if_in_use, seen.path)
             await self.workers.run(seen.path, self._timing.probe_deadline_ms, call)
         except MdclusterError as error:
             return str(error)
@@ -745,7 +748,7 @@ class MemberDisks:
                 "is left untouched"
             )
         for one in scans if not claim.nonce else ():
-            if one.overwritten_member and one.overwritten_member[1] == claim.device:
+            if one.ids_if_overwritten and one.ids_if_overwritten[1] == claim.device:
                 return _overwritten_hint(one, self.arrays())
         where = f" (given as {claim.path})" if claim.path else ""
         return f"none of {len(scans)} devices here shows {what}{where}"
@@ -781,7 +784,7 @@ class MemberDisks:
             return str(error)
         call = partial(zero_slot, path, state, member, index, check)
         checked = partial(self._write_if_owned, path, call)
-        return await self._try_gated(path, checked)
+        return await self._try_metadata_write(path, checked)
 
     # --- probing members --------------------------------------------------------------------
 
@@ -803,7 +806,7 @@ class MemberDisks:
             return str(error)
 
 
-def _all_missing_if_adopted(
+def _missing_if_adopted_elsewhere(
     claims: Sequence[DeviceClaim], scans: Sequence[DeviceScan]
 ) -> tuple[tuple[DeviceId, str], ...]:
     """Report all members as missing if another cluster has adopted any of them.
@@ -815,11 +818,11 @@ def _all_missing_if_adopted(
     adopted = next((x for x in scans if x.device in wanted and x.device not in ours), None)
     if adopted is None:
         return ()
-    why = str(adopted_reason(adopted.path, adopted.other_cluster))
+    why = str(adopted_elsewhere_message(adopted.path, adopted.other_cluster))
     return tuple((one, why if one == adopted.device else "it is outdated") for one in wanted)
 
 
-def _fork_half_mismatch(adopt: AdoptArray, scans: Sequence[DeviceScan]) -> str:
+def _why_fork_members_changed(adopt: AdoptArray, scans: Sequence[DeviceScan]) -> str:
     for member, seen in zip(adopt.members, scans, strict=True):
         same = (seen.array, seen.device) == (adopt.array, member.device) and not seen.other_cluster
         if not same or seen.version is None or seen.version.events > adopt.events:
@@ -828,8 +831,8 @@ def _fork_half_mismatch(adopt: AdoptArray, scans: Sequence[DeviceScan]) -> str:
 
 
 def _overwritten_hint(seen: DeviceScan, arrays: Sequence[ArrayState]) -> str:
-    assert seen.overwritten_member is not None
-    array, device = seen.overwritten_member
+    assert seen.ids_if_overwritten is not None
+    array, device = seen.ids_if_overwritten
     name = next((state.name for state in arrays if state.member(device)), array)
     return Hint(
         f"the superblock on {seen.path} was overwritten; ",
@@ -838,7 +841,7 @@ def _overwritten_hint(seen: DeviceScan, arrays: Sequence[ArrayState]) -> str:
     )
 
 
-def _test_lock(path: str) -> None:
+def _raise_if_in_use(path: str) -> None:
     lock_exclusive(path).release()
 
 
@@ -878,5 +881,5 @@ def _path_mismatch(seen: DeviceScan, claim: DeviceClaim) -> str:
 
 def _duplicate_problem(claim: DeviceClaim, seen: Sequence[DeviceScan], what: str) -> str:
     one, other = seen[0].path, seen[1].path
-    advice = duplicate_advice(one, other)
+    advice = duplicate_device_advice(one, other)
     return f"{one} and {other} both show {what} of device {claim.device}: {advice}"

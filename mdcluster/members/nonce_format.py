@@ -49,7 +49,7 @@ def _digest_of(before: bytes) -> bytes:
     return digest(before)[: NONCE_BYTES - _RANDOM_BYTES]
 
 
-def plain_md_problem(nonce: Nonce | None, used_since: bool) -> str:
+def why_plain_member_unusable(nonce: Nonce | None, used_since: bool) -> str:
     """Return why the cluster must not use a plain md member, or '' if it is being adopted."""
     if nonce is None:
         return (

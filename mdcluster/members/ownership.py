@@ -22,16 +22,16 @@ from mdcluster.metadata.errors import MetadataError
 from mdcluster.metadata.scan import read_header_copies
 from mdcluster.write_gate import boottime_ms
 
-RECHECK_MS: Final = 250
+RECHECK_INTERVAL_MS: Final = 250
 """How long the embedded driver trusts a check that no other cluster has adopted a member."""
 
 
-def outdated_hint(name: str) -> Hint:
+def outdated_array_hint(name: str) -> Hint:
     text = "this cluster's copy of the array is outdated: use the other cluster, and here run "
     return Hint(text, forget_command(name))
 
 
-OUTDATED_HINT: Final = outdated_hint("ARRAY")
+OUTDATED_ARRAY_HINT: Final = outdated_array_hint("ARRAY")
 
 
 def other_cluster(seen: DeviceScan, cluster_uuid: str | None) -> str:
@@ -44,7 +44,7 @@ def other_cluster(seen: DeviceScan, cluster_uuid: str | None) -> str:
     return f"cluster {header.cluster_name} ({header.cluster_uuid})"
 
 
-def adopted_reason(path: str, owner: str, hint: str = OUTDATED_HINT) -> Reason:
+def adopted_elsewhere_message(path: str, owner: str, hint: str = OUTDATED_ARRAY_HINT) -> Reason:
     return Reason(Code.CONFLICT, f"{path} belongs to {owner}, which has adopted it", hint)
 
 
@@ -54,7 +54,7 @@ class Ownership:
     def __init__(self) -> None:
         self.cluster_uuid: Callable[[], str | None] = lambda: None
         # Called in the writing thread when `before_write` refuses a write.
-        self.on_refused: Callable[[DiskIdentity, str], None] = lambda _identity, _why: None
+        self.on_write_refused: Callable[[DiskIdentity, str], None] = lambda _identity, _why: None
         self._checked_ms: dict[DiskIdentity, int] = {}
         # For each path, our cluster UUID and a digest of the headers that last passed `check`.
         self._verified_headers: dict[str, tuple[str | None, bytes]] = {}
@@ -83,16 +83,16 @@ class Ownership:
             return
         seen = scan_device(path, probe=False)
         if identity in (None, seen.identity) and (owner := other_cluster(seen, ours)):
-            raise AdoptedByOtherClusterError(adopted_reason(path, owner))
+            raise AdoptedByOtherClusterError(adopted_elsewhere_message(path, owner))
 
     def before_write(self, path: str, identity: DiskIdentity) -> None:
         """Raise OSError if another cluster adopted the member, say while this daemon was frozen."""
         now_ms = boottime_ms()
-        if now_ms - self._checked_ms.get(identity, -RECHECK_MS) < RECHECK_MS:
+        if now_ms - self._checked_ms.get(identity, -RECHECK_INTERVAL_MS) < RECHECK_INTERVAL_MS:
             return
         try:
             self.check(path, identity)
         except AdoptedByOtherClusterError as error:
-            self.on_refused(identity, str(error))
+            self.on_write_refused(identity, str(error))
             raise OSError(errno.EROFS, "it was adopted by another cluster", path) from None
         self._checked_ms[identity] = now_ms

@@ -53,7 +53,7 @@ class SectorBackups:
         with DeviceReader(path) as reader:
             found = [
                 (sector, data)
-                for sector, data in _sectors(reader, state, spans, member)
+                for sector, data in _read_member_sectors(reader, state, spans, member)
                 if data != poison(sector, sector + 1)  # Skip sectors that are already overwritten.
             ]
         for _, run in groupby(enumerate(found), lambda one: one[1][0] - one[0]):
@@ -78,7 +78,7 @@ class SectorBackups:
         )
 
 
-def _sectors(
+def _read_member_sectors(
     reader: DeviceReader, state: ArrayState, spans: Ranges, member: Member
 ) -> Iterator[tuple[int, bytes]]:
     """Yield (array sector, data) for each readable sector that the member holds in `spans`."""

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from mdcluster.core.model.array import ArrayState, Member
-from mdcluster.core.rules.adoption import MD_CLUSTER_BITS_SLOT
+from mdcluster.core.rules.adoption import ADOPTED_BITMAP_SLOT
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.members.errors import MembersError
 from mdcluster.members.superblocks import require_uuid
@@ -46,24 +46,24 @@ def slot_offset_sectors(state: ArrayState, index: int) -> int:
     return area.slot_offset_bytes(index) // SECTOR
 
 
-def import_node_bits(
+def import_md_cluster_bitmaps(
     path: str, state: ArrayState, member: Member, superblock: Superblock, gated: DeviceWriter
 ) -> None:
-    """Copy the dirty bits of an adopted kernel md-cluster array to `MD_CLUSTER_BITS_SLOT`.
+    """Copy the dirty bits of an adopted kernel md-cluster array to `ADOPTED_BITMAP_SLOT`.
 
     Call this before replacing the superblock, so that the next writer can redo an unfinished copy.
     """
-    if MD_CLUSTER_BITS_SLOT not in state.slots or not md_cluster_bitmaps.is_clustered(superblock):
+    if ADOPTED_BITMAP_SLOT not in state.slots or not md_cluster_bitmaps.is_clustered(superblock):
         return
     if member not in state.in_sync:
         return  # A spare's bitmap is meaningless, because mdadm fills it with ones.
     with DeviceReader(path) as reader:
         extents = md_cluster_bitmaps.dirty_extents(reader, superblock)
     area, size_sectors = area_layout(state), array_size_sectors(state)
-    bits = md_cluster_bitmaps.extents_to_slot(
+    bits = md_cluster_bitmaps.bitmap_from_extents(
         extents, size_sectors, state.bitmap_chunk_sectors, area.slot_bytes
     )
-    gated.write(area.slot_offset_bytes(MD_CLUSTER_BITS_SLOT.index), bits)
+    gated.write(area.slot_offset_bytes(ADOPTED_BITMAP_SLOT.index), bits)
 
 
 def zero_slot(

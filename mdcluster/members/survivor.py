@@ -37,7 +37,7 @@ def has_newer_commit(path: str, entries: Mapping[str, Entry], me: NodeId) -> boo
     return newest > known.version if known else newest.term > entries[CLUSTER_KEY].version.term
 
 
-def write_survivor_mark(path: str, cluster: Entry, me: NodeId, term: int) -> None:
+def write_continue_without_mark(path: str, cluster: Entry, me: NodeId, term: int) -> None:
     scanned_device, own = _read(path), require_uuid(me, "node")
     header = scanned_device.header
     if header is None or str(header.cluster_uuid) != cluster.state.uuid:

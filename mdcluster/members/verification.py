@@ -5,7 +5,11 @@ from dataclasses import dataclass
 from uuid import UUID
 
 from mdcluster.members.errors import WrongDeviceError
-from mdcluster.members.nonce_format import changed_since_nonce, plain_md_problem, read_nonce
+from mdcluster.members.nonce_format import (
+    changed_since_nonce,
+    read_nonce,
+    why_plain_member_unusable,
+)
 from mdcluster.metadata import cluster_area, layout
 from mdcluster.metadata.cluster_area import AreaHeader
 from mdcluster.metadata.device import DeviceReader
@@ -59,12 +63,12 @@ def verify_member(path: str, array: UUID, device: UUID) -> VerifiedMember:
         )
     if superblock is None or not ours:
         return VerifiedMember(None, header, nonce is not None)
-    guarded = superblock.has_guard_bit or is_late_release(path, superblock, header, used_since)
-    plain = "" if guarded else plain_md_problem(nonce, used_since)
+    guarded = superblock.has_guard_bit or is_delayed_release(path, superblock, header, used_since)
+    plain = "" if guarded else why_plain_member_unusable(nonce, used_since)
     return VerifiedMember(superblock, header, nonce is not None, plain, guarded)
 
 
-def is_late_release(
+def is_delayed_release(
     path: str, superblock: Superblock | None, header: AreaHeader | None, used_since: bool = False
 ) -> bool:
     """Whether a deposed writer's delayed --release hit the disk after the array was adopted again.

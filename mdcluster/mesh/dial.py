@@ -25,12 +25,12 @@ from mdcluster.mesh.resolve import resolve
 from mdcluster.mesh.roster import Link, Roster, Session, SessionKeys
 from mdcluster.mesh.tcp import NO_ENDPOINT, Endpoint, endpoints_of, format_endpoint
 
-FAST_RECONNECT_S = 60.0
+FAST_RECONNECT_PERIOD_S = 60.0
 """How long reconnects stay frequent after a connection is lost, as the peer may soon be fenced."""
-ABORTED_HANDSHAKES_MIN = 3
+ABORTS_BEFORE_DIAGNOSIS = 3
 """This many aborted handshakes in a row suggest a wrong CURVE key. Fewer may be a shutdown."""
 
-_EVENTS = (
+_MONITOR_EVENTS = (
     zmq.EVENT_HANDSHAKE_SUCCEEDED
     | handshake.FAILURE_EVENTS
     | zmq.EVENT_CLOSED
@@ -92,10 +92,10 @@ class OutgoingConnection:
         self._greeting: Greeting | None = None
         self._up_since_s: float | None = None
         self._disconnected = False
-        self._began_s = self._loop.time()
+        self._dialled_at_s = self._loop.time()
         limits = mesh.limits
         sock = dialling_socket(mesh.context, host, limits, key, peer_key)
-        self._pump = SocketPump(sock, _EVENTS, self)
+        self._pump = SocketPump(sock, _MONITOR_EVENTS, self)
         self._deadline = self._loop.call_later(
             (limits.connect_ms + limits.handshake_ms + limits.hello_ms) / 1000,
             self._on_handshake_timeout,
@@ -122,7 +122,7 @@ class OutgoingConnection:
             self._pump.sock.send(frame, zmq.NOBLOCK)
         except zmq.Again:
             return False
-        self._pump.check_after_send()
+        self._pump.poll_after_send()
         return True
 
     def close(self, linger_ms: int = 0) -> None:
@@ -157,12 +157,12 @@ class OutgoingConnection:
         if refusal := handshake.explain_failure(event, value, keyed=keyed):
             self.link.aborted_handshakes = 0
             return refusal
-        if self._loop.time() - self._began_s > self._mesh.limits.handshake_ms / 2000:
+        if self._loop.time() - self._dialled_at_s > self._mesh.limits.handshake_ms / 2000:
             return None  # The handshake timed out, so the peer is frozen or unreachable.
         self.link.aborted_handshakes += 1
-        if self.link.aborted_handshakes < ABORTED_HANDSHAKES_MIN:
+        if self.link.aborted_handshakes < ABORTS_BEFORE_DIAGNOSIS:
             return None
-        return handshake.explain_aborts(keyed=keyed)
+        return handshake.explain_aborted_handshakes(keyed=keyed)
 
     def on_idle(self) -> None:
         """Act on a reported disconnect, now that the messages sent before it have been read."""
@@ -173,7 +173,7 @@ class OutgoingConnection:
     def on_parts(self, parts: Sequence[zmq.Frame]) -> None:
         frame = parts[0].bytes if len(parts) == 1 else b""
         if frame[:1] == frames.REFUSE:
-            self._record_refusal(frames.read_refuse(frame))
+            self._record_refusal(frames.decode_refuse_frame(frame))
             self._close_and_report("the peer refused us")
         elif self._up_since_s is not None:
             self._mesh.received(self, frame)
@@ -204,7 +204,7 @@ class OutgoingConnection:
 
     def _refuse(self, refusal: MeshRefusal) -> None:
         self._record_refusal(refusal)
-        self.send(frames.refuse_frame(refusal))
+        self.send(frames.encode_refuse_frame(refusal))
         self.close(self._mesh.limits.flush_ms)
 
     def _record_refusal(self, refusal: MeshRefusal) -> None:
@@ -233,7 +233,7 @@ async def keep_dialling(mesh: MeshCallbacks, link: Link, source: str) -> None:
         lasted = await _dial_once(mesh, link, source, failures)
         failures = 0 if lasted else failures + 1
         if lasted:
-            eager_until_s = now_s() + FAST_RECONNECT_S
+            eager_until_s = now_s() + FAST_RECONNECT_PERIOD_S
         await _back_off(
             mesh.limits, link, min(failures, 2) if now_s() < eager_until_s else failures
         )

@@ -35,7 +35,7 @@ def explain_failure(event: int, value: int, *, keyed: bool) -> MeshRefusal | Non
     )
 
 
-def explain_aborts(*, keyed: bool) -> MeshRefusal:
+def explain_aborted_handshakes(*, keyed: bool) -> MeshRefusal:
     """Guess why a peer keeps aborting handshakes. libzmq gives the cause only to the server."""
     cause = (
         "it uses plain text, or a key other than the one in clusterips"

@@ -23,7 +23,7 @@ MAGIC = b"mdcl"
 TEXT_MAX_BYTES = 512
 FIELD_MAX_BYTES = 255
 
-_HEAD = struct.Struct("!c4sHH")
+_HELLO_HEADER = struct.Struct("!c4sHH")
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,14 +76,14 @@ _CODEC = Codec([Greeting], size_max_bytes=4096)
 
 def hello_frame(greeting: Greeting) -> bytes:
     low, high = greeting.hello.versions
-    return _HEAD.pack(HELLO, MAGIC, low, high) + _CODEC.encode(greeting)
+    return _HELLO_HEADER.pack(HELLO, MAGIC, low, high) + _CODEC.encode(greeting)
 
 
 def read_hello(frame: bytes, versions: tuple[int, int]) -> Greeting | MeshRefusal:
     """Decode a HELLO frame. Return a refusal if it is malformed or supports none of `versions`."""
-    if len(frame) < _HEAD.size:
+    if len(frame) < _HELLO_HEADER.size:
         return MeshRefusal(RefusalReason.GARBAGE, "the first frame is not a HELLO")
-    kind, magic, low, high = _HEAD.unpack_from(frame)
+    kind, magic, low, high = _HELLO_HEADER.unpack_from(frame)
     if kind != HELLO or magic != MAGIC:
         return MeshRefusal(RefusalReason.GARBAGE, "the first frame is not a HELLO")
     if low > versions[1] or high < versions[0]:
@@ -93,7 +93,7 @@ def read_hello(frame: bytes, versions: tuple[int, int]) -> Greeting | MeshRefusa
             "overlap; upgrade mdcluster on the node with the lower numbers",
         )
     try:
-        greeting = _CODEC.decode_as(Greeting, frame[_HEAD.size :])
+        greeting = _CODEC.decode_as(Greeting, frame[_HELLO_HEADER.size :])
     except WireError as bad:
         return MeshRefusal(RefusalReason.GARBAGE, f"HELLO cannot be read: {bad}")
     if greeting.hello.versions != (low, high):
@@ -101,12 +101,12 @@ def read_hello(frame: bytes, versions: tuple[int, int]) -> Greeting | MeshRefusa
     return greeting
 
 
-def refuse_frame(refusal: MeshRefusal) -> bytes:
+def encode_refuse_frame(refusal: MeshRefusal) -> bytes:
     text = f"{refusal.reason.value}: {refusal.text}".encode()[:TEXT_MAX_BYTES]
     return REFUSE + MAGIC + text
 
 
-def read_refuse(frame: bytes) -> MeshRefusal:
+def decode_refuse_frame(frame: bytes) -> MeshRefusal:
     if frame[1:5] != MAGIC:
         return MeshRefusal(RefusalReason.GARBAGE, "malformed REFUSE frame")
     text = frame[5 : 5 + TEXT_MAX_BYTES].decode(errors="replace")

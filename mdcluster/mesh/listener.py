@@ -29,7 +29,7 @@ from mdcluster.mesh.refusals import MeshRefusal, RefusalReason
 from mdcluster.mesh.roster import Link, SessionKeys
 from mdcluster.mesh.tcp import Endpoint, endpoints_of, format_endpoint, hang_up, listen_freebind
 
-_EVENTS = zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | handshake.FAILURE_EVENTS
+_MONITOR_EVENTS = zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | handshake.FAILURE_EVENTS
 
 
 class HandshakeStage(enum.Enum):
@@ -98,17 +98,17 @@ class Listener:
     ) -> None:
         self.key = key.public if key else ""
         self._closing_when_idle = False
-        self._pending_auth_failures = 0
+        self._auth_failures_to_skip = 0
         self._mesh = mesh
         self._address_index = address_index
         self._loop = asyncio.get_running_loop()
         self._by_fd: dict[int, IncomingConnection] = {}
         self._by_routing_id: dict[bytes, IncomingConnection] = {}
-        self._disconnected: list[IncomingConnection] = []
+        self._ended_connections: list[IncomingConnection] = []
         self._handshake_failure: tuple[int, int] | None = None
         # Monitor the socket before binding it, or an early connection would never be answered.
         self._pump = SocketPump(
-            listening_socket(mesh.context, host, mesh.limits, key), _EVENTS, self
+            listening_socket(mesh.context, host, mesh.limits, key), _MONITOR_EVENTS, self
         )
         sock = self._pump.sock
         try:
@@ -132,7 +132,7 @@ class Listener:
 
     def close_when_idle(self) -> None:
         self._closing_when_idle = True
-        stages = {conn.stage for conn in (*self._by_fd.values(), *self._disconnected)}
+        stages = {conn.stage for conn in (*self._by_fd.values(), *self._ended_connections)}
         if not stages & {HandshakeStage.AWAITING_READY, HandshakeStage.UP}:
             self.close()
 
@@ -148,7 +148,7 @@ class Listener:
             if bad.errno != zmq.EHOSTUNREACH:
                 raise
             return False  # The peer has disconnected, which `on_event` will learn next.
-        self._pump.check_after_send()
+        self._pump.poll_after_send()
         return True
 
     def on_event(self, event: int, value: int) -> None:
@@ -159,9 +159,9 @@ class Listener:
             failure, self._handshake_failure = self._handshake_failure, None
             if conn is not None:
                 self._record_early_disconnect(conn, failure)
-                self._disconnected.append(conn)
+                self._ended_connections.append(conn)
         elif event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
-            self._pending_auth_failures += 1  # The peer disconnects later, when it reads the error.
+            self._auth_failures_to_skip += 1  # The peer disconnects later, when it reads the error.
         elif event & handshake.FAILURE_EVENTS:
             # Keep the failure for the disconnect event, which ZeroMQ reports next.
             self._handshake_failure = (event, value)
@@ -189,8 +189,8 @@ class Listener:
                 RefusalReason.NOT_ZEROMQ,
                 "no ZeroMQ handshake; this port is only for mdclusterd peers",
             )
-        elif self._pending_auth_failures:
-            self._pending_auth_failures -= 1  # `ZapHandler` has already reported the rejected key.
+        elif self._auth_failures_to_skip:
+            self._auth_failures_to_skip -= 1  # `ZapHandler` has already reported the rejected key.
             return
         else:
             refusal = MeshRefusal(
@@ -200,7 +200,7 @@ class Listener:
 
     def on_idle(self) -> None:
         """Discard the closed connections, now that their last messages have been read."""
-        ended, self._disconnected = self._disconnected, []
+        ended, self._ended_connections = self._ended_connections, []
         for conn in ended:
             if conn.deadline is not None:
                 conn.deadline.cancel()
@@ -230,7 +230,7 @@ class Listener:
 
     def on_parts(self, parts: Sequence[zmq.Frame]) -> None:
         """Handle one message, which must consist of a routing ID and exactly one frame."""
-        conn = self._by_routing_id.get(parts[0].bytes) or self._bind_routing_id(parts)
+        conn = self._by_routing_id.get(parts[0].bytes) or self._match_new_routing_id(parts)
         if conn is None or conn.stage is HandshakeStage.CLOSED:
             return
         if self._client_key(parts) != conn.keys.peer:
@@ -244,7 +244,7 @@ class Listener:
         if conn.stage is HandshakeStage.NEW:
             self._handle_hello(conn, frame)
         elif frame[:1] == frames.REFUSE:
-            self._mesh.refused(frames.read_refuse(frame), conn.log_label, conn.link)
+            self._mesh.refused(frames.decode_refuse_frame(frame), conn.log_label, conn.link)
             self._close_and_report(conn, "the peer refused us")
         elif conn.stage is HandshakeStage.UP:
             self._mesh.received(conn, frame)
@@ -255,7 +255,7 @@ class Listener:
                 conn, MeshRefusal(RefusalReason.GARBAGE, "neither READY nor REFUSE after HELLO")
             )
 
-    def _bind_routing_id(self, parts: Sequence[zmq.Frame]) -> IncomingConnection | None:
+    def _match_new_routing_id(self, parts: Sequence[zmq.Frame]) -> IncomingConnection | None:
         """Find the connection of a new routing ID. Return None if that connection has ended."""
         fd = int(parts[-1].get(zmq.SRCFD))
         self._pump.drain_events()
@@ -320,7 +320,7 @@ class Listener:
         )
         # Log only configured node names, because an unknown client can claim any name.
         self._mesh.refused(refusal, peer.spec.name if peer else conn.log_label, link)
-        conn.send(frames.refuse_frame(refusal))
+        conn.send(frames.encode_refuse_frame(refusal))
         was_up, conn.stage = conn.stage is HandshakeStage.UP, HandshakeStage.CLOSED
         if conn.deadline is not None:
             conn.deadline.cancel()

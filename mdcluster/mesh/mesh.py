@@ -24,7 +24,7 @@ from mdcluster.mesh.dial import keep_dialling
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.hello import Greeting, Hello
 from mdcluster.mesh.listener import Listener
-from mdcluster.mesh.options import SILENT_PINGS_MAX, MeshLimits
+from mdcluster.mesh.options import UNANSWERED_PINGS_MAX, MeshLimits
 from mdcluster.mesh.refusals import MeshRefusal, RefusalLog, RefusalReason
 from mdcluster.mesh.resolve import listen_address, resolve
 from mdcluster.mesh.roster import (
@@ -98,7 +98,7 @@ class Mesh:
             # Start authentication before any bind, or libzmq accepts every client key.
             self._zap = ZapHandler(self.context, self._allow_key)
             for index, (host, port) in enumerate(self._own_spec.addresses):
-                self._listeners.append(await self._bind(index, host, port))
+                self._listeners.append(await self._bind_listener(index, host, port))
             for text in missing_address_warnings(
                 self._own_spec.name, [host for host, _ in self.addresses]
             ):
@@ -111,7 +111,7 @@ class Mesh:
         self._spawn(self._keep_pinging(), "pings")
         self._spawn(self._close_silent_links(), "silence")
 
-    async def _bind(self, index: int, host: str, port: int) -> Listener:
+    async def _bind_listener(self, index: int, host: str, port: int) -> Listener:
         try:
             peers = [address[0] for spec in self._configured_peers for address in spec.addresses]
             numeric = await listen_address(host, peers)
@@ -192,7 +192,7 @@ class Mesh:
     def _update_peer(self, peer: Peer, spec: PeerSpec) -> None:
         rekeyed, peer.spec = spec != peer.spec, spec
         for link in peer.links:
-            if link.session is not None and not link.session.keys.are_listed(
+            if link.session is not None and not link.session.keys.are_authorized(
                 self.roster.own_keys, spec
             ):
                 self._close_session(link.session, "its key was revoked")
@@ -218,10 +218,10 @@ class Mesh:
         """Close connections with too many unanswered pings. Counting pings instead of time keeps
         a stall of this process from closing them."""
         while True:
-            await asyncio.sleep(self.limits.link_timeout_ms / SILENT_PINGS_MAX / 1000)
+            await asyncio.sleep(self.limits.link_timeout_ms / UNANSWERED_PINGS_MAX / 1000)
             for session in list(self.roster.sessions()):
                 link = session.link
-                if link.unanswered_pings > SILENT_PINGS_MAX:
+                if link.unanswered_pings > UNANSWERED_PINGS_MAX:
                     self._close_session(session, "the peer does not answer")
                 elif not link.unanswered_pings or self._ping(session):
                     link.unanswered_pings += 1
@@ -308,7 +308,7 @@ class Mesh:
     @property
     def latest_refusals(self) -> dict[str, str]:
         """The source and text of the latest refused connection or payload, by `RefusalReason`."""
-        return dict(self._refusals.latest)
+        return dict(self._refusals.latest_by_reason)
 
     # The following methods implement `MeshCallbacks`.
 
@@ -322,7 +322,7 @@ class Mesh:
         """Start to use a new connection, in place of any earlier one to the same peer address."""
         self.supersede(session.greeting)
         link = session.link
-        self._drop_rekeyed_sessions(session)
+        self._close_old_key_sessions(session)
         if link.session is not None:
             self._close_session(link.session, "the node has reconnected")
         link.session, link.rtt_us, link.unanswered_pings = session, None, 0
@@ -340,7 +340,7 @@ class Mesh:
             self._on_up(hello)
         self._ping(session)
 
-    def _drop_rekeyed_sessions(self, new: Session) -> None:
+    def _close_old_key_sessions(self, new: Session) -> None:
         """Close the connections that a key change makes obsolete, but do not report the peer down.
 
         These are the connection that `new` replaces, and all unencrypted connections to its peer.

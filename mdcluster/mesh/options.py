@@ -9,7 +9,7 @@ from mdcluster.config.keystore import KeyPair
 from mdcluster.config.keytext import decode_key
 
 FRAME_TYPE_BYTES = 1
-SILENT_PINGS_MAX = 3  # A connection is closed after this many unanswered pings.
+UNANSWERED_PINGS_MAX = 3  # A connection is closed after this many unanswered pings.
 
 
 @dataclass(frozen=True, slots=True)

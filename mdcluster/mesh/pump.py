@@ -2,7 +2,7 @@
 
 A ZeroMQ socket's descriptor is edge-triggered, so `SocketPump` reads until the socket is empty. It
 yields to the loop after `BATCH_MAX` messages, so that a busy peer cannot starve other work. A send
-can consume the edge of an incoming message, so senders must call `SocketPump.check_after_send`.
+can consume the edge of an incoming message, so senders must call `SocketPump.poll_after_send`.
 """
 
 import asyncio
@@ -52,7 +52,7 @@ class SocketPump:
     def closed(self) -> bool:
         return self._closed
 
-    def check_after_send(self) -> None:
+    def poll_after_send(self) -> None:
         """Poll for input. Call this after each send, which can swallow ZeroMQ's read signal."""
         if not self.closed() and self._is_readable(self.sock):
             self._schedule_batch()

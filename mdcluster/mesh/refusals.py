@@ -10,7 +10,7 @@ import time
 from collections import Counter, OrderedDict, deque
 from dataclasses import dataclass
 
-LOGGED_KEYS_MAX = 256
+REMEMBERED_REFUSALS_MAX = 256
 LINES_PER_MINUTE_MAX = 60
 TEXT_CHARS_MAX = 512
 
@@ -90,27 +90,27 @@ class RefusalLog:
 
     def __init__(self, log: logging.Logger) -> None:
         self.counts: Counter[str] = Counter()
-        self.latest: dict[str, str] = {}
+        self.latest_by_reason: dict[str, str] = {}
         self._log_times_s: deque[float] = deque(maxlen=LINES_PER_MINUTE_MAX)
         self._log = log
-        self._logged: OrderedDict[tuple[RefusalReason, RefusalReason | None, str], None] = (
-            OrderedDict()
-        )
+        self._logged_refusals: OrderedDict[
+            tuple[RefusalReason, RefusalReason | None, str], None
+        ] = OrderedDict()
 
     def record(self, refusal: MeshRefusal, source: str) -> None:
         self.counts[refusal.reason.value] += 1
-        self.latest[refusal.reason.value] = f"{source}: {refusal.text}"[:TEXT_CHARS_MAX]
+        self.latest_by_reason[refusal.reason.value] = f"{source}: {refusal.text}"[:TEXT_CHARS_MAX]
         key = (refusal.reason, refusal.peer_reason, source)
-        if key in self._logged:
-            self._logged.move_to_end(key)
+        if key in self._logged_refusals:
+            self._logged_refusals.move_to_end(key)
             return
         now_s = time.monotonic()
         if len(self._log_times_s) == LINES_PER_MINUTE_MAX and now_s - self._log_times_s[0] < 60:
             return
         self._log_times_s.append(now_s)
-        self._logged[key] = None
-        if len(self._logged) > LOGGED_KEYS_MAX:
-            self._logged.popitem(last=False)
+        self._logged_refusals[key] = None
+        if len(self._logged_refusals) > REMEMBERED_REFUSALS_MAX:
+            self._logged_refusals.popitem(last=False)
         self._log.warning(
             "%s: refused (%s): %s; repeats are counted but not logged",
             source,
@@ -120,5 +120,5 @@ class RefusalLog:
 
     def forget(self, source: str) -> None:
         """Let `record` log the refusals of `source` again, even for reasons already logged."""
-        for key in [key for key in self._logged if key[2] == source]:
-            del self._logged[key]
+        for key in [key for key in self._logged_refusals if key[2] == source]:
+            del self._logged_refusals[key]

@@ -24,7 +24,7 @@ from mdcluster.mesh.refusals import MeshRefusal, RefusalReason
 from mdcluster.mesh.resolve import canonical_ip
 from mdcluster.mesh.tcp import NO_ENDPOINT, Endpoint, format_endpoint
 
-REFUSAL_SHOWN_S = 60.0
+REFUSAL_EXPIRY_S = 60.0
 """How long `LinkStatus` shows a refused connection. A refused peer retries every few seconds."""
 
 
@@ -44,7 +44,7 @@ class SessionKeys(NamedTuple):
     own: str = ""
     peer: str = ""
 
-    def are_listed(self, own_keys: tuple[str, ...], peer: PeerSpec) -> bool:
+    def are_authorized(self, own_keys: tuple[str, ...], peer: PeerSpec) -> bool:
         """Return whether `peer` is not revoked, and clusterips lists both keys if there are any."""
         return not peer.revoked and (
             not self.own or (self.own in own_keys and self.peer in peer.keys)
@@ -93,7 +93,7 @@ class LinkStatus:
     """The status of one network path to a peer, as `mdcadm --cluster` shows it.
 
     `refusal` says why an attempt since the last connection was refused, and expires after
-    `REFUSAL_SHOWN_S`. The counters cover all payloads since the path was configured.
+    `REFUSAL_EXPIRY_S`. The counters cover all payloads since the path was configured.
     """
 
     name: str
@@ -126,7 +126,7 @@ class Link:
         self.unanswered_pings = 0  # ping intervals since the last received frame
         self.aborted_handshakes = 0  # consecutive handshakes that the peer aborted
         self.refusal: MeshRefusal | None = None
-        self._refused = False
+        self._last_attempt_refused = False
         self._refused_at_s = 0.0
         self.messages_in = self.messages_out = self.bytes_in = self.bytes_out = 0
         self._state = LinkState.DIALLING
@@ -137,13 +137,13 @@ class Link:
         return self.peer.spec.addresses[self.index]
 
     def record_refusal(self, refusal: MeshRefusal) -> None:
-        self.refusal, self._refused = refusal, True
+        self.refusal, self._last_attempt_refused = refusal, True
         self._refused_at_s = time.monotonic()
         self.update_state()
 
     def clear_refused(self, *, forget: bool) -> None:
         """Leave the state `REFUSED`. `forget` also clears the stored reason, `self.refusal`."""
-        self._refused = False
+        self._last_attempt_refused = False
         if forget:
             self.refusal = None
         self.update_state()
@@ -154,7 +154,7 @@ class Link:
         elif not self.peer.may_dial.is_set():
             state = LinkState.WAITING
         else:
-            state = LinkState.REFUSED if self._refused else LinkState.DIALLING
+            state = LinkState.REFUSED if self._last_attempt_refused else LinkState.DIALLING
         if state is not self._state:
             self._state = state
             self._state_since_s = time.monotonic()
@@ -177,7 +177,7 @@ class Link:
             bytes_in=self.bytes_in,
             bytes_out=self.bytes_out,
             refusal=self.refusal
-            if time.monotonic() - self._refused_at_s < REFUSAL_SHOWN_S
+            if time.monotonic() - self._refused_at_s < REFUSAL_EXPIRY_S
             else None,
             rtt_us=self.rtt_us if session is not None else None,
             key=session.keys.peer if session is not None else "",
@@ -288,7 +288,7 @@ class Roster:
         """
         hello = greeting.hello
         name = hello.name
-        if refusal := find_mismatch(self.own_greeting.hello, hello) or self._check_own_uuid(
+        if refusal := find_mismatch(self.own_greeting.hello, hello) or self._refuse_if_own_uuid(
             greeting, dialled
         ):
             return refusal
@@ -331,7 +331,7 @@ class Roster:
             "that node's; stop it, and start it with an empty one",
         )
 
-    def _check_own_uuid(self, greeting: Greeting, dialled: Link | None) -> MeshRefusal | None:
+    def _refuse_if_own_uuid(self, greeting: Greeting, dialled: Link | None) -> MeshRefusal | None:
         if greeting.hello.node != self.own_greeting.hello.node:
             return None
         if greeting.instance != self.own_greeting.instance:

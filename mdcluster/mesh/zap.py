@@ -19,9 +19,9 @@ class ZapHandler:
     """Authenticates the clients of all listeners in `context` by calling `allow(key, host)`."""
 
     def __init__(
-        self, context: "zmq.Context[zmq.Socket[bytes]]", allow: Callable[[str, str], bool]
+        self, context: "zmq.Context[zmq.Socket[bytes]]", is_key_allowed: Callable[[str, str], bool]
     ) -> None:
-        self._allow = allow
+        self._is_key_allowed = is_key_allowed
         self._pump = SocketPump(context.socket(zmq.ROUTER), 0, self)
         self._pump.sock.bind(ENDPOINT)
 
@@ -31,7 +31,7 @@ class ZapHandler:
     def on_parts(self, parts: Sequence[zmq.Frame]) -> None:
         route, empty, version, request, _, host, _, _, raw_key = (part.bytes for part in parts)
         key = encode_key(raw_key)
-        status = b"200" if self._allow(key, host.decode()) else b"400"
+        status = b"200" if self._is_key_allowed(key, host.decode()) else b"400"
         reply = [route, empty, version, request, status, b"", key.encode(), b""]
         self._pump.sock.send_multipart(reply, zmq.NOBLOCK)
 

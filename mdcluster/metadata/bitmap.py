@@ -88,7 +88,7 @@ def _as_int(bits: bytes | bytearray, limit: int | None) -> int:
     return word if limit is None or limit >= 8 * len(bits) else word & (1 << limit) - 1
 
 
-def count(bits: bytes | bytearray, limit: int | None = None) -> int:
+def count_set_bits(bits: bytes | bytearray, limit: int | None = None) -> int:
     return _as_int(bits, limit).bit_count()
 
 

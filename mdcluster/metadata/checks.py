@@ -72,11 +72,11 @@ def check_overlaps(
 
 def check_bounds(superblock: sb.Superblock, path: str) -> Iterator[errors.MetadataError]:
     location = errors.DeviceLocation(path, sb.SUPER_OFFSET_BYTES)
-    for text in _out_of_bounds(superblock):
+    for text in _out_of_bounds_messages(superblock):
         yield errors.DamagedError(location, text, _DO_NOT_WRITE_ADVICE)
 
 
-def _out_of_bounds(superblock: sb.Superblock) -> Iterator[str]:
+def _out_of_bounds_messages(superblock: sb.Superblock) -> Iterator[str]:
     if superblock.dev_number >= len(superblock.dev_roles):
         yield (
             f"device number {superblock.dev_number} is not in its table of "
@@ -127,7 +127,7 @@ def check_internal_bitmap(
     yield errors.DamagedError(location, text, advice)
 
 
-def check_area_matches(
+def check_area_matches_superblock(
     superblock: sb.Superblock, header: AreaHeader, path: str
 ) -> Iterator[errors.MetadataError]:
     location = errors.DeviceLocation(path, header.area.header_offset_bytes(header.copy_index))

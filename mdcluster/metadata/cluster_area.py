@@ -34,7 +34,7 @@ from mdcluster.metadata.superblock import BLOCK
 VERSION: Final = 1
 HEADER_MAGIC: Final = b"MDCLAREA"
 NAME_BYTES: Final = 64
-NONE_INDEX: Final = 0xFFFF
+UNASSIGNED_INDEX: Final = 0xFFFF
 DIGEST_BYTES: Final = 16
 
 _HEADER_FIELD_NAMES: Final = (
@@ -148,8 +148,8 @@ def _encode_node(node: NodeEntry) -> bytes:
         node.node_uuid.bytes,
         node.boot_id.bytes,
         node.boot_counter,
-        NONE_INDEX if node.voter_index is None else node.voter_index,
-        NONE_INDEX if node.bitmap_slot is None else node.bitmap_slot,
+        UNASSIGNED_INDEX if node.voter_index is None else node.voter_index,
+        UNASSIGNED_INDEX if node.bitmap_slot is None else node.bitmap_slot,
         _encode_name(node.name, "node name"),
     )
 
@@ -257,14 +257,14 @@ def _decode_node(raw: bytes, number: int) -> NodeEntry:
     return NodeEntry(
         UUID(bytes=node),
         _decode_name(name),
-        None if voter == NONE_INDEX else voter,
-        None if slot == NONE_INDEX else slot,
+        None if voter == UNASSIGNED_INDEX else voter,
+        None if slot == UNASSIGNED_INDEX else slot,
         UUID(bytes=boot),
         counter,
     )
 
 
-def may_have_header_of(copies: Sequence[bytes], array: UUID, device: UUID) -> bool:
+def may_belong_to_member(copies: Sequence[bytes], array: UUID, device: UUID) -> bool:
     """Return whether a cluster area header names `array` and `device`, or is unreadable (b"")."""
     ids = array.bytes, device.bytes
     own = (raw.startswith(HEADER_MAGIC) and all(one in raw[:512] for one in ids) for raw in copies)

@@ -33,7 +33,7 @@ BLKGETSIZE64: Final = 0x80081272  # linux/fs.h, _IOR(0x12, 114, size_t)
 BLKSSZGET: Final = 0x1268  # linux/fs.h, _IO(0x12, 104)
 READ_BYTES_MAX: Final = 16 * 1024 * 1024
 READ_ATTEMPTS: Final = 5
-READ_PAUSE_S: Final = 0.001
+REREAD_PAUSE_S: Final = 0.001
 """The first pause before rereading metadata that changed. It doubles, to outlast a commit."""
 
 REUSED_BUFFER_BYTES: Final = 64 * 1024
@@ -125,7 +125,9 @@ class _Device:
     def __init__(self, path: str, flags: int, *, bypass_udev: bool = False) -> None:
         self.path = path
         try:
-            self._fd, self.direct = (_open_without_udev if bypass_udev else _open)(path, flags)
+            self._fd, self.uses_direct_io = (_open_without_udev if bypass_udev else _open)(
+                path, flags
+            )
         except (OSError, ValueError) as exc:  # A null byte in the path raises `ValueError`.
             cause = exc if isinstance(exc, OSError) else OSError(errno.EINVAL, str(exc))
             raise _device_error(DeviceLocation(path), "open it", cause) from exc
@@ -202,13 +204,13 @@ class DeviceReader(_Device):
         Return the last result, together with an error if no two of `READ_ATTEMPTS` runs agreed.
         The pause between runs grows, so that a writer can finish. Calls must not be nested.
         """
-        result, last = self._run_and_hash(read)
+        result, last = self._read_and_hash(read)
         for attempt in range(1, READ_ATTEMPTS):
-            again, now = self._run_and_hash(read)
+            again, now = self._read_and_hash(read)
             if now == last:
                 return again, None
             result, last = again, now
-            time.sleep(READ_PAUSE_S * 2**attempt)
+            time.sleep(REREAD_PAUSE_S * 2**attempt)
         unstable = UnstableReadError(
             DeviceLocation(self.path),
             f"the metadata changed during each of {READ_ATTEMPTS} reads",
@@ -216,7 +218,7 @@ class DeviceReader(_Device):
         )
         return result, unstable
 
-    def _run_and_hash(self, read: Callable[[], T]) -> tuple[T, bytes]:
+    def _read_and_hash(self, read: Callable[[], T]) -> tuple[T, bytes]:
         self._read_hash = hashlib.sha256()
         try:
             return read(), self._read_hash.digest()
@@ -231,7 +233,7 @@ class DeviceReader(_Device):
         parts = bytearray()
         with _aligned_buffer(length_bytes) as buffer:
             try:
-                if not self.direct:
+                if not self.uses_direct_io:
                     os.posix_fadvise(self._fd, offset_bytes, length_bytes, os.POSIX_FADV_DONTNEED)
                 while len(parts) < length_bytes:
                     done = os.preadv(self._fd, [buffer], offset_bytes + len(parts))

@@ -29,7 +29,7 @@ RING_AND_SLOT_COUNTS: Final = ((32, 64), (16, 32), (8, 16), (4, 8))
 an adopted array the first that fits. Each node needs a slot for its old and its new incarnation."""
 
 MIB_SECTORS: Final = 2048
-RAID1_ROUND_SECTORS: Final = 128  # mdadm Create.c rounds the size of a raid1 to 64 KiB
+RAID1_SIZE_ALIGN_SECTORS: Final = 128  # mdadm Create.c rounds the size of a raid1 to 64 KiB
 DEFAULT_CHUNK_SECTORS: Final = 1024
 RAID10_NEAR2: Final = 0x102
 SUPPORTED_LEVELS: Final = (1, 10)
@@ -96,7 +96,7 @@ def array_size_sectors(level: int, layout: int, raid_disks: int, size_sectors: i
 
 def component_sectors(room_sectors: int, chunk_sectors: int) -> int:
     """Round the available space down to a component size, as mdadm does. The result may be 0."""
-    rounding = chunk_sectors or RAID1_ROUND_SECTORS
+    rounding = chunk_sectors or RAID1_SIZE_ALIGN_SECTORS
     return max(room_sectors, 0) // rounding * rounding
 
 
@@ -187,7 +187,7 @@ def plan_layout(
     data_offset = max(mdadm_data_offset_sectors(device_sectors, chunk), area.data_start_sectors)
     component = component_sectors(device_sectors - data_offset, chunk)
     if not component:
-        least = data_offset + (chunk or RAID1_ROUND_SECTORS)
+        least = data_offset + (chunk or RAID1_SIZE_ALIGN_SECTORS)
         raise TooSmallError(
             DeviceLocation(name),
             f"{device_size_bytes} bytes are too few for a member",

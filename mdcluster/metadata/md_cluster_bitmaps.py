@@ -53,7 +53,7 @@ def dirty_extents(device: DeviceReader, superblock: sb.Superblock) -> list[tuple
     return None if extents and end > plain_md.PLAIN_METADATA_END_BYTES else extents
 
 
-def extents_to_slot(
+def bitmap_from_extents(
     extents: list[tuple[int, int]] | None, size_sectors: int, chunk_sectors: int, slot_bytes: int
 ) -> bytes:
     """Return an mdcluster bitmap slot with `extents` marked dirty. None marks all sectors."""

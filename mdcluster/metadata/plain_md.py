@@ -97,9 +97,9 @@ def encode_bitmap_header(head: BitmapHeader) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class BitmapAndBadBlocks:
-    """`dirty` means that md's bitmap calls for a resync. `bad_blocks` counts logged bad ranges."""
+    """`bitmap_dirty` means that md's bitmap calls for a resync. `bad_blocks` counts logged bad ranges."""
 
-    dirty: bool = False
+    bitmap_dirty: bool = False
     bad_blocks: int = 0
 
 

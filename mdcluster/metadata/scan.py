@@ -11,7 +11,7 @@ from types import MappingProxyType
 from typing import Final
 from uuid import UUID
 
-from mdcluster.blockdev import duplicate_advice
+from mdcluster.blockdev import duplicate_device_advice
 from mdcluster.metadata import errors, layout
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.cluster_area import AreaHeader, newest_header
@@ -166,7 +166,9 @@ def read_member(path: str, with_rings: bool = True) -> ScannedDevice:
     """
     try:
         with DeviceReader(path) as device:
-            scanned_device, unstable = device.try_read_stable(lambda: _read_all(device, with_rings))
+            scanned_device, unstable = device.try_read_stable(
+                lambda: _read_metadata(device, with_rings)
+            )
     except errors.MetadataError as exc:
         return ScannedDevice(path, problems=(exc,))
     if unstable is None:
@@ -174,7 +176,7 @@ def read_member(path: str, with_rings: bool = True) -> ScannedDevice:
     return replace(scanned_device, problems=(*scanned_device.problems, unstable))
 
 
-def _read_all(device: DeviceReader, with_rings: bool) -> ScannedDevice:
+def _read_metadata(device: DeviceReader, with_rings: bool) -> ScannedDevice:
     """Read a member's metadata. The superblock comes first, so the commit rings are no older."""
     problems: list[errors.MetadataError] = []
     found = _try_read_superblock(device, problems)
@@ -201,7 +203,7 @@ def _read_superblock(device: DeviceReader) -> sb.Superblock:
     try:
         return sb.decode(raw, errors.DeviceLocation(device.path, sb.SUPER_OFFSET_BYTES))
     except errors.NoSuperblockError as exc:
-        raise _other_version_error(device) or exc from exc
+        raise _other_superblock_version_error(device) or exc from exc
 
 
 def _truncation_error(
@@ -219,7 +221,7 @@ def _truncation_error(
     )
 
 
-def _other_version_error(device: DeviceReader) -> errors.UnsupportedError | None:
+def _other_superblock_version_error(device: DeviceReader) -> errors.UnsupportedError | None:
     for version, offset in other_version_superblocks(device):
         location = errors.DeviceLocation(device.path, offset)
         return errors.UnsupportedError(location, f"md metadata {version}", "only 1.2 is supported")
@@ -408,7 +410,7 @@ def _duplicate_device_errors(
                 errors.ForeignError(
                     errors.DeviceLocation(device.path, sb.SUPER_OFFSET_BYTES),
                     f"same device UUID {sb.md_uuid(superblock.device_uuid)} as {other}",
-                    duplicate_advice(other, device.path),
+                    duplicate_device_advice(other, device.path),
                 )
             )
     return problems

@@ -36,7 +36,9 @@ class Recorder:
             "stalled": counter("stalls", "Times that this daemon was frozen or starved of CPU."),
         }
         self._commit_histogram = histogram("commit_seconds", "Time for a quorum to store a commit.")
-        self.journal_fsync = histogram("journal_fsync_seconds", "Journal writes, with their fsync.")
+        self.journal_fsync_histogram = histogram(
+            "journal_fsync_seconds", "Journal writes, with their fsync."
+        )
 
     def on_effects(self, effects: list[Effect]) -> None:
         for effect in effects:
@@ -58,7 +60,7 @@ class Recorder:
             if (version.term, version.seq) == (facts["term"], facts["seq"]):
                 self._commit_histogram.observe(self._clock_s() - since_s)
 
-    def suspended_ages_s(self, ranges: Iterable[SuspendedRangeReport]) -> dict[str, float]:
+    def suspended_range_ages_s(self, ranges: Iterable[SuspendedRangeReport]) -> dict[str, float]:
         """Return, by array UUID, the time since each suspended range last moved."""
         since = {r.array: self._suspended_since_s(r) for r in ranges if r.lo_sectors < r.hi_sectors}
         self._suspension_starts = {array: self._suspension_starts[array] for array in since}

@@ -19,7 +19,7 @@ log = logging.getLogger("mdcluster.metrics")
 CONNECTIONS_MAX = 16
 REQUEST_MAX_BYTES = 16 * 1024
 TIMEOUT_S = 10.0
-CACHE_S = 1.0
+PAGE_CACHE_TTL_S = 1.0
 RETRY_S = 5.0
 
 
@@ -36,9 +36,9 @@ class MetricsServer:
         self._address = host, port
         self._collect = collect
         self._clients: dict[asyncio.Task[None], asyncio.WriteTransport] = {}
-        self._rendering = asyncio.Lock()
+        self._render_lock = asyncio.Lock()
         self._page = b""
-        self._rendered_s = -math.inf
+        self._rendered_at_s = -math.inf
 
     async def run(self) -> None:
         server = await self._listen()
@@ -93,11 +93,11 @@ class MetricsServer:
                 await writer.drain()
 
     async def _render(self) -> bytes:
-        async with self._rendering:
-            if time.monotonic() - self._rendered_s >= CACHE_S:
+        async with self._render_lock:
+            if time.monotonic() - self._rendered_at_s >= PAGE_CACHE_TTL_S:
                 parts = []
                 for family in self._collect():
                     await asyncio.sleep(0)  # Let the event loop handle heartbeats.
                     parts.append(generate_latest(_SingleMetricCollector(family)))
-                self._page, self._rendered_s = b"".join(parts), time.monotonic()
+                self._page, self._rendered_at_s = b"".join(parts), time.monotonic()
             return self._page

@@ -66,14 +66,16 @@ def metric_families(
         kind = "counter" if name.endswith("_total") else "gauge"
         found[name] = Metric(f"mdcluster_{name.removesuffix('_total')}", text, kind)
     arrays = [*arrays]
-    of_members = _members(counters, {array.uuid: array.name for array in arrays})
-    of_arrays = (_array(array, suspended_s.get(array.uuid, 0)) for array in arrays)
-    for name, labels, value in chain(_cluster(status), _peers(status), *of_arrays, of_members):
+    of_members = _member_samples(counters, {array.uuid: array.name for array in arrays})
+    of_arrays = (_array_samples(array, suspended_s.get(array.uuid, 0)) for array in arrays)
+    for name, labels, value in chain(
+        _cluster_samples(status), _peer_samples(status), *of_arrays, of_members
+    ):
         found[name].add_sample(f"mdcluster_{name}", {"node": status.node, **labels}, value)
     return found.values()
 
 
-def _cluster(status: ClusterStatus) -> Samples:
+def _cluster_samples(status: ClusterStatus) -> Samples:
     yield "info", {"version": status.version, "cluster_name": status.name}, 1
     yield "feature_level", {}, status.feature_level
     if status.health:
@@ -97,7 +99,7 @@ def _cluster(status: ClusterStatus) -> Samples:
         yield "refusals_total", {"reason": reason.value}, refused.get(reason, 0)
 
 
-def _peers(status: ClusterStatus) -> Samples:
+def _peer_samples(status: ClusterStatus) -> Samples:
     for peer in status.nodes:
         if peer.name == status.node:
             if peer.site:
@@ -111,7 +113,7 @@ def _peers(status: ClusterStatus) -> Samples:
                 yield "link_rtt_seconds", labels, link.rtt_us / 1e6
 
 
-def _members(counters: Iterable[MemberCounters], names: Mapping[str, str]) -> Samples:
+def _member_samples(counters: Iterable[MemberCounters], names: Mapping[str, str]) -> Samples:
     for one in counters:
         labels = {"array": names.get(one.array, one.array), "member": one.member}
         yield "member_requests_total", labels, one.requests
@@ -119,7 +121,7 @@ def _members(counters: Iterable[MemberCounters], names: Mapping[str, str]) -> Sa
         yield "member_errors_total", labels, one.errors
 
 
-def _array(array: ArrayDetail, suspended_s: float) -> Samples:
+def _array_samples(array: ArrayDetail, suspended_s: float) -> Samples:
     name = {"array": array.name}
     states = [member.state for member in array.members]
     if array.health:

@@ -19,13 +19,13 @@ from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.core.model.reasons import Code, Reason, prefixed, reason_of
 from mdcluster.core.rules.adoption import adoption_problem
 from mdcluster.core.rules.arrays import Refused, apply_change, last_copy_lost_hint
-from mdcluster.core.rules.creation import erase_problem
+from mdcluster.core.rules.creation import why_not_erase
 from mdcluster.core.rules.geometry import copies_of, survives_without
 from mdcluster.core.rules.hints import forget_command, remove_command
 from mdcluster.core.rules.statecheck import bitmap_problem
-from mdcluster.members.claims import claim_problem, describe_overwritten_data
+from mdcluster.members.claims import describe_overwritten_data, why_not_claim
 from mdcluster.members.discovery.device_scan import DeviceScan
-from mdcluster.members.ownership import adopted_reason
+from mdcluster.members.ownership import adopted_elsewhere_message
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.requests.change_request import ChangeRequest, Changes, DeviceScans
 from mdcluster.requests.errors import RequestError
@@ -41,13 +41,13 @@ from mdcluster.requests.names import (
 from mdcluster.requests.resize import resize
 
 MemberChange = FailMember | RemoveMember | AddMember | ReAddMember | changes.ReplaceMember
-NewUuid = Callable[[], UUID]
+UuidFactory = Callable[[], UUID]
 
 FAULTY_KEYWORDS = ("failed", "faulty")
 DETACHED = "detached"
 RAID10_SETS = ("set-A", "set-B", "set-C", "set-D")
 """mdadm's names for the sets of a raid10. Each set of members holds one full copy of the data."""
-KEYWORDS = (*FAULTY_KEYWORDS, DETACHED, MISSING, *RAID10_SETS)
+DEVICE_KEYWORDS = (*FAULTY_KEYWORDS, DETACHED, MISSING, *RAID10_SETS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +85,7 @@ def scan_of(name: str, scans: DeviceScans) -> DeviceScan:
     return seen
 
 
-def restore_before_start(
+def changes_before_assemble(
     args: AssembleArgs,
     arrays: Sequence[ArrayState],
     scans: DeviceScans,
@@ -104,20 +104,20 @@ def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], scans: DeviceScan
     listed = set()
     for name in args.devices:
         seen = scan_of(name, scans)
-        array, device = seen.overwritten_member or (seen.array, seen.device)
+        array, device = seen.ids_if_overwritten or (seen.array, seen.device)
         if array is None or parse_uuid(array) != parse_uuid(state.uuid):
             cause = f"{printable(name)} is not a member of array {state.name}"
-            raise RequestError(prefixed(cause, _describe_owner(seen, arrays)))
+            raise RequestError(prefixed(cause, _describe_array_of(seen, arrays)))
         listed.add(device)
     if listed and not state.running and listed.isdisjoint(m.device for m in state.in_sync):
-        raise RequestError(_only_outdated_refusal(state, args.devices))
+        raise RequestError(_no_in_sync_member_refusal(state, args.devices))
     unlisted = (m.device for m in state.writable if m.role >= 0 and m.device not in listed)
     omit = tuple(unlisted) if listed and not state.running else ()
     start = changes.StartArray(state.uuid, args.force, args.run, args.readonly, omit=omit)
     return ChangeRequest(replace(start, run_after_wait=args.run_after_wait), args.force)
 
 
-def _only_outdated_refusal(state: ArrayState, devices: Sequence[str]) -> Reason:
+def _no_in_sync_member_refusal(state: ArrayState, devices: Sequence[str]) -> Reason:
     name, paths = state.name, " ".join(map(printable, devices))
     return Reason(
         Code.PREPARE_FAILED,
@@ -140,11 +140,13 @@ def _array_to_start(
         if not args.devices:
             raise
         name = args.devices[0]
-        text = Hint(f"{error}; {printable(name)}: ", _describe_owner(scan_of(name, scans), arrays))
+        text = Hint(
+            f"{error}; {printable(name)}: ", _describe_array_of(scan_of(name, scans), arrays)
+        )
         raise RequestError(text) from None
 
 
-def _describe_owner(seen: DeviceScan, arrays: Sequence[ArrayState]) -> str:
+def _describe_array_of(seen: DeviceScan, arrays: Sequence[ArrayState]) -> str:
     """Describe the device's array, and how to start that array if it belongs to this cluster."""
     state = next((one for one in arrays if one.uuid == seen.array), None)
     return Hint(describe_membership(seen), _start_by_name_hint(state) if state else "")
@@ -194,7 +196,10 @@ def sync_action(
 
 
 def add(
-    args: MemberArgs, arrays: Sequence[ArrayState], scans: DeviceScans, new_uuid: NewUuid = uuid4
+    args: MemberArgs,
+    arrays: Sequence[ArrayState],
+    scans: DeviceScans,
+    new_uuid: UuidFactory = uuid4,
 ) -> ChangeRequest:
     """Build the change that adds a spare, which is recovered at once if the array is degraded."""
     return _add_all((args.device,), args, arrays, scans, new_uuid)[0]
@@ -205,12 +210,12 @@ def _add_all(
     args: MemberArgs | GrowArgs,
     arrays: Sequence[ArrayState],
     scans: DeviceScans,
-    new_uuid: NewUuid,
+    new_uuid: UuidFactory,
 ) -> list[ChangeRequest]:
     state = find_array(arrays, args.array)
     devices = [scan_of(name, scans) for name in names]
     members = [_new_member(state, seen, new_uuid) for seen in devices]
-    if problem := claim_problem(state.uuid, members, devices, arrays, args.force):
+    if problem := why_not_claim(state.uuid, members, devices, arrays, args.force):
         raise RequestError(prefixed(f"{state.name}: cannot add the device", problem))
     return [
         ChangeRequest(
@@ -220,7 +225,7 @@ def _add_all(
     ]
 
 
-def _new_member(state: ArrayState, seen: DeviceScan, new_uuid: NewUuid) -> changes.NewMember:
+def _new_member(state: ArrayState, seen: DeviceScan, new_uuid: UuidFactory) -> changes.NewMember:
     offset = min(member.data_offset_sectors for member in state.members)
     room = seen.size_bytes // SECTOR - offset
     if room < state.size_sectors:
@@ -265,7 +270,7 @@ def _bitmap_changes(args: GrowArgs, state: ArrayState) -> tuple[SetBitmap, ...]:
 
 
 def grow(
-    args: GrowArgs, arrays: Sequence[ArrayState], scans: DeviceScans, new_uuid: NewUuid = uuid4
+    args: GrowArgs, arrays: Sequence[ArrayState], scans: DeviceScans, new_uuid: UuidFactory = uuid4
 ) -> Changes:
     """Build the changes for `--grow`, omitting the steps that an interrupted request completed.
     New members are added as spares before the device count changes. With a vacant role the order
@@ -319,7 +324,7 @@ def re_add(
     state = find_array(arrays, args.array)
     if args.device in (*FAULTY_KEYWORDS, MISSING):
         here, gone = paths.present, state.removed if args.device == MISSING else ()
-        found = [m for m in (*_faulty(state), *gone) if m.device in here]
+        found = [m for m in (*_faulty_members(state), *gone) if m.device in here]
         return tuple(
             ChangeRequest(ReAddMember(state.uuid, m.device, here[m.device]), args.force)
             for m in found
@@ -335,7 +340,7 @@ def re_add(
     return (ChangeRequest(ReAddMember(state.uuid, member.device, path), args.force),)
 
 
-def replacement(
+def replace_member(
     args: verbs.ReplaceArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: MemberPaths
 ) -> ChangeRequest:
     """Build the change that replaces a member with a spare. The member stays in use meanwhile."""
@@ -357,7 +362,7 @@ def fail(
     if args.device == DETACHED:
         gone = [m for m in state.writable if m.device not in paths.present]
     elif args.device in RAID10_SETS:
-        gone = members_in_set(state, args.device)
+        gone = members_in_raid10_set(state, args.device)
     else:
         gone = [find_member(state, args.device, paths.known, scans.get(args.device))]
     why = "an administrator set it faulty"
@@ -370,9 +375,9 @@ def remove(
     """Build the changes that remove a member, all `faulty` ones, or the `detached` faulty ones."""
     state = find_array(arrays, args.array)
     if args.device in FAULTY_KEYWORDS:
-        gone = _faulty(state)
+        gone = _faulty_members(state)
     elif args.device == DETACHED:
-        gone = [m for m in _faulty(state) if m.device not in paths.present]
+        gone = [m for m in _faulty_members(state) if m.device not in paths.present]
     else:
         gone = [find_member(state, args.device, paths.known, scans.get(args.device))]
     for member in (m for m in gone if m.role >= 0 and state.exclusive and not state.running):
@@ -405,16 +410,16 @@ def erase(
             ", or ",
             forget_command(state.name),
         )
-        raise RequestError(adopted_reason(seen.path, seen.other_cluster, hint))
+        raise RequestError(adopted_elsewhere_message(seen.path, seen.other_cluster, hint))
     if state.active or state.running or state.released:
-        raise RequestError(erase_problem(device, seen.path, arrays))
-    _refuse_copy(seen, device, scans, paths)
+        raise RequestError(why_not_erase(device, seen.path, arrays))
+    _refuse_cloned_disk(seen, device, scans, paths)
     if survives_without(state, device):
         return ChangeRequest(RemoveMember(state.uuid, device)), erased
     return ChangeRequest(changes.ForgetArray(state.uuid)), erased
 
 
-def _refuse_copy(
+def _refuse_cloned_disk(
     seen: DeviceScan, device: DeviceId, scans: DeviceScans, paths: MemberPaths
 ) -> None:
     """Raise RequestError unless the device is the member itself, not a copy with the same UUID."""
@@ -446,7 +451,7 @@ def predict_states(
     return tuple(after if one is state else one for one in arrays), ""
 
 
-def members_in_set(state: ArrayState, word: str) -> list[Member]:
+def members_in_raid10_set(state: ArrayState, word: str) -> list[Member]:
     """Return the members in a raid10 set such as `set-A`, by mdadm's rule (Manage.c, add_set)."""
     copies = copies_of(state.layout) if state.level == 10 else 1
     if state.raid_disks % copies or RAID10_SETS.index(word) >= copies or copies == 1:
@@ -457,9 +462,9 @@ def members_in_set(state: ArrayState, word: str) -> list[Member]:
     return [m for m in state.members if m.role >= 0 and m.role % copies == RAID10_SETS.index(word)]
 
 
-def _faulty(state: ArrayState) -> list[Member]:
+def _faulty_members(state: ArrayState) -> list[Member]:
     faulty = (m for m in state.members if m.state is MemberState.FAULTY)
-    return [m for m in faulty if not state.is_split(m.device)]
+    return [m for m in faulty if not state.is_snapshot_member(m.device)]
 
 
 def transfer(

@@ -19,9 +19,9 @@ from mdcluster.core.rules.creation import name_conflict
 from mdcluster.core.rules.geometry import ordered_mirror_sets
 from mdcluster.core.rules.hints import destroy_hint
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
-from mdcluster.core.rules.sync.bad_sectors import overflow_problem
+from mdcluster.core.rules.sync.bad_sectors import unreadable_limit_problem
 from mdcluster.devnames import array_name_of
-from mdcluster.members.claims import claim_problem
+from mdcluster.members.claims import why_not_claim
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.metadata import bitmap
 from mdcluster.metadata.errors import MetadataError
@@ -36,7 +36,7 @@ from mdcluster.metadata.layout import (
     plan_layout,
 )
 from mdcluster.metadata.superblock import SECTOR
-from mdcluster.requests.build import NewUuid, scan_of, wants_bitmap
+from mdcluster.requests.build import UuidFactory, scan_of, wants_bitmap
 from mdcluster.requests.change_request import ChangeRequest, Changes, DeviceScans
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import parse_uuid, printable
@@ -85,7 +85,7 @@ def create(
     scans: DeviceScans,
     arrays: Sequence[ArrayState],
     now_s: int,
-    new_uuid: NewUuid = uuid4,
+    new_uuid: UuidFactory = uuid4,
     replaces: ArrayState | None = None,
 ) -> ChangeRequest:
     name, force = array_name_of(args.name), args.force or args.run
@@ -106,7 +106,7 @@ def create(
         for role, seen in enumerate(devices)
         if seen is not None
     )
-    problem = claim_problem(array, members, present, arrays, force)
+    problem = why_not_claim(array, members, present, arrays, force)
     if args.size_sectors is None and not force:
         problem = _with_size_warning(problem, present, plan)
     if problem:
@@ -131,14 +131,16 @@ def create(
         slot_count=plan.area.slot_count,
     )
     sources = [seen for role, seen in enumerate(devices) if seen and role not in recover]
-    change = replace(change, unreadable=_inherited_unreadable(sources, replaces))
+    change = replace(change, unreadable=_previously_unreadable_ranges(sources, replaces))
     return ChangeRequest(change, force)
 
 
-def _inherited_unreadable(sources: Sequence[DeviceScan], replaces: ArrayState | None) -> Ranges:
+def _previously_unreadable_ranges(
+    sources: Sequence[DeviceScan], replaces: ArrayState | None
+) -> Ranges:
     """Return the ranges that were unreadable in these disks' previous array, and so still are."""
     found = union(replaces.unreadable if replaces else (), *(seen.unreadable for seen in sources))
-    return () if overflow_problem(found) else found
+    return () if unreadable_limit_problem(found) else found
 
 
 def _check_create(name: str, args: CreateArgs, arrays: Sequence[ArrayState]) -> None:
@@ -160,7 +162,7 @@ def _check_create(name: str, args: CreateArgs, arrays: Sequence[ArrayState]) -> 
         raise RequestError(prefixed(f"cannot create {printable(name)}", problem))
 
 
-def _array_uuid(text: str | None, new_uuid: NewUuid) -> UUID:
+def _array_uuid(text: str | None, new_uuid: UuidFactory) -> UUID:
     if text is None:
         return new_uuid()
     uuid = parse_uuid(text)
@@ -216,9 +218,9 @@ def _disk_layout(
         raise RequestError(f"{least.path}: {error.what}; {error.advice}") from None
     former = [seen.superblock.data_offset_sectors for seen in devices if seen.superblock]
     if args.data_offset_sectors is not None:
-        plan = _with_offset(plan, args, args.data_offset_sectors, "invalid data offset")
+        plan = _with_data_offset(plan, args, args.data_offset_sectors, "invalid data offset")
     elif former:
-        plan = _with_offset(plan, args, min(former), "cannot keep the members' data offset")
+        plan = _with_data_offset(plan, args, min(former), "cannot keep the members' data offset")
 
     def room_on(seen: DeviceScan) -> int:
         # Keep data off an old signature at the disk's end, as a delayed wipe may still zero it.
@@ -251,7 +253,7 @@ def _with_size_warning(problem: str, devices: Sequence[DeviceScan], plan: Member
     return Reason(Code.NEEDS_CONFIRMATION, cause, other.hint or FORCE_HINT)
 
 
-def _with_offset(
+def _with_data_offset(
     plan: MemberLayout, args: CreateArgs, offset_sectors: int, refusal: str
 ) -> MemberLayout:
     """Return the layout with this data offset and the largest cluster area that fits before it."""

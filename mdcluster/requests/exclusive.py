@@ -12,13 +12,13 @@ from mdcluster.core.view import NodeView
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array
-from mdcluster.status.views import names_of, states_of
+from mdcluster.status.views import array_states, node_names
 
 
 def exclusive_change(
     verb: Verb, args: ActivateArgs | ExclusiveArgs, view: NodeView
 ) -> ChangeRequest:
-    state = find_array(states_of(view), args.array)
+    state = find_array(array_states(view), args.array)
     if isinstance(args, ActivateArgs):
         node = _require_voter(view, f"activate {state.name}")
         start = StartArray(state.uuid, run=args.run, node=node, exclusive=True)
@@ -37,7 +37,7 @@ def exclusive_change(
 def deactivation_note(request: ChangeRequest, view: NodeView) -> str:
     """Return the message that replaces "deactivated" if the array is not active here, or ''."""
     assert isinstance(request.change, StopArray)
-    state, names = find_array(states_of(view), request.change.array), names_of(view)
+    state, names = find_array(array_states(view), request.change.array), node_names(view)
     if any(incarnation.node == view.me.node for incarnation in state.running):
         return ""
     owners = " and ".join(sorted(names.get(x.node, x.node) for x in state.running))

@@ -20,7 +20,7 @@ from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId
 from mdcluster.core.model.ranges import difference, union
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.data_loss import is_dispensable
-from mdcluster.core.rules.sync.bad_sectors import fitting_prefix
+from mdcluster.core.rules.sync.bad_sectors import ranges_within_limit
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.requests.change_request import ChangeRequest, Changes, DeviceScans
 from mdcluster.requests.errors import RequestError
@@ -31,10 +31,10 @@ def changes_before_start(
 ) -> Changes:
     """Return the changes that must precede a forced start. `named` has scans of the devices on the
     command line, and `visible` has scans of all members found."""
-    given = _by_device(state, named)
-    scans = _by_device(state, visible) | given
+    given = _scans_by_device(state, named)
+    scans = _scans_by_device(state, visible) | given
     listed = (m for m in state.writable if m.device in given)
-    damaged = [m for m in listed if given[m.device].overwritten_member]
+    damaged = [m for m in listed if given[m.device].ids_if_overwritten]
     if damaged and not args.force:
         cause = f"the superblock on {given[damaged[0].device].path} was overwritten"
         hint = "use --force to recover it from an intact member; a last copy is taken as it is"
@@ -48,33 +48,35 @@ def changes_before_start(
             hint = f"name all members (see mdcadm --detail {state.name})"
             raise RequestError(Reason(Code.CONFLICT, cause, hint))
     requests = list(_mark_unreadable(state, scans))
-    if kept := tuple(_as_new(m, m.device, given[m.device]) for m in damaged if m not in recover):
+    if kept := tuple(
+        _as_new_member(m, m.device, given[m.device]) for m in damaged if m not in recover
+    ):
         requests.append(ChangeRequest(RestoreSuperblocks(state.uuid, kept), force=True))
     for member in recover:
-        new = _as_new(member, DeviceId(str(uuid4())), given[member.device])
+        new = _as_new_member(member, DeviceId(str(uuid4())), given[member.device])
         requests.append(ChangeRequest(RemoveMember(state.uuid, member.device), force=True))
         requests.append(ChangeRequest(AddMember(state.uuid, new), force=True))
     return tuple(requests)
 
 
-def _by_device(state: ArrayState, scans: DeviceScans) -> dict[DeviceId, DeviceScan]:
-    owners = ((x.overwritten_member or (x.array, x.device), x) for x in scans.values())
+def _scans_by_device(state: ArrayState, scans: DeviceScans) -> dict[DeviceId, DeviceScan]:
+    owners = ((x.ids_if_overwritten or (x.array, x.device), x) for x in scans.values())
     return {device: seen for (array, device), seen in owners if device and array == state.uuid}
 
 
-def _as_new(member: Member, device: DeviceId, seen: DeviceScan) -> NewMember:
+def _as_new_member(member: Member, device: DeviceId, seen: DeviceScan) -> NewMember:
     room = member.data_offset_sectors, member.data_size_sectors
     path = seen.stable_path or seen.path
     return NewMember(device, path, *room, site=member.site, write_mostly=member.write_mostly)
 
 
-def _freshness(seen: DeviceScan) -> tuple[bool, CommitVersion, bool, bool]:
+def _trust_rank(seen: DeviceScan) -> tuple[bool, CommitVersion, bool, bool]:
     """Return a sort key that is higher for a member whose data is more trustworthy."""
     age = seen.last_commit.version if seen.is_old_copy and seen.last_commit else ZERO_VERSION
     return (
         not seen.is_old_copy,
         age,
-        not seen.overwritten_member,
+        not seen.ids_if_overwritten,
         seen.tail_signature_offset is None,
     )
 
@@ -82,8 +84,8 @@ def _freshness(seen: DeviceScan) -> tuple[bool, CommitVersion, bool, bool]:
 def _has_better_copy(
     state: ArrayState, member: Member, scans: Mapping[DeviceId, DeviceScan]
 ) -> bool:
-    rank = _freshness(scans[member.device])
-    better = {device for device, seen in scans.items() if _freshness(seen) > rank}
+    rank = _trust_rank(scans[member.device])
+    better = {device for device, seen in scans.items() if _trust_rank(seen) > rank}
     return is_dispensable(state, member.device, {m.device for m in state.in_sync} - better)
 
 
@@ -92,6 +94,6 @@ def _mark_unreadable(state: ArrayState, scans: Mapping[DeviceId, DeviceScan]) ->
     used = (m for m in state.in_sync if m.device in scans and not _has_better_copy(state, m, scans))
     old = (scans[m.device] for m in used if scans[m.device].is_old_copy)
     lost = union(*(seen.unreadable for seen in old))
-    new = fitting_prefix(state, difference(lost, state.unreadable))
+    new = ranges_within_limit(state, difference(lost, state.unreadable))
     changes = NoteBadSectors(state.uuid, new, unreadable=True), NoteBadSectors(state.uuid, new)
     return tuple(ChangeRequest(x, force=True) for x in changes if new and not state.running)

@@ -12,7 +12,7 @@ from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.changes import AdoptArray, ArrayChange, FailMember, RemoveMember
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.arrays import Refused, apply_change
-from mdcluster.core.rules.forks import fork_half, is_forked
+from mdcluster.core.rules.forks import is_forked, state_of_half
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector, ForkedMember
@@ -43,7 +43,7 @@ async def resolve_fork(
         raise RequestError(Reason(Code.NOT_FOUND, cause, "see mdcinspect compare"))
     chosen = next((one for one in forked if one.device == keep.device), None)
     if chosen is None:
-        changes, lost = _keep_current(state, keep, forked, members)
+        changes, lost = _keep_current_half(state, keep, forked, members)
     else:
         changes, lost = _keep_forked_half(state, chosen, forked, members)
     requests = _change_requests(args, state, arrays, changes, lost)
@@ -53,14 +53,14 @@ async def resolve_fork(
     return requests
 
 
-def _keep_current(
+def _keep_current_half(
     state: ArrayState,
     keep: DeviceScan,
     forked: Sequence[ForkedMember],
     members: Sequence[DeviceScan],
 ) -> _ForkPlan:
     others = {one.device for one in forked}
-    _require_complete(state, keep, [seen for seen in members if seen.device not in others])
+    _require_complete_half(state, keep, [seen for seen in members if seen.device not in others])
     changes: list[ArrayChange] = []
     for member in (m for m in state.members if m.device in others):
         if member.state is not MemberState.FAULTY:
@@ -80,11 +80,13 @@ def _keep_forked_half(
     newest = max((one.commit for one in half), key=lambda commit: commit.version)
     theirs = newest.state
     assert isinstance(theirs, ArrayState)
-    _require_complete(theirs, chosen.scan, [one.scan for one in half])
+    _require_complete_half(theirs, chosen.scan, [one.scan for one in half])
     paths = {one.device: one.scan.stable_path or one.scan.path for one in half}
     kept = {m.device: m for m in theirs.in_sync if m.device in paths}
     where = tuple(paths[device] for device in kept)
-    switch = AdoptArray(state.uuid, fork_half(theirs, kept.values()), where, newest.version.events)
+    switch = AdoptArray(
+        state.uuid, state_of_half(theirs, kept.values()), where, newest.version.events
+    )
     # Members with data come first, so that they take the vacant roles and spares stay spares.
     listed = sorted((*state.writable, *theirs.writable), key=lambda member: member.role < 0)
     rest = dict.fromkeys([*(one.device for one in forked), *(m.device for m in listed)])
@@ -92,7 +94,9 @@ def _keep_forked_half(
     return [switch], [here[device] for device in rest if device in here and device not in kept]
 
 
-def _require_complete(half: ArrayState, keep: DeviceScan, present: Sequence[DeviceScan]) -> None:
+def _require_complete_half(
+    half: ArrayState, keep: DeviceScan, present: Sequence[DeviceScan]
+) -> None:
     if all(member.device != keep.device for member in half.in_sync):
         cause = f"{keep.path} is not in sync in its half of {half.name}"
         raise RequestError(Reason(Code.INVALID, cause, "name a member that is"))

@@ -12,7 +12,7 @@ from mdcluster.devnames import array_name_of, kernel_names
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.requests.errors import RequestError
 
-_HEX = re.compile(r"[0-9a-fA-F]{32}")
+_HEX_UUID = re.compile(r"[0-9a-fA-F]{32}")
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _SEPARATORS = str.maketrans("", "", ":.- ")
 _INPUT_MAX_CHARS = 80
@@ -28,10 +28,10 @@ def printable(text: str) -> str:
 def parse_uuid(text: str) -> UUID | None:
     """Parse a UUID in canonical or mdadm's (8:8:8:8) form. Return None if the text is no UUID."""
     digits = text.translate(_SEPARATORS)
-    return UUID(digits) if _HEX.fullmatch(digits) else None
+    return UUID(digits) if _HEX_UUID.fullmatch(digits) else None
 
 
-def with_paths(
+def replace_uuids_with_paths(
     text: str,
     arrays: Iterable[ArrayState],
     paths: Mapping[DeviceId, str],
@@ -140,7 +140,7 @@ def find_member(
         member_seen = state.member(seen.device)
         if member_seen is not None:
             return member_seen
-    elif (gone := _by_path(state.members, text, paths)) is not None:
+    elif (gone := _find_member_by_path(state.members, text, paths)) is not None:
         return gone  # The device is unreadable, so its last known path identifies it.
     why = f": {describe_membership(seen)}" if seen is not None else ""
     if seen and seen.array is not None and parse_uuid(seen.array) == parse_uuid(state.uuid):
@@ -160,5 +160,7 @@ def describe_membership(seen: DeviceScan) -> str:
     return f"it is a member of {array}{cluster}"
 
 
-def _by_path(members: Sequence[Member], text: str, paths: Mapping[DeviceId, str]) -> Member | None:
+def _find_member_by_path(
+    members: Sequence[Member], text: str, paths: Mapping[DeviceId, str]
+) -> Member | None:
     return next((m for m in members if paths.get(m.device) == text), None)

@@ -12,7 +12,7 @@ from mdcluster.requests.errors import RequestError
 
 
 @dataclass(frozen=True, slots=True)
-class Placement:
+class MemberOptions:
     """Sites and flags by device path. `readwrite` members lose write-mostly when re-added."""
 
     sites: Mapping[str, str]
@@ -24,7 +24,7 @@ class Placement:
         return replace(member, site=site, write_mostly=member.path in self.write_mostly)
 
 
-def new_paths(requests: Sequence[ChangeRequest]) -> Iterator[str]:
+def new_member_paths(requests: Sequence[ChangeRequest]) -> Iterator[str]:
     for change in (request.change for request in requests):
         if isinstance(change, CreateArray):
             yield from (member.path for member in change.members)
@@ -33,24 +33,24 @@ def new_paths(requests: Sequence[ChangeRequest]) -> Iterator[str]:
 
 
 def with_placement(
-    request: ChangeRequest, placement: Placement, arrays: Sequence[ArrayState], *, force: bool
+    request: ChangeRequest, options: MemberOptions, arrays: Sequence[ArrayState], *, force: bool
 ) -> ChangeRequest:
     """Add sites and write-mostly flags to the change. `force` (`--force`) skips the check that the
     copies are spread over sites. `request.force` would not do, because `--run` also sets it."""
     change = request.change
     if isinstance(change, CreateArray):
-        change = replace(change, members=tuple(map(placement.apply_to, change.members)))
+        change = replace(change, members=tuple(map(options.apply_to, change.members)))
         if not force and (problem := placement_problem(change)):
             raise RequestError(prefixed(f"cannot create {change.name}", problem))
         level, flagged = change.level, any(member.write_mostly for member in change.members)
     elif isinstance(change, AddMember | ReAddMember):
         level = next(state.level for state in arrays if state.uuid == change.array)
         if isinstance(change, AddMember):
-            change = replace(change, member=placement.apply_to(change.member))
+            change = replace(change, member=options.apply_to(change.member))
             flagged = change.member.write_mostly
         else:
-            flagged = change.path in placement.write_mostly
-            if flagged or change.path in placement.readwrite:
+            flagged = change.path in options.write_mostly
+            if flagged or change.path in options.readwrite:
                 change = replace(change, write_mostly=flagged)
     else:
         return request

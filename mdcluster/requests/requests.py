@@ -21,19 +21,19 @@ from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
 from mdcluster.core.view import NodeView
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector
-from mdcluster.members.ownership import adopted_reason, outdated_hint
+from mdcluster.members.ownership import adopted_elsewhere_message, outdated_array_hint
 from mdcluster.requests import build, snapshots
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.creation import create_or_replace
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.exclusive import exclusive_change, with_local_owner
 from mdcluster.requests.forks import resolve_fork
-from mdcluster.requests.names import find_array, printable, with_paths
-from mdcluster.requests.placement import Placement, new_paths, with_placement
+from mdcluster.requests.names import find_array, printable, replace_uuids_with_paths
+from mdcluster.requests.placement import MemberOptions, new_member_paths, with_placement
 from mdcluster.requests.scope import with_scope
-from mdcluster.status.views import alive, names_of, states_of
+from mdcluster.status.views import array_states, connected_nodes, node_names
 
-_PlacingArgs = verbs.CreateArgs | verbs.ManageArgs | MemberArgs | verbs.GrowArgs
+_AddMemberArgs = verbs.CreateArgs | verbs.ManageArgs | MemberArgs | verbs.GrowArgs
 """The arguments of requests that may add members, each of which then needs a site."""
 
 
@@ -88,21 +88,21 @@ class RequestBuilder:
             return requests
         requests = await BUILDERS[verb](self, verb, args)
         if verb not in (Verb.CREATE, Verb.RESOLVE_FORK):  # Those two add their own warnings.
-            requests = tuple(map(self._with_warning, requests))
-        if isinstance(args, _PlacingArgs):
+            requests = tuple(map(self._with_loss_warning, requests))
+        if isinstance(args, _AddMemberArgs):
             return await self._with_placement(requests, args)
         return requests
 
-    def _states(self) -> tuple[ArrayState, ...]:
-        return states_of(self._view())
+    def _array_states(self) -> tuple[ArrayState, ...]:
+        return array_states(self._view())
 
-    def _with_warning(self, request: ChangeRequest) -> ChangeRequest:
+    def _with_loss_warning(self, request: ChangeRequest) -> ChangeRequest:
         array = getattr(request.change, "array", None)
-        state = next((state for state in self._states() if state.uuid == array), None)
+        state = next((state for state in self._array_states() if state.uuid == array), None)
         warning = state and data_loss.loss_warning(state, request.change)
         return replace(request, warning=warning) if warning else request
 
-    async def _with_placement(self, requests: Changes, args: _PlacingArgs) -> Changes:
+    async def _with_placement(self, requests: Changes, args: _AddMemberArgs) -> Changes:
         flagged = args.write_mostly if isinstance(args, verbs.CreateArgs | verbs.ManageArgs) else ()
         view, settings = self._view(), self._sites()
         if view.cluster.level < SITES_FEATURE_LEVEL:
@@ -110,15 +110,15 @@ class RequestBuilder:
                 cause = f"--write-mostly needs feature level {SITES_FEATURE_LEVEL}"
                 raise RequestError(Reason(Code.CONFLICT, cause, "upgrade all nodes first"))
             return requests
-        paths = list(new_paths(requests)) if settings.devices else []
+        paths = list(new_member_paths(requests)) if settings.devices else []
         found = await asyncio.to_thread(settings.sites_of, paths) if paths else []
-        placement = Placement(
+        options = MemberOptions(
             dict(zip(paths, found, strict=True)),
             await self._path_aliases(flagged),
             await self._path_aliases(args.readwrite if isinstance(args, verbs.ManageArgs) else ()),
         )
         return tuple(
-            with_placement(request, placement, states_of(view), force=args.force)
+            with_placement(request, options, array_states(view), force=args.force)
             for request in requests
         )
 
@@ -130,45 +130,45 @@ class RequestBuilder:
 
     async def _create(self, _verb: Verb, args: verbs.CreateArgs) -> Changes:
         scans = await self._devices.look(build.devices_named(args))
-        self._refuse_moved_array(scans.values())
+        self._refuse_array_of_other_cluster(scans.values())
         if any(seen.header for seen in scans.values()):
             scans = await self._devices.with_history(scans)
-        made = create_or_replace(args, scans, self._states(), self._now_s(), self.scope)
+        made = create_or_replace(args, scans, self._array_states(), self._now_s(), self.scope)
         return with_local_owner(made, self._view()) if args.exclusive else made
 
-    async def _exclusive(
+    async def _exclusive_array_changes(
         self, verb: Verb, args: verbs.ActivateArgs | verbs.ExclusiveArgs
     ) -> Changes:
         return (exclusive_change(verb, args, self._view()),)
 
     async def _release(self, _verb: Verb, args: verbs.ReleaseArgs) -> Changes:
-        state = find_array(self._states(), args.array)
+        state = find_array(self._array_states(), args.array)
         for seen in (await self._devices.look(await self._visible_paths(state.writable))).values():
             if seen.other_cluster:
-                hint = outdated_hint(state.name)
-                raise RequestError(adopted_reason(seen.path, seen.other_cluster, hint))
-        return (build.release(args, self._states()),)
+                hint = outdated_array_hint(state.name)
+                raise RequestError(adopted_elsewhere_message(seen.path, seen.other_cluster, hint))
+        return (build.release(args, self._array_states()),)
 
     async def _stop(self, verb: Verb, args: verbs.StopArgs) -> Changes:
-        request = (build.forget if verb is Verb.FORGET else build.stop)(args, self._states())
+        request = (build.forget if verb is Verb.FORGET else build.stop)(args, self._array_states())
         return (with_scope(request, args.scope or self.scope, self._view()),)
 
-    async def _set_mode(self, verb: Verb, args: verbs.ArrayModeArgs) -> Changes:
-        return (build.set_readonly_or_paused(verb, args, self._states(), self._now_s()),)
+    async def _set_readonly_or_paused(self, verb: Verb, args: verbs.ArrayModeArgs) -> Changes:
+        return (build.set_readonly_or_paused(verb, args, self._array_states(), self._now_s()),)
 
     async def _sync_action(self, _verb: Verb, args: verbs.ActionArgs) -> Changes:
         # Below feature level 3, a commit cannot hold the check's start time.
         now_s = self._now_s() if self._view().cluster.level >= 3 else 0
-        return (build.sync_action(args, self._states(), now_s),)
+        return (build.sync_action(args, self._array_states(), now_s),)
 
     async def _grow(self, _verb: Verb, args: verbs.GrowArgs) -> Changes:
         if args.raid_disks is None and (args.size_max or args.size_sectors is not None):
             present = await self._devices.present()
-            members = find_array(self._states(), args.array).members
+            members = find_array(self._array_states(), args.array).members
             paths = [present[m.device] for m in members if m.device in present]
-            return build.grow(args, self._states(), await self._devices.look(paths))
+            return build.grow(args, self._array_states(), await self._devices.look(paths))
         scans = await self._devices.look(build.devices_named(args))
-        return build.grow(args, self._states(), scans)
+        return build.grow(args, self._array_states(), scans)
 
     async def _split(self, _verb: Verb, args: verbs.SplitArgs) -> Changes:
         scans = await self._devices.look([args.device] if args.device.startswith("/") else [])
@@ -187,35 +187,37 @@ class RequestBuilder:
             raise RequestError(f"{verb} is not a change")
         keep = build.scan_of(args.keep, await self._devices.look([args.keep]))
         seen = await self._devices.look((await self._devices.present()).values())
-        return await resolve_fork(args, self._states(), (keep, *seen.values()), self._detector)
+        return await resolve_fork(
+            args, self._array_states(), (keep, *seen.values()), self._detector
+        )
 
     async def _assemble(self, _verb: Verb, args: verbs.AssembleArgs) -> Changes:
         scans = await self._devices.look(build.devices_named(args))
-        await self._refuse_copies(scans.values())
-        start = build.assemble(args, self._states(), scans)
-        state, visible = find_array(self._states(), args.array), {}
+        await self._refuse_cloned_disks(scans.values())
+        start = build.assemble(args, self._array_states(), scans)
+        state, visible = find_array(self._array_states(), args.array), {}
         if args.force and not state.running:
             paths = await self._visible_paths(state.in_sync)
             visible = await self._devices.with_history(await self._devices.look(paths) | scans)
             scans = {name: visible[name] for name in scans}
-        first = build.restore_before_start(args, self._states(), scans, visible)
+        first = build.changes_before_assemble(args, self._array_states(), scans, visible)
         return (*first, with_scope(start, args.scope or self.scope, self._view()))
 
-    async def _transfer(self, _verb: Verb, args: verbs.NodeArgs) -> Changes:
-        return (build.transfer(args, names_of(view := self._view()), alive(view)),)
+    async def _transfer_writer(self, _verb: Verb, args: verbs.NodeArgs) -> Changes:
+        return (build.transfer(args, node_names(view := self._view()), connected_nodes(view)),)
 
-    async def _admit(self, _verb: Verb, args: verbs.NodeArgs) -> Changes:
+    async def _admit_voter(self, _verb: Verb, args: verbs.NodeArgs) -> Changes:
         view = self._view()
-        return (build.admit(args, view.cluster, names_of(view), alive(view)),)
+        return (build.admit(args, view.cluster, node_names(view), connected_nodes(view)),)
 
     async def _visible_paths(self, members: Iterable[Member]) -> list[str]:
         present = await self._devices.present()
         return [present[m.device] for m in members if m.device in present]
 
-    def _refuse_moved_array(self, scans: Iterable[DeviceScan]) -> None:
+    def _refuse_array_of_other_cluster(self, scans: Iterable[DeviceScan]) -> None:
         """Keep a boot script's `--create --run` from destroying an array that changed clusters."""
         view = self._view()
-        known = {s.uuid for s in states_of(view)} | {t.array for t in view.cluster.tombstones}
+        known = {s.uuid for s in array_states(view)} | {t.array for t in view.cluster.tombstones}
         for seen in scans:
             if seen.other_cluster and seen.array in known:
                 cause = f"{seen.path} belongs to another {seen.other_cluster}"
@@ -223,7 +225,7 @@ class RequestBuilder:
                 hint = Hint("only if that cluster no longer exists, run ", cure)
                 raise RequestError(Reason(Code.CONFLICT, cause, hint))
 
-    async def _refuse_copies(self, listed: Collection[DeviceScan]) -> None:
+    async def _refuse_cloned_disks(self, listed: Collection[DeviceScan]) -> None:
         """Refuse a copy of a member: members are found by UUID, so the original would start."""
         present = await self._devices.present() if listed else {}
         paths = {x.path: present[x.device] for x in listed if x.device and x.device in present}
@@ -240,7 +242,7 @@ class RequestBuilder:
             raise RequestError(f"{printable(bad[0])} is not an absolute device path")
         if not 0 < len(paths) <= MEMBERS_MAX:
             raise RequestError(f"{len(paths)} devices to adopt; expected 1 to {MEMBERS_MAX}")
-        arrays = {state.uuid: state.name for state in self._states()}
+        arrays = {state.uuid: state.name for state in self._array_states()}
         scans = (await self._devices.look(paths)).values()
         for seen in scans:
             if seen.array in arrays:
@@ -255,7 +257,7 @@ class RequestBuilder:
                 raise RequestError(Reason(Code.CONFLICT, cause))
         everywhere = [seen.stable_path or seen.path for seen in scans]
         change = await self._devices.adoption(everywhere, args.name, args.force)
-        return (build.adopt(args, change, self._states()),)
+        return (build.adopt(args, change, self._array_states()),)
 
     async def _erase(self, _verb: Verb, args: verbs.EraseArgs) -> Changes:
         present = await self._devices.present()
@@ -263,16 +265,16 @@ class RequestBuilder:
         scans = await self._devices.look(named)
         owners = [seen.member_ids[1] for seen in scans.values() if seen.member_ids is not None]
         scans |= await self._devices.look([present[one] for one in owners if one in present])
-        return build.erase(args, self._states(), scans, build.MemberPaths({}, present))
+        return build.erase(args, self._array_states(), scans, build.MemberPaths({}, present))
 
     async def _manage(self, _verb: Verb, args: verbs.ManageArgs) -> Changes:
         """Build the changes for several steps, each against the state that earlier steps leave."""
-        arrays = self._states()
+        arrays = self._array_states()
         new: dict[str, DeviceId] = {}  # UUIDs of added devices, which have no superblock yet
         requests: list[ChangeRequest] = []
         refused = ""  # the first predicted refusal, which explains any later errors
         warnings: list[str] = []  # the warnings of all steps, since one confirmation overrides all
-        for step, named in _expand_sets(args.steps, find_array(arrays, args.array)):
+        for step, named in _expand_raid10_sets(args.steps, find_array(arrays, args.array)):
             device, by = new.get(named, named), new.get(step.by or "", step.by)
             one: MemberArgs | ReplaceArgs = MemberArgs(
                 args.proposal, args.array, device, args.force
@@ -280,33 +282,33 @@ class RequestBuilder:
             if step.verb is Verb.REPLACE:
                 one = ReplaceArgs(args.proposal, args.array, device, by, args.force)
             try:
-                built = await self._member_step(step.verb, one, arrays)
+                built = await self._build_member_step(step.verb, one, arrays)
             except RequestError as error:
-                earlier = with_paths(
+                earlier = replace_uuids_with_paths(
                     refused, arrays, self._devices.paths, self._devices.former_paths
                 )
                 if earlier or error.refusal.code != Code.NEEDS_CONFIRMATION:
                     raise RequestError(earlier or error.refusal) from None
                 warnings.append(error.refusal.cause)
-                built = await self._member_step(step.verb, one._replace(force=True), arrays)
+                built = await self._build_member_step(step.verb, one._replace(force=True), arrays)
             for request in built:
                 arrays, why = build.predict_states(arrays, request)
                 refused = refused or why
                 if isinstance(request.change, AddMember):
                     new[step.device] = request.change.member.device
-                requests.append(replace(request, step=self._reported_step(step, request)))
+                requests.append(replace(request, step=self._step_as_executed(step, request)))
         if warnings:
             # Check the members' sites now: once the user confirms, `force` skips that check.
             await self._with_placement(tuple(requests), args)
             raise RequestError(Reason(Code.NEEDS_CONFIRMATION, "; ".join(warnings), OVERWRITE_HINT))
         return tuple(requests)
 
-    def _reported_step(self, step: MemberStep, request: ChangeRequest) -> MemberStep:
+    def _step_as_executed(self, step: MemberStep, request: ChangeRequest) -> MemberStep:
         """Return `step` as executed: with its actual action, and a device in place of a keyword."""
         if step.verb is Verb.ATTACH:
             verb = Verb.READD if isinstance(request.change, ReAddMember) else Verb.ADD
             step = step._replace(verb=verb)
-        if step.device not in build.KEYWORDS:
+        if step.device not in build.DEVICE_KEYWORDS:
             return step
         device = getattr(request.change, "device", DeviceId(""))
         return step._replace(device=self._devices.paths.get(device, device))
@@ -315,15 +317,15 @@ class RequestBuilder:
     def _known_paths(self) -> Mapping[DeviceId, str]:
         return {**self._devices.former_paths, **self._devices.paths}
 
-    async def _member_step(
+    async def _build_member_step(
         self, verb: Verb, args: MemberArgs | ReplaceArgs, arrays: Sequence[ArrayState] | None = None
     ) -> Changes:
         """Build one `--fail`, `--add` or similar step. `arrays` defaults to the current state."""
-        arrays = self._states() if arrays is None else arrays
+        arrays = self._array_states() if arrays is None else arrays
         scans = await self._devices.look(build.devices_named(args))
         if isinstance(args, ReplaceArgs):
             paths = build.MemberPaths(self._known_paths, {})
-            return (build.replacement(args, arrays, scans, paths),)
+            return (build.replace_member(args, arrays, scans, paths),)
         if verb is Verb.ADD:
             return (build.add(args, arrays, scans),)
         if verb is Verb.ATTACH:
@@ -331,17 +333,17 @@ class RequestBuilder:
         kinds = {Verb.FAIL: build.fail, Verb.REMOVE: build.remove, Verb.READD: build.re_add}
         if verb not in kinds:
             raise RequestError(f"{verb} does not apply to a member")
-        present = await self._devices.present() if args.device in build.KEYWORDS else {}
+        present = await self._devices.present() if args.device in build.DEVICE_KEYWORDS else {}
         requests = kinds[verb](args, arrays, scans, build.MemberPaths(self._known_paths, present))
-        await self._refuse_forked(requests)
+        await self._refuse_forked_members(requests)
         return requests
 
-    async def _refuse_forked(self, requests: Sequence[ChangeRequest]) -> None:
+    async def _refuse_forked_members(self, requests: Sequence[ChangeRequest]) -> None:
         """Refuse to re-add a forked member here, as the writer would advise overwriting it."""
         paths = [x.change.path for x in requests if isinstance(x.change, ReAddMember)]
         if self._detector is not None and paths:
             for seen in (await self._devices.look(paths)).values():
-                if why := await self._detector.refusal(seen):
+                if why := await self._detector.why_not_use(seen):
                     raise RequestError(why)
 
 
@@ -352,34 +354,34 @@ BUILDERS: Final[Mapping[Verb, Callable[[RequestBuilder, Verb, Any], Awaitable[Ch
     Verb.ASSEMBLE: RequestBuilder._assemble,
     Verb.STOP: RequestBuilder._stop,
     Verb.FORGET: RequestBuilder._stop,
-    Verb.ACTIVATE: RequestBuilder._exclusive,
-    Verb.DEACTIVATE: RequestBuilder._exclusive,
-    Verb.EXCLUSIVE: RequestBuilder._exclusive,
-    Verb.SHARED: RequestBuilder._exclusive,
-    Verb.READONLY: RequestBuilder._set_mode,
-    Verb.READWRITE: RequestBuilder._set_mode,
-    Verb.PAUSE: RequestBuilder._set_mode,
-    Verb.RESUME: RequestBuilder._set_mode,
+    Verb.ACTIVATE: RequestBuilder._exclusive_array_changes,
+    Verb.DEACTIVATE: RequestBuilder._exclusive_array_changes,
+    Verb.EXCLUSIVE: RequestBuilder._exclusive_array_changes,
+    Verb.SHARED: RequestBuilder._exclusive_array_changes,
+    Verb.READONLY: RequestBuilder._set_readonly_or_paused,
+    Verb.READWRITE: RequestBuilder._set_readonly_or_paused,
+    Verb.PAUSE: RequestBuilder._set_readonly_or_paused,
+    Verb.RESUME: RequestBuilder._set_readonly_or_paused,
     Verb.ACTION: RequestBuilder._sync_action,
     Verb.GROW: RequestBuilder._grow,
     Verb.MANAGE: RequestBuilder._manage,
-    Verb.FAIL: RequestBuilder._member_step,
-    Verb.REMOVE: RequestBuilder._member_step,
-    Verb.ADD: RequestBuilder._member_step,
-    Verb.READD: RequestBuilder._member_step,
-    Verb.ATTACH: RequestBuilder._member_step,
-    Verb.REPLACE: RequestBuilder._member_step,
+    Verb.FAIL: RequestBuilder._build_member_step,
+    Verb.REMOVE: RequestBuilder._build_member_step,
+    Verb.ADD: RequestBuilder._build_member_step,
+    Verb.READD: RequestBuilder._build_member_step,
+    Verb.ATTACH: RequestBuilder._build_member_step,
+    Verb.REPLACE: RequestBuilder._build_member_step,
     Verb.SPLIT: RequestBuilder._split,
     Verb.REJOIN: RequestBuilder._rejoin,
     Verb.RESOLVE_FORK: RequestBuilder._resolve_fork,
     Verb.ERASE: RequestBuilder._erase,
-    Verb.TRANSFER: RequestBuilder._transfer,
-    Verb.ADMIT: RequestBuilder._admit,
+    Verb.TRANSFER: RequestBuilder._transfer_writer,
+    Verb.ADMIT: RequestBuilder._admit_voter,
 }
 """The kinds of request that become proposals, each with the method that builds its changes."""
 
 
-def _expand_sets(
+def _expand_raid10_sets(
     steps: Sequence[MemberStep], state: ArrayState
 ) -> Iterator[tuple[MemberStep, str]]:
     """Yield each step with its device, expanding the removal of a raid10 set such as `set-A`.
@@ -387,7 +389,7 @@ def _expand_sets(
     for step in steps:
         if step.verb is Verb.REMOVE and step.device in build.RAID10_SETS:
             yield from (
-                (step, member.device) for member in build.members_in_set(state, step.device)
+                (step, member.device) for member in build.members_in_raid10_set(state, step.device)
             )
         else:
             yield step, step.device

@@ -14,7 +14,7 @@ from mdcluster.devnames import array_name_of
 from mdcluster.requests.change_request import ChangeRequest, DeviceScans
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array, find_member, find_snapshot, printable
-from mdcluster.status.views import alive, names_of, states_of
+from mdcluster.status.views import array_states, connected_nodes, node_names
 
 Paths = Mapping[DeviceId, str]
 
@@ -23,7 +23,7 @@ def split(
     args: SplitArgs, view: NodeView, scans: DeviceScans, paths: Paths, now_s: int
 ) -> ChangeRequest:
     """Split off a member, by default the last one, since pinned reads use the first member."""
-    state = find_array(states_of(view), args.array)
+    state = find_array(array_states(view), args.array)
     member = max(state.in_sync, key=lambda m: m.role)
     if args.device:
         member = find_member(state, args.device, paths, scans.get(args.device))
@@ -33,7 +33,7 @@ def split(
 
 def named_snapshot(args: Args, view: NodeView) -> tuple[ArrayState, Snapshot] | None:
     if isinstance(args, AssembleArgs | StopArgs | RejoinArgs):
-        return find_snapshot(states_of(view), args.array)
+        return find_snapshot(array_states(view), args.array)
     return None
 
 
@@ -41,20 +41,20 @@ def snapshot_change(verb: Verb, args: Args, view: NodeView, paths: Paths) -> Cha
     found = named_snapshot(args, view)
     if found is None:
         if isinstance(args, RejoinArgs):
-            known = ", ".join(s.snapshot.name for s in states_of(view) if s.snapshot) or "none"
+            known = ", ".join(s.snapshot.name for s in array_states(view) if s.snapshot) or "none"
             cause = f"there is no snapshot {printable(args.array)} in this cluster"
             raise RequestError(Reason(Code.NOT_FOUND, cause, f"its snapshots are: {known}"))
         return None
     state, snapshot = found
     if isinstance(args, RejoinArgs):
-        force = _overrides_readers(snapshot, view, force=args.force)
+        force = _must_force_past_readers(snapshot, view, force=args.force)
         path = paths.get(snapshot.device, snapshot.device)
         return ChangeRequest(
             ReAddMember(state.uuid, snapshot.device, path, snapshot=snapshot.uuid), force
         )
     assert isinstance(args, AssembleArgs | StopArgs)
     if isinstance(args, StopArgs) and verb is Verb.FORGET:
-        force = _overrides_readers(snapshot, view, force=args.force)
+        force = _must_force_past_readers(snapshot, view, force=args.force)
         return ChangeRequest(ForgetSnapshot(state.uuid, snapshot.uuid), force)
     on = isinstance(args, AssembleArgs)
     selects = isinstance(args, AssembleArgs) and (args.devices or args.uuid)
@@ -66,15 +66,15 @@ def snapshot_change(verb: Verb, args: Args, view: NodeView, paths: Paths) -> Cha
     return ChangeRequest(SetSnapshotReader(state.uuid, snapshot.uuid, view.me.node, on))
 
 
-def _overrides_readers(snapshot: Snapshot, view: NodeView, *, force: bool) -> bool:
+def _must_force_past_readers(snapshot: Snapshot, view: NodeView, *, force: bool) -> bool:
     """Return whether `force` must override nodes that have the snapshot assembled. Raise
     RequestError if such a node is connected, or if `force` is false."""
     if not snapshot.readers:
         return False
-    connected = [node for node in snapshot.readers if node in alive(view)]
+    connected = [node for node in snapshot.readers if node in connected_nodes(view)]
     if force and not connected:
         return True
-    names = names_of(view)
+    names = node_names(view)
     nodes = sorted(names.get(n, n) for n in connected or snapshot.readers)
     cause = f"snapshot {snapshot.name} is in use on {', '.join(nodes)}"
     if connected:

@@ -33,8 +33,8 @@ def roles_to_recover(
     own = {role: seen for role, seen in present.items() if _was_member(seen, name, old)}
     current = {role for role, seen in own.items() if _is_current(seen, [*present.values()], old)}
     sets = [[role for role in order if role in present] for order in orders]
-    overwritten = {role for role in current if present[role].overwritten_member}
-    damaged = {role for role in overwritten if not present[role].torn_superblock_device}
+    overwritten = {role for role in current if present[role].ids_if_overwritten}
+    damaged = {role for role in overwritten if not present[role].device_id_if_superblock_torn}
     current -= {
         role
         for role in damaged

@@ -16,7 +16,7 @@ from mdcluster.devnames import array_name_of
 from mdcluster.runtime.observe import EventFields
 
 NAME_MAX_CHARS: Final = 64
-DEVICES_MAX_CHARS: Final = 256
+DEVICE_LIST_MAX_CHARS: Final = 256
 
 
 def proposer_of(proposal: str, names_by_boot_id: Mapping[str, str]) -> str:
@@ -56,7 +56,7 @@ def request_fields(verb: Verb, args: ChangeArgs, caller: Caller | None = None) -
     devices = tuple(dict.fromkeys(step.device for step in steps)) or devices
     for key, value in (("device", " ".join(devices)), ("node", getattr(args, "node", ""))):
         if value:
-            found[key] = value[:DEVICES_MAX_CHARS]
+            found[key] = value[:DEVICE_LIST_MAX_CHARS]
     if caller is not None:
         found["by"] = f"{caller.login}@{safe_name(os.uname().nodename)}"[:NAME_MAX_CHARS]
     elif who := proposer_of(args.proposal, {}):

@@ -114,13 +114,13 @@ class EffectQueue:
         self._waiting: deque[Effect | StartRecord] = deque()
         self._unwritten: deque[Record] = deque()  # journal records whose write has not begun
         self._durable_count = 0  # the number of records in `_waiting` that are already durable
-        self._writing_count = 0
+        self._records_being_written = 0
         self._deadline_s = deadline_s
         self._deadline: asyncio.TimerHandle | None = None  # times out the current journal write
         self._journal_failing = False
         self._closed = False
         self._draining = False
-        self.dropped = 0
+        self.dropped_messages = 0
         self._persister = Persister(
             journal, self._on_written, self._on_write_error, retry_min_s, retry_max_s
         )
@@ -136,7 +136,7 @@ class EffectQueue:
         await self._persister.close()
 
     @property
-    def persisting(self) -> bool:
+    def is_journal_thread_alive(self) -> bool:
         return self._persister.alive
 
     @property
@@ -154,7 +154,7 @@ class EffectQueue:
             else:
                 self._waiting.append(effect)
                 if isinstance(effect, PersistHardState | PersistEntry):
-                    self._unwritten.append(_record(effect))
+                    self._unwritten.append(_to_journal_record(effect))
         self._write_next()
         self._drain()
         if len(self._waiting) > self._queued_max:
@@ -188,10 +188,10 @@ class EffectQueue:
             self._draining = False
 
     def _write_next(self) -> None:
-        if self._writing_count or not self._unwritten or self._closed:
+        if self._records_being_written or not self._unwritten or self._closed:
             return
         count = min(len(self._unwritten), BATCH_MAX)
-        self._writing_count = count
+        self._records_being_written = count
         self._persister.write([self._unwritten.popleft() for _ in range(count)])
         loop = asyncio.get_running_loop()
         self._deadline = loop.call_later(self._deadline_s, self._on_write_timeout)
@@ -205,8 +205,8 @@ class EffectQueue:
         if error is not None:
             self._abort(error)
             return
-        self._durable_count += self._writing_count
-        self._writing_count = 0
+        self._durable_count += self._records_being_written
+        self._records_being_written = 0
         self._write_next()
         self._drain()
         if self._journal_failing:
@@ -228,7 +228,7 @@ class EffectQueue:
 
     def _drop_peer_messages(self) -> None:
         kept = deque(e for e in self._waiting if not self._droppable(e))
-        self.dropped += len(self._waiting) - len(kept)
+        self.dropped_messages += len(self._waiting) - len(kept)
         self._waiting = kept
         if len(kept) > self._queued_max:
             text = f"{len(kept)} operations are waiting for a write to the state directory"
@@ -243,7 +243,7 @@ class EffectQueue:
         self._owner.broken(error)
 
 
-def _record(effect: PersistHardState | PersistEntry) -> Record:
+def _to_journal_record(effect: PersistHardState | PersistEntry) -> Record:
     if isinstance(effect, PersistHardState):
         return HardStateRecord(effect.hard_state)
     return EntryRecord(effect.entry, effect.on_members)

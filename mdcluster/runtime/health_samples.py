@@ -11,7 +11,7 @@ from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.md.activity import SampledDriver
 from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.members.discovery.registry import DeviceRegistry
-from mdcluster.status.measurements import ArrayMeasurements, HeaderRead
+from mdcluster.status.measurements import ArrayMeasurements, SuperblockProbe
 from mdcluster.write_gate import boottime_ms
 
 RESCAN_MIN_S: Final = 1.0
@@ -27,46 +27,46 @@ class HealthSampler:
         registry: DeviceRegistry,
         state_of: Callable[[ArrayId], ArrayState | None],
     ) -> None:
-        self._sampled_driver = driver if isinstance(driver, SampledDriver) else None
+        self._activity_source = driver if isinstance(driver, SampledDriver) else None
         self._registry = registry
         self._state_of = state_of
         self._arrays: dict[ArrayId, ArrayMeasurements] = {}
         # This subset of `_arrays` saves a health check from visiting every array.
-        self._with_problems: dict[ArrayId, ArrayMeasurements] = {}
+        self._arrays_with_problems: dict[ArrayId, ArrayMeasurements] = {}
         self._member_missing = asyncio.Event()
 
-    def record_poll(self, array: ArrayId, probes: Mapping[DeviceId, HeaderRead]) -> None:
+    def record_poll(self, array: ArrayId, probes: Mapping[DeviceId, SuperblockProbe]) -> None:
         if (state := self._state_of(array)) is None:
             return
         activity = None
         with suppress(DriverError):  # The driver raises this if the array does not run here.
-            activity = self._sampled_driver.activity(array) if self._sampled_driver else None
+            activity = self._activity_source.activity(array) if self._activity_source else None
         one = self._arrays[array] = self._arrays.get(array) or ArrayMeasurements()
         one.sample(state, probes, activity, boottime_ms())
-        self._with_problems.pop(array, None)
+        self._arrays_with_problems.pop(array, None)
         if one.has_problems:
-            self._with_problems[array] = one
+            self._arrays_with_problems[array] = one
         if one.has_unreadable_members:
             self._member_missing.set()
 
     def keep_only(self, arrays: Collection[ArrayId]) -> None:
         for array in self._arrays.keys() - arrays:
             del self._arrays[array]
-            self._with_problems.pop(array, None)
+            self._arrays_with_problems.pop(array, None)
 
     def arrays_with_errors(self) -> list[ArrayId]:
-        return [array for array, one in self._with_problems.items() if one.has_errors]
+        return [array for array, one in self._arrays_with_problems.items() if one.has_errors]
 
     def waiting(self, states: Iterable[ArrayState], node: str) -> Iterator[WaitInfo]:
-        for state in states if self._with_problems else ():
-            if one := self._with_problems.get(state.uuid):
+        for state in states if self._arrays_with_problems else ():
+            if one := self._arrays_with_problems.get(state.uuid):
                 yield from one.waits(state, node, self._registry.reappeared_members)
 
     async def rescan(self) -> None:
         """Rescan devices while a member is unreadable, since its path may have changed."""
         while await self._member_missing.wait():
             pause_s = RESCAN_MIN_S
-            while any(one.has_unreadable_members for one in self._with_problems.values()):
+            while any(one.has_unreadable_members for one in self._arrays_with_problems.values()):
                 await self._registry.refresh()
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, RESCAN_MAX_S)

@@ -19,7 +19,13 @@ from typing import Any, Final
 
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.event_kinds import FREQUENT_KINDS, format_fields
-from mdcluster.control.history import NAME_MAX, PAGE_MAX, TEXT_MAX, HistoryData, HistoryEntry
+from mdcluster.control.history import (
+    EVENTS_PER_PAGE_MAX,
+    NAME_MAX,
+    TEXT_MAX,
+    HistoryData,
+    HistoryEntry,
+)
 from mdcluster.control.json_records import from_json, to_json
 from mdcluster.files import read_bounded
 
@@ -28,7 +34,7 @@ ENTRIES_MAX: Final = 4096
 FILE_MAX_BYTES: Final = 512 * 1024
 QUEUED_LINES_MAX: Final = 1024
 CLOSE_TIMEOUT_S: Final = 1.0
-NUMBER_MAX: Final = 1 << 53
+ENTRY_NUMBER_MAX: Final = 1 << 53
 _REPEATING_KINDS: Final = frozenset({"apply_failed", "fence_started", "refused", "waiting"})
 """Events that repeat while a condition lasts. Uninterrupted repetitions are recorded once."""
 RECENT_EVENTS_MAX: Final = 32
@@ -48,9 +54,9 @@ class History:
         self._entries: deque[HistoryEntry] = deque(maxlen=ENTRIES_MAX)
         self._entries.extend(stored_entries(state_dir))
         self._last_number = self._entries[-1].number if self._entries else 0
-        self._recent: deque[tuple[str, ...]] = deque(maxlen=RECENT_EVENTS_MAX)
+        self._recent_events: deque[tuple[str, ...]] = deque(maxlen=RECENT_EVENTS_MAX)
         self._lines: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
-        self._failed = False
+        self._last_write_failed = False
         self._thread = threading.Thread(target=self._write_all, name="history", daemon=True)
         self._thread.start()
 
@@ -62,9 +68,9 @@ class History:
         return kind not in FREQUENT_KINDS
 
     def publish(self, kind: str, **fields: Any) -> None:
-        text = _text(fields)[:TEXT_MAX]
+        text = _format_other_fields(fields)[:TEXT_MAX]
         if kind not in _REPEATING_KINDS:
-            self._recent.clear()
+            self._recent_events.clear()
         elif self._is_repetition(kind, str(fields.get("array", "")), text):
             return
         self._last_number += 1
@@ -84,13 +90,13 @@ class History:
     def _is_repetition(self, *what: str) -> bool:
         """Return whether this event was recorded recently, ignoring any numbers in its text."""
         known = tuple(re.sub(r"\d+", "#", part) for part in what)
-        if known in self._recent:
+        if known in self._recent_events:
             return True
-        self._recent.append(known)
+        self._recent_events.append(known)
         return False
 
     def entries_after(self, number: int) -> HistoryData:
-        found = [entry for entry in self._entries if entry.number > number][:PAGE_MAX]
+        found = [entry for entry in self._entries if entry.number > number][:EVENTS_PER_PAGE_MAX]
         first = self._entries[0].number if self._entries else 0
         return HistoryData(tuple(found), first, self._last_number)
 
@@ -100,11 +106,11 @@ class History:
             try:
                 self._write(line if at_line_start else b"\n" + line)
             except OSError as error:
-                if not self._failed:
+                if not self._last_write_failed:
                     log.warning("%s cannot be written: %s", self._path, error.strerror)
-                self._failed, at_line_start = True, False
+                self._last_write_failed, at_line_start = True, False
             else:
-                self._failed, at_line_start = False, True
+                self._last_write_failed, at_line_start = False, True
 
     def _write(self, line: bytes) -> None:
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW
@@ -116,7 +122,7 @@ class History:
             file.write(line)
 
 
-def _text(fields: dict[str, Any]) -> str:
+def _format_other_fields(fields: dict[str, Any]) -> str:
     """Format the event fields that have no field of their own in `HistoryEntry`."""
     return format_fields(
         {key: value for key, value in fields.items() if key not in _FIELDS_NOT_IN_TEXT}
@@ -139,5 +145,5 @@ def _read(path: Path) -> Iterator[HistoryEntry]:
     for line in data.splitlines():
         with suppress(ValueError, ProtocolError, RecursionError):
             entry = from_json(HistoryEntry, json.loads(line), FILE, strict=False)
-            if 0 < entry.number < NUMBER_MAX:
+            if 0 < entry.number < ENTRY_NUMBER_MAX:
                 yield entry

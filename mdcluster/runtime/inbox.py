@@ -41,7 +41,7 @@ class Inbox:
         self._slice_end_s: float | None = None
 
     def put(self, node: str, payload: bytes) -> None:
-        if payload.startswith(_URGENT_TAGS, 1) or (self._has_time() and not self._queue):
+        if payload.startswith(_URGENT_TAGS, 1) or (self._has_time_in_slice() and not self._queue):
             self._deliver(node, payload)
             return
         full = len(self._queue) >= QUEUE_MAX or self._size_bytes >= QUEUE_MAX_BYTES
@@ -58,7 +58,7 @@ class Inbox:
         self._queue.clear()
         self._size_bytes = 0
 
-    def _has_time(self) -> bool:
+    def _has_time_in_slice(self) -> bool:
         if self._slice_end_s is None:
             self._slice_end_s = time.monotonic() + TIME_SLICE_S
             asyncio.get_running_loop().call_soon(self._next_slice)
@@ -67,7 +67,7 @@ class Inbox:
 
     def _next_slice(self) -> None:
         self._slice_end_s = None
-        while self._queue and self._has_time():
+        while self._queue and self._has_time_in_slice():
             self._deliver_queued(next(iter(self._queue)))
 
     def _deliver_queued(self, item: tuple[str, bytes]) -> None:

@@ -6,7 +6,7 @@ from mdcluster.core.effects import Effect, Fence
 from mdcluster.core.events import Event, Fenced, FencePending
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId
-from mdcluster.md.plan import BeforeRun
+from mdcluster.md.plan import BeforeRunHook
 
 
 class Core(Protocol):
@@ -18,7 +18,7 @@ class Core(Protocol):
 
 
 class Applier(Protocol):
-    async def apply(self, state: ArrayState, before_run: BeforeRun) -> None:
+    async def apply(self, state: ArrayState, before_run: BeforeRunHook) -> None:
         """Bring the array to `state`, or raise MdclusterError.
 
         If this starts the array, `before_run` is called before applications can use it.

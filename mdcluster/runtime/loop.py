@@ -21,7 +21,7 @@ from mdcluster.core import effects, events
 from mdcluster.core.messages import MESSAGES, DryRun, DryRunReply, Message, Propose
 from mdcluster.core.model.array import LeaveRecord
 from mdcluster.core.model.cluster import ClusterState, Entry
-from mdcluster.core.model.features import LEVEL
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.errors import MdclusterError
@@ -40,7 +40,7 @@ from mdcluster.runtime.wait_exchange import (
     WhyRequest,
 )
 from mdcluster.wire.codec import Codec
-from mdcluster.wire.errors import LevelError, WireError
+from mdcluster.wire.errors import FeatureLevelError, WireError
 from mdcluster.write_gate import WriteGate, boottime_ms
 
 log = logging.getLogger(__name__)
@@ -97,7 +97,7 @@ class Runtime:
         self.fault: BaseException | None = None
         self.steps = 0
         self.stopped_cleanly = False
-        self.left_running: tuple[ArrayId, ...] = ()
+        self.arrays_left_running: tuple[ArrayId, ...] = ()
         self.leave_records: tuple[LeaveRecord, ...] = ()
         self.persist_problem = ""
         self.cluster_uuid = ""  # empty until this node has stored the cluster entry
@@ -122,7 +122,7 @@ class Runtime:
         self._executor: EffectStarter | None = None
         self._inbox = Inbox(self._deliver)
         self.wait_exchange = WaitExchange(self._send_bypassing_core)
-        self.remote = RemoteCalls(me.node, self._send_bypassing_core)
+        self.remote_calls = RemoteCalls(me.node, self._send_bypassing_core)
         self._silent_until_ms = 0
         self._pending: deque[events.Event] = deque()
         self._stepping = True  # Events are only queued until `start` is called.
@@ -139,7 +139,7 @@ class Runtime:
             effects.ExtendWatchdog: lambda effect: self._watchdog.extend(effect.timeout_ms),
             effects.Notify: lambda effect: observe.notify(effect.kind, dict(effect.facts)),
             effects.AccessWitness: lambda e: self.access_witness(e),  # noqa: PLW0108 - set later
-            effects.ClientReply: self._answer,
+            effects.ClientReply: self._answer_client,
             effects.Apply: self._apply,
             effects.ShutdownComplete: self._on_stopped,
         }
@@ -158,7 +158,7 @@ class Runtime:
         self._timer.stop()
         self._inbox.clear()
         await self._effect_queue.close()
-        if self.persisting:
+        if self.is_journal_thread_alive:
             log.error(
                 "a write to the state directory is hung; the directory stays locked until this "
                 "process exits"
@@ -168,9 +168,9 @@ class Runtime:
         self.ended.set()
 
     @property
-    def persisting(self) -> bool:
+    def is_journal_thread_alive(self) -> bool:
         """Whether the journal's thread is alive. After `close`, True means that a write hangs."""
-        return self._effect_queue.persisting
+        return self._effect_queue.is_journal_thread_alive
 
     def persist(self, record: StartRecord) -> None:
         self._effect_queue.persist(record)
@@ -234,16 +234,18 @@ class Runtime:
 
     # --- callbacks for connections to other nodes ----------------------------------------
 
-    def peer_up(self, node: str, boot_id: str, name: str, start: int, level: int = LEVEL) -> None:
+    def peer_up(
+        self, node: str, boot_id: str, name: str, start: int, level: int = MAX_FEATURE_LEVEL
+    ) -> None:
         incarnation = Incarnation(NodeId(node), boot_id)
         self.incarnations[node] = incarnation
-        self._peer_feature_levels[node] = min(level, LEVEL)
+        self._peer_feature_levels[node] = min(level, MAX_FEATURE_LEVEL)
         self.feed(events.PeerUp(incarnation, name, start, level))
 
     def peer_down(self, node: str) -> None:
         self._inbox.flush(node)
         self.incarnations.pop(node, None)
-        self.remote.disconnected(NodeId(node))
+        self.remote_calls.disconnected(NodeId(node))
         self.feed(events.PeerDown(NodeId(node)))
 
     def message(self, node: str, payload: bytes) -> None:
@@ -262,7 +264,7 @@ class Runtime:
         if isinstance(message, Request | WhyReply):
             self.wait_exchange.receive(incarnation.node, message)
         elif isinstance(message, CallRequest | CallReply):
-            self.remote.receive(incarnation.node, message)
+            self.remote_calls.receive(incarnation.node, message)
         elif not self._is_silent():
             self.feed(events.Received(incarnation, message))  # type: ignore[arg-type]
 
@@ -322,11 +324,11 @@ class Runtime:
         if effect.to == self.me.node:
             self.feed(events.Received(self.me, message))
             return
-        key = message, self._peer_feature_levels.get(effect.to, LEVEL)
+        key = message, self._peer_feature_levels.get(effect.to, MAX_FEATURE_LEVEL)
         if self._last_encoded[0] != key:  # A heartbeat or commit is encoded once for all peers.
             try:
                 self._last_encoded = (key, _encode(*key))
-            except LevelError:
+            except FeatureLevelError:
                 return  # The peer's release is too old to decode this message.
         if self._mesh is not None and not self._is_silent():
             self._mesh.send(effect.to, self._last_encoded[1])
@@ -340,13 +342,13 @@ class Runtime:
         """Call `on_commit` later, so that the callback cannot delay or break the commit."""
         asyncio.get_running_loop().call_soon(self.on_commit, entry)
 
-    def _answer(self, effect: effects.ClientReply) -> None:
+    def _answer_client(self, effect: effects.ClientReply) -> None:
         for sink in list(self._reply_callbacks.get(effect.proposal, ())):
             sink(effect)
 
     def _on_stopped(self, effect: effects.ShutdownComplete) -> None:
         self.stopped_cleanly = True
-        self.left_running, self.leave_records = effect.running, effect.leave_records
+        self.arrays_left_running, self.leave_records = effect.running, effect.leave_records
         self.ended.set()
 
     def persisted(self, effect: effects.PersistHardState | effects.PersistEntry) -> None:
@@ -368,7 +370,7 @@ class Runtime:
         self.persist_problem = why
         # The core's replies are stuck behind the failed write, so tell the clients why they wait.
         for proposal in list(self._reply_callbacks):
-            self._answer(effects.ClientReply(proposal, "waiting", why))
+            self._answer_client(effects.ClientReply(proposal, "waiting", why))
         self.feed(events.PersistFailed(why))
 
     def persist_recovered(self) -> None:
@@ -379,10 +381,10 @@ class Runtime:
 
 @cache
 def _codec(level: int) -> Codec:
-    return CODEC if level == LEVEL else Codec(WIRE_CLASSES, level=level)
+    return CODEC if level == MAX_FEATURE_LEVEL else Codec(WIRE_CLASSES, level=level)
 
 
-def _encode(message: Message, level: int = LEVEL) -> bytes:
+def _encode(message: Message, level: int = MAX_FEATURE_LEVEL) -> bytes:
     """Encode a message. If the plan of a dry run is too large to send, send a refusal instead."""
     try:
         return _codec(level).encode(message)

@@ -26,7 +26,7 @@ from mdcluster.formatting import format_utc
 EventFields = dict[str, str | int]
 REPEAT_INTERVAL_S = 10.0
 RECENT_EVENTS_MAX = 256
-LINES_MAX = 4096
+QUEUED_LINES_MAX = 4096
 """The most log lines that may wait to be written. Further lines are dropped."""
 CLOSE_TIMEOUT_S = 1.0
 
@@ -73,7 +73,7 @@ class EventLogger:
 
     def __init__(self) -> None:
         self._names: dict[str, str] = {}
-        self._recent: OrderedDict[tuple[object, ...], tuple[float, int]] = OrderedDict()
+        self._recent_events: OrderedDict[tuple[object, ...], tuple[float, int]] = OrderedDict()
         notifications.connect(self.receive)
 
     def set_node_name(self, node: NodeId, name: str) -> None:
@@ -96,11 +96,11 @@ class EventLogger:
     def _rate_limit(self, what: tuple[object, ...]) -> int | None:
         """Return None to skip a repeated event, or else the number of repeats skipped before it."""
         now_s = time.monotonic()
-        logged_s, count = self._recent.pop(what, (-REPEAT_INTERVAL_S, 0))
+        logged_s, count = self._recent_events.pop(what, (-REPEAT_INTERVAL_S, 0))
         quiet = now_s - logged_s < REPEAT_INTERVAL_S
-        self._recent[what] = (logged_s, count + 1) if quiet else (now_s, 0)
-        while len(self._recent) > RECENT_EVENTS_MAX:
-            self._recent.popitem(last=False)
+        self._recent_events[what] = (logged_s, count + 1) if quiet else (now_s, 0)
+        while len(self._recent_events) > RECENT_EVENTS_MAX:
+            self._recent_events.popitem(last=False)
         return None if quiet else count
 
 
@@ -198,7 +198,7 @@ class _ThreadedHandler(logging.Handler):
         self._thread.start()
 
     def emit(self, record: logging.LogRecord) -> None:
-        if self._lines.qsize() < LINES_MAX:
+        if self._lines.qsize() < QUEUED_LINES_MAX:
             self._lines.put(self.format(record).encode(errors="backslashreplace") + b"\n")
 
     def _write_all(self) -> None:

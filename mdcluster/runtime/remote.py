@@ -54,7 +54,7 @@ class RemoteCalls:
         self._me = me
         self._send = send
         self._pending: dict[tuple[NodeId, int], asyncio.Future[CallReply]] = {}
-        self._serving: set[asyncio.Task[None]] = set()
+        self._serving_tasks: set[asyncio.Task[None]] = set()
 
     async def call(self, node: NodeId, method: str, argument: str, deadline_s: float) -> Any:
         """Call a method on any node, even this one. Return JSON values or raise MdclusterError."""
@@ -87,10 +87,10 @@ class RemoteCalls:
             reply = self._pending.pop((node, message.token), None)
             if reply is not None and not reply.done():
                 reply.set_result(message)
-        elif len(self._serving) < CONCURRENT_CALLS_MAX:
+        elif len(self._serving_tasks) < CONCURRENT_CALLS_MAX:
             task = asyncio.create_task(self._serve(node, message))
-            self._serving.add(task)
-            task.add_done_callback(self._serving.discard)
+            self._serving_tasks.add(task)
+            task.add_done_callback(self._serving_tasks.discard)
 
     def disconnected(self, node: NodeId) -> None:
         for peer, token in [*self._pending]:

@@ -26,7 +26,7 @@ def preallocate(fd: int, length_bytes: int) -> None:
     _LIBC.fallocate64(fd, _FALLOC_FL_KEEP_SIZE, ctypes.c_int64(0), ctypes.c_int64(length_bytes))
 
 
-class SpaceWatch:
+class FreeSpaceMonitor:
     def __init__(self, state_dir: Path) -> None:
         self._path = state_dir
         self._workers = Workers()

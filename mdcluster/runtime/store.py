@@ -33,7 +33,7 @@ from typing import ClassVar
 
 from mdcluster.core.model.array import LeaveRecord
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
-from mdcluster.core.model.features import FIRST_LEVEL, LEVEL, added
+from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL, added
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion
 from mdcluster.core.quorum.stable_state import without_released
 from mdcluster.errors import MdclusterError
@@ -41,10 +41,10 @@ from mdcluster.files import read_bounded, sync_dir
 from mdcluster.runtime.space import RESERVE_BYTES, preallocate
 from mdcluster.version import VERSION
 from mdcluster.wire.codec import Codec
-from mdcluster.wire.errors import LevelError, WireError
+from mdcluster.wire.errors import FeatureLevelError, WireError
 
 JOURNAL = "journal"
-FORMAT = LEVEL
+NEWEST_FORMAT = MAX_FEATURE_LEVEL
 """The newest journal format. A journal keeps the oldest format that can hold its records, so that
 the previous release can read it until the cluster's feature level rises."""
 
@@ -53,17 +53,17 @@ def _file_header(format_: int) -> bytes:
     return f"mdcjrnl{format_} {VERSION}\n".encode()
 
 
-HEAD = _file_header(FIRST_LEVEL)
+FIRST_FORMAT_HEADER = _file_header(FIRST_FEATURE_LEVEL)
 MAGIC = b"MDCF"
-COMPACT_BYTES = 1024 * 1024
-COMPACT_RECORDS = 4096
+COMPACT_AFTER_BYTES = 1024 * 1024
+COMPACT_AFTER_RECORDS = 4096
 PAYLOAD_MAX_BYTES = 4 * 1024 * 1024
 FILE_MAX_BYTES = 64 * 1024 * 1024
 BATCH_MAX = 32
 """The most records in one journal write. An entry takes a few KiB, or 64 KiB with long texts."""
 SECTOR = 512
 """The smallest unit that a disk writes atomically, in bytes."""
-FRAMES_MIN = 2
+VALID_JOURNAL_FRAMES_MIN = 2
 """The fewest frames (checksummed writes) in a journal: one `StartRecord` and one for the vote."""
 _FILE_HEADER_PATTERN = re.compile(
     rb"mdcjrnl([0-9]{1,9})(?: ([!-~]{1,64})\n)?"
@@ -118,19 +118,19 @@ class JournalState:
 
     hard_state: HardState = field(default_factory=lambda: HardState(0, None))
     entries: dict[str, EntryRecord] = field(default_factory=dict)
-    start: StartRecord = field(default_factory=lambda: StartRecord(0, 0))
+    start_record: StartRecord = field(default_factory=lambda: StartRecord(0, 0))
 
     @property
-    def on_members(self) -> dict[str, CommitVersion]:
+    def versions_on_members(self) -> dict[str, CommitVersion]:
         return {
             key: r.on_members for key, r in self.entries.items() if r.on_members != ZERO_VERSION
         }
 
     def records(self) -> list[Record]:
-        return [self.start, HardStateRecord(self.hard_state), *self.entries.values()]
+        return [self.start_record, HardStateRecord(self.hard_state), *self.entries.values()]
 
     def copy(self) -> "JournalState":
-        return JournalState(self.hard_state, dict(self.entries), self.start)
+        return JournalState(self.hard_state, dict(self.entries), self.start_record)
 
     def apply(self, record: Record) -> None:
         """Apply a record. Raise `StoreError` if it would roll back the stored state."""
@@ -140,9 +140,11 @@ class JournalState:
             case EntryRecord():
                 self._apply_entry(record)
             case StartRecord(starts):
-                if starts < self.start.start_count:
-                    raise StoreError(f"start {starts} comes after start {self.start.start_count}")
-                self.start = record
+                if starts < self.start_record.start_count:
+                    raise StoreError(
+                        f"start {starts} comes after start {self.start_record.start_count}"
+                    )
+                self.start_record = record
 
     def _apply_vote(self, new: HardState) -> None:
         old = self.hard_state
@@ -177,20 +179,20 @@ class JournalState:
 class Store:
     """The journal of a state directory that the caller has locked. It is not thread-safe.
 
-    `torn_warning` describes an incomplete last write that `open` has discarded, or is ''.
+    `torn_write_warning` describes an incomplete last write that `open` has discarded, or is ''.
     """
 
-    def __init__(self, state_dir: Path, contents: JournalState, torn_warning: str) -> None:
+    def __init__(self, state_dir: Path, contents: JournalState, torn_write_warning: str) -> None:
         self.path = state_dir / JOURNAL
         self.contents = contents
-        self.torn_warning = torn_warning
+        self.torn_write_warning = torn_write_warning
         self.compactions = 0
-        self._format = FIRST_LEVEL
+        self._format = FIRST_FEATURE_LEVEL
         self._fd = -1
         self._end_offset = 0
         self._frame_number = 0
         self._appended_records = 0
-        self._compact_at_bytes = COMPACT_BYTES
+        self._compact_at_bytes = COMPACT_AFTER_BYTES
         self._rewrite_due = True
 
     @classmethod
@@ -231,7 +233,7 @@ class Store:
     @property
     def previous_lease_ms(self) -> int:
         """The longest writer lease that an earlier daemon here may have acknowledged, or 0."""
-        return self.contents.start.lease_ms
+        return self.contents.start_record.lease_ms
 
     def append(self, records: Sequence[Record]) -> None:
         """Make all of the records durable, or none, with one fdatasync.
@@ -260,10 +262,13 @@ class Store:
         if self._rewrite_due:
             self._rewrite(state)
         else:
-            self._write(self._frame(records))
+            self._write(self._encode_frame(records))
             self._appended_records += len(records)
         self.contents = state
-        if self._end_offset > self._compact_at_bytes or self._appended_records > COMPACT_RECORDS:
+        if (
+            self._end_offset > self._compact_at_bytes
+            or self._appended_records > COMPACT_AFTER_RECORDS
+        ):
             self._compact()
 
     def _upgrade_format(self, records: Sequence[Record]) -> None:
@@ -273,11 +278,11 @@ class Store:
             state = record.entry.state if isinstance(record, EntryRecord) else None
             if isinstance(state, ClusterState) and state.level > self._format:
                 self._format, self._rewrite_due = state.level, True
-        while self._format < FORMAT:
+        while self._format < NEWEST_FORMAT:
             try:
                 _codec(self._format).encode(Batch(tuple(records)))
                 return
-            except LevelError:
+            except FeatureLevelError:
                 self._format += 1
                 self._rewrite_due = True
 
@@ -286,7 +291,7 @@ class Store:
             os.close(self._fd)
             self._fd = -1
 
-    def _frame(self, records: Sequence[Record]) -> bytes:
+    def _encode_frame(self, records: Sequence[Record]) -> bytes:
         payload = _codec(self._format).encode(Batch(tuple(records)))
         self._frame_number += 1
         return _frame(self._frame_number, payload)
@@ -330,7 +335,7 @@ class Store:
 
     def _rewrite(self, state: JournalState) -> None:
         data = _file_header(self._format) + b"".join(
-            self._frame([record]) for record in state.records()
+            self._encode_frame([record]) for record in state.records()
         )
         try:
             self._replace_file(data)
@@ -357,7 +362,7 @@ class Store:
             raise
         self.close()
         self._fd, self._end_offset, self._appended_records = fd, len(data), 0
-        self._compact_at_bytes = max(COMPACT_BYTES, 2 * len(data))
+        self._compact_at_bytes = max(COMPACT_AFTER_BYTES, 2 * len(data))
         self._rewrite_due = True  # If `sync_dir` fails, the next append rewrites the journal.
         sync_dir(self.path.parent)
         self._rewrite_due = False
@@ -413,7 +418,7 @@ def _load(path: Path, data: bytes) -> tuple[JournalState, int, int, str]:
         _apply_batch(path, state, payload, offset)
         offset += _FRAME_HEADER.size + len(payload)
         frames += 1
-    if frames < FRAMES_MIN:
+    if frames < VALID_JOURNAL_FRAMES_MIN:
         raise StoreError(
             f"{path} is damaged: it is truncated at byte {offset}, before this node's term and "
             f"vote. {_recovery_advice(path.parent)}"
@@ -428,11 +433,11 @@ def _parse_head(path: Path, data: bytes) -> tuple[int, int]:
         raise StoreError(
             f"{path} is damaged: it is not an mdcluster journal. {_recovery_advice(path.parent)}"
         )
-    if not FIRST_LEVEL <= int(head[1]) <= FORMAT:
+    if not FIRST_FEATURE_LEVEL <= int(head[1]) <= NEWEST_FORMAT:
         written_by = head[2].decode() if head[2] else "0.1.0"
         raise StoreError(
             f"{path} has format {int(head[1])} (mdcluster {written_by}); "
-            f"this is mdcluster {VERSION}, which reads formats {FIRST_LEVEL} to {FORMAT}. "
+            f"this is mdcluster {VERSION}, which reads formats {FIRST_FEATURE_LEVEL} to {NEWEST_FORMAT}. "
             "Nothing was changed: install the "
             "version that wrote it"
         )
@@ -441,7 +446,7 @@ def _parse_head(path: Path, data: bytes) -> tuple[int, int]:
 
 def _apply_batch(path: Path, state: JournalState, payload: bytes, offset: int) -> None:
     try:
-        for record in _codec(FORMAT).decode_as(Batch, payload).records:
+        for record in _codec(NEWEST_FORMAT).decode_as(Batch, payload).records:
             state.apply(record)
     except (WireError, StoreError) as bad:
         raise StoreError(

@@ -8,11 +8,11 @@ from mdcluster.core.model.waits import WaitCause
 from mdcluster.runtime.effect_queue import Journal
 from mdcluster.runtime.store import Record
 
-SLOW_S = 0.25
+SLOW_WRITE_S = 0.25
 """The disk is reported as slow once two consecutive writes have each taken this long."""
-STALLED_S = 1.0
+STALLED_WRITE_S = 1.0
 """The disk is reported as slow as soon as one write has been running this long."""
-REPORT_EXPIRY_S = 90.0
+SLOW_DISK_SHOWN_FOR_S = 90.0
 """How long a slow disk stays reported. It exceeds the interval between an idle array's commits."""
 
 
@@ -42,9 +42,9 @@ class TimedJournal:
 
     def waiting(self, node: str) -> tuple[WaitInfo, ...]:
         now_s, began_s, took_s = self._clock_s(), self._began_s, self._last_durations_s
-        if began_s is not None and now_s - began_s >= STALLED_S:
+        if began_s is not None and now_s - began_s >= STALLED_WRITE_S:
             fact = f"has been running for {now_s - began_s:.1f} s"
-        elif min(took_s) >= SLOW_S and now_s - self._ended_s < REPORT_EXPIRY_S:
+        elif min(took_s) >= SLOW_WRITE_S and now_s - self._ended_s < SLOW_DISK_SHOWN_FOR_S:
             fact = f"took {took_s[1]:.1f} s"
         else:
             return ()

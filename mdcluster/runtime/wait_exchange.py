@@ -81,7 +81,7 @@ class WaitExchange:
         self._pending: dict[tuple[NodeId, int], asyncio.Future[WhyReply]] = {}
         self.local_waits: Callable[[], tuple[WaitInfo, ...]] = tuple
         self.on_shutdown: Callable[[NodeId, ShutdownRequest], Awaitable[tuple[WaitInfo, ...]]]
-        self._answering: set[asyncio.Task[None]] = set()
+        self._reply_tasks: set[asyncio.Task[None]] = set()
         self._peer_waits: dict[NodeId, tuple[float, list[WaitInfo]]] = {}
         self._last_announcement: tuple[float, list[object]] = (0.0, [])
 
@@ -139,8 +139,8 @@ class WaitExchange:
             self._reply(node, message.token, self.local_waits())
         elif isinstance(message, ShutdownRequest):
             task = asyncio.create_task(self._answer_shutdown(node, message))
-            self._answering.add(task)
-            task.add_done_callback(self._answering.discard)
+            self._reply_tasks.add(task)
+            task.add_done_callback(self._reply_tasks.discard)
         elif message.token == ANNOUNCEMENT_TOKEN:
             self._peer_waits[node] = (
                 time.monotonic(),

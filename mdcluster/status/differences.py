@@ -94,9 +94,9 @@ def differences(
     known = {m.device: m for m in before.members} if before else {}
     for member in after.members:
         old_word, new_word = _member_text(known.pop(member.device, None)), _member_text(member)
-        if before is not None and before.is_split(member.device):
+        if before is not None and before.is_snapshot_member(member.device):
             old_word = "split off"
-        if after.is_split(member.device):
+        if after.is_snapshot_member(member.device):
             new_word = "split off"
         if old_word != new_word:
             yield f"{names.device(member.device)}: {old_word} -> {new_word}"
@@ -146,7 +146,7 @@ def _crash_repair_text(state: ArrayState) -> str:
     return "running" if is_repairing(state) and not range_in_repair(state) else "pending"
 
 
-def _run_state(state: ArrayState) -> str:
+def _run_state_text(state: ArrayState) -> str:
     if state.sync_only and state.active:
         return "syncing without an owner"
     if state.kept_stopped:
@@ -160,7 +160,7 @@ def _array_differences(
     properties: dict[str, StateProperty] = {
         "raid devices": lambda s: s.raid_disks,
         "component size": lambda s: f"{s.size_sectors * SECTOR // 1024}K",
-        "state": _run_state,
+        "state": _run_state_text,
         "runs on": lambda s: ", ".join(sorted(map(names.node, s.running))) or "no node",
         "writable": lambda s: "no" if s.readonly else "yes",
         "paused": lambda s: "yes" if s.paused_since_s else "no",

@@ -34,7 +34,7 @@ from mdcluster.md import plan as md
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.status.differences import DisplayNames, differences
 
-DUMMY_SLOT_OFFSET = 0
+PLACEHOLDER_BITMAP_OFFSET = 0
 
 
 def describe_plan(changes: Sequence[Change], plan: DryRunPlan, names: DisplayNames) -> DryRunData:
@@ -52,7 +52,7 @@ def describe_plan(changes: Sequence[Change], plan: DryRunPlan, names: DisplayNam
     before = first if isinstance(first, ArrayState) else None
     sync = _sync_text(last) if before is None or _sync_text(before) != _sync_text(last) else ""
     return DryRunData(
-        names.writer, tuple(plans), plan.waits, sync, tuple(_shrink_risk(before, last))
+        names.writer, tuple(plans), plan.waits, sync, tuple(_shrink_warnings(before, last))
     )
 
 
@@ -69,7 +69,7 @@ def _sync_text(state: ArrayState) -> str:
     return f"resync {size}" if state.resync_sectors == 0 else ""
 
 
-def _shrink_risk(before: ArrayState | None, after: ArrayState) -> Iterator[str]:
+def _shrink_warnings(before: ArrayState | None, after: ArrayState) -> Iterator[str]:
     if before is not None and after.size_sectors < before.size_sectors:
         end = f"{array_size_sectors(after) * SECTOR // 1024}K"
         yield f"data beyond the first {end} of the array becomes inaccessible"
@@ -132,7 +132,7 @@ def _change_plan(change: Change, planned_change: PlannedChange, names: DisplayNa
         f"{names.quorum} have stored the change",
         tuple(_apply_steps(planned_change, names)),
         _completion_condition(change, planned_change, names),
-        tuple(_later_effects(change, planned_change, names)),
+        tuple(_follow_up_texts(change, planned_change, names)),
     )
 
 
@@ -203,7 +203,9 @@ def _md_steps(
 ) -> Iterator[str]:
     status = md.expected_status(before, incarnation) if before is not None else None
     paths = {m.device: names.paths.get(m.device, m.device) for m in after.members}
-    for step in md.plan(status, after, incarnation, paths, slot_offset_sectors=DUMMY_SLOT_OFFSET):
+    for step in md.plan(
+        status, after, incarnation, paths, slot_offset_sectors=PLACEHOLDER_BITMAP_OFFSET
+    ):
         yield f"md: {_step_text(step, names)}"
 
 
@@ -251,14 +253,14 @@ def _completion_condition(
     return f"done, and blocked writes resume, once {must} have applied it or are fenced"
 
 
-def _later_effects(
+def _follow_up_texts(
     change: Change, planned_change: PlannedChange, names: DisplayNames
 ) -> Iterator[str]:
     after = planned_change.after
     if not isinstance(after, ArrayState):
         return
     if isinstance(change, SetSize) and isinstance(planned_change.before, ArrayState):
-        yield from _resize_effects(planned_change.before, after)
+        yield from _resize_follow_up_texts(planned_change.before, after)
     kind = after.sync.kind if after.sync and not after.sync.background else needs_sync(after)
     if kind is not None and after.running and after.sync_blocked:
         yield f"{kind.value} waits until the array is neither paused nor read-only"
@@ -270,8 +272,8 @@ def _later_effects(
         yield f"{kind.value} by the node that activates it, or else by {names.writer}"
 
 
-def _resize_effects(before: ArrayState, after: ArrayState) -> Iterator[str]:
-    yield from _shrink_risk(before, after)
+def _resize_follow_up_texts(before: ArrayState, after: ArrayState) -> Iterator[str]:
+    yield from _shrink_warnings(before, after)
     if after.old_size_sectors is not None:
         what = "shown to applications" if after.size_sectors > before.size_sectors else "used by md"
         yield f"the new size is {what} after a second commit"

@@ -13,18 +13,18 @@ from mdcluster.core.model.ids import ArrayId, DeviceId, NodeId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.hints import add_mirror_command, restore_mirror_hint
 from mdcluster.core.rules.site_placement import indispensable_sites
-from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_in
+from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
 from mdcluster.core.rules.sync.unowned import is_unowned
 from mdcluster.core.view import NodeView
-from mdcluster.status.views import names_of
+from mdcluster.status.views import node_names
 from mdcluster.status.wait_ages import with_cures
 
 PROBLEMS_MAX: Final = 64
 """The limit on health problems in one reply. The least severe are dropped."""
-ANNOUNCE_AFTER_MS: Final = 500
+SHARE_WAIT_AFTER_MS: Final = 500
 """A wait is sent to other nodes only after this time, since brief waits are normal."""
-SLOW_WAIT_MS: Final = 5000
-MIGRATION_MAX_MS: Final = 900_000
+WAIT_DEGRADES_AFTER_MS: Final = 5000
+LIVE_MIGRATION_MAX_MS: Final = 900_000
 """After this time, an exclusive array that is still active on two nodes counts as a problem."""
 
 _NODE_WIDE_CAUSES: Final = frozenset({WaitCause.WRITER, WaitCause.LEASE, WaitCause.HUNG})
@@ -45,7 +45,7 @@ _DEGRADING_CAUSES: Final = frozenset(
     }
     | {WaitCause.STATE_DIRECTORY, WaitCause.VOTE, WaitCause.IO_ERROR}
 )
-_DEGRADING_IF_SLOW: Final = frozenset(
+_DEGRADING_CAUSES_IF_LONG: Final = frozenset(
     {
         WaitCause.ANSWER,
         WaitCause.APPLY,
@@ -69,19 +69,21 @@ class HealthReport(NamedTuple):
 
 
 def _is_problem(wait: WaitInfo) -> bool:
-    slow = wait.cause in _DEGRADING_IF_SLOW and wait.since_ms >= SLOW_WAIT_MS
-    slow = slow or (wait.cause == WaitCause.TWO_OWNERS and wait.since_ms >= MIGRATION_MAX_MS)
+    slow = wait.cause in _DEGRADING_CAUSES_IF_LONG and wait.since_ms >= WAIT_DEGRADES_AFTER_MS
+    slow = slow or (wait.cause == WaitCause.TWO_OWNERS and wait.since_ms >= LIVE_MIGRATION_MAX_MS)
     return slow or wait.cause in _BLOCKING_CAUSES or wait.cause in _DEGRADING_CAUSES
 
 
-def waits_for_peers(waits: Iterable[WaitInfo]) -> tuple[WaitInfo, ...]:
+def waits_to_share(waits: Iterable[WaitInfo]) -> tuple[WaitInfo, ...]:
     """Return the waits that other nodes need in order to rate the health of their arrays."""
-    lasting = (w for w in waits if w.since_ms >= ANNOUNCE_AFTER_MS and w.cause != WaitCause.WRITER)
+    lasting = (
+        w for w in waits if w.since_ms >= SHARE_WAIT_AFTER_MS and w.cause != WaitCause.WRITER
+    )
     return tuple(w for w in lasting if _is_problem(w) or w.cause == WaitCause.SLOW)
 
 
-class Assessment:
-    """Rates health from this node's waits (`local`) and its peers' waits (`shared`, by node name).
+class HealthAssessment:
+    """Rates health from this node's waits (`local`) and its peers' waits (`peer_waits`, by node name).
 
     No recommended command uses the `missing_disks`, which this node no longer finds.
     """
@@ -95,9 +97,9 @@ class Assessment:
     ) -> None:
         self._missing_disks = missing_disks
         self._view = view
-        self._names = names_of(view)
+        self._names = node_names(view)
         self._node_wide_waits: list[WaitInfo] = []
-        self._by_subject: defaultdict[str, list[_Finding]] = defaultdict(list)
+        self._findings_by_name: defaultdict[str, list[_Finding]] = defaultdict(list)
         local = tuple(local)
         self._slow_member_waits = [wait for wait in local if wait.cause == WaitCause.SLOW]
         for wait in filter(_is_problem, local):
@@ -106,7 +108,7 @@ class Assessment:
                 self._node_wide_waits.append(wait)
             else:
                 blocks = wait.cause in _BLOCKING_CAUSES and (is_mine or view.role == "spectator")
-                self._add(Health.BLOCKED if blocks else Health.DEGRADED, wait)
+                self._add_finding(Health.BLOCKED if blocks else Health.DEGRADED, wait)
         for name, waits in sorted(peer_waits.items()):
             for wait in waits:
                 if wait.cause == WaitCause.SLOW:
@@ -116,14 +118,14 @@ class Assessment:
                 reported = wait._replace(
                     subject=subject, reason=f"{wait.reason} (reported by {name})"
                 )
-                self._add(Health.DEGRADED, reported)
+                self._add_finding(Health.DEGRADED, reported)
 
-    def _add(self, health: Health, wait: WaitInfo) -> None:
-        known = self._by_subject[wait.subject]
+    def _add_finding(self, health: Health, wait: WaitInfo) -> None:
+        known = self._findings_by_name[wait.subject]
         if all(other.key != wait.key for _, other in known):
             known.append((health, wait))
 
-    def of_array(self, state: ArrayState) -> HealthReport:
+    def rate_array(self, state: ArrayState) -> HealthReport:
         serving = self._serving_nodes(state)
         return _rate_findings(self._findings(state, serving), serving)
 
@@ -131,7 +133,7 @@ class Assessment:
         live = (
             incarnation for incarnation in state.running if incarnation not in self._view.silent
         )
-        return tuple(sorted(self._name(incarnation.node) for incarnation in live))
+        return tuple(sorted(self._node_name(incarnation.node) for incarnation in live))
 
     def with_slow_members(
         self, waits: Iterable[WaitInfo], states: Iterable[ArrayState]
@@ -143,23 +145,23 @@ class Assessment:
                 if reports := [
                     wait for wait in self._slow_member_waits if member.device in wait.by
                 ]:
-                    found.append(_slow_member(reports, self._serving_nodes(state)))
+                    found.append(_merge_slow_member_waits(reports, self._serving_nodes(state)))
         return tuple(found)
 
-    def of_arrays(self, states: Iterable[ArrayState]) -> dict[ArrayId, HealthReport]:
-        return {state.uuid: self.of_array(state) for state in states}
+    def rate_arrays(self, states: Iterable[ArrayState]) -> dict[ArrayId, HealthReport]:
+        return {state.uuid: self.rate_array(state) for state in states}
 
-    def of_cluster(self, status: ClusterStatus, states: Sequence[ArrayState]) -> HealthReport:
+    def rate_cluster(self, status: ClusterStatus, states: Sequence[ArrayState]) -> HealthReport:
         found = [(Health.BLOCKED, wait) for wait in self._node_wide_waits]
         found += [(Health.DEGRADED, wait) for wait in (*_peer_problems(status), *status.problems)]
         for state in states:
-            report = self.of_array(state)
+            report = self.rate_array(state)
             found += [(report.health, wait) for wait in report.problems]
-        for health, wait in (one for known in self._by_subject.values() for one in known):
+        for health, wait in (one for known in self._findings_by_name.values() for one in known):
             found.append((Health.BLOCKED if wait.cause == WaitCause.FORK else health, wait))
         return _rate_findings(found)
 
-    def _name(self, node: NodeId) -> str:
+    def _node_name(self, node: NodeId) -> str:
         return self._names.get(node, node)
 
     def _findings(self, state: ArrayState, serving: tuple[str, ...]) -> list[_Finding]:
@@ -171,13 +173,15 @@ class Assessment:
             found += [(health, wait) for wait in self._node_wide_waits]
         # A problem of any node that runs the array, such as a lost I/O lease, degrades the array.
         for name in serving:
-            waits = (wait for _, wait in self._by_subject.get(name, ()))
+            waits = (wait for _, wait in self._findings_by_name.get(name, ()))
             found += [(Health.DEGRADED, wait) for wait in waits if wait.cause in _NODE_WIDE_CAUSES]
         silences = (
             wait for _, wait in found if wait.cause in (WaitCause.FENCING, WaitCause.ANSWER)
         )
         explained = {name for wait in silences for name in wait.by}
-        for name in sorted({self._name(x.node) for x in view.silent.intersection(state.running)}):
+        for name in sorted(
+            {self._node_name(x.node) for x in view.silent.intersection(state.running)}
+        ):
             if name not in explained:
                 text, ends = f"{name} ran it and does not answer", fencing_hint(name)
                 wait = WaitInfo(state.name, text, 0, WaitCause.ANSWER, (name,), ends)
@@ -187,7 +191,7 @@ class Assessment:
             found.append((Health.BLOCKED, _not_running_wait(state, view.name if serving else "")))
         if weakness := _single_point_of_failure(state, view.cluster.level, self._missing_disks):
             found.append((Health.DEGRADED, weakness))
-        if unreadable := unreadable_in(state):
+        if unreadable := unreadable_ranges(state):
             text = f"no member can supply these sectors, so reads fail: {format_ranges(unreadable)}"
             ends = "you overwrite them: restore the files that use them from a backup"
             wait = WaitInfo(state.name, text, 0, WaitCause.UNREADABLE, (), ends)
@@ -197,7 +201,9 @@ class Assessment:
     def _findings_about(self, array: str) -> list[_Finding]:
         """Return the problems of an array, excluding those of a node with the same name."""
         of_nodes = (WaitCause.STATE_DIRECTORY, WaitCause.VOTE)
-        return [one for one in self._by_subject.get(array, ()) if one[1].cause not in of_nodes]
+        return [
+            one for one in self._findings_by_name.get(array, ()) if one[1].cause not in of_nodes
+        ]
 
 
 def _rate_findings(findings: Iterable[_Finding], serving: tuple[str, ...] = ()) -> HealthReport:
@@ -230,7 +236,7 @@ def _single_point_of_failure(
         ends = Hint("you run ", add_mirror_command(state))
     elif state.suspect_ranges:
         text = f"a member may lack these sectors: {format_ranges(state.suspect_ranges)}"
-        ends = Hint("their repair has finished", _sync_prerequisite(state, level))
+        ends = Hint("their repair has finished", _sync_prerequisite_text(state, level))
     elif sites := indispensable_sites(state):
         by = tuple(m.device for m in state.in_sync if m.site == sites[0])
         text = f"site {sites[0]} has every copy of some data, which would be lost with it"
@@ -246,11 +252,11 @@ def _degraded_advice(state: ArrayState, level: int, absent: Container[DeviceId])
     if state.snapshot is not None and state.degraded == 1:
         return Hint("you run ", mdcadm("--rejoin", state.snapshot.name))
     if MemberState.RECOVERING in states or (state.sync_blocked and MemberState.SPARE in states):
-        return Hint("the recovery has finished", _sync_prerequisite(state, level))
+        return Hint("the recovery has finished", _sync_prerequisite_text(state, level))
     return Hint("you ", restore_mirror_hint(state, absent))
 
 
-def _sync_prerequisite(state: ArrayState, level: int) -> str:
+def _sync_prerequisite_text(state: ArrayState, level: int) -> str:
     if state.sync_blocked:
         arguments = "--resume" if state.paused_since_s else "--readwrite", state.name
     elif not (state.active or is_unowned(state, level)):
@@ -260,7 +266,7 @@ def _sync_prerequisite(state: ArrayState, level: int) -> str:
     return Hint(", which needs ", mdcadm(*arguments))
 
 
-def _slow_member(reports: Sequence[WaitInfo], serving: Sequence[str]) -> WaitInfo:
+def _merge_slow_member_waits(reports: Sequence[WaitInfo], serving: Sequence[str]) -> WaitInfo:
     """Merge reports of one slow member. If only some nodes see the delay, blame their paths."""
     nodes = sorted({wait.by[0] for wait in reports})
     where, ends = ", ".join(nodes), "the disk or the path to it is faster"

@@ -29,7 +29,7 @@ class MdstatRows:
     ) -> MdstatData:
         """Return all arrays' mdstat data. `local_state` supplies only the time and device facts."""
         self._drop_outdated(view, local_state)
-        states, rows = views.states_of(view), {}
+        states, rows = views.array_states(view), {}
         if any(state.sync for state in states):
             views.record_progress(view, self._speeds, local_state.now_ms)
         for state in states:

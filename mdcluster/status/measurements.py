@@ -17,13 +17,13 @@ from mdcluster.status.slow_members import MemberLatencies
 FAILED_READS_MAX: Final = 1
 """This many consecutive failed reads are tolerated, since a read may race with a member change."""
 STALL_MS: Final = 5000
-RECOVERED_FAILURE_EXPIRY_MS: Final = 3000
+FAILURE_EXPIRY_AFTER_SUCCESS_MS: Final = 3000
 """A failed request is reported for this long if other requests have succeeded since."""
 FAILURE_EXPIRY_MS: Final = 10_000
 """A failed request is reported for this long if no request has succeeded since."""
 
 
-class HeaderRead(NamedTuple):
+class SuperblockProbe(NamedTuple):
     """One periodic read of a member's superblock and cluster area. `problem` is '' on success."""
 
     problem: str
@@ -54,7 +54,7 @@ class _RequestHealth:
             self.last_failure_ms, self.has_succeeded = now_ms, False
         elif counts.completed != last.completed:
             self.has_succeeded = True
-        expiry_ms = RECOVERED_FAILURE_EXPIRY_MS if self.has_succeeded else FAILURE_EXPIRY_MS
+        expiry_ms = FAILURE_EXPIRY_AFTER_SUCCESS_MS if self.has_succeeded else FAILURE_EXPIRY_MS
         if self.last_failure_ms is not None and now_ms - self.last_failure_ms >= expiry_ms:
             self.last_failure_ms = None
         stalled = any(at is not None and now_ms - at >= STALL_MS for at in self.last_progress_ms)
@@ -67,7 +67,7 @@ class _RequestHealth:
 class ArrayMeasurements:
     def __init__(self) -> None:
         self._failed_reads: dict[DeviceId, tuple[int, str]] = {}
-        self._requests = _RequestHealth()
+        self._request_health = _RequestHealth()
         self._counters: Mapping[DeviceId, IoCounters] = {}
         self._latencies = MemberLatencies()
         self._runs_here = False
@@ -75,7 +75,7 @@ class ArrayMeasurements:
     def sample(
         self,
         state: ArrayState,
-        probes: Mapping[DeviceId, HeaderRead],
+        probes: Mapping[DeviceId, SuperblockProbe],
         activity: ActivitySample | None,
         now_ms: int,
     ) -> None:
@@ -88,15 +88,15 @@ class ArrayMeasurements:
         self._failed_reads = {x: miss for x, miss in self._failed_reads.items() if x in with_role}
         self._runs_here = activity is not None
         if activity is None:
-            self._requests, self._latencies = _RequestHealth(), MemberLatencies()
+            self._request_health, self._latencies = _RequestHealth(), MemberLatencies()
             return
-        self._requests.sample(activity, now_ms)
+        self._request_health.sample(activity, now_ms)
         self._sample_latencies(state, probes, activity.members)
 
     def _sample_latencies(
         self,
         state: ArrayState,
-        probes: Mapping[DeviceId, HeaderRead],
+        probes: Mapping[DeviceId, SuperblockProbe],
         counters: Mapping[DeviceId, IoCounters],
     ) -> None:
         """Record each member's mean latency. On an idle node, only `probes` supplies samples."""
@@ -116,11 +116,11 @@ class ArrayMeasurements:
 
     @property
     def has_errors(self) -> bool:
-        return bool(self._failed_reads or self._requests.problem)
+        return bool(self._failed_reads or self._request_health.problem)
 
     @property
     def has_problems(self) -> bool:
-        return self.has_errors or bool(self._latencies.slow())
+        return self.has_errors or bool(self._latencies.slow_members())
 
     @property
     def has_unreadable_members(self) -> bool:
@@ -145,11 +145,11 @@ class ArrayMeasurements:
                     cure = mdcadm(state.name, "--fail", device)
                     ends = Hint(ends, "; if the disk itself is lost, run ", cure)
                 yield WaitInfo(state.name, text, 0, WaitCause.MEMBER, (node, device), ends)
-        if problem := self._requests.problem:
+        if problem := self._request_health.problem:
             text = f"requests of applications on {node} {problem}"
             ends = "requests succeed again; if no other problem explains it, see the kernel log"
             yield WaitInfo(state.name, text, 0, WaitCause.REQUESTS, (node,), ends)
-        for device, figures in self._latencies.slow().items():
+        for device, figures in self._latencies.slow_members().items():
             text = f"{device} is slow on {node}: {figures}"
             yield WaitInfo(state.name, text, 0, WaitCause.SLOW, (node, device))
 

@@ -10,34 +10,42 @@ from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
 
-SLOW_MIN_MS: Final = 20.0  # a member with a lower latency never counts as slow
+SLOW_LATENCY_MIN_MS: Final = 20.0  # a member with a lower latency never counts as slow
 SLOWDOWN_FACTOR: Final = 4.0  # how much more than its mirrors a slow member's latency has grown
-USUAL_MIN_MS: Final = 1.0
+BASELINE_LATENCY_MIN_MS: Final = 1.0
 """The floor for a member's long-term mean latency. Lower values are mostly noise from the host."""
-CONFIRM_SAMPLES: Final = 5  # this many more slow than normal samples make a member slow
+SAMPLES_TO_CONFIRM_SLOW: Final = 5  # this many more slow than normal samples make a member slow
 HISTORY_SAMPLES: Final = 600  # the usual latency averages about this many samples
 
 
 @dataclass(slots=True)
 class _LatencyHistory:
-    usual_ms: float = 0
+    baseline_ms: float = 0
     samples: int = 0
     recent_ms: float = 0
-    slow_score: int = 0  # +1 per slow sample, -1 per normal sample; from 0 to `CONFIRM_SAMPLES`
+    slow_score: int = (
+        0  # +1 per slow sample, -1 per normal sample; from 0 to `SAMPLES_TO_CONFIRM_SLOW`
+    )
     is_slow: bool = False
 
     @property
     def slowdown(self) -> float:
-        return self.recent_ms / max(self.usual_ms, USUAL_MIN_MS) if self.samples else 1
+        return (
+            self.recent_ms / max(self.baseline_ms, BASELINE_LATENCY_MIN_MS) if self.samples else 1
+        )
 
     def record(self, *, suspicious: bool) -> None:
         self.slow_score = (
-            min(self.slow_score + 1, CONFIRM_SAMPLES) if suspicious else max(self.slow_score - 1, 0)
+            min(self.slow_score + 1, SAMPLES_TO_CONFIRM_SLOW)
+            if suspicious
+            else max(self.slow_score - 1, 0)
         )
-        self.is_slow = self.slow_score == CONFIRM_SAMPLES or (self.is_slow and self.slow_score > 0)
+        self.is_slow = self.slow_score == SAMPLES_TO_CONFIRM_SLOW or (
+            self.is_slow and self.slow_score > 0
+        )
         if not suspicious:
             self.samples = min(self.samples + 1, HISTORY_SAMPLES)
-            self.usual_ms += (self.recent_ms - self.usual_ms) / self.samples
+            self.baseline_ms += (self.recent_ms - self.baseline_ms) / self.samples
 
 
 class MemberLatencies:
@@ -53,14 +61,15 @@ class MemberLatencies:
         least = max(min(growths.values(), default=1), 1)
         for device, history in self._members.items():
             stands_out = (
-                history.recent_ms >= SLOW_MIN_MS and growths[device] >= SLOWDOWN_FACTOR * least
+                history.recent_ms >= SLOW_LATENCY_MIN_MS
+                and growths[device] >= SLOWDOWN_FACTOR * least
             )
             history.record(suspicious=stands_out and device not in exempt)
 
-    def slow(self) -> dict[DeviceId, str]:
+    def slow_members(self) -> dict[DeviceId, str]:
         """Return the slow members, each with a description of its current and usual latency."""
         return {
-            device: f"a request takes {one.recent_ms:.0f} ms instead of {one.usual_ms:.1f} ms"
+            device: f"a request takes {one.recent_ms:.0f} ms instead of {one.baseline_ms:.1f} ms"
             for device, one in self._members.items()
             if one.is_slow
         }

@@ -7,7 +7,7 @@ from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId
 
 AVERAGING_WINDOW_MS = 10_000
 SAMPLES_MAX = 64
-SAMPLE_MIN_MS = 200  # the shortest interval between two samples
+SAMPLE_INTERVAL_MIN_MS = 200  # the shortest interval between two samples
 
 
 @dataclass(slots=True)
@@ -28,7 +28,7 @@ class SyncSpeeds:
             while len(self._samples) >= ARRAYS_MAX:
                 del self._samples[next(iter(self._samples))]
             samples = self._samples[array] = _SyncSamples(serial)
-        if samples.positions and now_ms - samples.positions[-1][0] < SAMPLE_MIN_MS:
+        if samples.positions and now_ms - samples.positions[-1][0] < SAMPLE_INTERVAL_MIN_MS:
             return
         samples.positions.append((now_ms, position_sectors))
         while len(samples.positions) > 2 and now_ms - samples.positions[0][0] > AVERAGING_WINDOW_MS:

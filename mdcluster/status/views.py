@@ -39,7 +39,7 @@ from mdcluster.control.verbs import Scope
 from mdcluster.core.liveness.failure_detector import WRITABLE_AGAIN_TEXT
 from mdcluster.core.model.array import ActiveSync, ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.cures import DEVICE, NODE, Cure, Hint, mdcadm
-from mdcluster.core.model.features import FIRST_LEVEL
+from mdcluster.core.model.features import FIRST_FEATURE_LEVEL
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
     ArrayId,
@@ -59,7 +59,7 @@ from mdcluster.core.rules.geometry import (
 from mdcluster.core.rules.hints import forget_command
 from mdcluster.core.rules.site_placement import sites_of, sites_without_full_copy
 from mdcluster.core.rules.snapshots import snapshot_array
-from mdcluster.core.rules.sync.bad_sectors import unreadable_in
+from mdcluster.core.rules.sync.bad_sectors import unreadable_ranges
 from mdcluster.core.rules.sync.unowned import is_sync_due, is_unowned, reported_state
 from mdcluster.core.view import NodeView
 from mdcluster.devnames import kernel_names
@@ -88,19 +88,19 @@ class LocalState:
     idle_at_disconnect: frozenset[NodeId] = frozenset()  # nodes that ran no array when they left
 
 
-def states_of(view: NodeView) -> tuple[ArrayState, ...]:
+def array_states(view: NodeView) -> tuple[ArrayState, ...]:
     """Return the arrays by name, each in the state last applied here, or else last stored here."""
     known = {e.state.uuid: e.state for e in view.entries if isinstance(e.state, ArrayState)}
     known |= {state.uuid: state for state in view.states}
     return tuple(sorted(map(reported_state, known.values()), key=attrgetter("name")))
 
 
-def versions_of(view: NodeView) -> dict[str, CommitVersion]:
+def commit_versions(view: NodeView) -> dict[str, CommitVersion]:
     """Return each entry's commit version that this node last applied, or else last stored."""
     return {e.key: e.version for e in view.entries} | dict(view.applied)
 
 
-def names_of(view: NodeView) -> dict[NodeId, str]:
+def node_names(view: NodeView) -> dict[NodeId, str]:
     names = {v.node: v.name for v in view.cluster.voters if v.node is not None}
     return names | dict(view.names) | {view.me.node: view.name}
 
@@ -131,35 +131,35 @@ def status(view: NodeView, state: LocalState, version: str = "") -> ClusterStatu
         uuid=view.cluster.uuid,
         node=view.name,
         node_uuid=view.me.node,
-        role=_role(view, state, view.me.node, view.name),
-        writer=_writer(view),
+        role=_node_role(view, state, view.me.node, view.name),
+        writer=_writer_name(view),
         term=view.term,
         lease_ms_left=max(view.lease_until_ms - state.now_ms, 0) if writing else None,
         io_lease_ms_left=None if view.role == "spectator" else io_lease_ms,
         quorum=quorum_of(view),
-        nodes=_with_fenced(view, state, tuple(_nodes(view, state))),
-        waiting=waiting(view),
+        nodes=_mark_fenced_nodes(view, state, tuple(_node_infos(view, state))),
+        waiting=named_waits(view),
         version=version,
         feature_level=view.cluster.level,
         to_upgrade=view.to_upgrade,
-        witness=_witness(view),
-        continues_without=names_of(view).get(view.waived, "") if view.waived else "",
+        witness=_witness_info(view),
+        continues_without=node_names(view).get(view.waived, "") if view.waived else "",
     )
 
 
-def _witness(view: NodeView) -> WitnessInfo | None:
+def _witness_info(view: NodeView) -> WitnessInfo | None:
     witness, warning = view.cluster.witness, view.witness_warning
     if witness is None:
         return WitnessInfo("", "", 0, False, warning) if warning else None
     return WitnessInfo(witness.id, witness.kind, witness.votes, view.witness_usable, warning)
 
 
-def _writer(view: NodeView) -> str:
+def _writer_name(view: NodeView) -> str:
     writer = view.me.node if view.role == WRITER_ROLE else view.writer
-    return "" if writer is None else names_of(view).get(writer, writer)
+    return "" if writer is None else node_names(view).get(writer, writer)
 
 
-def alive(view: NodeView) -> frozenset[NodeId]:
+def connected_nodes(view: NodeView) -> frozenset[NodeId]:
     """Return this node and the nodes that are connected to it."""
     return view.up | {view.me.node}
 
@@ -167,9 +167,9 @@ def alive(view: NodeView) -> frozenset[NodeId]:
 def quorum_of(view: NodeView) -> QuorumInfo:
     """Count the total, needed and available votes. The cluster's first start needs every listed
     voter. Afterwards, a listed node that has never connected has no vote."""
-    voters, there = view.cluster.voters, alive(view)
+    voters, there = view.cluster.voters, connected_nodes(view)
     if not view.cluster.uuid:
-        names = names_of(view)
+        names = node_names(view)
         up = {names.get(node) for node in there}
         return QuorumInfo(len(voters), len(voters), sum(voter.name in up for voter in voters))
     votes = votes_of(view.cluster)
@@ -179,10 +179,10 @@ def quorum_of(view: NodeView) -> QuorumInfo:
     return QuorumInfo(len(votes), needed, sum(node in there for node in votes))
 
 
-def _nodes(view: NodeView, state: LocalState) -> Iterator[NodeInfo]:
+def _node_infos(view: NodeView, state: LocalState) -> Iterator[NodeInfo]:
     """Yield the voters in order, then the other connected or configured nodes, one per name."""
-    there = alive(view)
-    seen = sorted(names_of(view).items(), key=lambda pair: (pair[0] in there, pair[0]))
+    there = connected_nodes(view)
+    seen = sorted(node_names(view).items(), key=lambda pair: (pair[0] in there, pair[0]))
     nodes = {name: node for node, name in seen}  # If nodes share a name, the connected node wins.
     # A voter may use a new name or address before that change is committed.
     current = {node: name for name, node in nodes.items() if node in there}
@@ -190,39 +190,39 @@ def _nodes(view: NodeView, state: LocalState) -> Iterator[NodeInfo]:
     for voter in view.cluster.voters:
         name = current.get(voter.node, voter.name) if voter.node else voter.name
         voters[name] = voters.get(name) or voter.node or nodes.get(name)
-    yield from (_node(view, state, node, name) for name, node in voters.items())
+    yield from (_node_info(view, state, node, name) for name, node in voters.items())
     others = {*state.links, *state.spectators, *(name for name in nodes if nodes[name] in there)}
     for name in sorted(others - voters.keys()):
-        yield _node(view, state, nodes.get(name), name)
+        yield _node_info(view, state, nodes.get(name), name)
 
 
-def _with_fenced(
+def _mark_fenced_nodes(
     view: NodeView, state: LocalState, nodes: tuple[NodeInfo, ...]
 ) -> tuple[NodeInfo, ...]:
     """Set `fenced` on each absent voter that runs no array, unless this node may be out of date."""
     absent = (
         {voter.node for voter in view.cluster.voters}
-        - alive(view)
+        - connected_nodes(view)
         - state.idle_at_disconnect
         - {None}
     )
-    is_current = _writer(view) and (view.role == "spectator" or not view.all_suspended)
+    is_current = _writer_name(view) and (view.role == "spectator" or not view.all_suspended)
     if not (absent and is_current):
         return nodes
     fenced = absent - {incarnation.node for incarnation in writing_incarnations(view)}
     return tuple(node._replace(fenced=node.uuid in fenced) for node in nodes)
 
 
-def _node(view: NodeView, state: LocalState, node: NodeId | None, name: str) -> NodeInfo:
+def _node_info(view: NodeView, state: LocalState, node: NodeId | None, name: str) -> NodeInfo:
     level = dict(view.levels).get(node, 0) if node is not None else 0
     version = dict(view.versions).get(node, "") if node is not None else ""
     return NodeInfo(
-        version="0.2" if level == FIRST_LEVEL else version,  # Release 0.2 sends no version.
+        version="0.2" if level == FIRST_FEATURE_LEVEL else version,  # Release 0.2 sends no version.
         feature_level=level,
         name=name,
         uuid=node or "",
-        role=_role(view, state, node, name),
-        alive=node in alive(view),
+        role=_node_role(view, state, node, name),
+        alive=node in connected_nodes(view),
         suspect=node in view.suspects,
         boot_id=view.me.boot_id if node == view.me.node else "",
         links=state.links.get(name, ()),
@@ -230,7 +230,7 @@ def _node(view: NodeView, state: LocalState, node: NodeId | None, name: str) -> 
     )
 
 
-def _role(view: NodeView, state: LocalState, node: NodeId | None, name: str) -> NodeRole:
+def _node_role(view: NodeView, state: LocalState, node: NodeId | None, name: str) -> NodeRole:
     if node == view.me.node and view.role in (WRITER_ROLE, "spectator"):
         return NodeRole(view.role)
     if node is not None and node == view.writer:
@@ -240,10 +240,10 @@ def _role(view: NodeView, state: LocalState, node: NodeId | None, name: str) -> 
     return NodeRole.UNKNOWN if view.cluster.voter_named(name) is None else NodeRole.VOTER
 
 
-def waiting(view: NodeView, array: ArrayId | None = None) -> tuple[WaitInfo, ...]:
+def named_waits(view: NodeView, array: ArrayId | None = None) -> tuple[WaitInfo, ...]:
     """Return the waits of the cluster or of one array, with names in place of UUIDs."""
-    states = states_of(view)
-    names = {str(node): name for node, name in names_of(view).items()}
+    states = array_states(view)
+    names = {str(node): name for node, name in node_names(view).items()}
     names |= {str(state.uuid): state.name for state in states}
     found = [
         WaitInfo(
@@ -290,7 +290,7 @@ def why(
     members seen on this node. `unknown_arrays` names cluster arrays that md runs without this node
     having a record of them. `refused_links` has the connections that either end has refused."""
     found = (
-        *waiting(view),
+        *named_waits(view),
         *_unknown_array_waits(view, owned),
         *_adopted_member_waits(view, owned),
     )
@@ -311,12 +311,12 @@ def why(
     if persist_problem:
         cause, ends = WaitCause.STATE_DIRECTORY.value, WRITABLE_AGAIN_TEXT
         found = (*found, WaitInfo(view.name, persist_problem, 0, cause, (view.name,), ends))
-    return WhyData(found, view.name, _writer(view))
+    return WhyData(found, view.name, _writer_name(view))
 
 
 def _adopted_member_waits(view: NodeView, owned: Sequence[ClusterMember]) -> Iterator[WaitInfo]:
     taken = {one.device: one.other_cluster for one in owned if one.other_cluster}
-    for state in states_of(view) if taken else ():
+    for state in array_states(view) if taken else ():
         for member in (m for m in state.members if m.device in taken):
             text = f"{member.device} belongs to {taken[member.device]}, which has adopted it"
             forget = forget_command(state.name)
@@ -333,7 +333,7 @@ def _adopted_member_waits(view: NodeView, owned: Sequence[ClusterMember]) -> Ite
 def _unknown_array_waits(view: NodeView, owned: Sequence[ClusterMember]) -> Iterator[WaitInfo]:
     """Yield a wait for each unknown array whose members carry this cluster's name. Either this
     node has lost its state directory, or all nodes have and then formed a new cluster."""
-    known = {state.uuid for state in states_of(view)} | {
+    known = {state.uuid for state in array_states(view)} | {
         tombstone.array for tombstone in view.cluster.tombstones
     }
     found: dict[ArrayId, list[ClusterMember]] = {}
@@ -372,7 +372,7 @@ def arrays(view: NodeView, scope: Scope = Scope.CLUSTER) -> ArrayList:
                 exclusive=state.exclusive,
                 unowned=is_unowned(state, view.cluster.level),
             )
-            for state in states_of(view)
+            for state in array_states(view)
         ),
         scope.value,
     )
@@ -381,14 +381,14 @@ def arrays(view: NodeView, scope: Scope = Scope.CLUSTER) -> ArrayList:
 def detail(
     view: NodeView, local_state: LocalState, state: ArrayState, speeds: SyncSpeeds
 ) -> ArrayDetail:
-    found = _detail(view, local_state, state, speeds, versions_of(view))
-    return found._replace(waiting=waiting(view, state.uuid))
+    found = _detail(view, local_state, state, speeds, commit_versions(view))
+    return found._replace(waiting=named_waits(view, state.uuid))
 
 
 def details(view: NodeView, local_state: LocalState, speeds: SyncSpeeds) -> list[ArrayDetail]:
-    """Return the details of all arrays, leaving `waiting` empty."""
-    versions = versions_of(view)
-    return [_detail(view, local_state, state, speeds, versions) for state in states_of(view)]
+    """Return the details of all arrays, leaving `named_waits` empty."""
+    versions = commit_versions(view)
+    return [_detail(view, local_state, state, speeds, versions) for state in array_states(view)]
 
 
 def _detail(
@@ -398,7 +398,7 @@ def _detail(
     speeds: SyncSpeeds,
     versions: Mapping[str, CommitVersion],
 ) -> ArrayDetail:
-    names = names_of(view)
+    names = node_names(view)
     return ArrayDetail(
         name=state.name,
         uuid=state.uuid,
@@ -416,7 +416,7 @@ def _detail(
         cluster=view.cluster.name,
         set_name=state.set_name,
         sync=sync_info(view, state, speeds),
-        bitmap=_bitmap(state),
+        bitmap=_bitmap_info(state),
         running=tuple(
             sorted(names.get(incarnation.node, incarnation.node) for incarnation in state.running)
         ),
@@ -425,10 +425,10 @@ def _detail(
         readonly=state.readonly,
         paused_s=state.paused_since_s,
         last_check=_last_check(state),
-        crash_repair=_crash_repair(view, state, speeds),
+        crash_repair=_crash_repair_info(view, state, speeds),
         block_bytes=state.block_bytes,
-        unreadable=tuple(SectorRange(lo, hi - lo) for lo, hi in unreadable_in(state)),
-        sites=_sites(state),
+        unreadable=tuple(SectorRange(lo, hi - lo) for lo, hi in unreadable_ranges(state)),
+        sites=_site_infos(state),
         write_mostly=tuple(m.device for m in state.members if m.write_mostly),
         snapshot=snapshot_info(view, state),
         exclusive=state.exclusive,
@@ -436,7 +436,7 @@ def _detail(
     )
 
 
-def _sites(state: ArrayState) -> tuple[SiteInfo, ...]:
+def _site_infos(state: ArrayState) -> tuple[SiteInfo, ...]:
     return tuple(
         SiteInfo(
             site,
@@ -450,7 +450,7 @@ def _sites(state: ArrayState) -> tuple[SiteInfo, ...]:
 def snapshot_info(view: NodeView, state: ArrayState) -> SnapshotInfo | None:
     if (snapshot := state.snapshot) is None:
         return None
-    names = names_of(view)
+    names = node_names(view)
     return SnapshotInfo(
         name=snapshot.name,
         uuid=snapshot.uuid,
@@ -462,7 +462,7 @@ def snapshot_info(view: NodeView, state: ArrayState) -> SnapshotInfo | None:
         by_bitmap=any(
             m.bitmap_covered and not m.full_recovery
             for m in state.members
-            if state.is_split(m.device)
+            if state.is_snapshot_member(m.device)
         ),
         readers=tuple(sorted(names.get(node, node) for node in snapshot.readers)),
     )
@@ -495,14 +495,14 @@ def _nbd_uri(state: ArrayState, local: ArrayStatus | None) -> str:
 
 
 def mdstat(view: NodeView, state: LocalState, speeds: SyncSpeeds) -> MdstatData:
-    return MdstatData(tuple(mdstat_array(view, state, s, speeds) for s in states_of(view)))
+    return MdstatData(tuple(mdstat_array(view, state, s, speeds) for s in array_states(view)))
 
 
 def mdstat_array(
     view: NodeView, local_state: LocalState, state: ArrayState, speeds: SyncSpeeds
 ) -> MdstatArray:
     return MdstatArray(
-        device=_device(state, local_state),
+        device=_array_device_name(state, local_state),
         state=_array_state(state, local_state),
         level=state.level,
         layout=state.layout,
@@ -511,7 +511,7 @@ def mdstat_array(
         array_sectors=visible_array_sectors(state),
         members=members(state, local_state),
         sync=sync_info(view, state, speeds),
-        bitmap=_bitmap(state),
+        bitmap=_bitmap_info(state),
         readonly=state.readonly,
         name=state.name,
         uuid=state.uuid,
@@ -519,8 +519,10 @@ def mdstat_array(
     )
 
 
-def start_reply(view: NodeView, state: ArrayState, local: ArrayStatus | None = None) -> StartResult:
-    names, running = names_of(view), {incarnation.node for incarnation in state.running}
+def assemble_reply(
+    view: NodeView, state: ArrayState, local: ArrayStatus | None = None
+) -> StartResult:
+    names, running = node_names(view), {incarnation.node for incarnation in state.running}
     absent = (voter for voter in view.cluster.voters if voter.node not in running)
     return StartResult(
         state.name,
@@ -545,12 +547,12 @@ def members(state: ArrayState, local_state: LocalState) -> tuple[MemberInfo, ...
 
     split = {state.snapshot.device: state.snapshot.name} if state.snapshot else {}
     return tuple(
-        _member(member, local_state, split.get(member.device, ""))
+        _member_info(member, local_state, split.get(member.device, ""))
         for member in sorted(state.members, key=sort_key)
     )
 
 
-def _member(member: Member, state: LocalState, snapshot: str) -> MemberInfo:
+def _member_info(member: Member, state: LocalState, snapshot: str) -> MemberInfo:
     major, minor = state.device_numbers.get(member.device, (0, 0))
     return MemberInfo(
         number=member.number,
@@ -566,7 +568,7 @@ def _member(member: Member, state: LocalState, snapshot: str) -> MemberInfo:
     )
 
 
-def _device(state: ArrayState, local_state: LocalState) -> str:
+def _array_device_name(state: ArrayState, local_state: LocalState) -> str:
     """Return the array's device name on this host, or the name that it would get if started."""
     local = local_state.statuses.get(state.uuid)
     return (local.device if local is not None else "") or kernel_names(state.name)[0]
@@ -582,7 +584,7 @@ def _array_state(state: ArrayState, local_state: LocalState) -> ArrayStateName:
     return ArrayStateName.ACTIVE if active else ArrayStateName.CLEAN
 
 
-def _bitmap(state: ArrayState) -> BitmapInfo | None:
+def _bitmap_info(state: ArrayState) -> BitmapInfo | None:
     if not state.writes_bitmap:
         return None
     return BitmapInfo(
@@ -601,12 +603,12 @@ def sync_info(view: NodeView, state: ArrayState, speeds: SyncSpeeds) -> SyncInfo
         if due is None:
             return None
         return SyncInfo(
-            SyncKindName(due.value), SyncState.PENDING, _start_position(state, due), end
+            SyncKindName(due.value), SyncState.PENDING, _sync_start_position(state, due), end
         )
     return _running_sync_info(view, state, sync, speeds)
 
 
-def _crash_repair(view: NodeView, state: ArrayState, speeds: SyncSpeeds) -> SyncInfo | None:
+def _crash_repair_info(view: NodeView, state: ArrayState, speeds: SyncSpeeds) -> SyncInfo | None:
     if state.repair_sectors is None:
         return None
     if state.sync is not None and state.sync.background and not state.sync.span:
@@ -640,7 +642,7 @@ def awaited_sync(view: NodeView, state: ArrayState, speeds: SyncSpeeds) -> SyncI
     return sync_info(view, state, speeds) if can_progress and not state.sync_blocked else None
 
 
-def _start_position(state: ArrayState, kind: SyncKind) -> int:
+def _sync_start_position(state: ArrayState, kind: SyncKind) -> int:
     if kind is SyncKind.RESYNC:
         return state.resync_sectors or 0
     if kind is not SyncKind.RECOVER:
@@ -651,7 +653,7 @@ def _start_position(state: ArrayState, kind: SyncKind) -> int:
 def record_progress(view: NodeView, speeds: SyncSpeeds, now_ms: int) -> None:
     """Record the position of every running sync in `speeds`. Call this regularly."""
     complete = {array: done for array, done, _ in view.syncs}
-    for state in states_of(view):
+    for state in array_states(view):
         if state.sync is not None:
             position = max(state.sync.position_sectors, complete.get(state.uuid, 0))
             speeds.record(state.uuid, state.sync.serial, position, now_ms)

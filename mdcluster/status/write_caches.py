@@ -3,7 +3,7 @@
 import asyncio
 import os
 
-from mdcluster.blockdev import attribute, sysfs_dir
+from mdcluster.blockdev import read_attribute, sysfs_dir
 from mdcluster.control.arrays import ArrayDetail, MemberInfo
 
 READ_TIMEOUT_S = 1.0
@@ -23,7 +23,7 @@ def _with_cache(member: MemberInfo) -> MemberInfo:
     if device is None:
         is_file = os.path.isfile(member.path)
         return member._replace(write_cache="file", ordering="fsync") if is_file else member
-    disk = device.parent if attribute(device, "partition") else device
-    cache, fua = attribute(disk, "queue/write_cache"), attribute(disk, "queue/fua") == "1"
+    disk = device.parent if read_attribute(device, "partition") else device
+    cache, fua = read_attribute(disk, "queue/write_cache"), read_attribute(disk, "queue/fua") == "1"
     orderings = {"write back": "flush+fua" if fua else "flush", "write through": "drain"}
     return member._replace(write_cache=cache, fua=fua, ordering=orderings.get(cache, ""))

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 import msgpack  # type: ignore[import-untyped]
 
 from mdcluster.wire import schema
-from mdcluster.wire.errors import LevelError, SchemaError, WireError
+from mdcluster.wire.errors import FeatureLevelError, SchemaError, WireError
 
 SIZE_MAX_BYTES = 2 * 1024 * 1024
 """The limit for one encoded object. The largest message has 1.7 MiB (see `test_sizes.py`)."""
@@ -44,8 +44,8 @@ class Codec:
         if not classes:
             raise SchemaError("a codec needs at least one class")
         compiler = schema.Compiler(level)
-        records = [compiler.record(cls) for cls in classes]
-        self._union_codec = compiler.union(records, "codec")
+        records = [compiler.compile_record(cls) for cls in classes]
+        self._union_codec = compiler.compile_record_union(records, "codec")
         self._tags = frozenset(record.name for record in records)
         self._size_max_bytes = size_max_bytes
 
@@ -53,8 +53,10 @@ class Codec:
         """Return the canonical bytes of `obj`. Raise `WireError` if it violates its type hints."""
         try:
             data: bytes = msgpack.packb(self._union_codec.encode(obj))
-        except schema.Mismatch as bad:
-            error = LevelError if isinstance(bad, schema.TooNew) else WireError
+        except schema.TypeMismatch as bad:
+            error = (
+                FeatureLevelError if isinstance(bad, schema.NeedsHigherFeatureLevel) else WireError
+            )
             raise error(f"{type(obj).__name__}{bad}") from None
         if len(data) > self._size_max_bytes:
             raise WireError(
@@ -70,7 +72,7 @@ class Codec:
         raw = _unpack(data)
         try:
             return self._union_codec.decode(raw)
-        except schema.Mismatch as bad:
+        except schema.TypeMismatch as bad:
             named = isinstance(raw, list) and raw and isinstance(raw[0], str)
             name = raw[0] if named and raw[0] in self._tags else "message"
             raise WireError(f"{name}{bad}") from None

@@ -15,5 +15,5 @@ class SchemaError(WireError):
     """A class has no wire encoding. This is a programming error, and is raised at import."""
 
 
-class LevelError(WireError):
+class FeatureLevelError(WireError):
     """An object needs a higher feature level than the one for which it is being encoded."""

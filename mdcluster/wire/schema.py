@@ -50,7 +50,7 @@ ITEMS_MAX = 4096
 Convert = Callable[[Any], Any]
 
 
-class Mismatch(Exception):
+class TypeMismatch(Exception):
     """A value does not match its type. `reversed_path` has the field names and indexes above it."""
 
     def __init__(self, text: str) -> None:
@@ -62,18 +62,18 @@ class Mismatch(Exception):
         return f"{''.join(reversed(self.reversed_path))}: {self.text}"
 
 
-class TooNew(Mismatch):
+class NeedsHigherFeatureLevel(TypeMismatch):
     """A value that only a higher feature level can express."""
 
 
 class TypeCodec(NamedTuple):
-    """The encoder and the decoder of one type. Both raise `Mismatch` for an invalid value."""
+    """The encoder and the decoder of one type. Both raise `TypeMismatch` for an invalid value."""
 
     encode: Convert
     decode: Convert
 
 
-def describe(value: object) -> str:
+def describe_value(value: object) -> str:
     """Describe an untrusted value for an error message, in a bounded number of characters."""
     if value is None or isinstance(value, bool):
         return repr(value)
@@ -86,46 +86,50 @@ def describe(value: object) -> str:
     return type(value).__name__
 
 
-def _validate_only(check: Convert) -> TypeCodec:
+def _validating_codec(check: Convert) -> TypeCodec:
     return TypeCodec(check, check)
 
 
 def _check_int(value: Any) -> Any:
     if type(value) is not int or not INT_MIN <= value <= INT_MAX:
-        raise Mismatch(f"expected an integer of 64 bits, got {describe(value)}")
+        raise TypeMismatch(f"expected an integer of 64 bits, got {describe_value(value)}")
     return value
 
 
 def _check_u32(value: Any) -> Any:
     if type(value) is not int or not 0 <= value < 1 << 32:
-        raise Mismatch(f"expected an integer of 32 bits, 0 or more, got {describe(value)}")
+        raise TypeMismatch(
+            f"expected an integer of 32 bits, 0 or more, got {describe_value(value)}"
+        )
     return value
 
 
 def _check_bool(value: Any) -> Any:
     if type(value) is not bool:
-        raise Mismatch(f"expected a bool, got {describe(value)}")
+        raise TypeMismatch(f"expected a bool, got {describe_value(value)}")
     return value
 
 
 def _check_none(value: Any) -> Any:
     if value is not None:
-        raise Mismatch(f"expected nothing, got {describe(value)}")
+        raise TypeMismatch(f"expected nothing, got {describe_value(value)}")
     return value
 
 
 def _check_str(value: Any) -> Any:
     if type(value) is not str:
-        raise Mismatch(f"expected a string, got {describe(value)}")
+        raise TypeMismatch(f"expected a string, got {describe_value(value)}")
     if value.isascii():
         size_bytes = len(value)
     else:
         try:
             size_bytes = len(value.encode())
         except UnicodeEncodeError:
-            raise Mismatch("expected a string of whole characters, got a lone surrogate") from None
+            raise TypeMismatch(
+                "expected a string of whole characters, got a lone surrogate"
+            ) from None
     if size_bytes > STR_MAX_BYTES:
-        raise Mismatch(f"expected at most {STR_MAX_BYTES} bytes of UTF-8, got {size_bytes}")
+        raise TypeMismatch(f"expected at most {STR_MAX_BYTES} bytes of UTF-8, got {size_bytes}")
     return value
 
 
@@ -143,19 +147,19 @@ def _truncate_text(value: Any) -> Any:
 
 def _check_bytes(value: Any) -> Any:
     if type(value) is not bytes:
-        raise Mismatch(f"expected bytes, got {describe(value)}")
+        raise TypeMismatch(f"expected bytes, got {describe_value(value)}")
     if len(value) > BINARY_MAX_BYTES:
-        raise Mismatch(f"expected at most {BINARY_MAX_BYTES} bytes, got {len(value)}")
+        raise TypeMismatch(f"expected at most {BINARY_MAX_BYTES} bytes, got {len(value)}")
     return value
 
 
 _SCALARS: dict[object, TypeCodec] = {
-    int: _validate_only(_check_int),
-    bool: _validate_only(_check_bool),
-    str: _validate_only(_check_str),
-    bytes: _validate_only(_check_bytes),
-    type(None): _validate_only(_check_none),
-    Annotated[int, "u32"]: _validate_only(_check_u32),
+    int: _validating_codec(_check_int),
+    bool: _validating_codec(_check_bool),
+    str: _validating_codec(_check_str),
+    bytes: _validating_codec(_check_bytes),
+    type(None): _validating_codec(_check_none),
+    Annotated[int, "u32"]: _validating_codec(_check_u32),
     Annotated[str, "cut"]: TypeCodec(_truncate_text, _check_str),
 }
 
@@ -173,7 +177,7 @@ def _enum_codec(cls: type[enum.Enum], where: str) -> TypeCodec:
 
     def encode(value: Any) -> Any:
         if type(value) is not cls:
-            raise Mismatch(f"expected a {cls.__name__}, got {describe(value)}")
+            raise TypeMismatch(f"expected a {cls.__name__}, got {describe_value(value)}")
         return value.value
 
     def decode(value: Any) -> Any:
@@ -182,7 +186,7 @@ def _enum_codec(cls: type[enum.Enum], where: str) -> TypeCodec:
             member = members.get((kind, value))
             if member is not None:
                 return member
-        raise Mismatch(f"expected {expected}, got {describe(value)}")
+        raise TypeMismatch(f"expected {expected}, got {describe_value(value)}")
 
     return TypeCodec(encode, decode)
 
@@ -195,10 +199,10 @@ def _literal_codec(values: tuple[Any, ...], where: str) -> TypeCodec:
 
     def check(value: Any) -> Any:
         if type(value) not in {int, str, bool, type(None)} or (type(value), value) not in allowed:
-            raise Mismatch(f"expected {expected}, got {describe(value)}")
+            raise TypeMismatch(f"expected {expected}, got {describe_value(value)}")
         return value
 
-    return _validate_only(check)
+    return _validating_codec(check)
 
 
 def _optional_codec(inner: TypeCodec) -> TypeCodec:
@@ -217,14 +221,14 @@ def _sequence_converter(convert: Convert, source: type[Any], target: type[Any]) 
 
     def run(values: Any) -> Any:
         if not isinstance(values, source):
-            raise Mismatch(f"expected a sequence, got {describe(values)}")
+            raise TypeMismatch(f"expected a sequence, got {describe_value(values)}")
         if len(values) > ITEMS_MAX:
-            raise Mismatch(f"expected at most {ITEMS_MAX} items, got {len(values)}")
+            raise TypeMismatch(f"expected at most {ITEMS_MAX} items, got {len(values)}")
         out: list[Any] = []
         try:
             for value in values:
                 out.append(convert(value))
-        except Mismatch as bad:
+        except TypeMismatch as bad:
             bad.reversed_path.append(f"[{len(out)}]")
             raise
         return target(out)
@@ -238,12 +242,14 @@ def _tuple_converter(
 
     def run(values: Any) -> Any:
         if not isinstance(values, source) or len(values) != len(converts):
-            raise Mismatch(f"expected exactly {len(converts)} items, got {describe(values)}")
+            raise TypeMismatch(
+                f"expected exactly {len(converts)} items, got {describe_value(values)}"
+            )
         out: list[Any] = []
         try:
             for convert, value in zip(converts, values, strict=True):
                 out.append(convert(value))
-        except Mismatch as bad:
+        except TypeMismatch as bad:
             bad.reversed_path.append(f"[{len(out)}]")
             raise
         return target(out)
@@ -273,7 +279,7 @@ def _compile_record(
         try:
             for name, encode in encodes:
                 out.append(encode(getattr(value, name)))
-        except Mismatch as bad:
+        except TypeMismatch as bad:
             bad.reversed_path.append(f".{names[len(out)]}")
             raise
         return out
@@ -281,19 +287,19 @@ def _compile_record(
     def unpack(values: list[Any], start: int) -> Any:
         count = len(values) - start
         if not required_fields <= count <= width:
-            raise Mismatch(f"expected {width} fields, got {count}")
+            raise TypeMismatch(f"expected {width} fields, got {count}")
         out: list[Any] = []
         try:
             for decode in decodes[:count]:
                 out.append(decode(values[start + len(out)]))
-        except Mismatch as bad:
+        except TypeMismatch as bad:
             bad.reversed_path.append(f".{names[len(out)]}")
             raise
         try:
             return cls(**dict(zip(names, out, strict=False))) if keyword else cls(*out)
         except (ValueError, AssertionError, MdclusterError) as bad:
             # The values have the right types, but the class's `__post_init__` rejected them.
-            raise Mismatch(f"refused by {cls.__name__}: {bad}") from None
+            raise TypeMismatch(f"refused by {cls.__name__}: {bad}") from None
 
     return CompiledRecord(cls, tag_of(cls), width, pack, unpack)
 
@@ -312,7 +318,7 @@ def _at_feature_level(record: CompiledRecord, base_fields: int, level: int) -> C
 
     def pack(value: Any) -> list[Any]:
         if since > level or any(getattr(value, f.name) != f.default for f in required):
-            raise TooNew(f"needs a feature level above {level}")
+            raise NeedsHigherFeatureLevel(f"needs a feature level above {level}")
         out = record.pack(value)
         while ends_in_default(value, len(out)):
             out.pop()
@@ -320,10 +326,10 @@ def _at_feature_level(record: CompiledRecord, base_fields: int, level: int) -> C
 
     def unpack(values: list[Any], start: int) -> Any:
         if since > level:
-            raise TooNew(f"needs a feature level above {level}")
+            raise NeedsHigherFeatureLevel(f"needs a feature level above {level}")
         value = record.unpack(values, start)
         if ends_in_default(value, len(values) - start):
-            raise Mismatch("not in its canonical form: it ends in an added field's default")
+            raise TypeMismatch("not in its canonical form: it ends in an added field's default")
         return value
 
     return record._replace(pack=pack, unpack=unpack)
@@ -334,12 +340,14 @@ def _record_codec(record: CompiledRecord) -> TypeCodec:
 
     def encode(value: Any) -> Any:
         if type(value) is not cls:
-            raise Mismatch(f"expected a {cls.__name__}, got {describe(value)}")
+            raise TypeMismatch(f"expected a {cls.__name__}, got {describe_value(value)}")
         return pack(value)
 
     def decode(value: Any) -> Any:
         if type(value) is not list:
-            raise Mismatch(f"expected the fields of a {cls.__name__}, got {describe(value)}")
+            raise TypeMismatch(
+                f"expected the fields of a {cls.__name__}, got {describe_value(value)}"
+            )
         return unpack(value, 0)
 
     return TypeCodec(encode, decode)
@@ -354,29 +362,29 @@ def union_codec(records: Sequence[CompiledRecord]) -> TypeCodec:
     def encode(value: Any) -> Any:
         found = by_cls.get(type(value))
         if found is None:
-            raise Mismatch(f"expected {expected}, got {describe(value)}")
+            raise TypeMismatch(f"expected {expected}, got {describe_value(value)}")
         name, pack = found
         return [name, *pack(value)]
 
     def decode(value: Any) -> Any:
         if type(value) is not list or not value or type(value[0]) is not str:
-            raise Mismatch(f"expected a class name and its fields, got {describe(value)}")
+            raise TypeMismatch(f"expected a class name and its fields, got {describe_value(value)}")
         name = value[0]
         unpack = by_name.get(name)
         if unpack is None:
-            raise Mismatch(f"expected {expected}, got class {describe(name)}")
+            raise TypeMismatch(f"expected {expected}, got class {describe_value(name)}")
         return unpack(value, 1)
 
     return TypeCodec(encode, decode)
 
 
 class Compiler:
-    def __init__(self, level: int = INT_MAX) -> None:
-        self._level = level
+    def __init__(self, feature_level: int = INT_MAX) -> None:
+        self._feature_level = feature_level
         self._records: dict[type, CompiledRecord] = {}
-        self._in_progress: list[type] = []
+        self._classes_in_progress: list[type] = []
 
-    def record(self, cls: type) -> CompiledRecord:
+    def compile_record(self, cls: type) -> CompiledRecord:
         """Build a frozen dataclass's converters. Raise `SchemaError` if it cannot be encoded."""
         done = self._records.get(cls)
         if done is not None:
@@ -385,7 +393,7 @@ class Compiler:
         params = getattr(cls, "__dataclass_params__", None)
         if params is None or not params.frozen:
             raise SchemaError(f"{where}: only frozen dataclasses travel")
-        if cls in self._in_progress:
+        if cls in self._classes_in_progress:
             raise SchemaError(f"{where}: contains itself; messages have a finite depth")
         fields = dataclasses.fields(cls)
         if any(not f.init for f in fields):
@@ -397,15 +405,18 @@ class Compiler:
         levels = [f.metadata.get("since", 0) for f in fields]
         if levels != sorted(levels):
             raise SchemaError(f"{where}: added fields must come last, in the order of their levels")
-        base_fields, known = levels.count(0), fields[: sum(x <= self._level for x in levels)]
-        self._in_progress.append(cls)
+        base_fields, known = (
+            levels.count(0),
+            fields[: sum(x <= self._feature_level for x in levels)],
+        )
+        self._classes_in_progress.append(cls)
         codecs = {f.name: self.codec_for(hints[f.name], f"{where}.{f.name}") for f in known}
-        self._in_progress.pop()
+        self._classes_in_progress.pop()
         done = _compile_record(
             cls, codecs, keyword=any(f.kw_only for f in fields), required_fields=base_fields
         )
         if base_fields < len(fields) or hasattr(cls, "SINCE"):
-            done = _at_feature_level(done, base_fields, self._level)
+            done = _at_feature_level(done, base_fields, self._feature_level)
         self._records[cls] = done
         return done
 
@@ -419,26 +430,26 @@ class Compiler:
         if origin is Literal:
             return _literal_codec(get_args(hint), where)
         if origin in {Union, types.UnionType}:
-            return self._union(get_args(hint), where)
+            return self._compile_union(get_args(hint), where)
         if origin is tuple:
-            return self._tuple(get_args(hint), where)
+            return self._compile_tuple(get_args(hint), where)
         if isinstance(hint, type) and issubclass(hint, enum.Enum):
             return _enum_codec(hint, where)
         if isinstance(hint, type) and dataclasses.is_dataclass(hint):
-            return _record_codec(self.record(hint))
+            return _record_codec(self.compile_record(hint))
         raise SchemaError(f"{where}: type {hint!r} has no form on the wire")
 
-    def _union(self, hints: tuple[Any, ...], where: str) -> TypeCodec:
+    def _compile_union(self, hints: tuple[Any, ...], where: str) -> TypeCodec:
         rest = [hint for hint in hints if hint is not type(None)]
         if len(rest) == 1:
             inner = self.codec_for(rest[0], where)
         elif all(isinstance(h, type) and dataclasses.is_dataclass(h) for h in rest):
-            inner = self.union([self.record(hint) for hint in rest], where)
+            inner = self.compile_record_union([self.compile_record(hint) for hint in rest], where)
         else:
             raise SchemaError(f"{where}: only dataclasses can be alternatives, besides None")
         return inner if len(rest) == len(hints) else _optional_codec(inner)
 
-    def union(self, records: Sequence[CompiledRecord], where: str) -> TypeCodec:
+    def compile_record_union(self, records: Sequence[CompiledRecord], where: str) -> TypeCodec:
         """Like `union_codec`, but raise `SchemaError` if two classes have the same name."""
         names = [record.name for record in records]
         twice = sorted({name for name in names if names.count(name) > 1})
@@ -446,7 +457,7 @@ class Compiler:
             raise SchemaError(f"{where}: class name {twice[0]} twice in one union")
         return union_codec(records)
 
-    def _tuple(self, hints: tuple[Any, ...], where: str) -> TypeCodec:
+    def _compile_tuple(self, hints: tuple[Any, ...], where: str) -> TypeCodec:
         if len(hints) == 2 and hints[1] is Ellipsis:
             inner = self.codec_for(hints[0], f"{where}[]")
             return TypeCodec(

@@ -16,10 +16,10 @@ if TYPE_CHECKING:
 
 
 def open_backend(settings: QuorumSettings, cluster: str) -> Backend:
-    return QuorumDisk(settings.disk) if settings.disk else _etcd(settings, cluster)
+    return QuorumDisk(settings.disk) if settings.disk else _open_etcd(settings, cluster)
 
 
-def _etcd(settings: QuorumSettings, cluster: str) -> "EtcdWitness":
+def _open_etcd(settings: QuorumSettings, cluster: str) -> "EtcdWitness":
     try:
         from mdcluster.witness.etcd import EtcdWitness  # noqa: PLC0415 - needs mdcluster[etcd]
     except ImportError as error:
@@ -45,7 +45,7 @@ def quorum_warnings(settings: QuorumSettings, voters: int) -> Iterator[str]:
         for path in filter(None, (settings.etcd_password_file, settings.etcd_key_file)):
             if os.stat(path).st_mode & 0o004:
                 yield f"{path} is readable by all users; run chmod 600 on it"
-        with closing(_etcd(settings, "check")) as etcd:
+        with closing(_open_etcd(settings, "check")) as etcd:
             etcd.probe()
     except (MdclusterError, OSError) as error:
         yield f"the witness cannot be used: {error}"
@@ -55,6 +55,6 @@ def quorum_warnings(settings: QuorumSettings, voters: int) -> Iterator[str]:
 
 def quota_warning(settings: QuorumSettings) -> str:
     """Return a warning if etcd's quota is filling up, or "". This opens a separate connection."""
-    with suppress(MdclusterError), closing(_etcd(settings, "check")) as etcd:
+    with suppress(MdclusterError), closing(_open_etcd(settings, "check")) as etcd:
         return etcd.quota_warning()
     return ""

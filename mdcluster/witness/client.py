@@ -85,7 +85,7 @@ class WitnessClient:
         self.backend = backend
         self.id: NodeId | None = None
         self._cluster = cluster
-        self._min_serials: dict[NodeId, int] = {}
+        self._min_expected_serials: dict[NodeId, int] = {}
         self._snapshot_cache: tuple[WitnessSnapshot, bytes, bytes] | None = None
 
     def read(self) -> WitnessContents:
@@ -97,9 +97,9 @@ class WitnessClient:
                     "its own"
                 )
         if contents.id != self.id:
-            self.id, self._min_serials = contents.id, {}
+            self.id, self._min_expected_serials = contents.id, {}
         serials = {node: register.serial for node, register in contents.registers.items()}
-        if any(serials.get(node, 0) < least for node, least in self._min_serials.items()):
+        if any(serials.get(node, 0) < least for node, least in self._min_expected_serials.items()):
             self.backend.renew()
             raise WitnessError(
                 f"{where} has lost writes (restored from a backup?); it votes again once the "
@@ -107,7 +107,9 @@ class WitnessClient:
             )
         for node, serial in serials.items():
             # A node's newest write may be unfinished and vanish, so only older writes must persist.
-            self._min_serials[node] = max(serial - 1, self._min_serials.get(node, 0))
+            self._min_expected_serials[node] = max(
+                serial - 1, self._min_expected_serials.get(node, 0)
+            )
         return contents
 
     def access(self, effect: AccessWitness) -> WitnessAccessed:
@@ -145,7 +147,7 @@ class WitnessClient:
                     self._cluster, new.serial, record, snapshot.term, count, len(data), digest
                 )
         self.backend.write(new, changed)
-        self._min_serials[record.node] = new.serial
+        self._min_expected_serials[record.node] = new.serial
 
     def _encode(self, snapshot: WitnessSnapshot) -> tuple[bytes, bytes]:
         if self._snapshot_cache is None or self._snapshot_cache[0] != snapshot:

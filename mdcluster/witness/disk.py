@@ -32,7 +32,7 @@ _CLAIM_ID_AT, _TAKEN_FLAG_AT, _REGISTER_COPIES_AT = (0, BLOCK, (2 * BLOCK, 3 * B
 _SLOTS_PER_READ: Final = 4
 # The fields are the magic number, format version, payload length and payload's SHA-256.
 _BLOCK_HEADER: Final = struct.Struct("<8sII32s")
-_BLANK: Final = bytes(BLOCK)
+_ZERO_BLOCK: Final = bytes(BLOCK)
 
 
 def _encode_block(payload: bytes) -> bytes:
@@ -100,7 +100,7 @@ class QuorumDisk:
 
     def _read_id(self, device: DeviceReader) -> NodeId:
         path = self.location
-        block = device.read(0, BLOCK) if device.size_bytes >= BLOCK else _BLANK
+        block = device.read(0, BLOCK) if device.size_bytes >= BLOCK else _ZERO_BLOCK
         magic, version, _, _ = _BLOCK_HEADER.unpack_from(block)
         if magic != MAGIC:
             raise WitnessError(f"{path} is not a quorum disk; see mdcadm --init-quorum-disk")
@@ -119,14 +119,14 @@ class QuorumDisk:
         for first in range(0, SLOTS, _SLOTS_PER_READ):
             raw = device.read(_slot_offset(first), _SLOTS_PER_READ * SLOT_BYTES)
             for at in range(0, len(raw), SLOT_BYTES):
-                if raw[at + _TAKEN_FLAG_AT : at + SLOT_BYTES] == 3 * _BLANK:
+                if raw[at + _TAKEN_FLAG_AT : at + SLOT_BYTES] == 3 * _ZERO_BLOCK:
                     return
                 yield raw[at : at + SLOT_BYTES]
 
     def _newest_register(self, slot: int, raw: bytes) -> Register | None:
         blocks = [raw[at : at + BLOCK] for at in _REGISTER_COPIES_AT]
         copies = list(filter(None, map(_decode_register, blocks)))
-        if not copies and blocks[1] == _BLANK:
+        if not copies and blocks[1] == _ZERO_BLOCK:
             return None  # The node that claimed this slot has never completed a write.
         if len({copy.record.node for copy in copies}) != 1:
             raise self._damage_error(f"slot {slot}")
@@ -167,7 +167,7 @@ class QuorumDisk:
             for slot in range(self.slots_taken, SLOTS):
                 at = _slot_offset(slot)
                 self._write(at + _CLAIM_ID_AT, bid)
-                if device.read(at + _TAKEN_FLAG_AT, BLOCK) == _BLANK:
+                if device.read(at + _TAKEN_FLAG_AT, BLOCK) == _ZERO_BLOCK:
                     self._write(at + _TAKEN_FLAG_AT, bid)
                     if device.read(at + _CLAIM_ID_AT, BLOCK) == bid:
                         return slot

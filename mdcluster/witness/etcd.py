@@ -44,13 +44,13 @@ class EtcdWitness:
 
     def probe(self) -> None:
         """Check the connection and the credentials without writing."""
-        self._range("state/")
+        self._get_prefix("state/")
 
     def read(self) -> WitnessContents:
-        etcd_id, values = self._range("state/")
+        etcd_id, values = self._get_prefix("state/")
         if _ID_KEY not in values:
             self.renew()
-            etcd_id, values = self._range("state/")
+            etcd_id, values = self._get_prefix("state/")
         try:
             # Mix in etcd's cluster ID, so that an etcd restored as a new cluster is a new witness.
             found = uuid5(UUID(values.pop(_ID_KEY, b"").decode()), etcd_id)
@@ -71,7 +71,7 @@ class EtcdWitness:
 
     def read_snapshot(self, register: Register) -> bytes:
         name = f"snapshots/{register.record.node}"
-        return self._range(name)[1].get(name, b"")
+        return self._get_prefix(name)[1].get(name, b"")
 
     def renew(self) -> None:
         # Ignore a failure, which only means that another node has just set a new witness ID.
@@ -80,7 +80,7 @@ class EtcdWitness:
     def _key(self, name: str) -> str:
         return b64encode((self._key_prefix + name).encode()).decode()
 
-    def _range(self, prefix: str) -> tuple[str, dict[str, bytes]]:
+    def _get_prefix(self, prefix: str) -> tuple[str, dict[str, bytes]]:
         """Return etcd's cluster ID and the values under `prefix`, and record their revisions."""
         request = {"key": self._key(prefix), "range_end": self._key(prefix + "\x7f")}
         reply = self._post("kv/range", request, attempts=len(self._settings.etcd) + 1)

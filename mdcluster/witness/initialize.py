@@ -12,7 +12,7 @@ from mdcluster.metadata.superblock import BLOCK
 from mdcluster.witness.client import WitnessError
 from mdcluster.witness.disk import MAGIC, MIB, SIZE_BYTES, QuorumDisk
 
-DRAIN_S = 1.0
+WRITE_DRAIN_S = 1.0
 """After erasing a quorum disk's header, wait this long for daemons' writes that are under way."""
 
 
@@ -42,7 +42,7 @@ def initialize(path: str, *, force: bool = False) -> NodeId:
         with DeviceReader(path) as reader, DeviceWriter(path, lambda: None) as writer:
             if reader.read(0, len(MAGIC)) == MAGIC:
                 writer.write(0, bytes(BLOCK))
-                time.sleep(DRAIN_S)
+                time.sleep(WRITE_DRAIN_S)
             writer.write(0, bytes(MIB))
         with closing(QuorumDisk(path)) as disk:
             disk.renew()

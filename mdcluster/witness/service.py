@@ -17,8 +17,8 @@ from mdcluster.witness.backends import open_backend, quota_warning
 from mdcluster.witness.client import WitnessClient, WitnessError
 from mdcluster.workers import Workers
 
-IDENTIFY_INTERVAL_S: Final = 0.5
-QUOTA_CHECK_S: Final = 3600
+ID_POLL_INTERVAL_S: Final = 0.5
+QUOTA_CHECK_INTERVAL_S: Final = 3600
 _WORKER_TIMEOUT_MS: Final = 60_000
 T = TypeVar("T")
 log = logging.getLogger("mdcluster.witness")
@@ -40,18 +40,18 @@ class WitnessService:
         self._settings: QuorumSettings | None = None
         self._clients: dict[QuorumSettings, WitnessClient] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._watch_task: asyncio.Task[None] | None = None
+        self._poll_task: asyncio.Task[None] | None = None
         self._closed = False
 
     def configure(self, settings: QuorumSettings) -> None:
         if settings == self._settings:
             return
         self._settings = settings
-        if self._watch_task is not None:
-            self._watch_task.cancel()
+        if self._poll_task is not None:
+            self._poll_task.cancel()
         pending = f"{settings.location} has not been read yet" if settings.location else ""
         self._post_event(WitnessConfigured(None, pending))
-        self._watch_task = self._spawn(self._watch(settings))
+        self._poll_task = self._spawn(self._poll_witness(settings))
 
     def start(self, effect: AccessWitness) -> None:
         if not self._closed:
@@ -73,7 +73,7 @@ class WitnessService:
         if not task.cancelled() and (error := task.exception()) is not None:
             self._on_fatal_error(error)
 
-    async def _run(self, location: str, call: Callable[[], T]) -> T:
+    async def _run_in_thread(self, location: str, call: Callable[[], T]) -> T:
         """Run `call` in a thread without a deadline, so that no write overtakes a hanging write."""
         try:
             return await self._workers.run(location, _WORKER_TIMEOUT_MS, call, lambda: True)
@@ -84,45 +84,47 @@ class WitnessService:
         key, cluster = _client_key(settings), self._cluster().uuid
         if key not in self._clients:
             # Open in a thread, since importing the HTTP library for etcd would delay heartbeats.
-            backend = await self._run(settings.location, partial(open_backend, key, cluster))
+            backend = await self._run_in_thread(
+                settings.location, partial(open_backend, key, cluster)
+            )
             self._clients.setdefault(key, WitnessClient(backend, cluster))
         return self._clients[key]
 
-    async def _watch(self, settings: QuorumSettings) -> None:
+    async def _poll_witness(self, settings: QuorumSettings) -> None:
         quota_due_s, reported = 0.0, None
         while settings.location or self._clients:
             if settings.location and self._cluster().uuid:
-                found = await self._identify(settings)
+                found = await self._read_witness_id(settings)
                 if found != reported:
                     self._post_event(reported := found)
             if settings.etcd and time.monotonic() >= quota_due_s:
-                quota_due_s = time.monotonic() + QUOTA_CHECK_S
+                quota_due_s = time.monotonic() + QUOTA_CHECK_INTERVAL_S
                 self._spawn(self._check_quota(settings))
-            self._drop_unused(settings)
-            await asyncio.sleep(IDENTIFY_INTERVAL_S)
+            self._close_unused_clients(settings)
+            await asyncio.sleep(ID_POLL_INTERVAL_S)
 
     async def _check_quota(self, settings: QuorumSettings) -> None:
-        if warning := await self._run("quota", partial(quota_warning, settings)):
+        if warning := await self._run_in_thread("quota", partial(quota_warning, settings)):
             log.warning("%s", warning)
 
-    async def _identify(self, settings: QuorumSettings) -> WitnessConfigured:
+    async def _read_witness_id(self, settings: QuorumSettings) -> WitnessConfigured:
         try:
             client = await self._client(settings)
             found, committed = client.id, self._cluster().witness
             if found is None or committed is None or found != committed.id:
-                found = (await self._run(client.backend.location, client.read)).id
+                found = (await self._run_in_thread(client.backend.location, client.read)).id
         except MdclusterError as error:
             return WitnessConfigured(None, str(error))
         return WitnessConfigured(Witness(found, client.backend.kind, 0, settings.last_man_standing))
 
-    def _drop_unused(self, settings: QuorumSettings) -> None:
+    def _close_unused_clients(self, settings: QuorumSettings) -> None:
         committed, current = self._cluster().witness, self._clients.get(_client_key(settings))
         for key, client in list(self._clients.items()):
             superseded = current is not None and current.id == client.id
             needed = committed is not None and client.id == committed.id and not superseded
             if client is not current and not needed:
                 del self._clients[key]
-                self._spawn(self._run(client.backend.location, client.backend.close))
+                self._spawn(self._run_in_thread(client.backend.location, client.backend.close))
 
     async def _access(self, effect: AccessWitness) -> None:
         try:
@@ -131,7 +133,9 @@ class WitnessService:
                 if self._settings is None or not self._settings.location:
                     raise WitnessError("the cluster has a witness; set [quorum] on this node too")
                 client = await self._client(self._settings)
-            event = await self._run(client.backend.location, partial(client.access, effect))
+            event = await self._run_in_thread(
+                client.backend.location, partial(client.access, effect)
+            )
         except MdclusterError as error:
             event = WitnessAccessed(effect.witness, str(error))
         self._post_event(event)

@@ -38,7 +38,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from mdcluster.core.local.responder import Responder
+from mdcluster.core.local.responder import RoundResponder
 from mdcluster.core.model.array import SyncKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.daemon import main, startup
@@ -46,7 +46,7 @@ from mdcluster.md import aio
 from mdcluster.md import open as opening
 from mdcluster.md.driver import ArrayBusyError, DriverError, HungError
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Access, Direction, FaultInjector, Purpose
+from mdcluster.md.faults import Direction, DiskAccess, FaultInjector, IoPurpose
 from mdcluster.members.discovery import registry
 from mdcluster.members.discovery.device_scan import candidate_paths
 from mdcluster.metadata import device
@@ -149,13 +149,13 @@ class TracedGate(WriteGate):
 class TracedFaults(FaultInjector):
     """A hook before each member access. For a sync write, it runs after the write gate's check."""
 
-    def run_rules(self, access: Access) -> None:
+    def run_rules(self, access: DiskAccess) -> None:
         super().run_rules(access)
         name = os.path.basename(access.path)
         if RECORDER.injects_eio(name):
             raise OSError(errno.EIO, "Input/output error (injected)", access.path)
         _inject_medium_errors(access, name)
-        if (access.direction, access.purpose) == (Direction.WRITE, Purpose.COPY):
+        if (access.direction, access.purpose) == (Direction.WRITE, IoPurpose.COPY):
             RECORDER.pause_copy_if_armed()
             RECORDER.freeze_if_armed("copy")
             time.sleep(RECORDER.delay_s("copy"))
@@ -243,7 +243,7 @@ def run_or_die(context, transfers):
 
 _RUN = aio.Context.run
 _MESSAGE = Runtime.message
-_ON_ABANDON = Responder.on_abandon
+_ON_ABANDON = RoundResponder.on_abandon
 
 
 def scan_candidates(patterns: Any, hints: Any, skip: Any = ()) -> tuple[str, ...]:
@@ -261,7 +261,7 @@ if __name__ == "__main__":
     setattr(Store, "append", slow_append)  # noqa: B010
     Runtime.message = message_unless_cut
     aio.Context.run = run_or_die
-    Responder.on_abandon = abandon_unless_missed
+    RoundResponder.on_abandon = abandon_unless_missed
     setattr(registry, "candidate_paths", scan_candidates)  # noqa: B010
     RECORDER.record("start", at_s=time.time())
     sys.exit(main.main())

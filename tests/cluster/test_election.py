@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.verbs import NodeArgs, ReloadArgs, Verb
-from mdcluster.runtime.store import HEAD
+from mdcluster.runtime.store import FIRST_FORMAT_HEADER
 from tests.cluster.admin import InProcessMdcadm
 from tests.cluster.harness import DAEMON, TIMEOUT_S, Cluster, free_ports, until_readable
 from tests.cluster.traced import FULL_SPEED, TracedCluster
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.cluster
 
 TAKEOVER_S = 5.0
 """The time limit for a takeover. It is generous, because test machines are often loaded."""
-FULL_JOURNAL_BYTES = len(HEAD) + 102
+FULL_JOURNAL_BYTES = len(FIRST_FORMAT_HEADER) + 102
 """A journal size with room for the start-up records, but not for a persisted term and vote."""
 
 

@@ -7,7 +7,7 @@ import pytest
 from mdcluster.control.arrays import Health, MemberStateName
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model.reasons import Code
-from mdcluster.core.rules.sync.bad_sectors import UNREADABLE_MAX
+from mdcluster.core.rules.sync.bad_sectors import UNREADABLE_RANGES_MAX
 from tests.walk.admin import DONE
 from tests.walk.copies import checks
 from tests.walk.copies.disks import BLOCKS, FOREIGN_WRITES, SIZE_BYTES
@@ -163,9 +163,11 @@ def test_data_that_looks_like_filler_stays_readable(mirror):
 def test_a_recovery_ends_once_the_listed_sectors_are_overwritten(mirror):
     d0, d1, d2, *_ = mirror.rig.disks
     mirror.must_succeed(Verb.FAIL, d1)
-    mirror.make_unreadable(d0, *range(UNREADABLE_MAX + 2))
+    mirror.make_unreadable(d0, *range(UNREADABLE_RANGES_MAX + 2))
     mirror.must_succeed(Verb.ADD, d2)
-    mirror.rig.until("the list is full", lambda: len(mirror.unreadable_blocks()) == UNREADABLE_MAX)
+    mirror.rig.until(
+        "the list is full", lambda: len(mirror.unreadable_blocks()) == UNREADABLE_RANGES_MAX
+    )
     mirror.rig.write("a", mirror.unreadable_blocks())
     mirror.settle()
     mirror.rig.until("the rest is listed", lambda: len(mirror.unreadable_blocks()) == 2)

@@ -143,7 +143,7 @@ def test_a_second_owner_that_stays_is_a_problem(cluster, agent):
     )
     assert (wait.cause, wait.by) == ("two_owners", ("a", "c"))
     assert cluster.detail("r").health == "healthy"
-    assert health.waits_for_peers([wait._replace(since_ms=15 * 60_000)])
+    assert health.waits_to_share([wait._replace(since_ms=15 * 60_000)])
 
 
 def test_a_stop_does_not_wait_for_a_frozen_node(cluster, agent):

@@ -85,7 +85,7 @@ def check_host_files(home):
     python, root = home / "mdcluster-env/bin/python", home / "root"
     command = [python, "-m", "mdcluster.hostfiles", "install", f"--root={root}"]
     subprocess.run(command, cwd=home, check=True)
-    assert [target for _, target in hostfiles.files(root) if not target.is_file()] == []
+    assert [target for _, target in hostfiles.files_to_install(root) if not target.is_file()] == []
     assert (root / "usr/local/bin/mdcadm").readlink() == python.with_name("mdcadm")
 
 

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 import pytest
 
 from mdcluster.control.verbs import Verb
-from mdcluster.members.survivor import write_survivor_mark
+from mdcluster.members.survivor import write_continue_without_mark
 from mdcluster.runtime.store import Store
 from mdcluster.tools import mdcinspect
 from tests.cluster.images import assert_identical
@@ -159,7 +159,9 @@ def test_continue_without_a_witness(tmp_path):
         store.close()
         entry = store.contents.entries["cluster"].entry
         node = entry.state.voter_named("b").node
-        write_survivor_mark(str(cluster.legs[1]), entry, node, store.contents.hard_state.term + 1)
+        write_continue_without_mark(
+            str(cluster.legs[1]), entry, node, store.contents.hard_state.term + 1
+        )
         a.start()
         cluster.until_no_writer(a, "--continue-without b")
         assert continues(a, "b") == "conflict"

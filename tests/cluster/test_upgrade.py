@@ -2,7 +2,7 @@
 
 import pytest
 
-from mdcluster.core.model.features import FIRST_LEVEL, LEVEL
+from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from mdcluster.version import VERSION
 from tests import released
 from tests.blocks import scattered_blocks
@@ -59,7 +59,7 @@ def test_rolling_upgrade(tmp_path, commit):
         for mirror in (one, ten[:2], ten[2:]):
             assert_identical(mirror)
         assert_has_writes(one[2], loads[0].blocks)
-        if level < LEVEL:
+        if level < MAX_FEATURE_LEVEL:
             assert_downgrade_refused(cluster["a"], old)
 
 
@@ -81,10 +81,15 @@ def upgrade(cluster, old, loads, version, level):
     cluster.install("b", CURRENT_PYTHON, loads)
     cluster.make_writer(old, "a")
     status = cluster["b"].status()
-    assert (status.feature_level, status.to_upgrade) == (level, ("c",) if level < LEVEL else ())
-    shown = "0.2" if level == FIRST_LEVEL else version  # The first release sends no version.
+    assert (status.feature_level, status.to_upgrade) == (
+        level,
+        ("c",) if level < MAX_FEATURE_LEVEL else (),
+    )
+    shown = (
+        "0.2" if level == FIRST_FEATURE_LEVEL else version
+    )  # The first release sends no version.
     assert [node.version for node in status.nodes] == [VERSION, VERSION, shown]
-    if level == FIRST_LEVEL:
+    if level == FIRST_FEATURE_LEVEL:
         refusal = cluster.mdcadm(
             CURRENT_PYTHON, "b", "--stop", "--local", "/dev/md/one", "--json", code=1
         )
@@ -92,10 +97,13 @@ def upgrade(cluster, old, loads, version, level):
     cluster.install("a", old, loads)  # Downgrade a node whose journal the new code wrote as writer.
     cluster.install("c", CURRENT_PYTHON, loads)
     cluster.install("a", CURRENT_PYTHON, loads)
-    for daemon in cluster.live_daemons if level == FIRST_LEVEL else ():
+    for daemon in cluster.live_daemons if level == FIRST_FEATURE_LEVEL else ():
         daemon.until_line(lambda line: "lease_ms 500 -> " in line.get("what", ""), "new defaults")
     cluster.until(
-        lambda: {daemon.status().feature_level for daemon in cluster.live_daemons} == {LEVEL},
+        lambda: (
+            {daemon.status().feature_level for daemon in cluster.live_daemons}
+            == {MAX_FEATURE_LEVEL}
+        ),
         "every node is at the newest level",
     )
     assert cluster.detail("ten").sync is not None
@@ -109,7 +117,7 @@ def assert_downgrade_refused(daemon, old):
     daemon.python = old
     daemon.start()
     assert daemon.wait_exit() == 3
-    assert f"has format {LEVEL}" in daemon.log_text
+    assert f"has format {MAX_FEATURE_LEVEL}" in daemon.log_text
     assert (daemon.state_dir / "journal").read_bytes() == journal
 
 
@@ -138,7 +146,9 @@ def test_rolling_upgrade_from_level_3(tmp_path):
                 cluster.until_in_sync("one")
             for name in "bc":
                 cluster.install(name, CURRENT_PYTHON, loads)
-            cluster.until(lambda: cluster["a"].status().feature_level == LEVEL, "the level rises")
+            cluster.until(
+                lambda: cluster["a"].status().feature_level == MAX_FEATURE_LEVEL, "the level rises"
+            )
             cluster.until_in_sync("one")
             cluster.mdcadm(CURRENT_PYTHON, "a", *grow)
             assert cluster.mdcadm(old, "a", "--detail", "one")

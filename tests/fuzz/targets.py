@@ -71,13 +71,13 @@ def wire_seeds():
 
 
 def parse_hello(data):
-    assert hello.read_refuse(data).text.isprintable()
+    assert hello.decode_refuse_frame(data).text.isprintable()
     found = hello.read_hello(data, (1, 3))
     if isinstance(found, hello.Greeting):
         assert hello.hello_frame(found) == data
     else:
         assert found.text.isprintable()  # The text of a refusal goes into the log.
-        hello.refuse_frame(found)
+        hello.encode_refuse_frame(found)
 
 
 def hello_seeds():
@@ -85,7 +85,7 @@ def hello_seeds():
 
 
 def parse_control(data):
-    protocol.id_of_line(data)
+    protocol.request_id_of_line(data)
     with suppress(ProtocolError):
         protocol.decode_daemon_line(data)
     verbs.parse_args(protocol.decode_request(data))
@@ -99,7 +99,7 @@ def control_seeds():
 
 def parse_journal(data):
     """Parse the data as a whole journal, as the tail of a valid journal, and as a frame payload."""
-    start = store.HEAD + b"".join(store._frame(n, EMPTY_BATCH) for n in (1, 2))
+    start = store.FIRST_FORMAT_HEADER + b"".join(store._frame(n, EMPTY_BATCH) for n in (1, 2))
     for file in (data, start + data):
         with suppress(store.StoreError):
             store._load(Path("journal"), file)
@@ -109,9 +109,14 @@ def parse_journal(data):
 def journal_seeds():
     records = [example(cls, n) for cls in typing.get_args(store.Record) for n in range(2)]
     batches = [
-        store._codec(store.FORMAT).encode(store.Batch((record, record))) for record in records
+        store._codec(store.NEWEST_FORMAT).encode(store.Batch((record, record)))
+        for record in records
     ]
-    return [*batches, store._frame(3, batches[0]), store.HEAD + store._frame(1, batches[0])]
+    return [
+        *batches,
+        store._frame(3, batches[0]),
+        store.FIRST_FORMAT_HEADER + store._frame(1, batches[0]),
+    ]
 
 
 def parse_superblock(data):
@@ -187,7 +192,7 @@ def nbd_seeds():
     return [request.pack(), info.pack(), nbd_codec.encode_option(nbd.Option.GO), bytes(4)]
 
 
-EMPTY_BATCH = store._codec(store.FORMAT).encode(store.Batch(()))
+EMPTY_BATCH = store._codec(store.NEWEST_FORMAT).encode(store.Batch(()))
 TARGETS = {
     "wire": Target(parse_wire, wire_seeds, (WireError,)),
     "hello": Target(parse_hello, hello_seeds),

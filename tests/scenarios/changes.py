@@ -6,7 +6,7 @@ from mdcluster.core.model import changes
 from mdcluster.core.model.array import SyncKind
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.core.rules.creation import create as create_state
-from mdcluster.core.rules.forks import fork_half
+from mdcluster.core.rules.forks import state_of_half
 from tests.scenarios.formatting import SECTORS_PER_MIB
 from tests.scenarios.hosts import Host
 
@@ -62,7 +62,7 @@ class Changes:
     def change_keep_half(self, array, *devices):
         """`keep-half r0 d1` keeps this half of a fork, with the commit stored on its first disk."""
         entry = self.world.disks[devices[0]].entry
-        half = fork_half(entry.state, (entry.state.member(device) for device in devices))
+        half = state_of_half(entry.state, (entry.state.member(device) for device in devices))
         return changes.AdoptArray(
             array, half, tuple(f"/dev/{d}" for d in devices), entry.version.events
         )

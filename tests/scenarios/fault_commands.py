@@ -15,7 +15,7 @@ from mdcluster.core.events import (
     TimingChanged,
 )
 from mdcluster.core.joint_timing import committed_values
-from mdcluster.core.liveness.reservations import to_preempt
+from mdcluster.core.liveness.reservations import preemption_targets
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import SyncLimits
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
@@ -323,7 +323,9 @@ class FaultCommands:
 
     def do_must_preempt(self, at: str, name: str, *disks: str) -> None:
         """`must-preempt a c d2 then d1` asserts that writer a would preempt c in these stages."""
-        stages = to_preempt(self._live(at).core, self._host(name).incarnation).stages
+        stages = preemption_targets(
+            self._live(at).core, self._host(name).incarnation
+        ).preemption_stages
         found = " then ".join(" ".join(stage) for stage in stages)
         if found != " ".join(disks):
             raise ScenarioError(f"it must be preempted on {found}")

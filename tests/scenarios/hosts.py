@@ -11,7 +11,7 @@ from typing import Any
 from mdcluster.core import effects as fx
 from mdcluster.core import events as ev
 from mdcluster.core.config import NodeConfig, StoredState
-from mdcluster.core.liveness.reservations import to_preempt
+from mdcluster.core.liveness.reservations import preemption_targets
 from mdcluster.core.messages import Vote
 from mdcluster.core.model.array import SyncLimits
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
@@ -346,7 +346,7 @@ class Host(Md):
         self.event(ev.FencePending(incarnation, why, heard_ms, stopped=stopped))
 
     def _preempt(self, ask):
-        targets = to_preempt(self.core, ask.incarnation)
+        targets = preemption_targets(self.core, ask.incarnation)
         disks = targets.deferred if ask.deferred else targets.required
         lost = tuple(d for d in disks if self.world.disks[d].fails_for & {self.name, "*"})
         if lost:

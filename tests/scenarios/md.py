@@ -15,7 +15,7 @@ from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, MemberState, Syn
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.geometry import survives_without, sync_end_sectors
-from mdcluster.core.rules.old_copies import min_version
+from mdcluster.core.rules.old_copies import min_current_version
 from tests.scenarios import formatting
 from tests.scenarios.formatting import SECTORS_PER_MIB
 from tests.scenarios.script import ScenarioError
@@ -73,7 +73,7 @@ class Md(HostBase):
             return ev.SuperblocksWritten(array, entry.version, (), (), problem)
         for member in entry.state.writable if self.gate_open else ():
             disk = self.disk(member.device)
-            least = min_version(entry.state, member, effect.on_members)
+            least = min_current_version(entry.state, member, effect.on_members)
             if not disk.works_for(self.name):
                 failed.append((member.device, Reason(Code.UNAVAILABLE, "I/O error")))
             elif effect.late_writes and disk.nonce and disk.version == ZERO_VERSION:

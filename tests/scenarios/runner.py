@@ -267,7 +267,7 @@ class Runner(FaultCommands, Changes, SiteCommands):
             if host.core is not None:
                 replica = host.core.replica
                 applied = formatting.version(replica.applied.get(key, ZERO_VERSION))
-                unblocked = formatting.version(replica.unblocked.get(key, ZERO_VERSION))
+                unblocked = formatting.version(replica.unblocked_versions.get(key, ZERO_VERSION))
                 self._print(f"{host.node}: applied {applied}, released {unblocked}")
 
     def do_why(self, name: str) -> None:

@@ -12,7 +12,7 @@ from mdcluster.core.leader.sync.runner import SyncRunner
 from mdcluster.core.rules.sync import bad_sectors
 from tests.scenarios.planted import assert_caught
 
-_RESHAPE, _REPAIRED = Rounds.reshape, bad_sectors.range_repaired
+_RESHAPE, _REPAIRED = Rounds.check_reshape, bad_sectors.range_repaired
 BUGS = {
     "never listed": (SyncJob, "_record_unreadable", lambda *_: "", "bad-sectors"),
     "unlisted while unreadable": (
@@ -39,26 +39,26 @@ BUGS = {
         lambda _, free: free,
         "bad-sector-and-spare",
     ),
-    "the spare waits for good": (auto_re_add, "SPARE_WAIT_MS", 10**9, "bad-sector-and-spare"),
+    "the spare waits for good": (auto_re_add, "USE_SPARE_AFTER_MS", 10**9, "bad-sector-and-spare"),
     "it returns without a repair": (
         bad_sectors,
-        "on_return",
+        "schedule_repair_after_re_add",
         lambda state, member: state.with_member(member),
         "bad-sector-fails-member",
     ),
     "sizes not asked for": (
         Rounds,
-        "reshape",
+        "check_reshape",
         lambda *args, size_sectors: _RESHAPE(*args, size_sectors=0),
         "grow-enlarged-disks",
     ),
     "writable while read-only is committed": (
         Commits,
-        "awaits_readonly",
+        "has_unapplied_readonly",
         lambda *_: False,
         "readonly-slow-commit",
     ),
-    "a pass outlives its array": (SyncRunner, "drop", lambda *_: None, "release-in-a-pass"),
+    "a pass outlives its array": (SyncRunner, "drop_job", lambda *_: None, "release-in-a-pass"),
 }
 
 

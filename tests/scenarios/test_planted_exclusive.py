@@ -11,10 +11,13 @@ BUGS = {
     "exclusive": ("commit.evaluation.activation_wait", lambda *_: ""),
     "exclusive-migration": ("sync.runner.SyncRunner.quiesce", lambda *_, **__: False),
     "exclusive-unowned": (
-        "sync.unowned_schedule.UnownedSyncs.stop_for_command",
+        "sync.unowned_schedule.InactiveArraySyncs.stop_for_command",
         lambda *_: None,
     ),
-    "exclusive-syncs": ("reconciler.better_writers", lambda states, writer, others, **_: others),
+    "exclusive-syncs": (
+        "reconciler.writers_for_urgent_sync",
+        lambda states, writer, others, **_: others,
+    ),
 }
 
 

@@ -17,9 +17,9 @@ from tests.scenarios.script import ScenarioError
 
 def test_reminders_only_for_the_oldest_commit_are_caught(monkeypatch):
     def oldest_only(self, pipeline):
-        return self.applied.lagging(pipeline, pipeline.unapplied[0])
+        return self.applied.lagging_nodes(pipeline, pipeline.unapplied[0])
 
-    monkeypatch.setattr(Commits, "_awaited", oldest_only)
+    monkeypatch.setattr(Commits, "_lagging_nodes", oldest_only)
     with pytest.raises(ScenarioError, match="does not hold"):
         Runner(Path(__file__).with_name("hasten-ack-lost.txt")).run()
 
@@ -60,7 +60,7 @@ def test_a_member_judged_by_a_later_commit_is_caught(monkeypatch):
 
 
 def test_a_refusal_to_forget_an_array_that_is_being_released_is_caught(monkeypatch):
-    monkeypatch.setattr(ProposalEvaluator, "_forget_wait", lambda *_: "")
+    monkeypatch.setattr(ProposalEvaluator, "_why_delay_forget", lambda *_: "")
     with pytest.raises(ScenarioError):
         Runner(Path(__file__).with_name("forget-lost.txt")).run()
 
@@ -69,7 +69,7 @@ def test_a_dry_run_that_is_refused_for_a_wait_is_caught(monkeypatch):
     outlook = DryRunner._plan_change
 
     def impatient(self, pipeline, ask, *rest):
-        early = self._commits.evaluation.apply_wait(pipeline, ask.change)
+        early = self._commits.evaluator.why_await_apply(pipeline, ask.change)
         return early or outlook(self, pipeline, ask, *rest)
 
     monkeypatch.setattr(DryRunner, "_plan_change", impatient)
@@ -78,6 +78,6 @@ def test_a_dry_run_that_is_refused_for_a_wait_is_caught(monkeypatch):
 
 
 def test_a_stop_that_ignores_an_adoption_is_caught(monkeypatch):
-    monkeypatch.setattr(Departures, "note_prepared", lambda *_: None)
+    monkeypatch.setattr(Departures, "note_join_prepared", lambda *_: None)
     path = Path(__file__).with_name("shutdown-during-adoption.txt")
     assert Runner(path).run() != path.read_text()

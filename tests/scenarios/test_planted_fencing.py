@@ -24,7 +24,7 @@ from tests.scenarios.script import ScenarioError
         (FailureDetector, "is_fenced_or_preempted", "site-no-abort", "expect holding c"),
         (IoLease, "on_preempted", "preempted", "expect holding a"),
         (WriterTerm, "is_failure_from_fenced_node", "preempted-next-writer", "expect member"),
-        (Replica, "possibly_in_use", "preempt-failed-member", "must-preempt"),
+        (Replica, "failed_but_maybe_in_use", "preempt-failed-member", "must-preempt"),
         (reservations, "resync_sources", "preempt-source-last", "must-preempt"),
     ],
 )

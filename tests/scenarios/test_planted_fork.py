@@ -5,18 +5,18 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.rules.forks import switch_half
+from mdcluster.core.rules.forks import keep_other_half
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
 
 def ignores_users(state, change, others):
-    return switch_half(replace(state, active=False, running=()), change, others)
+    return keep_other_half(replace(state, active=False, running=()), change, others)
 
 
 BUGS = {
-    "both_continue_in_one_term": ("quorum.waiver.Waiver._may_win_term", lambda *_: True),
-    "half_is_switched_while_in_use": ("rules.arrays.switch_half", ignores_users),
+    "both_continue_in_one_term": ("quorum.waiver.DeadPeerWaiver._may_win_term", lambda *_: True),
+    "half_is_switched_while_in_use": ("rules.arrays.keep_other_half", ignores_users),
 }
 
 

@@ -14,7 +14,7 @@ from mdcluster.core.rules.cluster import voters
 from mdcluster.core.rules.sync import bad_sectors
 from tests.scenarios.planted import assert_caught
 
-_WITHIN, _STEP = bad_sectors.within_array, RepairScheduler.next_step
+_WITHIN, _STEP = bad_sectors.clip_to_array, RepairScheduler.next_step
 _ON_HEARTBEAT, _PROPOSE = FormerWriters.on_heartbeat, term.WriterTerm.on_propose
 
 BUGS = {
@@ -38,7 +38,7 @@ BUGS = {
     ),
     "a failure is applied while no survivor answers": (
         commits,
-        "awaits_path",
+        "must_await_member_path",
         lambda *_: False,
         "failure-reaches-disk",
     ),
@@ -68,13 +68,13 @@ BUGS = {
     ),
     "a window is listed whole or not at all": (
         job,
-        "fitting_prefix",
-        lambda state, new: new if bad_sectors.fitting_prefix(state, new) == new else (),
+        "ranges_within_limit",
+        lambda state, new: new if bad_sectors.ranges_within_limit(state, new) == new else (),
         "recovery-full-list",
     ),
     "a shrink drops the list": (
         bad_sectors,
-        "within_array",
+        "clip_to_array",
         lambda state, _: _WITHIN(state),
         "shrink-keeps-unreadable",
     ),

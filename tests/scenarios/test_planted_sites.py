@@ -26,12 +26,18 @@ def _without_the_own_slot(self, env, limits, state, *args, **options):
         (StableState, "has_deferred_fence", lambda *_: False, "site-unfenced-lease", "holding c"),
         (
             DeferredFences,
-            "_outage_has_lasted",
+            "_outage_is_long_enough",
             lambda *_: True,
             "site-power",
             "expect member r0 d1",
         ),
-        (RoundPlanner, "_wait_for_members", lambda *_: "", "exclusive-degraded", "expect not runs"),
+        (
+            RoundPlanner,
+            "_why_await_members",
+            lambda *_: "",
+            "exclusive-degraded",
+            "expect not runs",
+        ),
         (SyncJob, "__init__", _without_the_own_slot, "dies-while-member-away", "MergeBits"),
     ],
 )

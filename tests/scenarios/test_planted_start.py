@@ -11,7 +11,7 @@ from tests.scenarios.script import ScenarioError
 
 
 @pytest.mark.parametrize(
-    ("rule", "nothing"), [("_unlisted", {}), ("RoundPlanner._outdated_failures", ())]
+    ("rule", "nothing"), [("_omitted_members", {}), ("RoundPlanner._failures_for_outdated", ())]
 )
 def test_planted_bug_is_caught(rule, nothing, monkeypatch):
     monkeypatch.setattr(f"mdcluster.core.leader.commit.round_planner.{rule}", lambda *_: nothing)
@@ -20,13 +20,15 @@ def test_planted_bug_is_caught(rule, nothing, monkeypatch):
 
 
 def test_force_that_is_not_stored_is_caught(monkeypatch):
-    monkeypatch.setattr(Commits, "_with_old_copies", lambda _, state, *__: state)
+    monkeypatch.setattr(Commits, "_with_accepted_copies", lambda _, state, *__: state)
     with pytest.raises(ScenarioError, match="does not hold"):
         Runner(Path(__file__).with_name("force-outlasts-writer.txt")).run()
 
 
 def test_stop_that_waits_for_no_writer_is_caught(monkeypatch):
-    monkeypatch.setattr(Departures, "behind", property(lambda _: False, lambda *_: None), False)
+    monkeypatch.setattr(
+        Departures, "may_lack_commits", property(lambda _: False, lambda *_: None), False
+    )
     with pytest.raises(ScenarioError, match="does not hold"):
         Runner(Path(__file__).with_name("shutdown-before-catching-up.txt")).run()
 

@@ -67,7 +67,7 @@ def test_periodic_refreshes_leave_room_for_commits_while_a_node_is_silent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If refreshes used up the limit of open commits, no member failure could be committed."""
-    monkeypatch.setattr("mdcluster.core.leader.commit.commits.UNAPPLIED_MAX", 4)
+    monkeypatch.setattr("mdcluster.core.leader.commit.commits.UNAPPLIED_COMMITS_MAX", 4)
     path = tmp_path / "silent.txt"
     path.write_text(
         "cluster a b c\narray r0 d1 d2 clean\nkill c\nadvance 310000\n"

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from mdcluster.core.effects import Effect, PersistEntry, PersistHardState, Send
-from mdcluster.core.local.departures import SHUTDOWN_MS
+from mdcluster.core.local.departures import SHUTDOWN_TIMEOUT_MS
 from mdcluster.core.messages import ApplyEntry, NodeReport, ProposeReply, ReplicateAck, Vote
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.changes import (
@@ -410,7 +410,7 @@ class Checkers:
         """Check that a daemon exits cleanly, unless its shutdown has timed out."""
         if host.stop_requested_ms < 0:
             self.fail(f"(9) {host.name} stops unasked")
-        if host.clock_ms() - host.stop_requested_ms >= SHUTDOWN_MS:
+        if host.clock_ms() - host.stop_requested_ms >= SHUTDOWN_TIMEOUT_MS:
             self.world.event_counts["stops_out_of_time"] += 1
             return
         self.world.event_counts["stopped_cleanly"] += 1

@@ -14,9 +14,9 @@ from mdcluster.core.events import MemberFailed, Preempted
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.md.kernel.error_gates.gates import TICK_S
+from mdcluster.md.kernel.error_gates.gates import PROBE_INTERVAL_S
 from mdcluster.md.kernel.error_gates.state import (
-    INHERITED_PHASES,
+    INITIAL_PHASE_BY_POSITION,
     GateEvent,
     GatePhase,
     GatePolicy,
@@ -31,7 +31,7 @@ from tests.sim.shell import ArrayShell
 
 RETRY_MS = 1000
 POLICY = GatePolicy(RETRY_MS)
-TICK_US = int(TICK_S * 1_000_000)
+TICK_US = int(PROBE_INTERVAL_S * 1_000_000)
 
 
 class GatedArray(MdArray):
@@ -175,7 +175,7 @@ class GatedArray(MdArray):
         self.host.world.event_counts["daemon starts with I/O at a gate"] += bool(self.parked)
         for leg, gate in self.gates.items():
             at = GatePosition.OPEN if gate.position is GatePosition.RETRY else gate.position
-            self.gates[leg] = GateState(POLICY, INHERITED_PHASES[at])
+            self.gates[leg] = GateState(POLICY, INITIAL_PHASE_BY_POSITION[at])
 
     def dropped_by(self, state):
         in_use = {member.device for member in state.writable}
@@ -211,7 +211,7 @@ class GatedArray(MdArray):
             self.release(leg)
         elif leg is not None:
             self.host.world.event_counts["last copies waited for"] += 1
-            self.gates[leg].proposal_refused(self.host.clock_ms())
+            self.gates[leg].on_failure_proposal_refused(self.host.clock_ms())
         super().unblock(device)
 
 

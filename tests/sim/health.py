@@ -3,7 +3,7 @@
 from mdcluster.control.arrays import Health
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.status import views
-from mdcluster.status.health import Assessment
+from mdcluster.status.health import HealthAssessment
 from tests.sim.layout import layout_of
 
 GRACE_US = 1_500_000
@@ -13,8 +13,8 @@ GRACE_US = 1_500_000
 def reported_health(host, uuid):
     """Return the array's health as this node alone sees it. Peers' data can only make it worse."""
     view = host.core.view()
-    state = next((state for state in views.states_of(view) if state.uuid == uuid), None)
-    return state and Assessment(view, views.waiting(view), {}).of_array(state)
+    state = next((state for state in views.array_states(view) if state.uuid == uuid), None)
+    return state and HealthAssessment(view, views.named_waits(view), {}).rate_array(state)
 
 
 class HealthCheck:

@@ -50,7 +50,7 @@ from mdcluster.core.events import (
     ShutdownRequested,
     Tick,
 )
-from mdcluster.core.local.departures import SHUTDOWN_MS
+from mdcluster.core.local.departures import SHUTDOWN_TIMEOUT_MS
 from mdcluster.core.messages import ApplyAck, ApplyEntry, Replicate, ReplicateAck
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
 from mdcluster.core.model.ids import CommitVersion, Incarnation, NodeId
@@ -285,7 +285,9 @@ class Host:
 
     def _check_has_stopped(self) -> None:
         if not self.shutdown_complete:
-            self.world.check.fail(f"(9) {self.name} does not stop, {SHUTDOWN_MS} ms after asked to")
+            self.world.check.fail(
+                f"(9) {self.name} does not stop, {SHUTDOWN_TIMEOUT_MS} ms after asked to"
+            )
 
     def _stopped(self, effect: ShutdownComplete) -> None:
         """Exit the daemon once the core has finished its shutdown, and schedule a restart."""
@@ -370,7 +372,7 @@ class Host:
             return
         if isinstance(event, ShutdownRequested):
             self.stop_requested_ms = self.clock_ms()
-            self.later((SHUTDOWN_MS + 200) * 1000, self._check_has_stopped)
+            self.later((SHUTDOWN_TIMEOUT_MS + 200) * 1000, self._check_has_stopped)
         self.world.on_event(self, event)
         self.reads.on_event(event)
         try:

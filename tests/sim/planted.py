@@ -117,12 +117,12 @@ _recommit = Commits.recommit
 _begin_transfer = Election.begin_transfer
 _complete_transfer = Election.complete_transfer
 _on_range_suspended = Suspensions.on_range_suspended
-_announce_ahead = SyncJob._announce_ahead
+_announce_ahead = SyncJob._slide_suspended_range
 _next_window = SyncJob._next_window
-_set_bits = SyncJob._set_bits
-_step_problem = job._step_problem
+_set_bits = SyncJob._prepare_bitmap
+_step_problem = job._why_window_failed
 _reconcile_array = Reconciler._reconcile_array
-_try_report = Node._try_report
+_try_report = Node._try_send_node_report
 _confirm_fence = FailureDetector.confirm_fence
 
 
@@ -142,7 +142,7 @@ _LOSES_BITS = {"crash_loses_bits": True, "quirks": Quirks(kernel_md=True)}
 
 
 def _fail_as_if_repaired(state, change, context):
-    failed = arrays._fail(replace(state, repair_sectors=None), change, context)
+    failed = arrays._fail_member(replace(state, repair_sectors=None), change, context)
     if isinstance(failed, str):
         return failed
     return replace(failed, repair_sectors=state.repair_sectors)
@@ -154,7 +154,7 @@ def _ack_at_once(self: Replica, sender: NodeId, msg: Replicate) -> None:
 
 
 def _announce_and_complete(self: SyncJob, copying: tuple[int, int]) -> None:
-    self._complete = copying[1]
+    self._synced_to = copying[1]
     _announce_ahead(self, copying)
 
 
@@ -189,8 +189,8 @@ def _trusts_old_terms(self: Commits, newest: Any) -> None:
         pipeline = self.pipelines.setdefault(old.key, Pipeline(old.key))
         pipeline.entry = old
         self._on_committed(pipeline, old)
-    self._election.become_ready()
-    self._writer.on_ready()
+    self._election.mark_writer_ready()
+    self._hooks.on_ready()
 
 
 def _fenced_by_silence(self: FailureDetector, incarnation: Incarnation) -> None:
@@ -210,7 +210,7 @@ _lease_until: Callable[[Election], int] = Election.__dict__["lease_until_ms"].fg
 
 def _no_bits(self: SyncJob) -> None:
     if self.kind is SyncKind.RESYNC and not self._bitmap.dirty_slots:
-        self._start()
+        self._start_copying()
     else:
         _set_bits(self)
 
@@ -228,13 +228,13 @@ def _recovery_goes_on(state: ArrayState, change: EndIncarnation, context: Any) -
 
 
 def _resumes_at_checkpoint(self: SyncJob, first_dirty: int) -> None:
-    if self._bitmap.skips_clean:
-        self._complete = max(self._complete, min(first_dirty, self._end))
+    if self._bitmap.skips_clean_chunks:
+        self._synced_to = max(self._synced_to, min(first_dirty, self._end_sectors))
 
 
 def _checks_without_suspending(self: SyncJob) -> None:
     if self.kind is SyncKind.CHECK:
-        self._coordinator.others.clear()
+        self._coordinator.other_nodes.clear()
     _next_window(self)
 
 
@@ -362,8 +362,8 @@ def _others_if_connected(self: SyncRunner, state: ArrayState) -> set[Incarnation
     }
 
 
-_lagging = ApplyProgress.lagging
-_others = SyncRunner._others
+_lagging = ApplyProgress.lagging_nodes
+_others = SyncRunner._other_running_nodes
 
 
 def _ignores_stopped_array(self: Departures, array: ArrayId) -> None:
@@ -406,7 +406,7 @@ LONG_GRACE = replace(WATCHDOG_TIMING, grace_ms=6500)
 KERNEL: dict[str, Any] = {"quirks": Quirks(arrays_outlive_daemon=True)}
 
 
-def _never_waits(self, change, kind, refusal, on_refused=Departures._on_refused):
+def _never_waits(self, change, kind, refusal, on_refused=Departures._on_fail_member_refused):
     on_refused(self, change, FailureKind.NONE if kind is FailureKind.UNREACHABLE else kind, refusal)
 
 
@@ -434,12 +434,12 @@ PLANTED: dict[str, PlantedBug] = {
         "(7)",
     ),
     "fed_without_lease": PlantedBug(
-        ((WatchdogDeadline, "_is_harmless", lambda self: True),),
+        ((WatchdogDeadline, "_cannot_access_arrays", lambda self: True),),
         scenes.config_factory(scenes.cut_off, timing=WATCHDOG_TIMING, fault_phase_us=12_000_000),
         "(7)",
     ),
     "condemned_keeps_its_lease": PlantedBug(
-        ((FailureDetector, "_grantable_request", _grants_to_all),),
+        ((FailureDetector, "_grantable_lease_request", _grants_to_all),),
         scenes.config_factory(
             scenes.follower_cannot_apply, timing=WATCHDOG_TIMING, fault_phase_us=16_000_000
         ),
@@ -472,12 +472,12 @@ PLANTED: dict[str, PlantedBug] = {
         ((Replica, "_ack", _ack_at_once),), scenes.config_factory(scenes.repeated_transfers), "(3)"
     ),
     "window_done_when_next_announced": PlantedBug(
-        ((SyncJob, "_announce_ahead", _announce_and_complete),),
+        ((SyncJob, "_slide_suspended_range", _announce_and_complete),),
         scenes.config_factory(scenes.repeated_transfers),
         "(6)",
     ),
     "lead_is_forgotten": PlantedBug(
-        ((SyncJob, "_announce_ahead", _forgets_the_lead),),
+        ((SyncJob, "_slide_suspended_range", _forgets_the_lead),),
         scenes.config_factory(
             scenes.paused,
             quirks=Quirks(arrays_outlive_daemon=True, reports_no_writes=True, window_max_blocks=4),
@@ -485,7 +485,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(6)",
     ),
     "slot_zeroed_too_early": PlantedBug(
-        ((SyncJob, "_set_bits", _zero_first),),
+        ((SyncJob, "_prepare_bitmap", _zero_first),),
         scenes.config_factory(scenes.crash_with_slow_disk),
         "(7)",
     ),
@@ -522,7 +522,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(7)",
     ),
     "bits_not_set_before_resync_by_position": PlantedBug(
-        ((SyncJob, "_set_bits", _no_bits),), scenes.config_factory(scenes.no_faults), "(6)"
+        ((SyncJob, "_prepare_bitmap", _no_bits),), scenes.config_factory(scenes.no_faults), "(6)"
     ),
     "check_not_held": PlantedBug(
         ((SyncJob, "_next_window", _checks_without_suspending),),
@@ -532,7 +532,7 @@ PLANTED: dict[str, PlantedBug] = {
     "size_shown_at_once": PlantedBug(
         (
             (Reconciler, "_reconcile_array", _settles_at_once),
-            (ProposalEvaluator, "apply_wait", lambda self, pipeline, change: ""),
+            (ProposalEvaluator, "why_await_apply", lambda self, pipeline, change: ""),
         ),
         scenes.config_factory(scenes.grows, size_blocks=7),
         "(6)",
@@ -540,13 +540,13 @@ PLANTED: dict[str, PlantedBug] = {
     "size_lowered_at_once": PlantedBug(
         (
             (Reconciler, "_reconcile_array", _settles_at_once),
-            (ProposalEvaluator, "apply_wait", lambda self, pipeline, change: ""),
+            (ProposalEvaluator, "why_await_apply", lambda self, pipeline, change: ""),
         ),
         scenes.config_factory(scenes.shrinks),
         "(6)",
     ),
     "sectors_not_counted": PlantedBug(
-        ((job, "_step_problem", _ignores_copied_count),),
+        ((job, "_why_window_failed", _ignores_copied_count),),
         scenes.config_factory(scenes.short_copies),
         "(6)",
     ),
@@ -588,17 +588,17 @@ PLANTED: dict[str, PlantedBug] = {
         "(6)",
     ),
     "no_repair_after_a_crash": PlantedBug(
-        ((crash_repair, "settle_repair", crash_repair.cancel_repair),),
+        ((crash_repair, "clear_finished_repair", crash_repair.cancel_repair),),
         scenes.config_factory(lost_bits.crashes, **_LOSES_BITS),
         "differs with no bit",
     ),
     "bits_trusted_after_a_crash": PlantedBug(
-        ((crash_repair, "_distrust_bits", lambda member, unaware: member),),
+        ((crash_repair, "_member_after_bitmap_loss", lambda member, unaware: member),),
         scenes.config_factory(lost_bits.crashes_while_a_member_is_out, disks=3, **_LOSES_BITS),
         "acknowledged was",
     ),
     "re_add_goes_on_by_lost_bits": PlantedBug(
-        ((BitmapPlan, "marks_all", property(lambda self: self._resyncs)),),
+        ((BitmapPlan, "marks_rest_dirty", property(lambda self: self._is_resync)),),
         scenes.config_factory(lost_bits.crashes_as_a_member_returns, disks=3, **_LOSES_BITS),
         "acknowledged was",
     ),
@@ -615,12 +615,18 @@ PLANTED: dict[str, PlantedBug] = {
         "block size",
     ),
     "all_move_holds_at_once": PlantedBug(
-        ((SuspendCoordinator, "_has_turn", lambda self, incarnation: True),),
+        ((SuspendCoordinator, "_try_take_turn", lambda self, incarnation: True),),
         scenes.config_factory(scenes.no_faults, quirks=Quirks(serial_suspend=True)),
         "(9)",
     ),
     "holds_let_go_by_themselves": PlantedBug(
-        ((Suspensions, "_serial_suspend", property(lambda self: False, lambda self, on: None)),),
+        (
+            (
+                Suspensions,
+                "_one_node_at_a_time",
+                property(lambda self: False, lambda self, on: None),
+            ),
+        ),
         scenes.config_factory(
             scenes.fails_and_recovers, spares=1, quirks=Quirks(serial_suspend=True)
         ),
@@ -642,12 +648,12 @@ PLANTED: dict[str, PlantedBug] = {
         "(3)",
     ),
     "report_before_copying_ended": PlantedBug(
-        ((Node, "_try_report", _report_at_once),),
+        ((Node, "_try_send_node_report", _report_at_once),),
         scenes.config_factory(scenes.late_superblock, disks=3),
         "superblock",
     ),
     "join_while_copying": PlantedBug(
-        ((Joins, "_paused_for_join", _never_pauses_for_join),),
+        ((Joins, "_try_pause_sync", _never_pauses_for_join),),
         scenes.config_factory(scenes.join_in_resync),
         "(6)",
     ),
@@ -664,10 +670,12 @@ PLANTED: dict[str, PlantedBug] = {
         "(7)",
     ),
     "stops_while_listed": PlantedBug(
-        ((Departures, "try_stop", _stop_at_once),), scenes.config_factory(scenes.clean_stops), "(9)"
+        ((Departures, "continue_shutdown", _stop_at_once),),
+        scenes.config_factory(scenes.clean_stops),
+        "(9)",
     ),
     "stops_while_prepared": PlantedBug(
-        ((Departures, "note_prepared", _ignores_prepare),),
+        ((Departures, "note_join_prepared", _ignores_prepare),),
         scenes.config_factory(scenes.stop_while_joining),
         "(9)",
     ),
@@ -677,14 +685,14 @@ PLANTED: dict[str, PlantedBug] = {
         "(8)",
     ),
     "read_lease_never_ends": PlantedBug(
-        ((ReadLeases, "_bound_ms", 10**9),),
+        ((ReadLeases, "_lease_length_ms", 10**9),),
         scenes.config_factory(
             spectating.spectator_misses_a_failure, spectators=1, fault_phase_us=8_000_000
         ),
         "(8)",
     ),
     "met_before_is_met_later": PlantedBug(
-        ((FailureDetector, "has_successor", _any_other_is_successor),),
+        ((FailureDetector, "is_replaced", _any_other_is_successor),),
         scenes.config_factory(scenes.reboots_unseen_by_next_writer),
         "(7)",
     ),
@@ -704,7 +712,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(3)",
     ),
     "voters_change_before_they_have_all": PlantedBug(
-        ((ProposalEvaluator, "_voter_change_wait", lambda self, state, change: ""),),
+        ((ProposalEvaluator, "_why_delay_voter_change", lambda self, state, change: ""),),
         scenes.config_factory(scenes.voters_leave_early, hosts=5, assume_clean=True),
         "(3)",
     ),
@@ -716,7 +724,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(6)",
     ),
     "reports_before_it_has_caught_up": PlantedBug(
-        ((Replica, "catching_up", property(lambda self: ())),),
+        ((Replica, "arrays_catching_up", property(lambda self: ())),),
         scenes.config_factory(
             scenes.daemon_restarts, network_quality=NetworkQuality(loss=0.3), **KERNEL
         ),
@@ -735,14 +743,14 @@ PLANTED: dict[str, PlantedBug] = {
     "copying_of_a_dead_daemon_ignored": PlantedBug(
         (
             (FailureDetector, "all_reported", _all_connected_reported),
-            (SyncRunner, "_others", _others_if_connected),
-            (ApplyProgress, "lagging", _lagging_if_connected),
+            (SyncRunner, "_other_running_nodes", _others_if_connected),
+            (ApplyProgress, "lagging_nodes", _lagging_if_connected),
         ),
         scenes.config_factory(scenes.daemon_of_the_writer_dies, **KERNEL),
         "(6)",
     ),
     "listed_life_starts_anew": PlantedBug(
-        ((Departures, "not_running", _ignores_stopped_array),),
+        ((Departures, "report_crashed_array", _ignores_stopped_array),),
         scenes.config_factory(scenes.array_stopped_without_daemon, **KERNEL),
         "(6)",
     ),
@@ -754,7 +762,7 @@ PLANTED: dict[str, PlantedBug] = {
         "no bit set",
     ),
     "replacement_lacks_the_bits_of_a_stopped_node": PlantedBug(
-        ((BitmapPlan, "copies_all_slots", False),),
+        ((BitmapPlan, "merges_all_slots", False),),
         scenes.config_factory(splitting.replaced_while_stopped, assume_clean=True),
         "acknowledged was",
     ),
@@ -775,7 +783,7 @@ PLANTED: dict[str, PlantedBug] = {
     ),
     "old_copy_is_re_added": PlantedBug(
         (
-            (RoundPlanner, "_old_copy", lambda self, pipeline, change, round_: ""),
+            (RoundPlanner, "_why_too_old_to_re_add", lambda self, pipeline, change, round_: ""),
             (shell, "_is_old_copy", lambda disk, effect: False),
         ),
         scenes.config_factory(scenes.old_copy_comes_back),
@@ -789,7 +797,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(6)",
     ),
     "stops_before_all_are_unused": PlantedBug(
-        ((RoundPlanner, "_if_unused", lambda self, ask: ask),),
+        ((RoundPlanner, "_with_unused_check", lambda self, ask: ask),),
         scenes.config_factory(array_scenes.stop_while_mounted),
         "for a stop that",
     ),
@@ -804,7 +812,7 @@ PLANTED: dict[str, PlantedBug] = {
         "which is stopped there",
     ),
     "abandoned_resync_is_announced_complete": PlantedBug(
-        ((runner, "_known_complete", lambda state: state.size_sectors),),
+        ((runner, "_known_synced_sectors", lambda state: state.size_sectors),),
         scenes.config_factory(array_scenes.writer_stops_in_resync, bitmap=False),
         "(6)",
     ),
@@ -814,7 +822,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(6)",
     ),
     "chunk_changes_under_a_bitmap": PlantedBug(
-        ((bitmaps, "_in_use", lambda state, change: ""),),
+        ((bitmaps, "_why_chunk_cannot_change", lambda state, change: ""),),
         scenes.config_factory(array_scenes.new_chunk_for_a_bitmap_in_use),
         "(7)",
     ),
@@ -836,7 +844,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(11)",
     ),
     "split_settles_over_writes_in_flight": PlantedBug(
-        ((RoundPlanner, "_round_among_running", lambda self, change, state: None),),
+        ((RoundPlanner, "_round_for_running_nodes", lambda self, change, state: None),),
         scenes.config_factory(splitting.slow_member),
         "(11)",
     ),
@@ -851,17 +859,17 @@ PLANTED: dict[str, PlantedBug] = {
         "(3)",
     ),
     "refused_and_done_by_a_retry": PlantedBug(
-        ((commits, "REFUSED_MAX", 0),),
+        ((commits, "REFUSALS_KEPT_MAX", 0),),
         scenes.config_factory(scenes.refused_too_early, disks=3),
         "(3)",
     ),
     "erased_while_in_use": PlantedBug(
-        ((ProposalEvaluator, "apply_wait", lambda self, pipeline, change: ""),),
+        ((ProposalEvaluator, "why_await_apply", lambda self, pipeline, change: ""),),
         scenes.config_factory(scenes.erases, disks=3),
         "(3)",
     ),
     "fenced_without_delay": PlantedBug(
-        ((FailureDetector, "_delay_left_ms", lambda self, incarnation: 0),),
+        ((FailureDetector, "_fence_delay_left_ms", lambda self, incarnation: 0),),
         lambda: hiccups.config_with(hiccups.pause),
         "needless fence",
     ),
@@ -873,7 +881,7 @@ PLANTED: dict[str, PlantedBug] = {
     "slow_votes_are_not_awaited": PlantedBug(
         (
             (Election, "_is_storing_vote", lambda self: False),
-            (Election, "counts_votes", lambda self: self.role == "candidate"),
+            (Election, "is_counting_votes", lambda self: self.role == "candidate"),
         ),
         lambda: hiccups.config_with(hiccups.slow_election),
         "elections do not end",
@@ -882,12 +890,12 @@ PLANTED: dict[str, PlantedBug] = {
         ((hosts, "URGENT", ()),), lambda: hiccups.config_with(hiccups.busy_takeover), "(9)"
     ),
     "never_hands_over_to_a_runner": PlantedBug(
-        ((Reconciler, "_transfer_for_sync", _never_transfers),),
+        ((Reconciler, "_transfer_writer_for_sync", _never_transfers),),
         scenes.config_factory(scenes.writer_without_disks, fault_phase_us=15_000_000),
         "(9)",
     ),
     "leaves_for_an_unreachable_last_copy": PlantedBug(
-        ((Departures, "_on_refused", _never_waits),),
+        ((Departures, "_on_fail_member_refused", _never_waits),),
         lambda: gate_worlds.config_with("crossed", fault_phase_us=3_000_000),
         "leaves the array",
     ),

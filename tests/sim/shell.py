@@ -59,7 +59,7 @@ from mdcluster.core.model.array import ArrayState, BitmapSlot
 from mdcluster.core.model.changes import AdoptArray, DeviceClaim, NewMember
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId
-from mdcluster.core.rules.old_copies import min_version
+from mdcluster.core.rules.old_copies import min_current_version
 from tests.sim import leave_records
 from tests.sim.copying import WRITE_GATE_CLOSED, SyncSteps
 from tests.sim.disks import Disk, mask_of
@@ -739,7 +739,7 @@ def _is_old_copy(disk: Disk, effect: WriteSuperblocks) -> bool:
     member = effect.entry.state.member(disk.device)
     if member is None or disk.superblock is None or disk.plain:
         return False
-    return disk.newest_version < min_version(effect.entry.state, member, effect.on_members)
+    return disk.newest_version < min_current_version(effect.entry.state, member, effect.on_members)
 
 
 def _adoptable(disk: Disk, adopt: AdoptArray) -> bool:

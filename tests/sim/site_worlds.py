@@ -15,7 +15,7 @@ from random import Random
 
 from mdcluster.core.effects import NEVER
 from mdcluster.core.events import Fenced, FencePending
-from mdcluster.core.liveness.reservations import to_preempt
+from mdcluster.core.liveness.reservations import preemption_targets
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.changes import AddMember, ReAddMember, RemoveMember
 from mdcluster.fence.provider import reason_to_postpone
@@ -57,7 +57,7 @@ class Reservations:
             return Fenced(ask.incarnation, "it has rebooted", ask.last_request_ms, ask.deferred)
         if said := reason_to_postpone(replace(ask, daemon_exited=False), host.clock_ms()):
             return waits(said.why, retry_ms=said.retry_ms)
-        targets = to_preempt(host.core, ask.incarnation)
+        targets = preemption_targets(host.core, ask.incarnation)
         if targets.obstacle:
             return waits(targets.obstacle)
         disks = {d: host.shell.find(d) for d in (targets.required, targets.deferred)[ask.deferred]}

@@ -8,9 +8,9 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from mdcluster.core.events import ClusteripsChanged, NodeSpec
-from mdcluster.core.model.features import LEVEL
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.rules.sync.unowned import is_sync_due
-from mdcluster.core.timing import WATCHDOG_PERIODS, Timing
+from mdcluster.core.timing import WATCHDOG_TIMEOUTS_TO_RESET, Timing
 from tests.sim import retiming
 from tests.sim.checkers import Violation
 from tests.sim.disks import BLOCKS
@@ -116,7 +116,7 @@ def random_config(seed: int) -> RunConfig:
     if late_rng.random() < WATCHDOG_SHARE:
         config.timing = WATCHDOG_TIMING
         config.settle_limit_us += (
-            WATCHDOG_TIMING.watchdog_fence_ms + WATCHDOG_PERIODS * RESTART_MS
+            WATCHDOG_TIMING.watchdog_fence_ms + WATCHDOG_TIMEOUTS_TO_RESET * RESTART_MS
         ) * 1000
     if "exclusive" in admin:
         config.settle_limit_us += (
@@ -339,7 +339,7 @@ class Run:
         state = self.world.array(uuid)
         if state is not None and state.released:
             return self.world.check.release_leftovers(uuid)
-        if state is not None and (state.sync_only or is_sync_due(state, LEVEL)):
+        if state is not None and (state.sync_only or is_sync_due(state, MAX_FEATURE_LEVEL)):
             return [f"{uuid} is to be synced without an owner: {state}"]
         if state is None or not state.active:
             return []

@@ -67,7 +67,7 @@ def test_planted_mutual_failure_counts_as_a_fork(monkeypatch):
     def lacks_a_member(one, other):
         return not {x.device for x in other.state.in_sync} <= {x.device for x in one.state.in_sync}
 
-    monkeypatch.setattr(forks, "_diverged", lacks_a_member)
+    monkeypatch.setattr(forks, "_has_dropped_member_of", lacks_a_member)
     assert count_false_forks()
 
 

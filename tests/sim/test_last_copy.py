@@ -66,7 +66,7 @@ def leave_cleanly(self, ev, array_left=Departures.array_left):
 
 PLANTED = {
     "apply_without_the_last_copy_is_retried": PlantedBug(
-        ((Departures, "member_lost", lambda self, array: None),),
+        ((Departures, "leave_if_last_copy_lost", lambda self, array: None),),
         config_factory(mirror_fails_as_a_member_is_dropped, disks=2, assume_clean=True),
         "is not settled",
     ),

@@ -64,7 +64,7 @@ PLANTED_HEALTH = {
         "is waited for",
     ),
     "runs_again_despite_its_leave_record": PlantedBug(
-        ((Departures, "before_apply", lambda self, state: None),),
+        ((Departures, "honour_leave_record", lambda self, state: None),),
         scenes.config_factory(
             returns_before_its_record_is_read, hosts=5, quirks=KERNEL, fault_phase_us=12_000_000
         ),

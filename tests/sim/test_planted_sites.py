@@ -20,7 +20,7 @@ from tests.sim.swarm import run_seed
 from tests.sim.world import SIM_TIMING, Quirks
 
 _on_fence_pending = DeferredFences.on_fence_pending
-_on_return = re_add.on_return
+_on_return = re_add.begin_member_recovery
 _with_re_add_fields = re_add.with_re_add_fields
 
 
@@ -79,7 +79,7 @@ PLANTED_SITES = {
         ((re_add, "unfenced_problem", lambda state, device: ""),), site_config_factory("cut")
     ),
     "returns_without_a_repair": PlantedBug(
-        ((re_add, "on_return", _returns_without_repair),),
+        ((re_add, "begin_member_recovery", _returns_without_repair),),
         config_with_lost_bits(partial(lost_bits.member_fails_before_the_repair, first=True)),
         "differs with no bit",
     ),
@@ -92,7 +92,7 @@ PLANTED_SITES = {
         "changes as a member returns",
     ),
     "every_failure_counts_as_unseen": PlantedBug(
-        ((Pipeline, "unsent_failures", lambda self, incarnation: tuple(self.failed_at)),),
+        ((Pipeline, "unsent_failures", lambda self, incarnation: tuple(self.failure_versions)),),
         config_with_lost_bits(lost_bits.crashes_while_a_member_is_out, disks=3),
         "acknowledged was",
     ),
@@ -108,7 +108,7 @@ PLANTED_SITES = {
         ),
     ),
     "first_report_wins_a_tie": PlantedBug(
-        ((SiteTieBreaker, "writer_site_node", lambda self, incarnations: None),),
+        ((SiteTieBreaker, "node_at_writer_site", lambda self, incarnations: None),),
         site_config_factory("storage_cut"),
         "(9)",
     ),
@@ -131,7 +131,7 @@ def test_is_caught(name):
 def test_a_member_with_a_torn_superblock_is_added_anew(monkeypatch):
     seed = 110646307  # in this seed, the power fails while the writer writes a superblock
     monkeypatch.setattr(
-        WitnessVoter, "_idle_renewal_ms", 0
+        WitnessVoter, "_idle_renewal_interval_ms", 0
     )  # skipped renewals would shift the timing
     after, violation = run_seed(seed, node_core, site_config(seed))
     assert violation == "" and after.event_counts["torn_superblocks"]

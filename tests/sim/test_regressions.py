@@ -161,7 +161,7 @@ def unblock_unless_last_copy_refused(self, failed, unblock_early=MdArray.unblock
         self.early_unblock_members.update(failed)
 
 
-def fail_early_only_with_faulty_member(self, state, others, fail_early=Replica._fail_early):
+def fail_early_only_with_faulty_member(self, state, others, fail_early=Replica._fail_members_early):
     if any(member.state == "faulty" for member in getattr(state, "members", ())):
         fail_early(self, state, others)
 
@@ -238,7 +238,7 @@ REVERTED = {
         "holds writes of a failure",
     ),
     "duplicate_hold_moves_out_of_turn": PlantedBug(
-        ((Suspensions, "_numbered_turns", always(lambda: False)),),
+        ((Suspensions, "_has_unique_serials", always(lambda: False)),),
         config_factory(
             member_fails_in_resync,
             arrays=0,
@@ -269,7 +269,7 @@ REVERTED = {
         "holds writes of a failure",
     ),
     "removed_member_blocks_range_move": PlantedBug(
-        ((Replica, "_fail_early", fail_early_only_with_faulty_member),),
+        ((Replica, "_fail_members_early", fail_early_only_with_faulty_member),),
         config_factory(
             member_removed_as_recovery_begins,
             spares=1,

@@ -18,7 +18,7 @@ from mdcluster.core.model.changes import FailMember
 from mdcluster.core.quorum import reconfigure
 from mdcluster.core.quorum.reconfigure import WitnessSetup
 from mdcluster.core.quorum.stable_state import is_quorum
-from mdcluster.core.quorum.waiver import Waiver
+from mdcluster.core.quorum.waiver import DeadPeerWaiver
 from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.rules.cluster import voters
 from mdcluster.core.rules.cluster.witness_votes import next_step
@@ -319,7 +319,7 @@ IDLE_ETCD = DEFAULT_TIMING_RUN | {
     "setup": partial(with_witness, kind="etcd"),
 }
 IDLE_DISK = IDLE_ETCD | {"setup": with_witness}
-_record = WitnessVoter._record
+_record = WitnessVoter._record_to_write
 
 
 def _claims_the_short_lease(self, link, context):
@@ -382,27 +382,27 @@ BUGS = {
         "(3)",
     ),
     "lease_counts_from_the_answer": PlantedBug(
-        ((WitnessVoter, "_acknowledge", _acks_with_current_value("round")),),
+        ((WitnessVoter, "_acknowledge", _acks_with_current_value("heartbeat_round")),),
         config_factory(last_answer_is_late),
         "(1)",
     ),
     "long_lease_is_not_claimed": PlantedBug(
-        ((WitnessVoter, "_record", _claims_the_short_lease),),
+        ((WitnessVoter, "_record_to_write", _claims_the_short_lease),),
         config_factory(node_returns_partitioned_in_a_failover, **DEFAULT_TIMING_RUN),
         "(1)",
     ),
     "skips_heartbeats_that_it_needs": PlantedBug(
-        ((WitnessVoter, "_hosts_suffice", lambda _: True),),
+        ((WitnessVoter, "_has_quorum_without_witness", lambda _: True),),
         config_factory(idle_etcd, **IDLE_ETCD),
         "keeps its lease",
     ),
     "skips_no_heartbeat_on_a_disk": PlantedBug(
-        ((WitnessVoter, "_may_skip", lambda *_: False),),
+        ((WitnessVoter, "_may_skip_access", lambda *_: False),),
         config_factory(idle_disk, **IDLE_DISK),
         "30 writes",
     ),
     "a_copy_gets_a_vote": PlantedBug(
-        ((WitnessSetup, "_unverified", lambda *_: []),),
+        ((WitnessSetup, "_nodes_without_verification", lambda *_: []),),
         config_factory(one_host_uses_a_witness_clone, setup=None),
         "(1)",
     ),
@@ -424,7 +424,7 @@ BUGS = {
         "waiting for a quorum",
     ),
     "a_retired_witness_invites_campaigns": PlantedBug(
-        ((WitnessVoter, "_is_outvoted", lambda *_: False),),
+        ((WitnessVoter, "_cannot_win_newer_voter_set", lambda *_: False),),
         config_factory(
             witness_removed_while_a_node_is_cut_off,
             hosts=3,
@@ -433,12 +433,12 @@ BUGS = {
         "(9)",
     ),
     "a_revoked_node_keeps_its_vote": PlantedBug(
-        ((voter_reconciler, "next_unbinding", lambda *_: None),),
+        ((voter_reconciler, "next_vote_revocation", lambda *_: None),),
         config_factory(revoked_while_the_writer_restarts),
         "(9)",
     ),
     "waiver_outlasts_the_return": PlantedBug(
-        ((Waiver, "_is_over", lambda _: False),),
+        ((DeadPeerWaiver, "_is_over", lambda _: False),),
         config_factory(waived_peer_returns_and_is_cut_off, setup=None),
         "(7)",
     ),

@@ -14,7 +14,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.rules.sync.bad_sectors import SUSPECT_RANGES_MAX, UNREADABLE_MAX
+from mdcluster.core.rules.sync.bad_sectors import SUSPECT_RANGES_MAX, UNREADABLE_RANGES_MAX
 
 VERSION = CommitVersion(1 << 31, 1 << 31)
 SECTORS = 1 << 40
@@ -67,5 +67,5 @@ def array(number: int) -> ArrayState:
         removed=members(MemberState.FAULTY),
         set_name="n" * 32,
         suspect_ranges=spans(SUSPECT_RANGES_MAX),
-        unreadable=spans(UNREADABLE_MAX),
+        unreadable=spans(UNREADABLE_RANGES_MAX),
     )

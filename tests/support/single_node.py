@@ -86,7 +86,7 @@ class SingleNode:
         stored = StoredState(
             memory.hard_state,
             [record.entry for record in memory.entries.values()],
-            on_members=memory.on_members,
+            on_members=memory.versions_on_members,
             start_number=boottime_ms(),
         )
         self.node = Node(config, stored, boottime_ms())
@@ -144,7 +144,7 @@ class SingleNode:
 
     async def wait_unblocked(self) -> None:
         """Wait until writes are unblocked for every applied commit, and md accepts writes."""
-        await wait_until(lambda: self.node.replica.unblocked == self.node.replica.applied)
+        await wait_until(lambda: self.node.replica.unblocked_versions == self.node.replica.applied)
         await wait_until(lambda: self.driver.status(ARRAY).clean)
 
     @property

@@ -171,7 +171,7 @@ class LargeWorld(World):
     def refusal(self, change):
         commits = self.node.term.commits
         pipeline = Pipeline("new") if change is CREATE else commits.pipelines[CLUSTER_KEY]
-        why = commits.evaluation.refusal(pipeline, Proposal("p", change, False, None))
+        why = commits.evaluator.refusal(pipeline, Proposal("p", change, False, None))
         assert not why or why.code == Code.LIMIT, why
         return why
 

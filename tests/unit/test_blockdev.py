@@ -37,7 +37,7 @@ def sysfs(tmp_path, monkeypatch):
     ],
 )
 def test_wiping_is_advised_only_for_a_proven_clone(one, other, advice):
-    assert advice in blockdev.duplicate_advice(one, other)
+    assert advice in blockdev.duplicate_device_advice(one, other)
 
 
 def test_command_timeout_is_that_of_the_slowest_path():

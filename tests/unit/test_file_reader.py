@@ -15,7 +15,7 @@ def children():
 def test_the_child_rereads_the_file_and_is_replaced_if_killed(tmp_path):
     path, before = tmp_path / "mdstat", children()
     path.write_text("one\n" * 50_000)
-    file = _KernelFile(path, None, in_child=True)
+    file = _KernelFile(path, None, reads_in_child=True)
     try:
         assert file.read() == "one\n" * 50_000
         (child,) = children() - before

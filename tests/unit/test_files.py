@@ -9,7 +9,7 @@ import pytest
 from mdcluster import files
 from mdcluster.config.clusterips import load_cluster_file
 from mdcluster.config.errors import ConfigError
-from mdcluster.config.identity import StateLock, load_or_create
+from mdcluster.config.identity import StateLock, load_or_create_identity
 from mdcluster.config.settings import load_settings
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime.store import Store
@@ -43,8 +43,8 @@ def test_reading_a_pipe_without_a_writer_times_out(
         for name in ("node", "journal"):
             os.mkfifo(tmp_path / name)
         with pytest.raises(ConfigError, match="read timed out after "):
-            load_or_create(lock)
-    for read in (load_cluster_file, load_settings, mdadmconf.load):
+            load_or_create_identity(lock)
+    for read in (load_cluster_file, load_settings, mdadmconf.load_monitor_conf):
         with pytest.raises(MdclusterError, match="cannot be read: read timed out"):
             read(str(tmp_path / "node"))
     with pytest.raises(MdclusterError, match="cannot be read: read timed out"):

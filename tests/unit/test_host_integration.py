@@ -11,7 +11,7 @@ from mdcluster.members.discovery.disks import list_partitions
 def test_a_wait_duration_resets_when_a_poll_misses_it():
     durations = PresenceTimer()
     looks = [("a", 0), ("ab", 10), ("b", 20), ("ab", 30), ("", 40), ("a", 50)]
-    assert [durations.longest_s(*look) for look in looks] == [0, 10, 10, 20, 0, 0]
+    assert [durations.longest_duration_s(*look) for look in looks] == [0, 10, 10, 20, 0, 0]
 
 
 def test_mdadms_monitor_keeps_its_arguments_and_gets_no_sharing(tmp_path):

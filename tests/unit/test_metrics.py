@@ -42,15 +42,15 @@ def test_a_suspended_range_ages_until_it_moves():
     recorder.on_effects([SetSuspendedRange("r", 0, 8)])
     now_s = 5
     recorder.on_effects([SetSuspendedRange("r", 0, 8)])
-    assert recorder.suspended_ages_s([SuspendedRangeReport("r", 1, 0, 8, 0)]) == {"r": 5}
+    assert recorder.suspended_range_ages_s([SuspendedRangeReport("r", 1, 0, 8, 0)]) == {"r": 5}
     recorder.on_effects([SetSuspendedRange("r", 8, 16)])
     now_s = 7
-    assert recorder.suspended_ages_s([SuspendedRangeReport("r", 1, 8, 16, 8)]) == {"r": 2}
-    assert recorder.suspended_ages_s([SuspendedRangeReport("r", 1, 0, 0, 16)]) == {}
+    assert recorder.suspended_range_ages_s([SuspendedRangeReport("r", 1, 8, 16, 8)]) == {"r": 2}
+    assert recorder.suspended_range_ages_s([SuspendedRangeReport("r", 1, 0, 0, 16)]) == {}
 
 
 async def test_a_busy_port_and_slow_scrapers_block_nothing(monkeypatch, caplog):
-    for name, value in (("RETRY_S", 0.01), ("CACHE_S", 600), ("CONNECTIONS_MAX", 2)):
+    for name, value in (("RETRY_S", 0.01), ("PAGE_CACHE_TTL_S", 600), ("CONNECTIONS_MAX", 2)):
         monkeypatch.setattr(server, name, value)
     caplog.set_level("INFO")
     (port,), renderings, writers = free_ports(1), [], []

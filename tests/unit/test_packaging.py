@@ -15,7 +15,7 @@ def test_the_package_has_the_projects_version():
 
 
 def test_every_shared_file_has_a_target(tmp_path):
-    assert set(dict(hostfiles.files(tmp_path))) == set(hostfiles.SHARE_DIR.glob("*/*"))
+    assert set(dict(hostfiles.files_to_install(tmp_path))) == set(hostfiles.SHARE_DIR.glob("*/*"))
 
 
 def test_the_example_settings_work_with_and_without_comments():

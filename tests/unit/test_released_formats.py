@@ -8,7 +8,7 @@ from uuid import UUID
 import pytest
 
 from mdcluster.config.errors import IdentityError
-from mdcluster.config.identity import StateLock, load_or_create
+from mdcluster.config.identity import StateLock, load_or_create_identity
 from mdcluster.config.settings import parse_settings
 from mdcluster.core.messages import Heartbeat
 from mdcluster.core.model.array import LeaveRecord
@@ -49,7 +49,7 @@ def unpack(release, folder):
 def test_everything_that_a_release_stored_opens(release, tmp_path):
     unpack(release, tmp_path)
     with StateLock.acquire(tmp_path / "state") as lock:
-        node = load_or_create(lock).node
+        node = load_or_create_identity(lock).node
     store = Store.open(tmp_path / "state", fresh=False)
     store.close()
     assert store.path.read_bytes().startswith(b"mdcjrnl%d " % LEVELS[release])
@@ -110,7 +110,7 @@ def test_the_notes_of_an_array_with_error_gates_open():
 def test_a_newer_identity_and_newer_notes_are_refused(tmp_path):
     (tmp_path / "node").write_text("mdcluster-node 2 something new\n")
     with StateLock.acquire(tmp_path) as lock, pytest.raises(IdentityError, match="has format 2"):
-        load_or_create(lock)
+        load_or_create_identity(lock)
     assert (tmp_path / "node").read_text() == "mdcluster-node 2 something new\n"
     (tmp_path / "notes").write_text('{"format": 3}')
     with pytest.raises(DriverError, match="newer version"):

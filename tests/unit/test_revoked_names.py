@@ -13,7 +13,7 @@ OTHER = Incarnation("0e9d3c41-7b62-4f05-8c1a-6a5b4d3e2f10", "boot")
 
 
 def names(state_dir, *runners):
-    return Revocations(state_dir, view=None, feed=None).unfenced_names(runners)
+    return Revocations(state_dir, view=None, feed_event=None).unfenced_names(runners)
 
 
 def test_the_stored_file_names_a_revoked_node_that_still_runs_an_array(tmp_path):

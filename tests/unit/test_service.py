@@ -12,14 +12,14 @@ from typing import Any, cast
 import pytest
 from blinker import Signal
 
-from mdcluster.config.clusterips import find_self, load_cluster_file, parse_cluster_file
+from mdcluster.config.clusterips import find_own_line, load_cluster_file, parse_cluster_file
 from mdcluster.config.errors import ConfigError, StateInUseError
 from mdcluster.config.fencing import AgentSettings, FenceSettings
 from mdcluster.config.identity import StateLock
 from mdcluster.config.settings import DriverSettings, Paths, Settings
 from mdcluster.daemon import service, startup
 from mdcluster.daemon.live_config import DaemonConfig
-from mdcluster.daemon.peers import Peers, renamed_or_moved
+from mdcluster.daemon.peers import Peers, renamed_or_moved_peers
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.daemon.service import Service
 from mdcluster.md.driver import DriverError
@@ -68,7 +68,7 @@ def single_node_config(base: Path) -> DaemonConfig:
     file = load_cluster_file(clusterips)
     paths = Paths(base / "state", base / "run", base / "lock", base / "nbd")
     settings = Settings(paths=paths, driver=DriverSettings(members=(str(base / "images"),)))
-    return DaemonConfig(settings, clusterips, file, find_self(file, "a", ()), lambda: settings)
+    return DaemonConfig(settings, clusterips, file, find_own_line(file, "a", ()), lambda: settings)
 
 
 async def test_the_state_directory_stays_locked_while_a_write_hangs(
@@ -151,7 +151,7 @@ def test_a_reload_never_disconnects_a_live_node(
     """A node that lost its links would have to be fenced, which resets its host or blocks I/O."""
     place, text = single_node_config(tmp_path), "127.0.0.1:1 a\n127.0.0.1:2 b\n127.0.0.1:3 c\n"
     file = parse_cluster_file(text)
-    place = replace(place, cluster_file=file, own_node=find_self(file, "a", ()))
+    place = replace(place, cluster_file=file, own_node=find_own_line(file, "a", ()))
     links = [SimpleNamespace(name=name, state=LinkState.UP) for name in "bc"]
     monkeypatch.setattr(Mesh, "links", lambda _: links)
     runtime = cast(Runtime, SimpleNamespace(message=None))
@@ -165,11 +165,11 @@ def test_a_reload_never_disconnects_a_live_node(
 
 def test_nodes_disconnected_by_changed_clusterips() -> None:
     old = [PeerSpec("b", (("h", 1), ("i", 1))), PeerSpec("c", (("j", 1),))]
-    assert renamed_or_moved(old, old) == []
-    assert renamed_or_moved(old, [old[1]]) == [], "b leaves in order"
-    assert renamed_or_moved(old, [PeerSpec("b", (("h", 1),)), old[1]]) == [], "a link less"
-    assert renamed_or_moved(old, [PeerSpec("b", (("k", 1),)), old[1]]) == ["b"]
-    assert renamed_or_moved(old, [PeerSpec("d", (("i", 1),)), old[1]]) == ["b"]
+    assert renamed_or_moved_peers(old, old) == []
+    assert renamed_or_moved_peers(old, [old[1]]) == [], "b leaves in order"
+    assert renamed_or_moved_peers(old, [PeerSpec("b", (("h", 1),)), old[1]]) == [], "a link less"
+    assert renamed_or_moved_peers(old, [PeerSpec("b", (("k", 1),)), old[1]]) == ["b"]
+    assert renamed_or_moved_peers(old, [PeerSpec("d", (("i", 1),)), old[1]]) == ["b"]
 
 
 async def test_a_broken_fence_agent_is_logged_at_startup(

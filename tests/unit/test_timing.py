@@ -14,9 +14,9 @@ from mdcluster.core.timing import (
     RULES,
     Timing,
     TimingRule,
+    allowed_range,
     digest,
-    limits,
-    proof,
+    safety_proof_text,
     suggest_fixes,
     violations,
     vote_delay_ms,
@@ -31,7 +31,9 @@ spans = st.integers(1, 120_000)
 @st.composite
 def timings(draw: st.DrawFn) -> Timing:
     """Draw timings whose fields are each within their limits. The timings may violate rules."""
-    return short_timing(**{f.name: draw(st.integers(*limits(f.name))) for f in fields(Timing)})
+    return short_timing(
+        **{f.name: draw(st.integers(*allowed_range(f.name))) for f in fields(Timing)}
+    )
 
 
 def test_defaults_are_safe() -> None:
@@ -117,7 +119,9 @@ def test_each_broken_rule_is_reported(timing: Timing, name: str) -> None:
     told = [text for text in violations(timing) if text.startswith(f"{name}: ")]
     assert len(told) == 1
     assert "does not hold; " in told[0]
-    assert any(line.startswith(f"{name}: ") and "VIOLATED" in line for line in proof(timing))
+    assert any(
+        line.startswith(f"{name}: ") and "VIOLATED" in line for line in safety_proof_text(timing)
+    )
 
 
 def test_every_inequality_has_a_case() -> None:
@@ -138,7 +142,7 @@ def test_a_violation_says_what_to_change() -> None:
 def test_each_suggested_fix_works_and_is_minimal(timing: Timing, rule: TimingRule) -> None:
     assume(not rule.is_satisfied(timing))
     for name, value in suggest_fixes(rule, timing):
-        low, high = limits(name)
+        low, high = allowed_range(name)
         now = getattr(timing, name)
         assert low <= value <= high
         assert rule.is_satisfied(replace(timing, **{name: value}))
@@ -148,18 +152,18 @@ def test_each_suggested_fix_works_and_is_minimal(timing: Timing, rule: TimingRul
 
 @given(timings())
 def test_the_proof_agrees_with_the_violations(timing: Timing) -> None:
-    violated = [line for line in proof(timing) if "VIOLATED" in line]
+    violated = [line for line in safety_proof_text(timing) if "VIOLATED" in line]
     assert len(violated) == len(violations(timing))
     assert digest(timing) == digest(replace(timing))
 
 
 @pytest.mark.parametrize("name", [f.name for f in fields(Timing)])
 def test_values_out_of_limits_are_refused_by_name(name: str) -> None:
-    low, high = limits(name)
+    low, high = allowed_range(name)
     for value in (low - 1, high + 1, -(10**9), 10**12):
         timing = short_timing(**{name: value})
         assert violations(timing) == [f"{name} = {value}: expected {low} to {high}"]
-        assert any("VIOLATED" in line or "expected" in line for line in proof(timing))
+        assert any("VIOLATED" in line or "expected" in line for line in safety_proof_text(timing))
 
 
 @pytest.mark.parametrize("name", LEVEL_2_DEFAULTS)
@@ -169,7 +173,7 @@ def test_the_digest_covers_every_field_of_level_2(name: str) -> None:
 
 
 def test_the_proof_states_the_main_numbers() -> None:
-    text = "\n".join(proof(short_timing(watchdog_ms=10_000)))
+    text = "\n".join(safety_proof_text(short_timing(watchdog_ms=10_000)))
     for part in ("lease_usable_ms = 499", "sticky_ms = withhold_ms = 502", "watchdog_fence_ms = "):
         assert part in text
     assert "VIOLATED" not in text

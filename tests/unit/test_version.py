@@ -12,7 +12,7 @@ from packaging.version import Version
 
 from mdcluster.config import keystore
 from mdcluster.config.identity import render_identity
-from mdcluster.core.model.features import LEVEL
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.md.kernel.device.takeover_file import TakeoverFile, write_takeover_file
 from mdcluster.members import leave_records, nonce_format
 from mdcluster.metadata import cluster_area
@@ -48,10 +48,14 @@ def formats_of_this_build(folder):
     for path in (ROOT / "tests/fixtures").iterdir():
         if named := re.fullmatch(r"(?!level)([a-z-]+)-(\d+)(\..*)?", path.name):
             found[named[1]] = max(found.get(named[1], 0), int(named[2]))
-    write_takeover_file(folder / "notes", TakeoverFile("array", 24, False, {}, gated=("dm-3",)))
+    write_takeover_file(
+        folder / "notes", TakeoverFile("array", 24, False, {}, gate_names=("dm-3",))
+    )
     return found | {
-        "feature level": LEVEL,
-        "records": fingerprint([root for roots in ROOTS.values() for root in roots], LEVEL),
+        "feature level": MAX_FEATURE_LEVEL,
+        "records": fingerprint(
+            [root for roots in ROOTS.values() for root in roots], MAX_FEATURE_LEVEL
+        ),
         "cluster area": cluster_area.VERSION,
         "identity": int(render_identity(UUID(int=1)).split()[1]),
         "leave-record": leave_records._VERSION,
@@ -76,4 +80,4 @@ def test_the_changelog_and_the_manual_have_the_version():
     assert re.search(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.M)[1] == VERSION
     series = re.escape(VERSION.rpartition(".")[0])
     manual = (ROOT / "docs/guide/UPGRADE.md").read_text()
-    assert re.search(rf"^\| [^|]*{series} \| 2 to {LEVEL} \|$", manual, re.M)
+    assert re.search(rf"^\| [^|]*{series} \| 2 to {MAX_FEATURE_LEVEL} \|$", manual, re.M)

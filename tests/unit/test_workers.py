@@ -17,7 +17,7 @@ async def test_results_and_errors_come_back() -> None:
     assert await workers.run("a", 1000, lambda: 7) == 7
     with pytest.raises(ZeroDivisionError):
         await workers.run("a", 1000, lambda: 1 // 0)
-    assert workers.outstanding == 0
+    assert workers.running_calls == 0
 
 
 async def test_accesses_are_serial_per_device_and_parallel_across_devices() -> None:
@@ -35,10 +35,10 @@ async def test_accesses_are_serial_per_device_and_parallel_across_devices() -> N
     ]
     await asyncio.to_thread(inside.acquire)
     await asyncio.to_thread(inside.acquire)
-    assert sorted(seen) == ["a1", "b1"] and workers.outstanding == 2
+    assert sorted(seen) == ["a1", "b1"] and workers.running_calls == 2
     go.set()
     await asyncio.gather(*tasks)
-    assert sorted(seen) == ["a1", "a2", "b1"] and workers.outstanding == 0
+    assert sorted(seen) == ["a1", "a2", "b1"] and workers.running_calls == 0
 
 
 async def test_a_late_access_keeps_its_device_until_it_returns() -> None:
@@ -68,7 +68,7 @@ async def test_waiting_for_a_turn_has_the_same_deadline() -> None:
 async def test_more_healthy_devices_than_threads_take_turns() -> None:
     """A new writer writes the superblocks of all arrays at once."""
     workers = Workers(threads_max=2)
-    runs = (workers.run(str(number), 10_000, lambda: workers.outstanding) for number in range(20))
+    runs = (workers.run(str(number), 10_000, lambda: workers.running_calls) for number in range(20))
     assert max(await asyncio.gather(*runs)) <= 2
 
 
@@ -106,7 +106,7 @@ async def test_an_uncaught_exception_in_a_thread_is_reported() -> None:
 async def test_slow_accesses_take_more_threads_only_while_there_is_cpu_time(monkeypatch) -> None:
     clocks = SimpleNamespace(monotonic=time.monotonic, process_time=lambda: 1e6 * time.monotonic())
     monkeypatch.setattr(module, "time", clocks)
-    monkeypatch.setattr(module, "BUSY_START_INTERVAL_S", 60)
+    monkeypatch.setattr(module, "THREAD_START_PAUSE_MAX_S", 60)
     workers, go, entered = Workers(), threading.Event(), threading.Semaphore(0)
 
     def access() -> None:
@@ -115,8 +115,8 @@ async def test_slow_accesses_take_more_threads_only_while_there_is_cpu_time(monk
 
     runs = asyncio.gather(*(workers.run(str(key), 60_000, access) for key in range(40)))
     try:
-        await asyncio.sleep(10 * module.START_INTERVAL_S)
-        assert workers.outstanding <= IDLE_THREADS_MAX
+        await asyncio.sleep(10 * module.THREAD_START_PAUSE_S)
+        assert workers.running_calls <= IDLE_THREADS_MAX
         clocks.process_time = lambda: 0
         for _ in range(40):
             assert await asyncio.to_thread(entered.acquire, timeout=30)
@@ -128,7 +128,7 @@ async def test_slow_accesses_take_more_threads_only_while_there_is_cpu_time(monk
 async def test_hung_devices_do_not_shut_out_a_healthy_one_in_a_busy_process(monkeypatch) -> None:
     clocks = SimpleNamespace(monotonic=time.monotonic, process_time=lambda: 1e6 * time.monotonic())
     monkeypatch.setattr(module, "time", clocks)
-    monkeypatch.setattr(module, "BUSY_START_INTERVAL_S", 0.05)
+    monkeypatch.setattr(module, "THREAD_START_PAUSE_MAX_S", 0.05)
     workers, go = Workers(), threading.Event()
     hung = [workers.run(str(key), 60_000, go.wait) for key in range(2 * IDLE_THREADS_MAX)]
     assert await asyncio.gather(*hung, workers.run("healthy", 60_000, go.set))

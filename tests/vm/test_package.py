@@ -80,7 +80,7 @@ def install(host):
     host(f"{PLAIN_HOST}; dpkg -i /tmp/mdcluster.deb")
     listed = host.guest.run("dpkg -L mdcluster").out.split()
     names = {Path(path).name.removesuffix(".gz") for path in listed}
-    assert {target.name for _, target in hostfiles.files(Path("/"))} <= names
+    assert {target.name for _, target in hostfiles.files_to_install(Path("/"))} <= names
     host("systemctl is-active mdclusterd", code=3)
     host(f"echo {host.guest.address} node1 $(mdclusterd --keygen) >/etc/clusterips")
     host("sed -i 's/^#listen/listen/; s/^#members/members/; s/mpath/d/' /etc/mdcluster.toml")

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from mdcluster.control.verbs import NodeArgs, Verb
-from mdcluster.core.model.features import LEVEL
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from tests import released
 from tests.blocks import scattered_blocks
 from tests.cluster.images import assert_identical, fill_with_noise
@@ -99,7 +99,9 @@ def test_rolling_upgrade_under_a_mounted_array(lab, commit):
         install("node1", ["python"], writer="node1")
         install("node2", ["python"], writer="node1")
         install("node3", ["python"], writer="node3")
-        cluster.until(lambda: cluster.status("node1").feature_level == LEVEL, "the level rises")
+        cluster.until(
+            lambda: cluster.status("node1").feature_level == MAX_FEATURE_LEVEL, "the level rises"
+        )
         assert cluster.detail().sync is not None
         assert "degraded" in old_mdcadm("--detail /dev/md/files")
         lab.each(

@@ -27,7 +27,7 @@ class Action(NamedTuple):
     done_text: str = ""  # success message; `{array}` becomes a /dev path, `{name}` the operand
     plan_text: str = ""  # what `--dry-run` prints after "Would"; by default, verb and operand
 
-    def load(self) -> Callable[..., Any]:
+    def load_function(self) -> Callable[..., Any]:
         module, _, name = self.function.partition(":")
         function: Callable[..., Any] = getattr(import_module(f"mdcluster.tools.{module}"), name)
         return function
@@ -143,4 +143,4 @@ ACTIONS: Final = {
 # fmt: on
 """How to run each mode and action option (see `table.py`) that works on cluster arrays."""
 ACTIVATE_WITH_TIMEOUT: Final = Action("commands.readiness:activate", CallStyle.SOCKET)
-BY_VERB: Final = {action.verb: action for action in ACTIONS.values() if action.verb}
+ACTIONS_BY_VERB: Final = {action.verb: action for action in ACTIONS.values() if action.verb}

@@ -22,7 +22,7 @@ REFUSED_EXIT: Final = 1
 
 _DEVICE_ACTIONS: Final = ("examine", "examine-bitmap", "examine-badblocks", "zero-superblock")
 """Misc-mode actions whose arguments are member devices."""
-_REPORTS: Final = {
+_READ_ONLY_ACTIONS: Final = {
     *("detail", "examine", "examine-bitmap", "examine-badblocks", "detail-platform", "query"),
     *("cluster", "mdstat", "why", "check-timing", "test-fencing", "events", "watch", "history"),
     *("wait", "wait-clean", "wait-ready", "udev-rules", "dump", "doctor", "report"),
@@ -35,7 +35,7 @@ ARRAY_ACTIONS: Final = {
 }
 """Misc-mode actions whose arguments are always arrays."""
 _SCAN_ACTIONS: Final = ("detail", "examine", "stop", "wait", "wait-clean", "detail-platform")
-_IGNORED_IN_MISC: Final = ("test", "config", "metadata", "scan")
+_TOLERATED_OPTIONS: Final = ("test", "config", "metadata", "scan")
 """Options that mdadm accepts with any of its actions, and ignores where they do not apply."""
 SETUP_ACTIONS: Final = ("setup", "add-node", "remove-node")
 _ALL_ARRAYS_BY_DEFAULT: Final = ("pause", "resume")
@@ -44,8 +44,8 @@ _ALL_ARRAYS_BY_DEFAULT: Final = ("pause", "resume")
 def check(command: Command) -> None:
     """Normalize the command's array names. Raise UsageError if it is invalid or unsupported."""
     _check_supported(command)
-    _check_formats(command)
-    _check_scope(command)
+    _check_option_conflicts(command)
+    _check_node_scope(command)
     if command.array:
         command.array = values.array_name(command.array)
     _CHECK_BY_MODE[command.mode](command)
@@ -60,9 +60,9 @@ def _check_supported(command: Command) -> None:
             raise UsageError(f"--{name} is not supported for cluster arrays: {why}", REFUSED_EXIT)
 
 
-def _check_scope(command: Command) -> None:
+def _check_node_scope(command: Command) -> None:
     """Refuse `--local` or `--all-nodes` with an action that has no choice of nodes."""
-    given = [name for name in ("local", "all-nodes") if command.has(name)]
+    given = [name for name in ("local", "all-nodes") if command.has_option(name)]
     if len(given) > 1:
         raise UsageError("--local and --all-nodes contradict each other: give one of them")
     if not given or command.mode is Mode.ASSEMBLE:
@@ -74,27 +74,30 @@ def _check_scope(command: Command) -> None:
         raise UsageError(f"--{given[0]} is only meaningful with --assemble, --run or --stop")
 
 
-def _check_formats(command: Command) -> None:
-    formats = [name for name in ("brief", "export", "json") if command.has(name)]
-    if len(formats) > 1 and command.has("json"):
+def _check_option_conflicts(command: Command) -> None:
+    formats = [name for name in ("brief", "export", "json") if command.has_option(name)]
+    if len(formats) > 1 and command.has_option("json"):
         raise UsageError(f"--{formats[0]} and --json contradict each other: give one of them")
     actions = {step.action for step in command.steps}
     for name in ("brief", "export"):
-        if command.has(name) and OPTIONS[command.action].support is OptionSupport.MDCADM_ONLY:
+        if (
+            command.has_option(name)
+            and OPTIONS[command.action].support is OptionSupport.MDCADM_ONLY
+        ):
             raise UsageError(f"--{name} is only meaningful with --detail or --examine")
-    if command.has("dry-run") and not _is_change(command, actions):
+    if command.has_option("dry-run") and not _is_change(command, actions):
         raise UsageError("--dry-run is only meaningful with a change")
-    if command.has("json") and len(command.split_by_action()) > 1:
+    if command.has_option("json") and len(command.split_by_action()) > 1:
         raise UsageError("--json prints one document: give one action")
-    if command.has("readonly") and command.has("readwrite"):
+    if command.has_option("readonly") and command.has_option("readwrite"):
         raise UsageError("Cannot set both readonly and readwrite")
-    if command.has("run") and command.has("stop"):
+    if command.has_option("run") and command.has_option("stop"):
         raise UsageError("Cannot both Stop and Run an array")
 
 
 def _is_change(command: Command, actions: set[str]) -> bool:
     if command.mode is Mode.MISC:
-        return not actions & _REPORTS
+        return not actions & _READ_ONLY_ACTIONS
     return command.mode is not Mode.MONITOR
 
 
@@ -108,11 +111,11 @@ def _check_misc(command: Command) -> None:
     if action == "sync-speed":
         values.speed_kib(command.options[action])
     if action in MISC_ACTIONS and not device:
-        if action in ("examine", "adopt") and not command.has("scan"):
+        if action in ("examine", "adopt") and not command.has_option("scan"):
             raise UsageError(f"No devices to {action}")
         if action in _ALL_ARRAYS_BY_DEFAULT:
             return
-        if not command.has("scan") or action not in _SCAN_ACTIONS:
+        if not command.has_option("scan") or action not in _SCAN_ACTIONS:
             raise UsageError("No devices given.")
     if action == "split":
         _check_split(command)
@@ -131,7 +134,7 @@ def _check_misc(command: Command) -> None:
 
 
 def _check_split(command: Command) -> None:
-    if len(command.steps) > 2 or not command.has("name"):
+    if len(command.steps) > 2 or not command.has_option("name"):
         raise UsageError("--split takes an array and a name: --split ARRAY --name=SNAP [MEMBER]")
     values.check_new_name(values.array_name(command.options["name"]))
 
@@ -157,14 +160,17 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("kinds", ("events",)),
         ("scan", _SCAN_ACTIONS),
     ):
-        if name in _IGNORED_IN_MISC and OPTIONS[action].support is not OptionSupport.MDCADM_ONLY:
+        if name in _TOLERATED_OPTIONS and OPTIONS[action].support is not OptionSupport.MDCADM_ONLY:
             continue
-        if command.has(name) and action not in actions:
+        if command.has_option(name) and action not in actions:
             fitting = " or ".join(f"--{one}" for one in actions)
             raise UsageError(f"--{name} is only meaningful with {fitting}")
-    for name, check_value in (("metadata", values.metadata), ("action", values.action)):
+    for name, check_value in (
+        ("metadata", values.parse_metadata_version),
+        ("action", values.parse_sync_action),
+    ):
         # `--examine` accepts any `--metadata`, as it can run the real mdadm, except with `--json`.
-        if command.has(name) and (action != "examine" or command.has("json")):
+        if command.has_option(name) and (action != "examine" or command.has_option("json")):
             check_value(command.options[name])
 
 
@@ -175,8 +181,8 @@ def _check_create(command: Command) -> None:
     if "level" not in given:
         raise UsageError("a RAID level is needed to create an array.", 1)
     level = values.level(given["level"])
-    disks = values.count(given["raid-devices"], "raid devices", 1)
-    spares = values.count(given.get("spare-devices", "0"), "spare-devices", 0)
+    disks = values.parse_count(given["raid-devices"], "raid devices", 1)
+    spares = values.parse_count(given.get("spare-devices", "0"), "spare-devices", 0)
     _check_disk_count(disks, given)
     if level == 1 and "chunk" in given:
         raise UsageError("specifying chunk size is forbidden for this level", 1)
@@ -198,11 +204,11 @@ def _check_create_values(given: dict[str, str]) -> None:
         ("size", values.device_sectors),
         ("bitmap", values.bitmap),
         ("bitmap-chunk", values.bitmap_chunk_sectors),
-        ("metadata", values.metadata),
+        ("metadata", values.parse_metadata_version),
         ("uuid", values.uuid),
         ("data-offset", values.data_offset),
-        ("consistency-policy", values.consistency_policy),
-        ("nodes", values.nodes),
+        ("consistency-policy", values.check_consistency_policy),
+        ("nodes", values.parse_node_count),
     ):
         if name in given:
             check(given[name])
@@ -236,26 +242,26 @@ def _check_assemble(command: Command) -> None:
     given = command.options
     if given.get("bitmap", "internal") not in ("internal", "clustered"):
         raise UsageError("--assemble takes no bitmap file: bitmaps are on the members")
-    for name, check in (("uuid", values.uuid), ("metadata", values.metadata)):
+    for name, check in (("uuid", values.uuid), ("metadata", values.parse_metadata_version)):
         if name in given:
             check(given[name])
-    if command.has("no-degraded") and not command.has("scan"):
+    if command.has_option("no-degraded") and not command.has_option("scan"):
         raise UsageError("--no-degraded not meaningful without a --scan assembly.", 1)
-    if command.has("no-degraded") and command.has("run"):
+    if command.has_option("no-degraded") and command.has_option("run"):
         raise UsageError("--no-degraded and --run contradict each other: give one of them")
-    if command.has("scan"):
+    if command.has_option("scan"):
         command.steps = tuple(
             Step("array", values.array_name(step.device)) for step in command.steps
         )
         if ("uuid" in given or "name" in given) and command.steps:
             raise UsageError("--scan with --uuid or --name takes no device name")
         return
-    _check_existing_devices(command)
+    _refuse_missing_or_repeated(command)
 
 
 def _check_manage(command: Command) -> None:
     others = ("stop", "run", "readonly", "readwrite")
-    if not command.steps and not any(map(command.has, others)):
+    if not command.steps and not any(map(command.has_option, others)):
         raise UsageError(f"nothing to do with {command.array}: give --add, --remove or --fail")
     words = {word for keywords in DEVICE_KEYWORDS.values() for word in keywords} | {"missing"}
     for step in command.steps:
@@ -300,8 +306,8 @@ def _check_grow(command: Command) -> None:
         if command.steps:
             raise UsageError(f"--size takes no device, but {command.steps[0].device} is given", 1)
         return
-    _check_disk_count(values.count(given["raid-devices"], "raid devices", 1), given)
-    _check_existing_devices(command)
+    _check_disk_count(values.parse_count(given["raid-devices"], "raid devices", 1), given)
+    _refuse_missing_or_repeated(command)
 
 
 def _check_grow_bitmap(command: Command) -> None:
@@ -327,7 +333,7 @@ def _check_disk_count(disks: int, given: dict[str, str]) -> None:
         )
 
 
-def _check_existing_devices(command: Command) -> None:
+def _refuse_missing_or_repeated(command: Command) -> None:
     if "missing" in command.devices:
         raise UsageError("'missing' only meaningful with --create and --re-add")
     _refuse_duplicates(command.devices)
@@ -343,17 +349,20 @@ def _refuse_duplicates(devices: Sequence[str]) -> None:
 
 def _check_monitor(command: Command) -> None:
     given = command.options
-    if not command.steps and not command.has("scan"):
+    if not command.steps and not command.has_option("scan"):
         raise UsageError("Cannot monitor: need --scan or at least one device", 1)
-    if command.has("pid-file") and not command.has("daemonise"):
+    if command.has_option("pid-file") and not command.has_option("daemonise"):
         raise UsageError("Cannot write a pid file when not in daemon mode", 1)
     if "delay" in given:
-        values.count(given["delay"], "seconds", 1, digits_max=6)
+        values.parse_count(given["delay"], "seconds", 1, digits_max=6)
     for name in ("mail", "program"):
         if not given.get(name, "x").strip() or not given.get(name, "x").isprintable():
             raise UsageError(f"--{name} needs a printable value")
     command.steps = tuple(Step("array", values.array_name(step.device)) for step in command.steps)
-    if "increment" in given and values.count(given["increment"], "percent for --increment", 1) > 99:
+    if (
+        "increment" in given
+        and values.parse_count(given["increment"], "percent for --increment", 1) > 99
+    ):
         raise UsageError("please specify positive integer between 1 and 99 as rebuild increments.")
 
 

@@ -8,13 +8,13 @@ from typing import Final, NamedTuple
 
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.options import Mode, OptionKind
-from mdcluster.tools.cli.table import names_of
+from mdcluster.tools.cli.table import option_names
 
-MISC_ACTIONS: Final = names_of(OptionKind.ACTION)
-DEVICELESS_ACTIONS: Final = names_of(OptionKind.DEVICELESS)
-OPTIONAL_ARRAY_ACTIONS: Final = names_of(OptionKind.OPTIONAL_ARRAYS)
-NODE_ACTIONS: Final = names_of(OptionKind.NODE)
-MEMBER_ACTIONS: Final = names_of(OptionKind.MEMBER)
+MISC_ACTIONS: Final = option_names(OptionKind.ACTION)
+DEVICELESS_ACTIONS: Final = option_names(OptionKind.DEVICELESS)
+OPTIONAL_ARRAY_ACTIONS: Final = option_names(OptionKind.OPTIONAL_ARRAYS)
+NODE_ACTIONS: Final = option_names(OptionKind.NODE)
+MEMBER_ACTIONS: Final = option_names(OptionKind.MEMBER)
 DEVICE_KEYWORDS: Final = {
     "fail": ("detached", "set-A", "set-B", "set-C", "set-D"),
     "remove": ("failed", "faulty", "detached", "set-A", "set-B", "set-C", "set-D"),
@@ -47,7 +47,7 @@ class Step(NamedTuple):
             return word
         if self.action in _MEMBER_ID_ACTIONS and values.is_member_id(word):
             return word
-        here, kernels = values.absolute(word), f"/dev/{word}"
+        here, kernels = values.absolute_path(word), f"/dev/{word}"
         if self.action in _KERNEL_NAME_ACTIONS and "/" not in word:
             return here if os.path.exists(here) and not os.path.exists(kernels) else kernels
         return here
@@ -67,7 +67,7 @@ class Command:
         self.verbosity = verbosity
         self.fence_ack_abbreviated = False  # `--fence-ack` was typed as the misleading `--fence`.
 
-    def has(self, name: str) -> bool:
+    def has_option(self, name: str) -> bool:
         return name in self.options
 
     @property
@@ -113,7 +113,7 @@ class Command:
     @property
     def brief(self) -> bool:
         """Whether output is brief. As in mdadm.c, `--scan` implies `--brief` without `-vv`."""
-        return self.has("brief") or (self.has("scan") and self.verbosity < 2)
+        return self.has_option("brief") or (self.has_option("scan") and self.verbosity < 2)
 
 
 class HelpRequest(NamedTuple):

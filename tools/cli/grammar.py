@@ -20,7 +20,7 @@ from mdcluster.tools.cli.command import (
     Step,
 )
 from mdcluster.tools.cli.options import Mode, Option, OptionKind, OptionSupport
-from mdcluster.tools.cli.table import OPTIONS, OPTIONS_BY_RELEASE, SYNONYMS, by_letter
+from mdcluster.tools.cli.table import OPTIONS, OPTIONS_BY_RELEASE, SYNONYMS, option_by_letter
 from mdcluster.tools.cli.values import UsageError
 
 WORDS_MAX: Final = 4096
@@ -54,11 +54,11 @@ _MISC_KINDS: Final = (
     OptionKind.OPTIONAL_ARRAYS,
     OptionKind.NODE,
 )
-_LAST_WINS: Final = (
+_LAST_VALUE_WINS: Final = (
     *("prefer", "homehost", "auto", "symlinks", "write-behind", "socket", "increment", "nodes"),
     *("home-cluster", "bitmap-chunk", "consistency-policy"),
 )
-_FIRST_WINS: Final = ("mail", "program", "delay", "pid-file")
+_FIRST_VALUE_WINS: Final = ("mail", "program", "delay", "pid-file")
 _UNCOMBINABLE_ACTIONS: Final = ("examine", "adopt", "split", "setup")
 _DROPPABLE_ACTIONS: Final = {"detail", "query", "wait", "wait-clean"}
 """Actions that are dropped if no device follows them. mdadm drops any such action, and Pacemaker's
@@ -83,7 +83,7 @@ def parse_unchecked(words: Sequence[str]) -> Command | HelpRequest:
     for what in (*_HELP_OPTIONS, "version"):
         if what in parser.options:
             return HelpRequest(what, parser.mode)
-    return parser.command()
+    return parser.build_command()
 
 
 class _Parser:
@@ -103,46 +103,46 @@ class _Parser:
             word = self.words.pop(0)
             if word == "--":
                 while self.words:
-                    self._device(self.words.pop(0))
+                    self._add_device(self.words.pop(0))
             elif word.startswith("--"):
-                self._long(word)
+                self._parse_long_option(word)
             elif word.startswith("-") and len(word) > 1:
-                self._short(word)
+                self._parse_short_options(word)
             else:
-                self._device(word)
+                self._add_device(word)
 
-    def _long(self, word: str) -> None:
+    def _parse_long_option(self, word: str) -> None:
         name, equals, value = word[2:].partition("=")
-        option = _find_long(name)
+        option = _find_long_option(name)
         if option.needs_value and not equals:
             value = self._next_value(f"--{option.name}", option)
         elif equals and not option.metavar:
             raise UsageError(f"--{option.name} takes no value, but '{value}' is given")
-        self._option(option, value, f"--{option.name}")
+        self._apply_option(option, value, f"--{option.name}")
         self.fence_ack_abbreviated |= option.name == "fence-ack" and "fence-".startswith(name)
 
-    def _short(self, word: str) -> None:
+    def _parse_short_options(self, word: str) -> None:
         if word[1:] in OPTIONS or word[1:] in SYNONYMS:
             raise UsageError(f"{word} is not a group of short options; did you mean -{word}?")
         for at, letter in enumerate(word[1:], start=1):
             shown = f"-{letter}"
-            option = by_letter(letter, self.mode)
+            option = option_by_letter(letter, self.mode)
             if option is None:
                 close = _similar_options(word[1:])
                 hint = f"; did you mean --{close[0]}?" if close else ""
                 raise UsageError(f"unknown option {shown} in {word}{hint}")
             if option.needs_value:
                 rest = word[at + 1 :]
-                self._option(option, rest or self._next_value(shown, option), shown)
+                self._apply_option(option, rest or self._next_value(shown, option), shown)
                 return
-            self._option(option, "", shown)
+            self._apply_option(option, "", shown)
 
     def _next_value(self, shown: str, option: Option) -> str:
         if not self.words:
             raise UsageError(f"{shown} needs a value: {shown} {option.metavar}")
         return self.words.pop(0)
 
-    def _option(self, option: Option, value: str, shown: str) -> None:
+    def _apply_option(self, option: Option, value: str, shown: str) -> None:
         if shown in ("-c", "--config") and not self.mode and value.startswith(("-h", "--h")):
             self.options["help-config"] = ""  # mdadm's `-c --help` describes the config file.
             return
@@ -153,11 +153,11 @@ class _Parser:
         if option.name in ("verbose", "quiet"):
             self.verbosity += 1 if option.name == "verbose" else -1
         elif option.kind in _MISC_KINDS and self.mode is Mode.MISC:
-            self._misc_action(option, value)
+            self._set_misc_action(option, value)
         elif option.kind is OptionKind.MEMBER and self.mode is not Mode.INCREMENTAL:
             if option.name == "with" and self.action != "replace":
                 raise UsageError("--with must follow --replace")
-            self._finish_action()
+            self._check_action_has_device()
             self.action = self.pending_action = option.name
         elif option.kind is not OptionKind.MODE:
             self._record_option(option, value)
@@ -182,7 +182,7 @@ class _Parser:
             modes = " and ".join(option.modes)
             raise UsageError(f"option {shown} not valid in {self.mode} mode, only in {modes} mode")
 
-    def _misc_action(self, option: Option, value: str) -> None:
+    def _set_misc_action(self, option: Option, value: str) -> None:
         """Set the action for the devices that follow, replacing a `--query` that has no device."""
         before, pending = self.action, self.pending_action
         if pending == "query" or {pending, option.name} <= _DROPPABLE_ACTIONS:
@@ -210,16 +210,16 @@ class _Parser:
 
     def _record_option(self, option: Option, value: str) -> None:
         old = self.options.get(option.name)
-        if old == value or (old is not None and option.name in _FIRST_WINS):
+        if old == value or (old is not None and option.name in _FIRST_VALUE_WINS):
             return
-        if old is not None and option.metavar and option.name not in _LAST_WINS:
+        if old is not None and option.metavar and option.name not in _LAST_VALUE_WINS:
             text = _REPEAT_ERRORS.get(
                 option.name, f"--{option.name} given twice: {{old}} and {{new}}"
             )
             raise UsageError(text.format(old=old, new=value))
         self.options[option.name] = value
 
-    def _device(self, word: str) -> None:
+    def _add_device(self, word: str) -> None:
         if not word or "\0" in word:
             raise UsageError("a device name cannot be empty")
         if self.mode is None and self.steps:
@@ -240,11 +240,11 @@ class _Parser:
         if not is_array:
             self.pending_action = ""
 
-    def _finish_action(self) -> None:
+    def _check_action_has_device(self) -> None:
         if self.pending_action and self.pending_action not in _DROPPABLE_ACTIONS:
             raise UsageError(f"--{self.pending_action} needs a device after it")
 
-    def command(self) -> Command:
+    def build_command(self) -> Command:
         if self.mode is None and self.steps:  # As in mdadm, a lone device means `--query`.
             self.mode, self.steps = Mode.MISC, [Step("query", self.steps[0].device)]
         if self.mode is None:
@@ -252,10 +252,10 @@ class _Parser:
         if self.mode is Mode.MISC and not self.steps and self.action:
             self.steps = [Step(self.action, "")]
         elif self.mode in (Mode.MANAGE, Mode.GROW, Mode.MISC):
-            self._finish_action()
+            self._check_action_has_device()
         command = Command(self.mode, tuple(self.steps), self.options, self.verbosity)
         command.fence_ack_abbreviated = self.fence_ack_abbreviated
-        scan = self.mode is Mode.ASSEMBLE and command.has("scan")
+        scan = self.mode is Mode.ASSEMBLE and command.has_option("scan")
         if self.mode in _SINGLE_ARRAY_MODES and not scan:
             if not self.steps:
                 raise UsageError("an md device must be given in this mode")
@@ -266,7 +266,7 @@ class _Parser:
         return command
 
 
-def _find_long(name: str) -> Option:
+def _find_long_option(name: str) -> Option:
     """Find an option by name or, like getopt_long, by unique prefix. To keep old scripts working,
     an ambiguous prefix prefers mdadm's options, and then `mdcadm`'s own in order of release."""
     name = SYNONYMS.get(name, name)

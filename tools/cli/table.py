@@ -25,77 +25,77 @@ _CREATE_OR_BUILD: Final = (Mode.CREATE, Mode.BUILD)
 _GEOMETRY_MODES: Final = (*_CREATE_OR_BUILD, Mode.GROW)
 _AUTO_OPTION_MODES: Final = (*_CREATE_OR_BUILD, Mode.ASSEMBLE, Mode.INCREMENTAL)
 
-_SAME_ON_ALL: Final = "every node must read and write each member in the same way"
-_NO_BACKUP: Final = (
+_WHY_NO_WRITE_BEHIND: Final = "every node must read and write each member in the same way"
+_WHY_NO_BACKUP: Final = (
     "only a reshape that moves data needs one, and cluster arrays do not support that"
 )
-_NO_CONTAINER: Final = "cluster arrays use native superblocks, not containers"
-_NO_JOURNAL: Final = "journals are for raid4, raid5 and raid6, which nodes cannot share"
+_WHY_NO_CONTAINER: Final = "cluster arrays use native superblocks, not containers"
+_WHY_NO_JOURNAL: Final = "journals are for raid4, raid5 and raid6, which nodes cannot share"
 
-_mode = partial(Option, kind=OptionKind.MODE)
-_anywhere = partial(Option, kind=OptionKind.ANY)
-_action = partial(Option, kind=OptionKind.ACTION, required_mode=Mode.MISC)
-_default_misc = partial(Option, kind=OptionKind.ACTION, default_mode=Mode.MISC, modes=_MISC)
+_mode_option = partial(Option, kind=OptionKind.MODE)
+_any_mode_option = partial(Option, kind=OptionKind.ANY)
+_misc_action = partial(Option, kind=OptionKind.ACTION, required_mode=Mode.MISC)
+_misc_by_default = partial(Option, kind=OptionKind.ACTION, default_mode=Mode.MISC, modes=_MISC)
 """Makes an action option that selects misc mode only if no mode is set yet."""
 _member_action = partial(Option, kind=OptionKind.MEMBER, default_mode=Mode.MANAGE, modes=_MANAGE)
-_own_action = partial(_action, support=_OWN)
+_own_action = partial(_misc_action, support=_OWN)
 _own_deviceless = partial(_own_action, kind=OptionKind.DEVICELESS)
 _own_on_node = partial(_own_action, kind=OptionKind.NODE)
 _own_modifier = partial(Option, modes=_MISC, support=_OWN)
 
 # fmt: off
-_MODES: Final = (
-    _mode("create", "create a new array", required_mode=Mode.CREATE, letter="C", support=_CLUSTER,
+_MODE_OPTIONS: Final = (
+    _mode_option("create", "create a new array", required_mode=Mode.CREATE, letter="C", support=_CLUSTER,
         note="the array belongs to the cluster. It replaces a stopped array of its name if it "
         "reuses one of that array's members, or if the policy is stop = node (--run, or answer "
         "yes); members of any other array of the cluster need --zero-superblock first. It erases "
         "the signatures that you confirm"),
-    _mode("assemble", "start an existing array", required_mode=Mode.ASSEMBLE, letter="A",
+    _mode_option("assemble", "start an existing array", required_mode=Mode.ASSEMBLE, letter="A",
         support=_CLUSTER,
         note="the array keeps its name in the cluster. If members are listed, the other members "
         "with data are not used (this needs --run, and marks them faulty); spares stay in the "
         "array"),
-    _mode("build", "build an array without superblocks", required_mode=Mode.BUILD, letter="B",
+    _mode_option("build", "build an array without superblocks", required_mode=Mode.BUILD, letter="B",
         support=_REFUSED, note="superblocks are needed to record which members are up to date"),
-    _mode("manage", "change the members of an array (implied)", required_mode=Mode.MANAGE,
+    _mode_option("manage", "change the members of an array (implied)", required_mode=Mode.MANAGE,
         support=_CLUSTER),
-    _mode("grow", "change the number of devices or the component size", required_mode=Mode.GROW,
+    _mode_option("grow", "change the number of devices or the component size", required_mode=Mode.GROW,
         letter="G", support=_CLUSTER),
-    _mode("misc", "report on arrays and devices (implied)", required_mode=Mode.MISC),
-    _mode("monitor", "monitor arrays and send alerts", required_mode=Mode.MONITOR, letter="F",
+    _mode_option("misc", "report on arrays and devices (implied)", required_mode=Mode.MISC),
+    _mode_option("monitor", "monitor arrays and send alerts", required_mode=Mode.MONITOR, letter="F",
         synonyms=("follow",), support=_CLUSTER,
         note="run it on every node; only the monitor on the writer sends alerts"),
-    _mode("incremental", "add a newly detected device to its array", required_mode=Mode.INCREMENTAL,
+    _mode_option("incremental", "add a newly detected device to its array", required_mode=Mode.INCREMENTAL,
         letter="I", support=_REFUSED, note="the daemon finds the members of its arrays by itself"),
-    _mode("auto-detect", "have the kernel start auto-detected arrays",
+    _mode_option("auto-detect", "have the kernel start auto-detected arrays",
         required_mode=Mode.AUTODETECT, support=_REFUSED,
         note="the kernel looks for 0.90 superblocks, which nodes cannot share"),
 )
 
-_REPORTS: Final = (
-    _action("detail", "print details of an array", letter="D", support=_CLUSTER,
+_REPORT_OPTIONS: Final = (
+    _misc_action("detail", "print details of an array", letter="D", support=_CLUSTER,
         note="it also works on a stopped array, with exit code 0 (2 with --test)"),
-    _action("examine", "print the superblock on a member", letter="E", support=_DIFFERS,
+    _misc_action("examine", "print the superblock on a member", letter="E", support=_DIFFERS,
         note="a partition table is not printed; control characters in names are escaped; metadata "
         "other than 1.2 is printed by mdadm, which must be installed"),
-    _action("examine-bitmap", "print the bitmaps on a member", letter="X", support=_DIFFERS,
+    _misc_action("examine-bitmap", "print the bitmaps on a member", letter="X", support=_DIFFERS,
         note="a member of the cluster has a slot for each node, without event counts"),
-    _action("examine-badblocks", "print the bad blocks of a member"),
-    _action("query", "print a one-line summary of an array or member", letter="Q", support=_DIFFERS,
+    _misc_action("examine-badblocks", "print the bad blocks of a member"),
+    _misc_action("query", "print a one-line summary of an array or member", letter="Q", support=_DIFFERS,
         note="an array of the cluster is described as the daemon knows it"),
-    _default_misc("detail-platform", "print the platform's firmware RAID capabilities",
-        support=_REFUSED, note=_NO_CONTAINER),
-    _default_misc("wait", "wait for resync, recovery or check to finish", letter="W",
+    _misc_by_default("detail-platform", "print the platform's firmware RAID capabilities",
+        support=_REFUSED, note=_WHY_NO_CONTAINER),
+    _misc_by_default("wait", "wait for resync, recovery or check to finish", letter="W",
         support=_CLUSTER),
-    _default_misc("wait-clean", "wait until an array is marked clean",
+    _misc_by_default("wait-clean", "wait until an array is marked clean",
         note="it returns at once, as for native metadata: bitmaps track pending writes"),
-    _default_misc("udev-rules", "print udev rules for POLICY lines", "[FILE]", support=_REFUSED,
+    _misc_by_default("udev-rules", "print udev rules for POLICY lines", "[FILE]", support=_REFUSED,
         note="POLICY lines do not apply to cluster members"),
-    _action("dump", "copy superblocks to files in DIRECTORY", "DIRECTORY", support=_REFUSED,
+    _misc_action("dump", "copy superblocks to files in DIRECTORY", "DIRECTORY", support=_REFUSED,
         note="restoring a dump would undo committed changes"),
 )
 
-_CLUSTER_REPORTS: Final = (
+_CLUSTER_REPORT_OPTIONS: Final = (
     _own_deviceless("cluster", "print writer, term, lease, nodes and links"),
     _own_deviceless("mdstat", "print all arrays in the format of /proc/mdstat"),
     _own_action("why", "explain what is blocked, and how to unblock it",
@@ -122,7 +122,7 @@ _CLUSTER_REPORTS: Final = (
     _own_deviceless("check-timing", "print the proof that the timings are safe"),
 )
 
-_CLUSTER_CHANGES: Final = (
+_CLUSTER_CHANGE_OPTIONS: Final = (
     _own_deviceless("reload", "reload this node's configuration",
         note="--force revokes the key of a writer that keeps its role, and may then fence this "
         "node"),
@@ -133,7 +133,7 @@ _CLUSTER_CHANGES: Final = (
         "nodes can still write"),
     _own_action("release", "convert a cluster array back to a plain md array"),
     _own_action("forget", "drop a snapshot, or a stopped array whose disks are lost"),
-    _default_misc("exclusive", "let only one node at a time run an array; also with --create",
+    _misc_by_default("exclusive", "let only one node at a time run an array; also with --create",
         modes=(*_CREATE, *_MISC), support=_OWN,
         note="the array keeps running on this node and stops on all others"),
     _own_action("shared", "undo --exclusive",
@@ -182,7 +182,7 @@ _CLUSTER_CHANGES: Final = (
     _own_on_node("admit", "let NODE vote again after it lost its state", "NODE"),
 )
 
-_SETUP: Final = (
+_SETUP_OPTIONS: Final = (
     _own_action("setup", "configure and start a cluster on the listed hosts, over ssh",
         note="a host is [USER@]HOST[,OPTION...], with the options name=, address=, site=, "
         "preferred, priority=, spectator and fence.KEY=. It shows its plan first, and can be "
@@ -200,36 +200,36 @@ _SETUP: Final = (
     _own_modifier("yes", "carry out a set-up plan without asking", default_mode=Mode.MISC),
 )
 
-_CHANGES: Final = (
-    _default_misc("stop", "stop an array; see --local", letter="S", modes=(*_MISC, *_MANAGE),
+_ARRAY_CHANGE_OPTIONS: Final = (
+    _misc_by_default("stop", "stop an array; see --local", letter="S", modes=(*_MISC, *_MANAGE),
         support=_CLUSTER, note="with --scan it stops all arrays of the cluster"),
-    _anywhere("local", "stop or assemble on this node only", support=_OWN),
-    _anywhere("all-nodes",
+    _any_mode_option("local", "stop or assemble on this node only", support=_OWN),
+    _any_mode_option("all-nodes",
         "stop or assemble on all nodes (the default unless the policy says node)", support=_OWN),
-    _default_misc("run", "start even if degraded; create without confirmation", letter="R",
+    _misc_by_default("run", "start even if degraded; create without confirmation", letter="R",
         support=_CLUSTER, modes=(*_CREATE_OR_BUILD, *_ASSEMBLE, *_MANAGE, *_MISC, *_INCREMENTAL)),
-    _default_misc("readonly", "make an array read-only", letter="o",
+    _misc_by_default("readonly", "make an array read-only", letter="o",
         modes=(*_CREATE, *_ASSEMBLE, *_MANAGE, *_MISC), support=_CLUSTER,
         note="it is refused while the array is open, and lasts until --readwrite or --stop",
         refused_in={Mode.CREATE: "the initial resync must write; set the array read-only "
         "afterwards"}),
-    _default_misc("readwrite", "make an array writable", letter="w", modes=(*_MANAGE, *_MISC),
+    _misc_by_default("readwrite", "make an array writable", letter="w", modes=(*_MANAGE, *_MISC),
         support=_CLUSTER),
-    _action("action", "start a check or repair; idle cancels it", "WORD", support=_CLUSTER,
+    _misc_action("action", "start a check or repair; idle cancels it", "WORD", support=_CLUSTER,
         note="frozen is refused: use --pause"),
-    _default_misc("zero-superblock", "erase the superblock on a device", support=_CLUSTER,
+    _misc_by_default("zero-superblock", "erase the superblock on a device", support=_CLUSTER,
         note="a member of a running array is refused: --remove it or --stop the array first. "
         "Erasing the last copy of any data destroys the array. A member of another cluster needs "
         "--force"),
-    _default_misc("kill-subarray", "delete array N from a container", "N", support=_REFUSED,
-        note=_NO_CONTAINER),
-    _default_misc("update-subarray", "change array N of a container", "N", support=_REFUSED,
-        note=_NO_CONTAINER),
-    _action("restore", "restore superblocks saved by --dump", "DIRECTORY", support=_REFUSED,
+    _misc_by_default("kill-subarray", "delete array N from a container", "N", support=_REFUSED,
+        note=_WHY_NO_CONTAINER),
+    _misc_by_default("update-subarray", "change array N of a container", "N", support=_REFUSED,
+        note=_WHY_NO_CONTAINER),
+    _misc_action("restore", "restore superblocks saved by --dump", "DIRECTORY", support=_REFUSED,
         note="it would undo committed changes"),
 )
 
-_MEMBERS: Final = (
+_MEMBER_OPTIONS: Final = (
     Option("rebuild-map", "rebuild the map of partially assembled arrays", modes=_INCREMENTAL,
         letter="r", support=_REFUSED, note="the cluster keeps no map: its state is in the daemon"),
     _member_action("fail", "mark the listed devices faulty", modes=(*_MANAGE, *_INCREMENTAL),
@@ -250,7 +250,7 @@ _MEMBERS: Final = (
         "one); only the writes that the member missed are copied"),
     _member_action("replace", "replace the listed devices with spares", support=_CLUSTER),
     _member_action("with", "spares to use for --replace, in the same order", support=_CLUSTER),
-    _member_action("add-journal", "add a journal device", support=_REFUSED, note=_NO_JOURNAL),
+    _member_action("add-journal", "add a journal device", support=_REFUSED, note=_WHY_NO_JOURNAL),
     _member_action("cluster-confirm", "confirm a new device to md-cluster", support=_REFUSED,
         note="each node finds and verifies a new member automatically"),
     Option("write-mostly", "avoid reading from the listed devices", letter="W",
@@ -303,9 +303,9 @@ _GEOMETRY_OPTIONS: Final = (
         note="the default is 64M, and less for arrays under 16G; with --grow it replaces the "
         "present bitmap"),
     Option("write-behind", "limit of outstanding writes to write-mostly members", "[N]",
-        modes=_GEOMETRY_MODES, support=_REFUSED, note=_SAME_ON_ALL),
+        modes=_GEOMETRY_MODES, support=_REFUSED, note=_WHY_NO_WRITE_BEHIND),
     Option("write-journal", "device for a journal", "DEVICE", modes=_CREATE, support=_REFUSED,
-        note=_NO_JOURNAL),
+        note=_WHY_NO_JOURNAL),
     Option("consistency-policy", "resync, bitmap, journal or ppl", "POLICY", letter="k",
         modes=(*_CREATE, *_GROW), support=_DIFFERS,
         note="only bitmap and resync (the same as --bitmap=none) are supported",
@@ -317,13 +317,13 @@ _GEOMETRY_OPTIONS: Final = (
     Option("home-cluster", "name of the cluster", "NAME", modes=(*_CREATE, *_ASSEMBLE),
         support=_DIFFERS, note="it must match the daemon's cluster name"),
     Option("backup-file", "backup file for a reshape", "FILE", modes=(*_GROW, *_ASSEMBLE),
-        support=_IGNORED, note=_NO_BACKUP),
+        support=_IGNORED, note=_WHY_NO_BACKUP),
     Option("invalid-backup", "continue although the backup file is invalid", modes=_ASSEMBLE,
-        support=_IGNORED, note=_NO_BACKUP),
+        support=_IGNORED, note=_WHY_NO_BACKUP),
     Option("continue", "continue an interrupted reshape", modes=_GROW, support=_REFUSED,
         note="a new writer resumes interrupted operations automatically"),
     Option("freeze-reshape", "assemble without continuing a reshape",
-        modes=(*_ASSEMBLE, *_INCREMENTAL), support=_IGNORED, note=_NO_BACKUP),
+        modes=(*_ASSEMBLE, *_INCREMENTAL), support=_IGNORED, note=_WHY_NO_BACKUP),
 )
 
 _SELECTION_OPTIONS: Final = (
@@ -373,7 +373,7 @@ _SELECTION_OPTIONS: Final = (
         note="only 0.90 superblocks have that fault"),
 )
 
-_MONITORING: Final = (
+_MONITOR_OPTIONS: Final = (
     Option("mail", "send alerts to this mail address", "ADDRESS", modes=_MONITOR, letter="m",
         support=_DIFFERS, note="only the writer's node does so, unless --everywhere is given"),
     Option("program", "run this program for each event", "PROGRAM", modes=_MONITOR, letter="p",
@@ -392,47 +392,47 @@ _MONITORING: Final = (
         support=_IGNORED, note="spares never move, and spare-group= has no effect"),
 )
 
-_ANYWHERE: Final = (
-    _anywhere("brief", "ARRAY lines only", letter="b"),
-    _anywhere("export", "KEY=value lines", letter="Y", support=_DIFFERS,
+_ANY_MODE_OPTIONS: Final = (
+    _any_mode_option("brief", "ARRAY lines only", letter="b"),
+    _any_mode_option("export", "KEY=value lines", letter="Y", support=_DIFFERS,
         note="a value that a shell would interpret is put in single quotes"),
-    _anywhere("no-devices", "no devices= in ARRAY lines"),
-    _anywhere("prefer", "preferred kind of device name, such as by-id", "TYPE", support=_IGNORED,
+    _any_mode_option("no-devices", "no devices= in ARRAY lines"),
+    _any_mode_option("prefer", "preferred kind of device name, such as by-id", "TYPE", support=_IGNORED,
         note="devices have the names that the daemon found them by"),
-    _anywhere("homehost", "host prefix for a new array's name", "NAME", support=_DIFFERS,
+    _any_mode_option("homehost", "host prefix for a new array's name", "NAME", support=_DIFFERS,
         note="there is none by default: a cluster array is local to every node"),
-    _anywhere("offroot", "ignored, as in mdadm"),
-    _anywhere("json", "print JSON", support=_OWN),
-    _anywhere("dry-run", "show what a change would do, without making it", support=_OWN,
+    _any_mode_option("offroot", "ignored, as in mdadm"),
+    _any_mode_option("json", "print JSON", support=_OWN),
+    _any_mode_option("dry-run", "show what a change would do, without making it", support=_OWN,
         note="--verbose adds the steps of each node"),
-    _anywhere("verbose", "print more detail", letter="v", support=_DIFFERS,
+    _any_mode_option("verbose", "print more detail", letter="v", support=_DIFFERS,
         note="reports grow as in mdadm; the additional messages are mdcadm's own"),
-    _anywhere("quiet", "omit informational messages", letter="q"),
-    _anywhere("socket", "control socket of the daemon", "PATH", support=_OWN),
-    _anywhere("help", "general help, or help for the preceding mode", letter="h", support=_DIFFERS,
+    _any_mode_option("quiet", "omit informational messages", letter="q"),
+    _any_mode_option("socket", "control socket of the daemon", "PATH", support=_OWN),
+    _any_mode_option("help", "general help, or help for the preceding mode", letter="h", support=_DIFFERS,
         note="it describes mdcadm, on standard output"),
-    _anywhere("help-options", "list all options", support=_DIFFERS,
+    _any_mode_option("help-options", "list all options", support=_DIFFERS,
         note="it lists those of mdcadm, on standard output"),
-    _anywhere("version", "print the version", letter="V", support=_DIFFERS,
+    _any_mode_option("version", "print the version", letter="V", support=_DIFFERS,
         note="it also names the mdadm release that mdcadm follows, on standard output"),
 )
 
 # fmt: on
-GROUPS: Final = {
-    "Modes": _MODES,
-    "Reports": _REPORTS,
-    "Cluster status": _CLUSTER_REPORTS,
-    "Changes": _CHANGES,
-    "Cluster administration": _CLUSTER_CHANGES,
-    "Set-up": _SETUP,
-    "Members": _MEMBERS,
+OPTION_GROUPS: Final = {
+    "Modes": _MODE_OPTIONS,
+    "Reports": _REPORT_OPTIONS,
+    "Cluster status": _CLUSTER_REPORT_OPTIONS,
+    "Changes": _ARRAY_CHANGE_OPTIONS,
+    "Cluster administration": _CLUSTER_CHANGE_OPTIONS,
+    "Set-up": _SETUP_OPTIONS,
+    "Members": _MEMBER_OPTIONS,
     "Array geometry": _GEOMETRY_OPTIONS,
     "Array selection and behaviour": _SELECTION_OPTIONS,
-    "Monitoring": _MONITORING,
-    "Anywhere": _ANYWHERE,
+    "Monitoring": _MONITOR_OPTIONS,
+    "Anywhere": _ANY_MODE_OPTIONS,
 }
 
-OPTIONS: Final = {option.name: option for group in GROUPS.values() for option in group}
+OPTIONS: Final = {option.name: option for group in OPTION_GROUPS.values() for option in group}
 SYNONYMS: Final = {also: option.name for option in OPTIONS.values() for also in option.synonyms}
 
 
@@ -446,11 +446,11 @@ OPTIONS_BY_RELEASE: Final = (
 """The options added by each release. An ambiguous abbreviation selects the oldest option."""
 
 
-def names_of(*kinds: OptionKind) -> tuple[str, ...]:
+def option_names(*kinds: OptionKind) -> tuple[str, ...]:
     return tuple(option.name for option in OPTIONS.values() if option.kind in kinds)
 
 
-def by_letter(letter: str, mode: Mode | None) -> Option | None:
+def option_by_letter(letter: str, mode: Mode | None) -> Option | None:
     """Return the option that the short option `letter` stands for in `mode`, or None if unknown.
     Without a mode, prefer an option that sets a mode or needs none. If no option with this letter
     is valid, return the first, so that the caller can report the wrong mode."""

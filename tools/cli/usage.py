@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from mdcluster.tools.cli.options import Mode, Option, OptionKind
-from mdcluster.tools.cli.table import GROUPS, OPTIONS, by_letter
-from mdcluster.tools.output import NAME
+from mdcluster.tools.cli.table import OPTION_GROUPS, OPTIONS, option_by_letter
+from mdcluster.tools.output import PROGRAM_NAME
 
 _OVERVIEW: Final = """\
 mdcadm manages md arrays shared by a cluster, with mdadm's syntax.
@@ -50,7 +50,7 @@ More: mdcadm --create --help (or another mode), --help-options, mdcadm(8).
 Example:
   mdcadm --create /dev/md/data --level=1 --raid-devices=2 /dev/sdb /dev/sdc
 """
-_MODES: Final = {
+_USAGE_BY_MODE: Final = {
     Mode.CREATE: (
         "--create /dev/md/NAME --level=LEVEL --raid-devices=N [options] devices...",
         """\
@@ -117,9 +117,9 @@ file: the cluster knows them, and finds its members by their superblocks. With -
 
 
 def help_text(mode: Mode | None) -> str:
-    if mode not in _MODES:
+    if mode not in _USAGE_BY_MODE:
         return _OVERVIEW
-    usage, example = _MODES[mode]
+    usage, example = _USAGE_BY_MODE[mode]
     option = OPTIONS[mode]
     text = f"Usage: mdcadm {usage}\n\n{option.help_text[0].upper()}{option.help_text[1:]}.\n"
     if why := option.refusal(mode):
@@ -132,18 +132,18 @@ def help_text(mode: Mode | None) -> str:
 def options_text() -> str:
     return "\n".join(
         f"{title}:\n"
-        + "".join(_option_line(option, None) for option in group if _is_listed(option, None))
-        for title, group in GROUPS.items()
+        + "".join(_option_line(option, None) for option in group if _is_shown_in_help(option, None))
+        for title, group in OPTION_GROUPS.items()
     )
 
 
 def _option_lines(mode: Mode) -> str:
     return "".join(
-        _option_line(option, mode) for option in OPTIONS.values() if _is_listed(option, mode)
+        _option_line(option, mode) for option in OPTIONS.values() if _is_shown_in_help(option, mode)
     )
 
 
-def _is_listed(option: Option, mode: Mode | None) -> bool:
+def _is_shown_in_help(option: Option, mode: Mode | None) -> bool:
     """Return whether the help for `mode` lists the option. None means the help for all modes."""
     if mode is not None and (
         option.kind is OptionKind.MODE or option.required_mode not in (None, mode)
@@ -160,12 +160,12 @@ def version_text() -> str:
         own = f"v{version('mdcluster')}"
     except PackageNotFoundError:
         own = "not installed as a package"
-    return f"{NAME} - {own} (with the command line of mdadm - v4.2)\n"
+    return f"{PROGRAM_NAME} - {own} (with the command line of mdadm - v4.2)\n"
 
 
 def _option_line(option: Option, mode: Mode | None) -> str:
     modes = option.modes if mode is None else (mode,)
-    has_letter = any(by_letter(option.letter, one) is option for one in modes)
+    has_letter = any(option_by_letter(option.letter, one) is option for one in modes)
     short = f"-{option.letter}" if option.letter and has_letter else ""
     long = f"--{option.name}" + (f"={option.metavar}" if option.metavar else "")
     return f"  {long:<24} {short:<3} : {option.help_text}\n"

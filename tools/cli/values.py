@@ -13,7 +13,7 @@ from mdcluster.errors import MdclusterError
 USAGE_EXIT: Final = 2
 
 NAME_MAX: Final = 32
-_UNITS: Final = {"": 2, "K": 2, "M": 2 << 10, "G": 2 << 20, "T": 2 << 30, "s": 1}
+_SECTORS_PER_UNIT: Final = {"": 2, "K": 2, "M": 2 << 10, "G": 2 << 20, "T": 2 << 30, "s": 1}
 _SIZE: Final = re.compile(r"([0-9]{1,18})([KMGTs]?)")
 _UUID: Final = re.compile(r"(?:[0-9a-fA-F][:. -]?){31}[0-9a-fA-F]")
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]*")
@@ -22,9 +22,9 @@ _UNSUPPORTED_LEVELS: Final = (
     *("linear", "raid0", "0", "stripe", "raid4", "4", "raid5", "5", "raid6", "6"),
     *("multipath", "mp", "faulty", "container"),
 )
-_ACTIONS: Final = ("check", "repair", "idle")
-_UNSUPPORTED_ACTIONS: Final = ("frozen", "resync", "recover")
-_METADATA: Final = ("1.2", "1", "default")
+_SYNC_ACTIONS: Final = ("check", "repair", "idle")
+_UNSUPPORTED_SYNC_ACTIONS: Final = ("frozen", "resync", "recover")
+_SUPPORTED_METADATA: Final = ("1.2", "1", "default")
 _UNSUPPORTED_METADATA: Final = ("0", "0.90", "1.0", "1.1", "ddf", "imsm")
 
 
@@ -40,7 +40,7 @@ def parse_size(text: str) -> int | None:
     match = _SIZE.fullmatch(text)
     if match is None or int(match[1]) == 0:
         return None
-    sectors = int(match[1]) * _UNITS[match[2]]
+    sectors = int(match[1]) * _SECTORS_PER_UNIT[match[2]]
     return sectors if sectors < 1 << 55 else None  # The size in bytes must fit in 64 bits.
 
 
@@ -103,7 +103,7 @@ def raid10_layout(text: str) -> int:
     return 0x100 + int(match[2])
 
 
-def count(text: str, what: str, least: int, digits_max: int = 4) -> int:
+def parse_count(text: str, what: str, least: int, digits_max: int = 4) -> int:
     if not re.fullmatch(r"[0-9]+", text) or len(text) > digits_max or int(text) < least:
         raise UsageError(f"invalid number of {what}: {text}")
     return int(text)
@@ -122,7 +122,7 @@ def is_member_id(text: str) -> bool:
     return _UUID.fullmatch(text) is not None or re.fullmatch(r"[0-9]{1,4}", text) is not None
 
 
-def absolute(path: str) -> str:
+def absolute_path(path: str) -> str:
     """Make a relative path absolute. Resolve symlinks, except in the last component."""
     if path.startswith("/"):
         return path
@@ -135,19 +135,19 @@ def absolute(path: str) -> str:
         ) from None
 
 
-def metadata(text: str) -> str:
-    if text in _METADATA:
+def parse_metadata_version(text: str) -> str:
+    if text in _SUPPORTED_METADATA:
         return "1.2"
     if text in _UNSUPPORTED_METADATA:
         raise UsageError(f"metadata {text} cannot be shared by nodes: use 1.2")
     raise UsageError(f"unrecognised metadata identifier: {text}; expected 1.2")
 
 
-def action(text: str) -> str:
-    if text in _ACTIONS:
+def parse_sync_action(text: str) -> str:
+    if text in _SYNC_ACTIONS:
         return text
-    hint = "the writer does that automatically; " if text in _UNSUPPORTED_ACTIONS else ""
-    raise UsageError(f"invalid action {text}: {hint}expected {', '.join(_ACTIONS)}")
+    hint = "the writer does that automatically; " if text in _UNSUPPORTED_SYNC_ACTIONS else ""
+    raise UsageError(f"invalid action {text}: {hint}expected {', '.join(_SYNC_ACTIONS)}")
 
 
 def bitmap(text: str) -> str:
@@ -163,7 +163,7 @@ def bitmap(text: str) -> str:
 
 NO_HOMEHOST_VALUES: Final = ("any", "<none>", "<ignore>", "")
 NODES_MAX: Final = 32
-"""The most nodes that an array has room for. This equals `metadata.layout.MAX_NODES`."""
+"""The most nodes that an array has room for. This equals `parse_metadata_version.layout.MAX_NODES`."""
 
 
 def superblock_name(name: str, homehost: str | None, array: str) -> str:
@@ -181,7 +181,7 @@ def without_host(text: str) -> str:
     return text.rpartition(":")[2]
 
 
-def nodes(text: str) -> int:
+def parse_node_count(text: str) -> int:
     if not re.fullmatch(r"[0-9]{1,9}", text) or int(text) < 2:
         raise UsageError(f"clustered array needs two nodes at least: {text}")
     if int(text) > NODES_MAX:
@@ -198,7 +198,7 @@ def data_offset(text: str) -> int:
     return sectors
 
 
-def consistency_policy(text: str) -> None:
+def check_consistency_policy(text: str) -> None:
     if text in ("journal", "ppl"):
         raise UsageError(f"consistency policy {text} cannot be shared by nodes: use bitmap")
     if text not in ("bitmap", "resync"):

@@ -18,7 +18,10 @@ def change_activation(runner: ChangeRunner, step: Step) -> None:
 
 
 def sync_action(runner: ChangeRunner, step: Step) -> None:
-    word, device = values.action(runner.command.options["action"]), array_path(step.device)
+    word, device = (
+        values.parse_sync_action(runner.command.options["action"]),
+        array_path(step.device),
+    )
     reply = runner.send_step(step, action=SyncActionName(word))
     plan = f"{'cancel the check or repair of' if word == 'idle' else word} {device}"
     runner.report_step(step, reply, f"{word} of {device}", plan)
@@ -28,7 +31,7 @@ def split(runner: ChangeRunner) -> None:
     command = runner.command
     array, name = map(values.array_name, (command.devices[0], command.options["name"]))
     member = "".join(command.daemon_paths[1:])
-    args = SplitArgs(new_proposal_id(), array, name, member, command.has("force"))
+    args = SplitArgs(new_proposal_id(), array, name, member, command.has_option("force"))
     with runner.reporting_refusals(array=array):
         reply = runner.send(Verb.SPLIT, args)
         text = f"split snapshot {name} off {array_path(array)}"
@@ -47,11 +50,13 @@ def split(runner: ChangeRunner) -> None:
 def resolve_fork(runner: ChangeRunner, step: Step) -> None:
     """Keep one half of a split-brain mirror. The first try omits `force`, to learn what is lost."""
     keep, loss = runner.command.options["keep"], ""
-    path = values.absolute(keep)
+    path = values.absolute_path(keep)
     try:
         reply = runner.send_step(step, keep=path)
     except RefusedError as error:
-        if error.code != Code.NEEDS_FORCE or not (runner.command.has("force") or runner.dry_run):
+        if error.code != Code.NEEDS_FORCE or not (
+            runner.command.has_option("force") or runner.dry_run
+        ):
             raise
         runner.output.info(loss := error.refusal.cause)
         reply = runner.send_step(step, keep=path, force=True)
@@ -65,7 +70,7 @@ def forget(runner: ChangeRunner, step: Step) -> None:
     try:
         request(runner, step)
     except RefusedError as error:  # Older daemons reject `force`, so it is sent only if needed.
-        if error.code != Code.NEEDS_FORCE or not runner.command.has("force"):
+        if error.code != Code.NEEDS_FORCE or not runner.command.has_option("force"):
             raise
         request(runner, step, force=True)
 

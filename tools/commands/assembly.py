@@ -29,12 +29,12 @@ from mdcluster.tools.output import Output, array_path
 
 def assemble(runner: ChangeRunner) -> None:
     runner.check_home_cluster()
-    if not runner.command.has("scan"):
+    if not runner.command.has_option("scan"):
         _check_name_matches_device(runner)
     selector = AssemblySelector(runner.command, runner.client, runner.output)
     for name in selector.arrays_to_start():
         with runner.reporting_refusals(array=name):
-            _start(runner, *selector.resolve(name))
+            _start(runner, *selector.resolve_array(name))
 
 
 def start_degraded(runner: ChangeRunner, step: Step) -> None:
@@ -47,12 +47,12 @@ def _start(runner: ChangeRunner, array: str, devices: tuple[str, ...], run: bool
         new_proposal_id(),
         array,
         devices,
-        values.uuid(command.options["uuid"]) if command.has("uuid") else None,
-        command.has("force"),
-        run or command.has("run"),
-        command.has("readonly") and command.mode is Mode.ASSEMBLE,
+        values.uuid(command.options["uuid"]) if command.has_option("uuid") else None,
+        command.has_option("force"),
+        run or command.has_option("run"),
+        command.has_option("readonly") and command.mode is Mode.ASSEMBLE,
         scope=scope_of(command),
-        run_after_wait=command.has("run-after-wait"),
+        run_after_wait=command.has_option("run-after-wait"),
     )
     reply = runner.send(Verb.ASSEMBLE, args)
     text = f"{array_path(array)} started" if runner.dry_run else started_text(array, reply)
@@ -60,7 +60,7 @@ def _start(runner: ChangeRunner, array: str, devices: tuple[str, ...], run: bool
 
 
 def stop(runner: ChangeRunner, step: Step) -> None:
-    target = array_path(step.device) + " on this node" * runner.command.has("local")
+    target = array_path(step.device) + " on this node" * runner.command.has_option("local")
     reply = runner.send_step(step, scope=scope_of(runner.command))
     runner.report_step(step, reply, f"stopped {target}", f"stop {target}")
 
@@ -82,8 +82,8 @@ class AssemblySelector:
         self._command = command
         self._client = client
         self._output = output
-        self._config = command.options.get("config")
-        self._config_is_binding = self._config not in (None, *mdadmconf.CONFIG_KEYWORDS)
+        self._config_path = command.options.get("config")
+        self._config_limits_selection = self._config_path not in (None, *mdadmconf.CONFIG_KEYWORDS)
 
     @cached_property
     def _array_list(self) -> ArrayList:
@@ -94,13 +94,13 @@ class AssemblySelector:
         return self._array_list.arrays
 
     @cached_property
-    def _array_lines(self) -> list[ArrayLine]:
-        return mdadmconf.read_arrays(self._config)
+    def _config_array_lines(self) -> list[ArrayLine]:
+        return mdadmconf.read_arrays(self._config_path)
 
     def arrays_to_start(self) -> list[str]:
         """Return the arrays to start. A bare `--scan` selects all stopped, non-exclusive arrays."""
         command, given = self._command, self._command.options
-        if not command.has("scan"):
+        if not command.has_option("scan"):
             return [command.array]
         if command.steps:
             return list(command.devices)
@@ -109,33 +109,37 @@ class AssemblySelector:
         if "name" in given:
             return [values.without_host(given["name"])]
         found, none = self._arrays, "No arrays found in the cluster"
-        if self._config_is_binding:
-            found = [a for a in found if any(_line_matches(line, a) for line in self._array_lines)]
-            none = f"No arrays of the cluster found in config file {self._config}"
+        if self._config_limits_selection:
+            found = [
+                a for a in found if any(_line_matches(line, a) for line in self._config_array_lines)
+            ]
+            none = f"No arrays of the cluster found in config file {self._config_path}"
         if not found:
             raise values.UsageError(none, 1)
         found = [array for array in found if not array.exclusive]
         local = (scope_of(command) or self._array_list.default_scope) == Scope.NODE
         return [a.name for a in found if not a.active or (local and a.stopped_here)]
 
-    def resolve(self, name: str) -> tuple[str, tuple[str, ...]]:
+    def resolve_array(self, name: str) -> tuple[str, tuple[str, ...]]:
         """Return the array's name in the cluster and the allowed member paths (empty means any)."""
         command = self._command
         if command.array and command.steps:
             return name, command.daemon_paths
-        if (command.array or command.steps) and not (command.has("uuid") or command.has("name")):
+        if (command.array or command.steps) and not (
+            command.has_option("uuid") or command.has_option("name")
+        ):
             return self._resolve_by_device(name)
-        for array in self._arrays if self._config_is_binding else ():
+        for array in self._arrays if self._config_limits_selection else ():
             if name in (array.name, array.uuid, values.without_host(array.set_name)):
-                lines = (line for line in self._array_lines if _line_matches(line, array))
+                lines = (line for line in self._config_array_lines if _line_matches(line, array))
                 return name, self._allowed_members(array, next(lines, None))
         return name, ()
 
     def _resolve_by_device(self, name: str) -> tuple[str, tuple[str, ...]]:
-        device, file = array_path(name), self._config or "mdadm.conf"
-        line = next((line for line in self._array_lines if line.matches_device(name)), None)
+        device, file = array_path(name), self._config_path or "mdadm.conf"
+        line = next((line for line in self._config_array_lines if line.matches_device(name)), None)
         if line is None:
-            if self._config_is_binding:
+            if self._config_limits_selection:
                 self._output.info(
                     f"warning: {device} not identified in config file {file}; ignoring the file "
                     "and using the cluster's record of the array; add an ARRAY line"
@@ -143,7 +147,7 @@ class AssemblySelector:
             return name, ()
         found = [array for array in self._arrays if _line_matches(line, array)]
         if len(found) != 1:
-            raise _refused(
+            raise _assemble_refusal(
                 f"the ARRAY line for {device} in {file} matches {len(found) or 'no'} arrays of the "
                 "cluster; compare it with mdcadm --examine --scan"
             )
@@ -151,33 +155,37 @@ class AssemblySelector:
         if array.name != name:
             text = f"{line.device} in {file} is {array_path(array.name)} in the cluster"
             if any(other.name == name for other in self._arrays):
-                raise _refused(f"{text}, and {device} is another array; correct the ARRAY line")
+                raise _assemble_refusal(
+                    f"{text}, and {device} is another array; correct the ARRAY line"
+                )
             self._output.error(f"{text}; use that name from here on")
         return array.name, self._allowed_members(array, line)
 
     def _allowed_members(self, array: ArraySummary, line: ArrayLine | None) -> tuple[str, ...]:
         limits = [line.devices] if line and line.devices else []
-        words = mdadmconf.device_patterns(self._config) if self._config_is_binding else []
+        words = (
+            mdadmconf.device_patterns(self._config_path) if self._config_limits_selection else []
+        )
         if words and "partitions" not in words:
             limits.append(tuple(words))
         if not limits:
             return ()
         paths = set.intersection(*(_members_matching(patterns, array) for patterns in limits))
         if not paths:
-            raise _refused(
+            raise _assemble_refusal(
                 f"no member of {array_path(array.name)} is among the devices that "
-                f"{self._config or 'mdadm.conf'} allows; check DEVICE and devices="
+                f"{self._config_path or 'mdadm.conf'} allows; check DEVICE and devices="
             )
         return tuple(sorted(paths))
 
 
 def scope_of(command: Command) -> Scope | None:
-    if command.has("local"):
+    if command.has_option("local"):
         return Scope.NODE
-    return Scope.CLUSTER if command.has("all-nodes") else None
+    return Scope.CLUSTER if command.has_option("all-nodes") else None
 
 
-def _refused(text: str) -> RefusedError:
+def _assemble_refusal(text: str) -> RefusedError:
     return RefusedError(Verb.ASSEMBLE, text)
 
 

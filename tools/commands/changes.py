@@ -33,7 +33,7 @@ class ChangeRunner:
         self.command = command
         self.client = client
         self.output = output
-        self.dry_run = command.has("dry-run")
+        self.dry_run = command.has_option("dry-run")
         self.results: list[dict[str, object]] = []
         self.exit_code = 0
         self._last_wait_text = ""
@@ -45,17 +45,17 @@ class ChangeRunner:
             with self.reporting_refusals(array=self.command.array):
                 self._run_action(self.command.action)
         finally:
-            if self.command.has("json"):
+            if self.command.has_option("json"):
                 self.output.print_json({"results": self.results})
         return self.exit_code
 
     def _run_action(self, name: str) -> None:
         if ACTIONS[name].call_style is CallStyle.RUNNER:
-            ACTIONS[name].load()(self)
+            ACTIONS[name].load_function()(self)
             return
         for step in self._steps():
-            with self.reporting_refusals(**_subject_fields(step) if step.device else {}):
-                ACTIONS[step.action].load()(self, step)
+            with self.reporting_refusals(**_operand_fields(step) if step.device else {}):
+                ACTIONS[step.action].load_function()(self, step)
 
     def _steps(self) -> Iterator[Step]:
         """Yield each (action, device) pair, expanding an omitted array to all arrays."""
@@ -70,7 +70,7 @@ class ChangeRunner:
     def send_step(self, step: Step, **fields: object) -> Reply:
         """Send the daemon the request for `step.action`, with `fields` as further arguments."""
         action = ACTIONS[step.action]
-        fields |= {flag.replace("-", "_"): self.command.has(flag) for flag in action.flags}
+        fields |= {flag.replace("-", "_"): self.command.has_option(flag) for flag in action.flags}
         if action.subject:
             fields[action.subject] = step.daemon_path if action.subject == "device" else step.device
         make_args: Callable[..., Args] = ARGS[Verb(action.verb)]
@@ -81,7 +81,7 @@ class ChangeRunner:
 
     def report_step(self, step: Step, reply: Reply, text: str, *actions: str) -> None:
         self.report_done(
-            Verb(ACTIONS[step.action].verb), reply, text, *actions, **_subject_fields(step)
+            Verb(ACTIONS[step.action].verb), reply, text, *actions, **_operand_fields(step)
         )
 
     def report_done(
@@ -96,7 +96,7 @@ class ChangeRunner:
             from mdcluster.tools.render import dry_run  # noqa: PLC0415
 
             result |= {"state": "planned", "plan": reply.data}
-            if self.command.has("json"):
+            if self.command.has_option("json"):
                 return
             actions = actions or (dry_run.describe_request(verb, **subject),)
             self.output.print(dry_run.summary(reply.data, actions))
@@ -108,7 +108,7 @@ class ChangeRunner:
         if reply.text not in text and (may_warn or self.command.verbosity > 0):
             self.output.info(reply.text)
         if verb in (Verb.CREATE, Verb.ASSEMBLE, Verb.ADOPT) and reply.data is not None:
-            started = _parse_started(reply, verb)
+            started = _parse_start_result(reply, verb)
             if started.pending:
                 result["pending"], nodes = started.pending, ", ".join(started.pending)
                 device = array_path(started.name)
@@ -154,7 +154,7 @@ def done_text(step: Step) -> str:
     return ACTIONS[step.action].done_text.format(array=array_path(step.device), name=step.device)
 
 
-def _subject_fields(step: Step) -> dict[str, str]:
+def _operand_fields(step: Step) -> dict[str, str]:
     kind = ACTIONS[step.action].subject
     return {kind: step.device} if kind else {}
 
@@ -170,7 +170,7 @@ def started_text(array: str, reply: Reply) -> str:
     """Format mdadm's message "/dev/md/x has been started with 2 drives." (Assemble.c)."""
     if reply.data is None:
         return f"{array_path(array)} has been started."
-    result = _parse_started(reply, Verb.ASSEMBLE)
+    result = _parse_start_result(reply, Verb.ASSEMBLE)
     text = (
         f"{array_path(result.name)} has been started with {_plural(result.active_disks, 'drive')}"
     )
@@ -183,7 +183,7 @@ def started_text(array: str, reply: Reply) -> str:
     return text + "."
 
 
-def _parse_started(reply: Reply, verb: Verb) -> StartResult:
+def _parse_start_result(reply: Reply, verb: Verb) -> StartResult:
     from mdcluster.control.arrays import StartResult  # noqa: PLC0415
 
     return from_json(StartResult, reply.data, f"answer to {verb}", strict=False)

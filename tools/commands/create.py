@@ -16,7 +16,7 @@ def create(runner: ChangeRunner) -> None:
     try:
         reply = runner.send(Verb.CREATE, args)
     except RefusedError as error:
-        cannot_ask = args.force or args.run or runner.dry_run or runner.command.has("json")
+        cannot_ask = args.force or args.run or runner.dry_run or runner.command.has_option("json")
         if cannot_ask or error.code != Code.NEEDS_CONFIRMATION:
             raise
         _confirm(runner, error.refusal)
@@ -41,20 +41,20 @@ def create_args(command: Command) -> CreateArgs:
         proposal=new_proposal_id(),
         name=command.array,
         level=level,
-        raid_disks=values.count(given["raid-devices"], "raid devices", 1),
+        raid_disks=values.parse_count(given["raid-devices"], "raid devices", 1),
         devices=command.daemon_paths,
-        spare_disks=values.count(given.get("spare-devices", "0"), "spare-devices", 0),
+        spare_disks=values.parse_count(given.get("spare-devices", "0"), "spare-devices", 0),
         layout=layout,
         chunk_sectors=values.chunk_sectors(given["chunk"]) if "chunk" in given else None,
         size_sectors=values.device_sectors(given["size"]) if "size" in given else None,
         bitmap=values.bitmap_kind(given),
         bitmap_chunk_sectors=values.bitmap_chunk_sectors(bitmap_chunk) if bitmap_chunk else None,
         uuid=values.uuid(given["uuid"]) if "uuid" in given else None,
-        assume_clean=command.has("assume-clean"),
-        exclusive=command.has("exclusive"),
+        assume_clean=command.has_option("assume-clean"),
+        exclusive=command.has_option("exclusive"),
         write_mostly=tuple(step.daemon_path for step in command.steps if step.write_mostly),
-        force=command.has("force"),
-        run=command.has("run"),
+        force=command.has_option("force"),
+        run=command.has_option("run"),
         data_offset_sectors=(
             values.data_offset(given["data-offset"]) if "data-offset" in given else None
         ),
@@ -67,7 +67,7 @@ def create_args(command: Command) -> CreateArgs:
 def adopt(runner: ChangeRunner) -> None:
     command = runner.command
     name, devices = command.options.get("name"), " ".join(command.devices)
-    args = AdoptArgs(new_proposal_id(), command.daemon_paths, name, command.has("force"))
+    args = AdoptArgs(new_proposal_id(), command.daemon_paths, name, command.has_option("force"))
     with runner.reporting_refusals(devices=devices):
         reply = runner.send(Verb.ADOPT, args)
         text = "adopted." if reply.data is None or runner.dry_run else started_text("", reply)

@@ -24,7 +24,7 @@ from mdcluster.core.model.reasons import Code
 from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.output import Output, one_line
-from mdcluster.tools.render.health import describe
+from mdcluster.tools.render.health import describe_wait
 
 SKEW_MAX_MS = 5000
 
@@ -48,7 +48,7 @@ def run(command: Command, client: Client, output: Output) -> int:
     if output.is_terminal:
         output.info("examining all nodes")
     found = diagnose(client)
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json(found)
     else:
         output.print(diagnosis_text(found))
@@ -65,14 +65,16 @@ def diagnosis_text(found: Diagnosis) -> str:
 
 
 def diagnose(client: Client) -> Diagnosis:
-    results = examine_all(client.path, queries.status(client).nodes)
+    results = collect_checkups(client.path, queries.status(client).nodes)
     for result in results.values():
         if isinstance(result, RefusedError) and result.code == Code.PERMISSION_DENIED:
             raise result
-    return compare(queries.status(client), results)
+    return diagnose_checkups(queries.status(client), results)
 
 
-def examine_all(socket: str, nodes: Iterable[NodeInfo]) -> dict[str, NodeCheckup | ControlError]:
+def collect_checkups(
+    socket: str, nodes: Iterable[NodeInfo]
+) -> dict[str, NodeCheckup | ControlError]:
     """Request a self-check, in parallel, from every node that answers heartbeats."""
 
     def examine(name: str) -> NodeCheckup | ControlError:
@@ -88,10 +90,16 @@ def examine_all(socket: str, nodes: Iterable[NodeInfo]) -> dict[str, NodeCheckup
         return dict(zip(names, pool.map(examine, names), strict=True))
 
 
-def compare(status: ClusterStatus, results: Mapping[str, NodeCheckup | ControlError]) -> Diagnosis:
+def diagnose_checkups(
+    status: ClusterStatus, results: Mapping[str, NodeCheckup | ControlError]
+) -> Diagnosis:
     examined = {name: one for name, one in results.items() if isinstance(one, NodeCheckup)}
     checkups = {name: one.checkup for name, one in examined.items()}
-    found = [*_unexamined(status, results), *_health_findings(status), *_merge_findings(checkups)]
+    found = [
+        *_unexamined_node_findings(status, results),
+        *_health_findings(status),
+        *_merge_findings(checkups),
+    ]
     found += [
         *_different_settings(checkups),
         *_missing_path_findings(checkups),
@@ -102,7 +110,9 @@ def compare(status: ClusterStatus, results: Mapping[str, NodeCheckup | ControlEr
     return Diagnosis(summarize_findings(findings), tuple(examined), findings)
 
 
-def _unexamined(status: ClusterStatus, results: Mapping[str, object]) -> Iterator[Finding]:
+def _unexamined_node_findings(
+    status: ClusterStatus, results: Mapping[str, object]
+) -> Iterator[Finding]:
     for node in status.nodes:
         result = results.get(node.name, "it does not answer; start its daemon, or see --cluster")
         if isinstance(result, NodeCheckup):
@@ -116,8 +126,8 @@ def _unexamined(status: ClusterStatus, results: Mapping[str, object]) -> Iterato
 
 def _health_findings(status: ClusterStatus) -> list[Finding]:
     silent = {node.name for node in status.nodes if not node.alive or node.suspect}
-    texts = (describe(wait) for wait in status.problems if wait.subject not in silent)
-    slow = (describe(wait) for wait in status.waiting if wait.cause == "slow")
+    texts = (describe_wait(wait) for wait in status.problems if wait.subject not in silent)
+    slow = (describe_wait(wait) for wait in status.waiting if wait.cause == "slow")
     rate = errors if status.health is Health.BLOCKED else warnings
     return [*rate(Topic.HEALTH, *texts), *warnings(Topic.PATHS, *slow)]
 

@@ -16,10 +16,10 @@ from mdcluster.fence.agent_metadata import AgentMetadata
 from mdcluster.fence.power import query_power_state
 from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command
-from mdcluster.tools.commands.doctor import NodeCheckup, examine_all
+from mdcluster.tools.commands.doctor import NodeCheckup, collect_checkups
 from mdcluster.tools.output import Output
 
-_SKIP_DAEMON_CODES = (Code.PERMISSION_DENIED, Code.NEEDS_UPGRADE, Code.BAD_REQUEST, Code.FAILED)
+_TOLERATED_ERROR_CODES = (Code.PERMISSION_DENIED, Code.NEEDS_UPGRADE, Code.BAD_REQUEST, Code.FAILED)
 
 
 class PowerTestResult(NamedTuple):
@@ -30,7 +30,7 @@ class PowerTestResult(NamedTuple):
 
 def run(command: Command, client: Client, output: Output) -> int:
     path = command.options.get("config", str(SETTINGS_FILE))
-    agent = load_settings(path, required=command.has("config")).fence.agent
+    agent = load_settings(path, required=command.has_option("config")).fence.agent
     if agent is None:
         raise MdclusterError(f"{path} has no [fence.agent]; mdcadm --doctor tests the rest")
     fence = AgentFence(agent, 0, read_agent_metadata=True)
@@ -38,29 +38,29 @@ def run(command: Command, client: Client, output: Output) -> int:
         raise MdclusterError(refusal)
     nodes = queries.status(client).nodes
     voters = [node for node in nodes if node.role is not NodeRole.SPECTATOR]
-    daemons = {} if command.has("config") else examine_all(client.path, voters)
+    daemons = {} if command.has_option("config") else collect_checkups(client.path, voters)
     for name, found in daemons.items():
         if not isinstance(found, NodeCheckup):
             output.error(f"the daemon on {name} was not tested: {found}")
     # A daemon that is too old, or denies this user, is skipped and does not fail the command.
     failed = any(
-        isinstance(found, ControlError) and found.refusal.code not in _SKIP_DAEMON_CODES
+        isinstance(found, ControlError) and found.refusal.code not in _TOLERATED_ERROR_CODES
         for found in daemons.values()
     )
     results = []
     for node in voters:
         result = _test_node(agent, fence, node)
-        problem = result.problem or next(daemon_problems(node.name, daemons), "")
+        problem = result.problem or next(why_peers_cannot_fence(node.name, daemons), "")
         results.append(result._replace(problem=problem))
-        if not command.has("json"):
+        if not command.has_option("json"):
             verdict = f"FAILED: {problem}" if problem else "ok"
             output.print(f"{result.node}: power {result.power}: {verdict}\n")
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json({"results": results})
     return int(failed or any(result.problem for result in results))
 
 
-def daemon_problems(node: str, daemons: Mapping[str, object]) -> Iterator[str]:
+def why_peers_cannot_fence(node: str, daemons: Mapping[str, object]) -> Iterator[str]:
     """Yield the reasons why other nodes' daemons, with their own settings, cannot fence `node`."""
     for name, found in daemons.items():
         if name != node and isinstance(found, NodeCheckup):

@@ -12,7 +12,7 @@ from mdcluster.tools.output import array_path
 
 def grow(runner: ChangeRunner) -> None:
     _check_level(runner)
-    if runner.command.has("bitmap") or runner.command.has("bitmap-chunk"):
+    if runner.command.has_option("bitmap") or runner.command.has_option("bitmap-chunk"):
         _set_bitmap(runner, runner.command.options)
         return
     args = grow_args(runner.command)
@@ -37,7 +37,11 @@ def grow(runner: ChangeRunner) -> None:
 def grow_args(command: Command) -> GrowArgs:
     given = command.options
     size = values.device_sectors(given["size"]) if "size" in given else None
-    disks = values.count(given["raid-devices"], "raid devices", 1) if "size" not in given else None
+    disks = (
+        values.parse_count(given["raid-devices"], "raid devices", 1)
+        if "size" not in given
+        else None
+    )
     return GrowArgs(
         proposal=new_proposal_id(),
         array=command.array,
@@ -45,7 +49,7 @@ def grow_args(command: Command) -> GrowArgs:
         size_sectors=size,
         size_max="size" in given and size is None,
         devices=command.daemon_paths,
-        force=command.has("force"),
+        force=command.has_option("force"),
     )
 
 

@@ -8,7 +8,7 @@ from mdcluster.control.protocol import Reply, ReplyState
 from mdcluster.control.verbs import ManageArgs, ManageResult, MemberStep, Verb
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.tools.cli import values
-from mdcluster.tools.cli.actions import ACTIONS, BY_VERB
+from mdcluster.tools.cli.actions import ACTIONS, ACTIONS_BY_VERB
 from mdcluster.tools.cli.command import Command, Step
 from mdcluster.tools.commands.changes import ChangeRunner, new_proposal_id
 from mdcluster.tools.output import array_path
@@ -18,11 +18,11 @@ def manage(runner: ChangeRunner) -> None:
     command = runner.command
     if command.steps:
         _change_members(runner, command.array)
-        if command.has("test") and not runner.results:
+        if command.has_option("test") and not runner.results:
             runner.exit_code = 2
             return
-    for action in filter(command.has, ("run", "readonly", "readwrite", "stop")):
-        ACTIONS[action].load()(runner, Step(action, command.array))
+    for action in filter(command.has_option, ("run", "readonly", "readwrite", "stop")):
+        ACTIONS[action].load_function()(runner, Step(action, command.array))
 
 
 def manage_args(command: Command) -> ManageArgs:
@@ -37,9 +37,11 @@ def manage_args(command: Command) -> ManageArgs:
     added = [step for step in command.steps if step.action in ("add", "add-spare", "re-add")]
     flagged = tuple(step.daemon_path for step in added if step.write_mostly)
     cleared = tuple(step.daemon_path for step in added if step.write_mostly is False)
-    if command.has("write-mostly") and not (flagged and all(x.startswith("/") for x in flagged)):
+    if command.has_option("write-mostly") and not (
+        flagged and all(x.startswith("/") for x in flagged)
+    ):
         raise values.UsageError("--write-mostly must precede the paths of devices to add or re-add")
-    force = command.has("force")
+    force = command.has_option("force")
     return ManageArgs(new_proposal_id(), command.array, tuple(steps), force, flagged, cleared)
 
 
@@ -51,7 +53,7 @@ def _change_members(runner: ChangeRunner, array: str) -> None:
         return {step.daemon_path: step.device for step in runner.command.steps}.get(path, path)
 
     def message(step: MemberStep) -> str:
-        template = BY_VERB[step.verb].done_text
+        template = ACTIONS_BY_VERB[step.verb].done_text
         text = template.format(device=as_typed(step.device), array=array_path(array))
         return f"{text} by {as_typed(step.by)}" if step.by else text
 
@@ -79,7 +81,9 @@ def _change_members(runner: ChangeRunner, array: str) -> None:
 
         text = "; ".join(message(step) for step in args.steps)
         actions = (
-            dry_run.member_action(step.verb, as_typed(step.device), as_typed(step.by or ""))
+            dry_run.describe_member_action(
+                step.verb, as_typed(step.device), as_typed(step.by or "")
+            )
             for step in args.steps
         )
         runner.report_done(Verb.MANAGE, reply, text, *actions, array=array)
@@ -89,7 +93,7 @@ def _change_members(runner: ChangeRunner, array: str) -> None:
 
 def _confirm_add(runner: ChangeRunner, args: ManageArgs, refusal: Reason) -> bool:
     only_adds = all(step.verb in (Verb.ADD, Verb.ATTACH) for step in args.steps)
-    may_ask = os.isatty(0) and not (runner.dry_run or runner.command.has("json"))
+    may_ask = os.isatty(0) and not (runner.dry_run or runner.command.has_option("json"))
     if refusal.code != Code.NEEDS_CONFIRMATION or not (only_adds and may_ask):
         return False
     return bool(runner.output.ask(refusal.cause, "Overwrite and add? "))

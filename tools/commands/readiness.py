@@ -21,11 +21,11 @@ from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.commands.changes import new_proposal_id
 from mdcluster.tools.output import Output, array_link, one_line
-from mdcluster.tools.render.health import describe
+from mdcluster.tools.render.health import describe_wait
 
 DEFAULT_TIMEOUT = "90"
 POLL_S = 0.5
-WHY_INTERVAL_S = 2.0
+WHY_QUERY_INTERVAL_S = 2.0
 """Interval between `--why` queries. It is long because each query involves every node."""
 REPLY_TIMEOUT_S = 5.0
 RETRY_S = 2.0
@@ -70,15 +70,18 @@ def run(command: Command, path: str, output: Output) -> int:
             if explain:
                 for wait in waiting:
                     if wait.key not in shown:
-                        output.info(f"waiting: {describe(wait)}")
-                notifier.notify(f"STATUS={one_line('; '.join(map(describe, waiting)))}")
-                shown, explain_s = {wait.key for wait in waiting}, time.monotonic() + WHY_INTERVAL_S
+                        output.info(f"waiting: {describe_wait(wait)}")
+                notifier.notify(f"STATUS={one_line('; '.join(map(describe_wait, waiting)))}")
+                shown, explain_s = (
+                    {wait.key for wait in waiting},
+                    time.monotonic() + WHY_QUERY_INTERVAL_S,
+                )
             time.sleep(POLL_S)
     for wait in waiting:
-        output.error(f"not ready after {timeout_s:g} s: {describe(wait)}")
+        output.error(f"not ready after {timeout_s:g} s: {describe_wait(wait)}")
     if not waiting:
         notifier.notify("STATUS=ready")
-    if command.has("json"):
+    if command.has_option("json"):
         waited_ms = int((time.monotonic() - began_s) * 1000)
         output.print_json({"ready": not waiting, "waited_ms": waited_ms, "waiting": waiting})
     return int(bool(waiting))
@@ -103,7 +106,7 @@ def local_device(array: ArrayDetail) -> str:
 def _parse_timeout_s(text: str) -> float:
     if text == "infinity":
         return float(text)
-    return values.count(text.removesuffix("s"), "seconds for --timeout", 0, digits_max=6)
+    return values.parse_count(text.removesuffix("s"), "seconds for --timeout", 0, digits_max=6)
 
 
 def activate(command: Command, path: str, output: Output) -> int:
@@ -131,14 +134,14 @@ def activate(command: Command, path: str, output: Output) -> int:
             result |= {"state": "refused", "text": text, "code": code}
             output.error(text)
         results.append(result)
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json({"results": results})
     return int(any(result["state"] != "done" for result in results))
 
 
 def _activate(name: str, command: Command, path: str, waiting: Callable[[str], None]) -> None:
     while True:
-        migrate, after_wait = command.has("migrate"), command.has("run-after-wait")
+        migrate, after_wait = command.has_option("migrate"), command.has_option("run-after-wait")
         args = ActivateArgs(new_proposal_id(), name, migrate, run_after_wait=after_wait)
         has_lease = False
         try:

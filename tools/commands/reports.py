@@ -27,27 +27,29 @@ def detail(command: Command, client: Client, output: Output) -> int:
 
     code, found = 0, []
     typed = {s.device: s.typed_name for s in command.steps if s.typed_name.startswith("/dev/")}
-    for name in _selected_arrays(command.steps, client, include_stopped=command.has("json")):
+    for name in _selected_arrays(command.steps, client, include_stopped=command.has_option("json")):
         try:
-            array = client.query(Verb.DETAIL, ArrayArgs(name, command.has("test")), ArrayDetail)
+            array = client.query(
+                Verb.DETAIL, ArrayArgs(name, command.has_option("test")), ArrayDetail
+            )
         except RefusedError as error:
             output.error(str(error))
-            code |= EXIT_TEST_ERROR if command.has("test") else 1
+            code |= EXIT_TEST_ERROR if command.has_option("test") else 1
             continue
         found.append(array)
-        if command.has("test"):
+        if command.has_option("test"):
             code |= printer.test_exit_code(array)
-        if command.has("json"):
+        if command.has_option("json"):
             continue
-        if command.has("export"):
+        if command.has_option("export"):
             output.print(printer.export_text(array))
         elif command.brief:
             output.print(
-                printer.brief_text(array, command.verbosity > 0, command.has("no-devices"))
+                printer.brief_text(array, command.verbosity > 0, command.has_option("no-devices"))
             )
         else:
             output.print(printer.detail_text(array, typed.get(name, "")))
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json({"arrays": found})
     return code
 
@@ -75,7 +77,7 @@ def mdstat(command: Command, client: Client, output: Output) -> int:
     from mdcluster.control import mdstat_text as printer  # noqa: PLC0415
 
     data = client.query(Verb.MDSTAT, NoArgs(), MdstatData)
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json(data)
     else:
         output.print(printer.mdstat(data.arrays))
@@ -84,16 +86,16 @@ def mdstat(command: Command, client: Client, output: Output) -> int:
 
 def cluster(command: Command, client: Client, output: Output) -> int:
     from mdcluster.tools.render.cluster import cluster_text  # noqa: PLC0415
-    from mdcluster.tools.render.health import problems  # noqa: PLC0415
+    from mdcluster.tools.render.health import health_problems  # noqa: PLC0415
 
     status = queries.status(client)
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json(status)
     else:
         output.print(cluster_text(status, output))
-    if not command.has("test"):
+    if not command.has_option("test"):
         return 0
-    found = [*problems(status, queries.arrays(client))]
+    found = [*health_problems(status, queries.arrays(client))]
     for _, text in found:
         output.info(text)
     return max((code for code, _ in found), default=0)
@@ -113,7 +115,7 @@ def why(command: Command, client: Client, output: Output) -> int:
         found = (w for w in data.waiting if w.subject in wanted or w.cause in _CLUSTER_WIDE_CAUSES)
         problems = tuple(wait for wait in data.problems if wait.subject in wanted)
         data = data._replace(waiting=tuple(found), problems=problems)
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json(data)
     else:
         output.print(why_text(data))
@@ -132,7 +134,7 @@ def wait(command: Command, client: Client, output: Output) -> int:
             continue
         results.append({"array": name, "waited": waited})
         code |= 0 if waited else 1
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json({"results": results})
     return code
 
@@ -165,7 +167,7 @@ def wait_clean(command: Command, client: Client, output: Output) -> int:
     for name in names:
         if name not in known:
             output.error(Reason(Code.NOT_FOUND, f"no array {name} in this cluster"))
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json({"results": [{"array": n, "clean": True} for n in names if n in known]})
     return 0 if known.issuperset(names) else EXIT_WAIT_ERROR
 
@@ -173,17 +175,17 @@ def wait_clean(command: Command, client: Client, output: Output) -> int:
 def check_timing(command: Command, output: Output) -> int:
     """Print the rules that this node's timeouts must obey for safety. Return 1 if any is broken."""
     from mdcluster.config.settings import SETTINGS_FILE, load_settings  # noqa: PLC0415
-    from mdcluster.core.timing import proof, violations  # noqa: PLC0415
+    from mdcluster.core.timing import safety_proof_text, violations  # noqa: PLC0415
     from mdcluster.fence.build import describe_fencing  # noqa: PLC0415
     from mdcluster.fence.checks import metadata_of  # noqa: PLC0415
     from mdcluster.fence.stall import describe_stall, longest_stall_ms  # noqa: PLC0415
 
     path = command.options.get("config", str(SETTINGS_FILE))
-    settings = load_settings(path, required=command.has("config"))
+    settings = load_settings(path, required=command.has_option("config"))
     timing, fencing = settings.timing, list(describe_fencing(settings))
     stall_ms = longest_stall_ms(settings, metadata_of(settings.fence.agent))
-    proof_lines, broken = proof(timing), violations(timing)
-    if command.has("json"):
+    proof_lines, broken = safety_proof_text(timing), violations(timing)
+    if command.has_option("json"):
         report = {"timing": timing, "proof": proof_lines, "fencing": fencing}
         output.print_json({**report, "violations": broken, "longest_stall_ms": stall_ms})
     else:
@@ -199,7 +201,7 @@ def history(command: Command, client: Client, output: Output) -> int:
     found = printer.fetch(client)
     if command.named_devices:
         found = printer.filter_by_arrays(found, command.named_devices)
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json(found)
     else:
         output.print(printer.history_text(found))
@@ -209,6 +211,6 @@ def history(command: Command, client: Client, output: Output) -> int:
 def failure_exit_code(command: Command) -> int:
     """Return the exit code for a command that failed as a whole, for example without a daemon."""
     actions = {step.action for step in command.steps}
-    if "doctor" in actions or (command.has("test") and actions & {"detail", "cluster"}):
+    if "doctor" in actions or (command.has_option("test") and actions & {"detail", "cluster"}):
         return EXIT_TEST_ERROR
     return EXIT_WAIT_ERROR if actions and actions <= {"wait", "wait-clean"} else 1

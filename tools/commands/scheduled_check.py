@@ -17,14 +17,14 @@ from mdcluster.tools.commands.changes import new_proposal_id
 from mdcluster.tools.commands.reports import wait_for_sync
 from mdcluster.tools.output import Output, array_path
 
-DEFAULT_DAYS = "25"
+DEFAULT_INTERVAL_DAYS = "25"
 """Days between checks. A weekly timer then checks every fourth week, even if run 3 days late."""
 DAY_S = 86_400
 
 
 def run(command: Command, client: Client, output: Output) -> int:
     """Check every array that is due. Return 1 if a check could not be completed."""
-    days = values.count(command.options.get("older-than", DEFAULT_DAYS), "days", 0)
+    days = values.parse_count(command.options.get("older-than", DEFAULT_INTERVAL_DAYS), "days", 0)
     status = queries.status(client)
     if not status.writer:
         raise MdclusterError("cannot check arrays without a writer; see mdcadm --why")
@@ -38,18 +38,20 @@ def run(command: Command, client: Client, output: Output) -> int:
     else:
         for name in _started_arrays(client):
             try:
-                state, text = _check(name, days, client, output, dry_run=command.has("dry-run"))
+                state, text = _check_if_due(
+                    name, days, client, output, dry_run=command.has_option("dry-run")
+                )
             except RefusedError as error:
                 state, text = "failed", f"not checked: {error}"
             report = output.error if state in ("failed", "mismatches") else output.info
             report(f"{array_path(name)}: {text}")
             results.append({"array": name, "state": state, "text": text})
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json({"writer": status.writer, "results": results})
     return int(any(result["state"] == "failed" for result in results))
 
 
-def _check(
+def _check_if_due(
     name: str, days: int, client: Client, output: Output, *, dry_run: bool
 ) -> tuple[str, str]:
     while True:

@@ -20,7 +20,7 @@ from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.commands import doctor
 from mdcluster.tools.output import Output
 
-FILES = (
+FILES_PER_NODE = (
     *("host.txt", "clusterips", "settings.txt", "cluster.json", "arrays.jsonl", "history.jsonl"),
     *("daemon.log", "kernel.log", "disks.txt"),
 )
@@ -33,16 +33,18 @@ def run(command: Command, client: Client, output: Output) -> int:
     path, missing = command.devices[0], dict[str, str]()
     if os.path.lexists(path):
         raise MdclusterError(f"{path} exists; choose another name")
-    _write(path, dict(_collect(client, output, missing)))
+    _write_archive(path, dict(_collect_files(client, output, missing)))
     for node, why in missing.items():
         output.error(f"the report lacks {node}: {why}")
     output.info(f"wrote {path}; it has host names and addresses, but no keys or passwords")
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json({"file": path, "missing": [*missing]})
     return int(bool(missing))
 
 
-def _collect(client: Client, output: Output, missing: dict[str, str]) -> Iterator[tuple[str, str]]:
+def _collect_files(
+    client: Client, output: Output, missing: dict[str, str]
+) -> Iterator[tuple[str, str]]:
     try:
         nodes = queries.status(client).nodes
     except ControlError as error:
@@ -52,13 +54,13 @@ def _collect(client: Client, output: Output, missing: dict[str, str]) -> Iterato
         missing[host] = (
             f"{error}; it has only this host's files, so run --report on another node too"
         )
-        yield from _local_files(_folder(host))
+        yield from _local_files(_folder_name(host))
         return
     for node in nodes:
         output.info(f"collecting from {node.name}")
-        folder = _folder(node.name)
+        folder = _folder_name(node.name)
         try:
-            for name in FILES:
+            for name in FILES_PER_NODE:
                 found = client.query(
                     Verb.DIAGNOSTICS, DiagnosticsArgs(node.name, name), Diagnostics
                 )
@@ -68,20 +70,20 @@ def _collect(client: Client, output: Output, missing: dict[str, str]) -> Iterato
     yield "doctor.txt", doctor.diagnosis_text(doctor.diagnose(client))
 
 
-def _folder(node: str) -> str:
+def _folder_name(node: str) -> str:
     return re.sub(r"^\.|[^\w.-]", "_", node)
 
 
 def _local_files(folder: str) -> Iterator[tuple[str, str]]:
     from mdcluster.config.clusterips import CLUSTER_FILE  # noqa: PLC0415
     from mdcluster.config.settings import SETTINGS_FILE  # noqa: PLC0415
-    from mdcluster.daemon.checks.bundle import offline_files  # noqa: PLC0415
+    from mdcluster.daemon.checks.bundle import files_without_daemon  # noqa: PLC0415
 
-    for name, lines in offline_files(Path(SETTINGS_FILE), Path(CLUSTER_FILE)):
+    for name, lines in files_without_daemon(Path(SETTINGS_FILE), Path(CLUSTER_FILE)):
         yield f"{folder}/{name}", "".join(f"{line}\n" for line in lines)
 
 
-def _write(path: str, files: dict[str, str]) -> None:
+def _write_archive(path: str, files: dict[str, str]) -> None:
     archive = io.BytesIO()
     with tarfile.open(fileobj=archive, mode="w:gz") as tar:
         for name, text in files.items():

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from mdcluster.core.rules.geometry import redundant
+from mdcluster.core.rules.geometry import has_redundancy
 from mdcluster.formatting import printable
 from mdcluster.metadata import bitmap
 from mdcluster.metadata.bitmap_slot import strip_header
@@ -22,8 +22,8 @@ from mdcluster.tools.inspection.commits import RingCommit
 from mdcluster.tools.inspection.report import Report, Section, array_title, plain_member_note
 from mdcluster.tools.inspection.verdicts import ArrayVerdicts, judge_members, problems_of
 
-EXTENTS_PRINTED: Final = 16
-EXTENTS_MAX: Final = 1024
+TEXT_EXTENTS_MAX: Final = 16
+JSON_EXTENTS_MAX: Final = 1024
 """The most extents that `--json` lists per bitmap slot. Alternating bits would give millions."""
 
 
@@ -34,7 +34,7 @@ class SlotBits:
     stable: bool = True  # Two consecutive reads of the slot were equal.
 
 
-def bitmaps(found: ScanResult) -> Report:
+def bitmap_report(found: ScanResult) -> Report:
     report = Report(problems=problems_of(found))
     for array in found.arrays:
         _report_array(array, report)
@@ -53,14 +53,17 @@ def describe_possible_mismatch(
     if owners is None or top is None or not top.has_guard_bit:
         return ""
     state = judged.newest.array if judged.newest is not None else None
-    if state is not None and not redundant(state):
+    if state is not None and not has_redundancy(state):
         return ""
     merged, found = b"", len(problems)
     for device in array.all_members:
         if device.header is not None and judged.verdicts[device.path].in_sync:
             slots = read_slots(device, device.header, problems, owners.is_in_use)
             merged = bitmap.union((merged, *(slot.bits for slot in slots)))
-    dirty, complete = bitmap.count(merged, _chunk_count(owners.header)), len(problems) == found
+    dirty, complete = (
+        bitmap.count_set_bits(merged, _chunk_count(owners.header)),
+        len(problems) == found,
+    )
     if complete and not dirty:
         return ""
     return _note_if_incomplete(f"if no host runs it, {dirty} chunks may differ", complete=complete)
@@ -89,7 +92,7 @@ def _report_array(array: ArrayMembers, report: Report) -> None:
         return
     header = owners.header
     columns = ("MEMBER", "SLOT", "NODE", "DIRTY CHUNKS", "DIRTY SECTORS [LO, HI)")
-    lines = (_union_line(merged, header, complete=complete),)
+    lines = (_merged_bitmap_summary(merged, header, complete=complete),)
     report.sections.append(Section(array_title(array), lines, columns, tuple(rows)))
     report.json_items.append(
         {
@@ -97,7 +100,7 @@ def _report_array(array: ArrayMembers, report: Report) -> None:
             "chunk_sectors": header.bitmap_chunk_sectors,
             "covered_sectors": header.bitmap_covered_sectors,
             "slots": data,
-            "union": _dirty_json(merged, header) | {"complete": complete},
+            "union": _dirty_chunks_json(merged, header) | {"complete": complete},
         }
     )
 
@@ -173,22 +176,22 @@ def _extents(bits: bytes, header: AreaHeader, limit: int) -> list[tuple[int, int
     return list(islice(found, limit))
 
 
-def _dirty_json(bits: bytes, header: AreaHeader) -> dict[str, object]:
+def _dirty_chunks_json(bits: bytes, header: AreaHeader) -> dict[str, object]:
     return {
-        "dirty_chunks": bitmap.count(bits, _chunk_count(header)),
+        "dirty_chunks": bitmap.count_set_bits(bits, _chunk_count(header)),
         "extents": bitmap.extent_count(bits, _chunk_count(header)),
-        "extents_sectors": [list(one) for one in _extents(bits, header, EXTENTS_MAX)],
+        "extents_sectors": [list(one) for one in _extents(bits, header, JSON_EXTENTS_MAX)],
     }
 
 
 def _slot_row(
     path: str, slot: SlotBits, header: AreaHeader, owners: _SlotOwners
 ) -> tuple[str, ...]:
-    shown = _extents(slot.bits, header, EXTENTS_PRINTED)
+    shown = _extents(slot.bits, header, TEXT_EXTENTS_MAX)
     text = " ".join(f"[{lo}, {hi})" for lo, hi in shown)
     if more := bitmap.extent_count(slot.bits, _chunk_count(header)) - len(shown):
         text += f" and {more} more"
-    dirty = f"{bitmap.count(slot.bits, _chunk_count(header))} of {_chunk_count(header)}"
+    dirty = f"{bitmap.count_set_bits(slot.bits, _chunk_count(header))} of {_chunk_count(header)}"
     if not slot.stable:
         dirty += ", changing"
     return path, str(slot.index), owners.owner_name(slot.index), dirty, text or "-"
@@ -198,11 +201,11 @@ def _slot_json(
     path: str, slot: SlotBits, header: AreaHeader, owners: _SlotOwners
 ) -> dict[str, object]:
     owner = {"device": path, "slot": slot.index, "node": owners.owner_name(slot.index)}
-    return owner | {"steady": slot.stable} | _dirty_json(slot.bits, header)
+    return owner | {"steady": slot.stable} | _dirty_chunks_json(slot.bits, header)
 
 
-def _union_line(merged: bytes, header: AreaHeader, *, complete: bool) -> str:
-    dirty = bitmap.count(merged, _chunk_count(header))
+def _merged_bitmap_summary(merged: bytes, header: AreaHeader, *, complete: bool) -> str:
+    dirty = bitmap.count_set_bits(merged, _chunk_count(header))
     size_kib = header.bitmap_chunk_sectors // 2
     text = f"  {dirty} of {_chunk_count(header)} chunks of {size_kib} KiB dirty on members in sync"
     return _note_if_incomplete(text, complete=complete)

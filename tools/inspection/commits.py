@@ -83,7 +83,7 @@ def newest_commit(array: ArrayMembers) -> RingCommit | None:
     return max(found, key=lambda one: (one.record.version, one.array is not None), default=None)
 
 
-def check_states(commits: Sequence[RingCommit]) -> Iterator[MetadataError]:
+def check_commit_states(commits: Sequence[RingCommit]) -> Iterator[MetadataError]:
     """Report commits that are undecodable, invalid, or stored under the wrong key or version."""
     for commit in commits:
         record, entry = commit.record, commit.entry

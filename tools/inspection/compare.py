@@ -9,7 +9,7 @@ from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES, md_uuid
 from mdcluster.tools.inspection.report import (
     Report,
     Section,
-    absent_lines,
+    absent_member_lines,
     absent_members_json,
     array_title,
 )
@@ -69,7 +69,7 @@ def _comparable_fields(device: ScannedDevice) -> dict[str, object]:
 
 
 def _verdict_section(array: ArrayMembers, judged: ArrayVerdicts) -> Section:
-    lines = (f"  {judged.rule}", *absent_lines(judged.absent))
+    lines = (f"  {judged.rule}", *absent_member_lines(judged.absent))
     rows = []
     for device in array.all_members:
         one, verdict = device.display_superblock, judged.verdicts[device.path]

@@ -7,7 +7,7 @@ from typing import Final
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.rules.geometry import survives_without, visible_array_sectors
-from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_in
+from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
 from mdcluster.errors import MdclusterError
 from mdcluster.md.raid import geometry_of
 from mdcluster.metadata.device import DeviceReader
@@ -56,7 +56,7 @@ def extract(found: ScanResult, output: str) -> Report:
     text = f"copied {size_bytes} bytes of {state.name} from {', '.join(members)} to {output}"
     entry = {"name": state.name, "members": members, "output": output, "size_bytes": size_bytes}
     report = Report(sections=[Section(text)], json_items=[entry])
-    if unreadable := unreadable_in(state):
+    if unreadable := unreadable_ranges(state):
         what = f"sectors {format_ranges(unreadable)} were unreadable in the array"
         advice = "they hold filler, not data: restore the files that use them from a backup"
         report.problems.append(UnreadableSectorsError(DeviceLocation(output), what, advice))

@@ -33,7 +33,7 @@ def array_title(array: ArrayMembers) -> str:
     return f"Array {md_uuid(array.set_uuid)} {name}".rstrip() + ":"
 
 
-def describe_unassigned(device: ScannedDevice) -> str:
+def describe_ungrouped_device(device: ScannedDevice) -> str:
     if device.array_uuid is None:
         return "not a member of an array"
     uuid = md_uuid(device.array_uuid)
@@ -46,7 +46,7 @@ def format_optional(value: int | None, none: str = "-") -> str:
     return none if value is None else str(value)
 
 
-def absent_lines(members: Iterable[AbsentMember]) -> Iterator[str]:
+def absent_member_lines(members: Iterable[AbsentMember]) -> Iterator[str]:
     for one in members:
         role = f"role {one.role}" if one.role >= 0 else "no role"
         if one.device is None:

@@ -64,7 +64,7 @@ def judge_members(array: ArrayMembers) -> ArrayVerdicts:
         f"judged by the newest commit {at}, on {newest.where}; a quorum of voters may have stored "
         "a newer one, which the cluster would use"
     )
-    read_roles = _read_roles_by_commit(newest)
+    read_roles = _source_roles_by_commit(newest)
     verdicts = {
         one.path: _judge_by_commit(one, newest, read_roles, array.required_version)
         for one in array.all_members
@@ -95,17 +95,17 @@ def _deciding_commit(array: ArrayMembers) -> commits.RingCommit | None:
     return newest if newest.record.version == array.newest_version else None
 
 
-def _read_roles_by_commit(newest: commits.RingCommit) -> frozenset[int] | None:
+def _source_roles_by_commit(newest: commits.RingCommit) -> frozenset[int] | None:
     """Return the roles that md reads from during a resync, or None if no resync is needed."""
     state = newest.array
     assert state is not None
     if state.resync_sectors is None and not any(slot.dirty for slot in state.slots):
         return None
     roles = frozenset(member.role for member in state.in_sync)
-    return _first_role_per_set(state.level, state.layout, state.raid_disks, roles)
+    return _first_role_per_mirror_set(state.level, state.layout, state.raid_disks, roles)
 
 
-def _first_role_per_set(
+def _first_role_per_mirror_set(
     level: int, layout: int, raid_disks: int, roles: frozenset[int]
 ) -> frozenset[int]:
     """Return the first role in `roles` from each group of roles that mirror the same data."""
@@ -142,10 +142,10 @@ def _judge_by_commit(
             "for reads"
         )
         return Verdict(False, "recovering", text)
-    return _judge_in_sync(device, known, newest, read_roles)
+    return _judge_in_sync_member(device, known, newest, read_roles)
 
 
-def _judge_in_sync(
+def _judge_in_sync_member(
     device: ScannedDevice,
     known: Member,
     newest: commits.RingCommit,
@@ -246,7 +246,7 @@ def _judge_by_superblock(array: ArrayMembers, device: ScannedDevice, top: sb.Sup
     if one.feature_map & sb.FEATURE_RECOVERY:
         text = f"it is recovered up to sector {one.recovery_offset_sectors} of {one.size_sectors}"
         return Verdict(False, "recovering", f"{text}; not used for reads")
-    if not top.in_sync and one.role not in _read_roles_by_superblock(array, top):
+    if not top.in_sync and one.role not in _source_roles_by_superblock(array, top):
         text = (
             f"a resync is unfinished: equal up to sector {top.resync_offset_sectors}, the rest is"
         )
@@ -256,9 +256,9 @@ def _judge_by_superblock(array: ArrayMembers, device: ScannedDevice, top: sb.Sup
     return Verdict(True, "wins", f"events {one.events} are the highest, or one behind")
 
 
-def _read_roles_by_superblock(array: ArrayMembers, top: sb.Superblock) -> frozenset[int]:
+def _source_roles_by_superblock(array: ArrayMembers, top: sb.Superblock) -> frozenset[int]:
     """Return the roles, among the given members, that md would read during a resync."""
     found = [device.superblock for device in array.usable]
     ready = [one for one in found if one is not None and not one.feature_map & sb.FEATURE_RECOVERY]
     roles = frozenset(one.role for one in ready if one.role <= sb.ROLE_MAX)
-    return _first_role_per_set(top.level, top.layout, top.raid_disks, roles)
+    return _first_role_per_mirror_set(top.level, top.layout, top.raid_disks, roles)

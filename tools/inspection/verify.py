@@ -20,10 +20,10 @@ from mdcluster.tools.inspection.bitmaps import read_slots
 from mdcluster.tools.inspection.report import (
     Report,
     Section,
-    absent_lines,
+    absent_member_lines,
     absent_members_json,
     array_title,
-    describe_unassigned,
+    describe_ungrouped_device,
 )
 from mdcluster.tools.inspection.verdicts import AbsentMember, ArrayVerdicts, judge_members
 from mdcluster.tools.inspection.voters import read_nonce
@@ -58,7 +58,7 @@ def verify(found: ScanResult) -> Report:
     for device in found.ungrouped:
         findings = _scan_findings(device)
         report.problems += findings.problems
-        report.sections.append(Section(f"{device.path}: {describe_unassigned(device)}"))
+        report.sections.append(Section(f"{device.path}: {describe_ungrouped_device(device)}"))
         report.json_items.append(_array_json(None, [findings]))
     for array in found.arrays:
         _verify_array(array, report)
@@ -78,7 +78,7 @@ def _verify_array(array: ArrayMembers, report: Report) -> None:
     rows = tuple(
         (one.path, *(_count_cell(one.count(part)) for part in METADATA_PARTS)) for one in found
     )
-    lines = (*_summary(newest), *absent_lines(judged.absent))
+    lines = (*_newest_commit_line(newest), *absent_member_lines(judged.absent))
     report.sections.append(Section(array_title(array), lines, columns, rows))
     report.problems += [problem for one in found for problem in one.problems]
     report.json_items.append(_array_json(array, found, newest, judged.absent))
@@ -88,7 +88,7 @@ def _count_cell(count: int | None) -> str:
     return {None: "-", 0: "ok"}.get(count, f"{count} problem(s)")
 
 
-def _summary(newest: commits.RingCommit | None) -> Iterator[str]:
+def _newest_commit_line(newest: commits.RingCommit | None) -> Iterator[str]:
     if newest is not None:
         yield f"  newest commit: (term, seq) = {newest.record.version}, on {newest.where}"
 
@@ -123,11 +123,11 @@ def _scan_findings(device: ScannedDevice) -> Findings:
         findings.add("area", [])
         findings.add("rings", [])
     for problem in device.all_problems:
-        findings.add(_part_of(problem), [problem])
+        findings.add(_metadata_part_of(problem), [problem])
     return findings
 
 
-def _part_of(problem: MetadataError) -> str:
+def _metadata_part_of(problem: MetadataError) -> str:
     at = problem.location.offset_bytes
     if at is None:
         return "device"
@@ -141,7 +141,7 @@ def _member_findings(device: ScannedDevice) -> Findings:
     one, header = device.superblock, device.header
     if one is None:  # The scan has reported this, and most other checks need the superblock.
         if header is not None:
-            findings.add("rings", commits.check_states(commits.commits_of(device)))
+            findings.add("rings", commits.check_commit_states(commits.commits_of(device)))
         return findings
     findings.add("superblock", checks.check_bounds(one, device.path))
     read_errors: list[MetadataError] = []
@@ -157,9 +157,9 @@ def _member_findings(device: ScannedDevice) -> Findings:
     nonce: list[MetadataError] = []
     read_nonce(device, nonce)
     findings.add("area", nonce)
-    findings.add("area", checks.check_area_matches(one, header, device.path))
+    findings.add("area", checks.check_area_matches_superblock(one, header, device.path))
     findings.add("area", checks.check_node_table(header, device.path))
-    findings.add("rings", commits.check_states(commits.commits_of(device)))
+    findings.add("rings", commits.check_commit_states(commits.commits_of(device)))
     if not findings.count("rings"):  # Skip this for a damaged ring, which may have lost commits.
         findings.add("rings", commits.check_superblock_ahead(device))
     findings.add("superblock", commits.check_superblock_behind(device))
@@ -208,7 +208,7 @@ def _slot_problems(device: ScannedDevice) -> list[MetadataError]:
     problems: list[MetadataError] = []
     chunks = bitmap.chunk_count(header.bitmap_covered_sectors, header.bitmap_chunk_sectors)
     for slot in read_slots(device, header, problems):
-        if beyond := bitmap.count(slot.bits) - bitmap.count(slot.bits, chunks):
+        if beyond := bitmap.count_set_bits(slot.bits) - bitmap.count_set_bits(slot.bits, chunks):
             location = DeviceLocation(device.path, header.area.slot_offset_bytes(slot.index))
             text = f"bitmap slot {slot.index} has {beyond} bits set beyond its {chunks} chunks"
             problems.append(
@@ -224,7 +224,7 @@ def _array_problems(array: ArrayMembers, judged: ArrayVerdicts) -> Iterator[Meta
     yield from array.problems
     yield from judged.problems
     yield from _duplicate_roles(array)
-    yield from _same_commit_mismatches(array)
+    yield from _superblock_disagreements(array)
     yield from commits.check_conflicts(
         [one for m in array.all_members for one in commits.commits_of(m)]
     )
@@ -250,7 +250,7 @@ def _duplicate_roles(array: ArrayMembers) -> Iterator[MetadataError]:
             yield ForeignError(location, text, "only one of them has its data up to date")
 
 
-def _same_commit_mismatches(array: ArrayMembers) -> Iterator[MetadataError]:
+def _superblock_disagreements(array: ArrayMembers) -> Iterator[MetadataError]:
     """Report superblocks of the same commit that disagree on array-wide fields."""
     first: dict[int, ScannedDevice] = {}
     for device in array.members:

@@ -1,4 +1,4 @@
-"""The `superblock`, `checkpoint` and `rings` subcommands of `mdcinspect`."""
+"""The `superblock`, `checkpoint` and `ring_report` subcommands of `mdcinspect`."""
 
 from mdcluster.metadata import examine
 from mdcluster.metadata.cluster_area import AreaHeader, NodeEntry
@@ -13,7 +13,7 @@ from mdcluster.tools.inspection.payload import committed_state, indented_lines
 from mdcluster.tools.inspection.report import (
     Report,
     Section,
-    absent_lines,
+    absent_member_lines,
     array_title,
     format_optional,
     plain_member_note,
@@ -22,7 +22,7 @@ from mdcluster.tools.inspection.verdicts import Verdict, judge_members, problems
 from mdcluster.tools.mdadm.examine import ExaminedMember, examine_member
 
 
-def superblocks(found: ScanResult) -> Report:
+def superblock_report(found: ScanResult) -> Report:
     """Report each member's superblock in mdadm's format, and the header of its cluster area.
     As in `--examine`, a wrong checksum or a truncated device does not hide the superblock."""
     report = Report(problems=list(found.problems))
@@ -41,7 +41,7 @@ def superblocks(found: ScanResult) -> Report:
                 "device": device.path,
                 "size_bytes": device.size_bytes,
                 "superblock": None if one is None else examine.as_dict(one.superblock),
-                "cluster_area": None if header is None else _header_data(header),
+                "cluster_area": None if header is None else _header_json(header),
             }
         )
     return report
@@ -88,7 +88,7 @@ def _node_row(node: NodeEntry) -> tuple[str, ...]:
     )
 
 
-def _header_data(header: AreaHeader) -> dict[str, object]:
+def _header_json(header: AreaHeader) -> dict[str, object]:
     return {
         "cluster_name": header.cluster_name.encode("utf-8", "replace").decode(),
         "cluster_uuid": str(header.cluster_uuid),
@@ -114,14 +114,14 @@ def _header_data(header: AreaHeader) -> dict[str, object]:
     }
 
 
-def checkpoints(found: ScanResult) -> Report:
+def checkpoint_report(found: ScanResult) -> Report:
     """Report each member's resync and recovery progress, and whether it is up to date."""
     report = Report(problems=problems_of(found))
     columns = ("MEMBER", "ROLE", "EVENTS", "TERM", "SEQ", "RESYNC", "RECOVERY", "UP TO DATE")
     for array in found.arrays:
         judged = judge_members(array)
         lines = [f"  {one.path}: {judged.verdicts[one.path].why}" for one in array.all_members]
-        lines += absent_lines(judged.absent)
+        lines += absent_member_lines(judged.absent)
         resync = _resync_state(array.freshest.superblock, judged.newest)
         if resync == "done" and (
             text := describe_possible_mismatch(array, judged, report.problems)
@@ -137,7 +137,7 @@ def checkpoints(found: ScanResult) -> Report:
                 rows.append((device.path, *"------", fresh))
                 continue
             rows.append((device.path, *_checkpoint_row(one, resync), fresh))
-            data.append(_checkpoint_data(device.path, one, verdict))
+            data.append(_checkpoint_json(device.path, one, verdict))
         report.sections.append(Section(array_title(array), tuple(lines), columns, tuple(rows)))
         uuid = md_uuid(array.set_uuid)
         report.json_items.append({"array_uuid": uuid, "resync": resync, "members": data})
@@ -184,7 +184,7 @@ def _resync_cell(superblock: Superblock, resync: str) -> str:
     return _format_progress(position, bitmap_covered_sectors(superblock))
 
 
-def _checkpoint_data(path: str, superblock: Superblock, verdict: Verdict) -> dict[str, object]:
+def _checkpoint_json(path: str, superblock: Superblock, verdict: Verdict) -> dict[str, object]:
     wanted = (
         *("device_uuid", "device_role", "role", "state", "events", "term", "seq", "guarded"),
         *("resync_offset_sectors", "recovery_offset_sectors", "component_size_sectors"),
@@ -194,7 +194,7 @@ def _checkpoint_data(path: str, superblock: Superblock, verdict: Verdict) -> dic
     return {"device": path} | {key: facts[key] for key in wanted} | judged
 
 
-def rings(found: ScanResult) -> Report:
+def ring_report(found: ScanResult) -> Report:
     """Report the commits in each commit ring, oldest first, and the newest state in full."""
     report = Report(problems=list(found.problems))
     for device in found.all_devices:
@@ -215,7 +215,7 @@ def _ring_section(device: ScannedDevice, ring: Ring, header: AreaHeader, report:
     for record in ring.records:
         rows.append(_record_row(record))
         offset = record_offset_bytes(header.area, ring.voter_index, record.lane, record.index)
-        facts: dict[str, object] = {"device": device.path, **_record_data(record)}
+        facts: dict[str, object] = {"device": device.path, **_record_json(record)}
         try:
             state = committed_state(record.payload, DeviceLocation(device.path, offset))
         except MetadataError as exc:
@@ -237,7 +237,7 @@ def _record_row(record: RingRecord) -> tuple[str, ...]:
     return (record.lane, *numbers, str(record.node_uuid), str(len(record.payload)))
 
 
-def _record_data(record: RingRecord) -> dict[str, object]:
+def _record_json(record: RingRecord) -> dict[str, object]:
     return {
         "voter_index": record.voter_index,
         "lane": record.lane,

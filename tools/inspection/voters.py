@@ -28,7 +28,7 @@ from mdcluster.tools.inspection.report import (
 
 def voters_report(found: ScanResult) -> Report:
     report = Report(problems=list(found.problems))
-    nonces = _nonces(found, report.problems)
+    nonces = _read_nonces(found, report.problems)
     for array in found.arrays:
         headers = [device.header for device in array.all_members if device.header is not None]
         for device in array.all_members:
@@ -38,7 +38,7 @@ def voters_report(found: ScanResult) -> Report:
             newest = max(headers, key=lambda one: one.generation)
             report.sections += [_array_section(array, newest), _voters_section(array, newest)]
             here = {path: one for path, one in nonces.items() if one.array == array.set_uuid}
-            report.json_items.append(_array_data(array, newest, here))
+            report.json_items.append(_array_json(array, newest, here))
     shown = {array["array_uuid"] for array in report.json_items}
     for uuid in sorted({md_uuid(one.array) for one in nonces.values()} - shown):
         here = {path: one for path, one in nonces.items() if md_uuid(one.array) == uuid}
@@ -118,7 +118,7 @@ def _commits_of(array: ArrayMembers, node: NodeEntry) -> list[RingRecord]:
     ]
 
 
-def _array_data(
+def _array_json(
     array: ArrayMembers, header: AreaHeader, nonces: dict[str, Nonce]
 ) -> dict[str, object]:
     newest = {lane: newest_record(array, lane) for lane in LANE_NAMES}
@@ -127,9 +127,9 @@ def _array_data(
         "cluster_name": header.cluster_name.encode("utf-8", "replace").decode(),
         "cluster_uuid": str(header.cluster_uuid),
         "generation": header.generation,
-        "newest": {lane: _newest_data(array, header, record) for lane, record in newest.items()},
-        "voters": [_voter_data(array, header, node) for node in header.nodes],
-        "nonces": _nonce_data(nonces),
+        "newest": {lane: _commit_json(array, header, record) for lane, record in newest.items()},
+        "voters": [_voter_json(array, header, node) for node in header.nodes],
+        "nonces": _nonce_json(nonces),
     }
 
 
@@ -142,11 +142,11 @@ def _uncreated_array_json(uuid: str, nonces: dict[str, Nonce]) -> dict[str, obje
         "generation": None,
         "newest": dict.fromkeys(LANE_NAMES),
         "voters": [],
-        "nonces": _nonce_data(nonces),
+        "nonces": _nonce_json(nonces),
     }
 
 
-def _newest_data(
+def _commit_json(
     array: ArrayMembers, header: AreaHeader, record: RingRecord | None
 ) -> dict[str, object] | None:
     if record is None:
@@ -160,7 +160,7 @@ def _newest_data(
     }
 
 
-def _voter_data(array: ArrayMembers, header: AreaHeader, node: NodeEntry) -> dict[str, object]:
+def _voter_json(array: ArrayMembers, header: AreaHeader, node: NodeEntry) -> dict[str, object]:
     commits = _commits_of(array, node)
     last = max(commits, key=lambda record: record.version, default=None)
     return {
@@ -171,11 +171,11 @@ def _voter_data(array: ArrayMembers, header: AreaHeader, node: NodeEntry) -> dic
         "boot_id": str(node.boot_id) if node.boot_id.int else None,
         "bitmap_slot": node.bitmap_slot,
         "commits": len({record.version for record in commits}),
-        "newest": _newest_data(array, header, last),
+        "newest": _commit_json(array, header, last),
     }
 
 
-def _nonces(found: ScanResult, problems: list[MetadataError]) -> dict[str, Nonce]:
+def _read_nonces(found: ScanResult, problems: list[MetadataError]) -> dict[str, Nonce]:
     members = [
         *found.ungrouped,
         *(device for array in found.arrays for device in array.all_members),
@@ -210,7 +210,7 @@ def _nonce_section(nonces: dict[str, Nonce]) -> Section:
     return Section("Nonces:", (text,), ("DEVICE", "ARRAY", "DEVICE UUID", "NONCE"), rows)
 
 
-def _nonce_data(nonces: dict[str, Nonce]) -> list[dict[str, object]]:
+def _nonce_json(nonces: dict[str, Nonce]) -> list[dict[str, object]]:
     return [
         {"device": path, "device_uuid": md_uuid(one.device), "value": one.value.hex()}
         for path, one in nonces.items()

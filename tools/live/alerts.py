@@ -33,16 +33,16 @@ MAILED_EVENTS: Final = (
     *("NodeLost", "NoWriter", "Waiting", "DaemonLost", "Forked", "Blocked"),
     *("Unhealthy", "SlowMember"),
 )
-_CRITICAL: Final = (
+_CRITICAL_EVENTS: Final = (
     *("Fail", "FailSpare", "DegradedArray", "DeviceDisappeared"),
     *("NodeLost", "NoWriter", "DaemonLost", "Forked", "Blocked", "Unhealthy"),
 )
-_WARNING: Final = ("Rebuild", "SparesMissing", "Waiting", "WriterChanged", "SlowMember")
+_WARNING_EVENTS: Final = ("Rebuild", "SparesMissing", "Waiting", "WriterChanged", "SlowMember")
 _INTENDED_WAIT_CAUSES: Final = ("paused", "readonly")
 """Causes of waits that an administrator has requested. They raise no `Waiting` alert."""
-_CAUSES_WITH_ALERT: Final = frozenset({"answer", "fencing", "writer", "fork", "slow"})
+_CAUSES_WITH_OWN_ALERT: Final = frozenset({"answer", "fencing", "writer", "fork", "slow"})
 """The causes of waits that have their own alert: NodeLost, NoWriter, Forked or SlowMember."""
-_ALERT_AT_ONCE_CAUSES: Final = frozenset({"requests", "io_error", "unreadable", "degraded"})
+_URGENT_CAUSES: Final = frozenset({"requests", "io_error", "unreadable", "degraded"})
 """Causes that a failover cannot produce, so the `Blocked` alert for them is sent without delay."""
 _SPARE_STATES: Final = (MemberStateName.SPARE, MemberStateName.RECOVERING)
 
@@ -57,9 +57,9 @@ class Alert(NamedTuple):
     @property
     def severity(self) -> str:
         """The level that mdadm's manual assigns: "critical", "warning" or "info"."""
-        if self.event in _CRITICAL:
+        if self.event in _CRITICAL_EVENTS:
             return "critical"
-        return "warning" if self.event.startswith(_WARNING) else "info"
+        return "warning" if self.event.startswith(_WARNING_EVENTS) else "info"
 
     @property
     def program_detail_argument(self) -> str:
@@ -89,7 +89,7 @@ class AlertDetector:
     def __init__(self, options: MonitorOptions) -> None:
         self._options = options
         self._last_poll: ClusterPoll | None = None
-        self._last_with_writer: ClusterStatus | None = None
+        self._last_status_with_writer: ClusterStatus | None = None
         self._no_writer_since_ms: int | None = None
         self._no_writer_reported = False
         self._waits_reported: frozenset[object] = frozenset()
@@ -108,7 +108,7 @@ class AlertDetector:
 
     def on_poll(self, poll: ClusterPoll, now_ms: int) -> list[Alert]:
         before, self._last_poll = self._last_poll, poll
-        alerts = list(self._daemon_back(poll))
+        alerts = list(self._daemon_back_alerts(poll))
         if self._options.scan:
             alerts += self._cluster_alerts(poll, now_ms)
         old = {array.uuid: array for array in before.arrays} if before is not None else {}
@@ -118,10 +118,10 @@ class AlertDetector:
                 alerts += self._initial_alerts(array)
             else:
                 alerts += self._array_alerts(old.get(array.uuid), array)
-        alerts += _new_waits(before, poll, new, "fork", "Forked")
+        alerts += _new_wait_alerts(before, poll, new, "fork", "Forked")
         alerts += self._blocked_alerts(new, poll.status.node, now_ms, first=before is None)
         alerts += self._health_alerts(poll, new, now_ms, first=before is None)
-        alerts += _new_waits(before, poll, new, "slow", "SlowMember")
+        alerts += _new_wait_alerts(before, poll, new, "slow", "SlowMember")
         gone = set(old) - {array.uuid for array in poll.arrays}
         for array in (old[uuid] for uuid in sorted(gone)):
             if self._options.watches(array) and _is_active(array):
@@ -141,7 +141,7 @@ class AlertDetector:
         name = self._last_poll.status.name if self._last_poll is not None else "mdcluster"
         return [Alert("DaemonLost", name, extra=why, local=True)]
 
-    def _daemon_back(self, poll: ClusterPoll) -> Iterator[Alert]:
+    def _daemon_back_alerts(self, poll: ClusterPoll) -> Iterator[Alert]:
         if self._daemon_lost_reported:
             yield Alert("DaemonBack", poll.status.name, poll.status.node, local=True)
         self._daemon_lost_since_ms, self._daemon_lost_reported = None, False
@@ -160,7 +160,7 @@ class AlertDetector:
                 yield Alert("Waiting", device, extra=wait.reason)
         self._waits_reported = frozenset(long)
         if status.writer:  # Node alerts need a writer, or a new daemon would report all as lost.
-            before, self._last_with_writer = self._last_with_writer, status
+            before, self._last_status_with_writer = self._last_status_with_writer, status
             yield from self._node_alerts(before or status, status)
 
     def _node_alerts(self, before: ClusterStatus, status: ClusterStatus) -> Iterator[Alert]:
@@ -200,7 +200,7 @@ class AlertDetector:
             lasts = (
                 first or now_ms - self._blocked_since_ms.get(array.uuid, now_ms) >= BLOCKED_ALERT_MS
             )
-            lasts = lasts or _ALERT_AT_ONCE_CAUSES.issuperset(array.causes or ("",))
+            lasts = lasts or _URGENT_CAUSES.issuperset(array.causes or ("",))
             if array.uuid in blocked and lasts and array.uuid not in self._blocked_reported:
                 self._blocked_reported.add(array.uuid)
                 text = f"on {node}: {', '.join(array.causes)}; see mdcadm --why"
@@ -220,7 +220,7 @@ class AlertDetector:
                 problems[array_path(array.name), cause] = reasons.get((array.name, cause), cause)
         names = {array.name for array in poll.arrays}
         for wait in status.problems if self._options.scan and status.writer else ():
-            if wait.subject not in names and wait.cause not in _CAUSES_WITH_ALERT:
+            if wait.subject not in names and wait.cause not in _CAUSES_WITH_OWN_ALERT:
                 problems[status.name, wait.cause] = f"{wait.subject}: {wait.reason}"
         self._problem_since_ms = {key: self._problem_since_ms.get(key, now_ms) for key in problems}
         for key in sorted(problems.keys() - self._problems_reported):
@@ -290,12 +290,12 @@ def _causes_without_alert(array: MdstatArray) -> list[str]:
     """Return the reasons for the array's degraded health that no other alert reports."""
     out = (member for member in array.members if member.state is not MemberStateName.IN_SYNC)
     lacks_member = count_in_sync(array) + sum(bool(m.snapshot) for m in out) < array.raid_disks
-    reported = _CAUSES_WITH_ALERT | {"degraded"} if lacks_member else _CAUSES_WITH_ALERT
+    reported = _CAUSES_WITH_OWN_ALERT | {"degraded"} if lacks_member else _CAUSES_WITH_OWN_ALERT
     causes = array.causes if array.health is Health.DEGRADED else ()
     return [cause for cause in causes if cause not in reported]
 
 
-def _new_waits(
+def _new_wait_alerts(
     before: ClusterPoll | None, poll: ClusterPoll, arrays: list[MdstatArray], cause: str, event: str
 ) -> Iterator[Alert]:
     """Yield an alert named `event` for each new wait with this cause. A split-brain alert is sent
@@ -359,33 +359,33 @@ class Outbox:
     def __init__(self, keep_ms: int, *, every_node_sends: bool) -> None:
         self._keep_ms = keep_ms
         self._every_node_sends = every_node_sends
-        self._held_back: deque[tuple[int, Alert]] = deque(maxlen=KEPT_ALERTS_MAX)
-        self._sender = ""
+        self._kept_alerts: deque[tuple[int, Alert]] = deque(maxlen=KEPT_ALERTS_MAX)
+        self._sending_node = ""
         self._no_writer_since_ms: int | None = None
 
     def __len__(self) -> int:
-        return len(self._held_back)
+        return len(self._kept_alerts)
 
-    def take_due(
+    def take_alerts_to_send(
         self, alerts: list[Alert], status: ClusterStatus | None, now_ms: int
     ) -> list[Alert]:
         """Return the new and held-back alerts to send now. `status` is None if the poll failed."""
         send = [alert for alert in alerts if alert.local or self._every_node_sends]
-        self._held_back.extend((now_ms, alert) for alert in alerts if alert not in send)
+        self._kept_alerts.extend((now_ms, alert) for alert in alerts if alert not in send)
         if status is None:
             return send
         sender = self._choose_sender(status, now_ms)
         if sender == status.node:
-            send += [alert for _, alert in self._held_back]
-            self._held_back.clear()
-        elif sender and sender != self._sender:
-            self._held_back = deque(
-                ((now_ms, alert) for _, alert in self._held_back), KEPT_ALERTS_MAX
+            send += [alert for _, alert in self._kept_alerts]
+            self._kept_alerts.clear()
+        elif sender and sender != self._sending_node:
+            self._kept_alerts = deque(
+                ((now_ms, alert) for _, alert in self._kept_alerts), KEPT_ALERTS_MAX
             )
         elif sender:
-            while self._held_back and now_ms - self._held_back[0][0] >= self._keep_ms:
-                self._held_back.popleft()
-        self._sender = sender or self._sender
+            while self._kept_alerts and now_ms - self._kept_alerts[0][0] >= self._keep_ms:
+                self._kept_alerts.popleft()
+        self._sending_node = sender or self._sending_node
         return send
 
     def _choose_sender(self, status: ClusterStatus, now_ms: int) -> str:

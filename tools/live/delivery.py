@@ -12,11 +12,11 @@ from typing import Final, NamedTuple
 
 from mdcluster.formatting import format_utc
 from mdcluster.tools.live.alerts import MAILED_EVENTS, Alert
-from mdcluster.tools.output import NAME, Output, one_line
+from mdcluster.tools.output import PROGRAM_NAME, Output, one_line
 
 SENDMAIL: Final = ("/usr/sbin/sendmail", "-t")
 PROGRAM_TIMEOUT_S: Final = 60.0
-_PRIORITY: Final = {
+_SYSLOG_PRIORITY: Final = {
     "critical": syslog.LOG_CRIT,
     "warning": syslog.LOG_WARNING,
     "info": syslog.LOG_INFO,
@@ -39,23 +39,25 @@ class AlertSender:
     """Delivers alerts. The `mdstat` callback supplies the array status for the end of each mail."""
 
     def __init__(
-        self, channels: AlertChannels, host: str, mdstat: Callable[[], str], output: Output
+        self, channels: AlertChannels, host: str, get_mdstat_text: Callable[[], str], output: Output
     ) -> None:
         self._channels = channels
         self._host = host
-        self._mdstat = mdstat
+        self._get_mdstat_text = get_mdstat_text
         self._output = output
         if channels.syslog:
-            syslog.openlog(NAME, syslog.LOG_PID, syslog.LOG_DAEMON)
+            syslog.openlog(PROGRAM_NAME, syslog.LOG_PID, syslog.LOG_DAEMON)
 
     def send(self, alert: Alert) -> None:
         if self._channels.program:
             words = [alert.event, alert.device, *filter(None, [alert.program_detail_argument])]
-            self._run([self._channels.program, *words], None)
+            self._run_program([self._channels.program, *words], None)
         if self._channels.mail and alert.event in MAILED_EVENTS:
-            self._run(list(self._channels.sendmail), self.mail_text(alert).encode(errors="replace"))
+            self._run_program(
+                list(self._channels.sendmail), self.mail_text(alert).encode(errors="replace")
+            )
         if self._channels.syslog:
-            syslog.syslog(_PRIORITY[alert.severity], message(alert))
+            syslog.syslog(_SYSLOG_PRIORITY[alert.severity], alert_text(alert))
 
     def show(self, alert: Alert, *, json: bool) -> None:
         if json:
@@ -67,16 +69,16 @@ class AlertSender:
         self._output.out.flush()
 
     def mail_text(self, alert: Alert) -> str:
-        sender = self._channels.mail_from or f"{NAME} monitoring <root>"
+        sender = self._channels.mail_from or f"{PROGRAM_NAME} monitoring <root>"
         device = one_line(alert.device)
         return (
             f"From: {one_line(sender)}\nTo: {one_line(self._channels.mail)}\n"
             f"Subject: {alert.event} event on {device}:{self._host}\n\n"
-            f"{NAME} on {self._host} has noticed:\n\n{message(alert)}\n\n"
-            f"The arrays of the cluster at this time:\n\n{self._mdstat()}"
+            f"{PROGRAM_NAME} on {self._host} has noticed:\n\n{alert_text(alert)}\n\n"
+            f"The arrays of the cluster at this time:\n\n{self._get_mdstat_text()}"
         )
 
-    def _run(self, words: list[str], data: bytes | None) -> None:
+    def _run_program(self, words: list[str], data: bytes | None) -> None:
         try:
             done = subprocess.run(
                 words,
@@ -99,7 +101,7 @@ class AlertSender:
                 self._output.error(f"{words[0]} failed with exit code {done.returncode}")
 
 
-def message(alert: Alert) -> str:
+def alert_text(alert: Alert) -> str:
     """Format the alert as one line for syslog and mail, in mdadm's wording."""
     text = f"{alert.event} event detected on md device {alert.device}"
     if alert.member:

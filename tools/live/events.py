@@ -21,7 +21,7 @@ def run(command: Command, path: str, output: Output) -> int:
     wanted = resolve_names(command.named_devices, path)
     subscription = EventSubscription(path, kinds)
     try:
-        while output.has_reader():
+        while output.stdout_has_reader():
             lines, _ = subscription.wait_for_events(STDOUT_CHECK_INTERVAL_S)
             for line in lines:
                 if matches_arrays(line, wanted):

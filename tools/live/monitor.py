@@ -25,10 +25,10 @@ from mdcluster.tools.output import Output
 from mdcluster.write_gate import boottime_ms
 
 DEFAULT_POLL_S: Final = 60
-BUSY_POLL_S: Final = 2.0
+FAST_POLL_S: Final = 2.0
 """Poll interval while a problem may soon raise an alert, or there is no writer or no daemon."""
 MIN_POLL_S: Final = 1.0
-INCREMENT_PERCENT: Final = 20
+REBUILD_STEP_PERCENT: Final = 20
 _EVENT_KINDS: Final = (
     *("array_left", "committed", "node_down", "node_fenced", "node_up", "node_restarted"),
     "health_changed",
@@ -37,20 +37,20 @@ _EVENT_KINDS: Final = (
 
 
 def run(command: Command, path: str, output: Output) -> int:
-    conf = mdadmconf.load(command.options.get("config"))
+    conf = mdadmconf.load_monitor_conf(command.options.get("config"))
     program = command.options.get("program", conf.program)
     mail = command.options.get("mail", conf.mail)
-    channels = AlertChannels(program, mail, conf.mail_from, command.has("syslog"))
-    if command.has("scan") and not channels.any_enabled and not command.has("json"):
+    channels = AlertChannels(program, mail, conf.mail_from, command.has_option("syslog"))
+    if command.has_option("scan") and not channels.any_enabled and not command.has_option("json"):
         output.error("No mail address or alert command - not monitoring.")
         return 1
-    if not command.has("oneshot"):
+    if not command.has_option("oneshot"):
         signal.signal(signal.SIGTERM, lambda *_: _exit_now(command))
-    if command.has("daemonise") and (code := _daemonise(command, output)) is not None:
+    if command.has_option("daemonise") and (code := _daemonise(command, output)) is not None:
         return code
     monitor = _Monitor(command, conf, channels, path, output)
-    if command.has("oneshot"):
-        return monitor.once()
+    if command.has_option("oneshot"):
+        return monitor.run_once()
     try:
         return monitor.run()
     except KeyboardInterrupt:
@@ -65,45 +65,45 @@ class _Monitor:
         command: Command,
         conf: mdadmconf.MonitorConf,
         channels: AlertChannels,
-        path: str,
+        socket_path: str,
         output: Output,
     ) -> None:
         given = command.options
-        self._path = path
+        self._socket_path = socket_path
         self._output = output
-        self._json = command.has("json")
+        self._json = command.has_option("json")
         self._print_alerts = not channels.any_enabled or self._json
-        self._delay_s = int(given.get("delay", conf.delay_s or DEFAULT_POLL_S))
+        self._poll_interval_s = int(given.get("delay", conf.delay_s or DEFAULT_POLL_S))
         self._detector = AlertDetector(
             MonitorOptions(
                 frozenset(command.named_devices),
-                command.has("scan"),
-                int(given.get("increment", INCREMENT_PERCENT)),
+                command.has_option("scan"),
+                int(given.get("increment", REBUILD_STEP_PERCENT)),
                 conf.spares,
-                command.has("test"),
+                command.has_option("test"),
             )
         )
-        keep_ms = 1000 * (max(self._delay_s, 30) + 30)
-        self._outbox = Outbox(keep_ms, every_node_sends=command.has("everywhere"))
-        self._sender = AlertSender(channels, host_name(), self._mdstat, output)
-        self._client = Client(path, reconnect_timeout_s=0)
+        keep_ms = 1000 * (max(self._poll_interval_s, 30) + 30)
+        self._outbox = Outbox(keep_ms, every_node_sends=command.has_option("everywhere"))
+        self._sender = AlertSender(channels, host_name(), self._mdstat_text, output)
+        self._client = Client(socket_path, reconnect_timeout_s=0)
         self._last_poll: ClusterPoll | None = None
 
-    def once(self) -> int:
+    def run_once(self) -> int:
         """Poll once and send the alerts. Raise ControlError if the daemon cannot be queried."""
         self._deliver(self._detector.on_poll(self._poll(), boottime_ms()))
         self._client.close()
         return 0
 
     def run(self) -> int:
-        subscription = EventSubscription(self._path, _EVENT_KINDS, retry_forever=True)
+        subscription = EventSubscription(self._socket_path, _EVENT_KINDS, retry_forever=True)
         while True:
             self._poll_and_alert()
             quiet = (
                 self._last_poll is not None and self._last_poll.status.writer and not self._outbox
             )
             quiet = quiet and not self._detector.has_pending_alert
-            lines, _ = subscription.wait_for_events(self._delay_s if quiet else BUSY_POLL_S)
+            lines, _ = subscription.wait_for_events(self._poll_interval_s if quiet else FAST_POLL_S)
             time.sleep(MIN_POLL_S)  # Let related events arrive, so that one poll covers them all.
             while lines:
                 lines, _ = subscription.wait_for_events(0)
@@ -128,10 +128,10 @@ class _Monitor:
             for alert in alerts:
                 self._sender.show(alert, json=self._json)
         status = self._last_poll.status if self._last_poll is not None else None
-        for alert in self._outbox.take_due(alerts, status, boottime_ms()):
+        for alert in self._outbox.take_alerts_to_send(alerts, status, boottime_ms()):
             self._sender.send(alert)
 
-    def _mdstat(self) -> str:
+    def _mdstat_text(self) -> str:
         if self._last_poll is None:
             return "unknown: no daemon here\n"
         return mdstat(self._last_poll.arrays)
@@ -144,7 +144,7 @@ def _exit_now(command: Command) -> NoReturn:
 
 
 def _remove_pid_file(command: Command) -> None:
-    if command.has("pid-file"):
+    if command.has_option("pid-file"):
         with suppress(OSError):
             os.unlink(command.options["pid-file"])
 

@@ -15,30 +15,30 @@ from rich.console import Console
 from rich.text import Text
 
 _QUIT_KEYS: Final = (b"q", b"Q", b"\x03", b"\x04")
-_LOCAL_FLAGS: Final = 3
-_CONTROL_CHARS: Final = 6
+_TERMIOS_LFLAG_INDEX: Final = 3
+_TERMIOS_CC_INDEX: Final = 6
 
 
 class Screen:
     """A context manager that takes over the terminal and always restores it on exit.
     Key presses are read from `keys`, which is ignored unless it is a terminal."""
 
-    def __init__(self, out: TextIO, keys: TextIO) -> None:
+    def __init__(self, out: TextIO, keyboard: TextIO) -> None:
         self._console = Console(file=out, highlight=False, markup=False, emoji=False)
         self._out = out
-        self._keys = keys if keys.isatty() else None
-        self._saved_mode: list[Any] = []
-        self._shown: list[str] = []
+        self._keyboard = keyboard if keyboard.isatty() else None
+        self._saved_termios: list[Any] = []
+        self._shown_lines: list[str] = []
         self._size = (0, 0)
 
     def __enter__(self) -> Screen:
-        if self._keys is not None:
-            self._saved_mode = termios.tcgetattr(self._keys)
-            mode = termios.tcgetattr(self._keys)
-            mode[_LOCAL_FLAGS] &= ~(termios.ICANON | termios.ECHO)
+        if self._keyboard is not None:
+            self._saved_termios = termios.tcgetattr(self._keyboard)
+            mode = termios.tcgetattr(self._keyboard)
+            mode[_TERMIOS_LFLAG_INDEX] &= ~(termios.ICANON | termios.ECHO)
             # Disable Ctrl-Z, which would suspend the program without restoring the terminal.
-            mode[_CONTROL_CHARS][termios.VSUSP] = b"\0"
-            termios.tcsetattr(self._keys, termios.TCSADRAIN, mode)
+            mode[_TERMIOS_CC_INDEX][termios.VSUSP] = b"\0"
+            termios.tcsetattr(self._keyboard, termios.TCSADRAIN, mode)
         self._console.set_alt_screen(True)
         self._console.show_cursor(False)
         self._out.flush()
@@ -49,20 +49,20 @@ class Screen:
             self._console.show_cursor(True)
             self._console.set_alt_screen(False)
             self._out.flush()
-        if self._keys is not None:
+        if self._keyboard is not None:
             with suppress(termios.error):
-                termios.tcsetattr(self._keys, termios.TCSADRAIN, self._saved_mode)
+                termios.tcsetattr(self._keyboard, termios.TCSADRAIN, self._saved_termios)
 
     @property
-    def inputs(self) -> list[TextIO]:
+    def input_streams(self) -> list[TextIO]:
         """Streams for select() that become readable when a key is pressed."""
-        return [] if self._keys is None else [self._keys]
+        return [] if self._keyboard is None else [self._keyboard]
 
     def quit_pressed(self) -> bool:
-        """Return whether a quit key was pressed. Call this only when `inputs` is readable."""
-        assert self._keys is not None
+        """Return whether a quit key was pressed. Call this only when `input_streams` is readable."""
+        assert self._keyboard is not None
         try:
-            pressed = os.read(self._keys.fileno(), 256)
+            pressed = os.read(self._keyboard.fileno(), 256)
         except OSError:
             return True
         return not pressed or any(key in pressed for key in _QUIT_KEYS)
@@ -82,13 +82,13 @@ class Screen:
         made += ["\x1b[K"] * (rows - len(made))
         begin = ""
         if size != self._size:
-            self._size, self._shown, begin = size, ["\x1b[K"] * rows, "\x1b[2J"
+            self._size, self._shown_lines, begin = size, ["\x1b[K"] * rows, "\x1b[2J"
         changed = [
             f"\x1b[{row};1H{line}"
-            for row, (line, old) in enumerate(zip(made, self._shown, strict=True), 1)
+            for row, (line, old) in enumerate(zip(made, self._shown_lines, strict=True), 1)
             if line != old
         ]
-        self._shown = made
+        self._shown_lines = made
         if begin or changed:
             self._out.write(begin + "".join(changed))
             self._out.flush()

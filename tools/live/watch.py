@@ -26,13 +26,13 @@ from mdcluster.tools.cli.command import Command
 from mdcluster.tools.live.latency import Latency, latencies
 from mdcluster.tools.live.screen import Screen
 from mdcluster.tools.live.stream import STREAM_BEGUN, EventSubscription
-from mdcluster.tools.live.watch_view import WatchState, layout_screen, long_waits, snapshot
+from mdcluster.tools.live.watch_view import WatchState, layout_screen, long_waits, snapshot_text
 from mdcluster.tools.output import Output, discard_stdout
-from mdcluster.tools.render.history import latest
+from mdcluster.tools.render.history import fetch_latest
 
 MIN_POLL_S: Final = 0.5
 """The shortest interval between polls. It applies when an event triggers the poll."""
-BUSY_POLL_S: Final = 1.0
+FAST_POLL_S: Final = 1.0
 """Poll interval during a sync or a wait. After failed polls, it doubles up to `IDLE_POLL_S`."""
 IDLE_POLL_S: Final = 5.0
 REPLY_TIMEOUT_S: Final = 2.0
@@ -47,10 +47,10 @@ def run(command: Command, path: str, output: Output) -> int:
     signal.signal(signal.SIGHUP, _exit_on_signal)
     watch = _Watch(path)
     try:
-        if command.has("json"):
-            watch.print(output, watch.json_line)
+        if command.has_option("json"):
+            watch.print_on_change(output, watch.json_line)
         elif not output.is_terminal or os.environ.get("TERM", "dumb") == "dumb":
-            watch.print(output, watch.text)
+            watch.print_on_change(output, watch.snapshot_text)
         else:
             with Screen(output.out, sys.stdin) as screen:
                 watch.show(screen)
@@ -74,11 +74,11 @@ class _Watch:
         self._events: deque[EventLine] = deque(maxlen=EVENTS_MAX)
         self._status: ClusterStatus | None = None
         self._arrays: tuple[MdstatArray, ...] = ()
-        self._node_counts: dict[str, int] = {}
-        self._counters = MemberIoData()
+        self._node_count_by_array: dict[str, int] = {}
+        self._io_counters = MemberIoData()
         self._latencies: tuple[Latency, ...] = ()
-        self._problem = ""
-        self._retry_delay_s = BUSY_POLL_S
+        self._poll_error = ""
+        self._retry_delay_s = FAST_POLL_S
         self._polled_at_s = -IDLE_POLL_S
         self._has_new_events = False
 
@@ -92,24 +92,24 @@ class _Watch:
             self._poll()
             size = screen.size()
             screen.draw(layout_screen(self._state(), *size), size)
-            if self._wait(screen):
+            if self._wait_for_next_poll(screen):
                 return
 
-    def print(self, output: Output, render: Any) -> None:
+    def print_on_change(self, output: Output, render: Any) -> None:
         """Print the text that `render()` returns whenever the state has changed."""
         last: object = None
-        while output.has_reader():
+        while output.stdout_has_reader():
             self._poll()
-            now = change_key(self._state())
+            now = comparable_state(self._state())
             if now != last:
                 output.print(render())
                 output.out.flush()
                 self._events.clear()
-                last = change_key(self._state())
-            self._wait(None)
+                last = comparable_state(self._state())
+            self._wait_for_next_poll(None)
 
-    def text(self) -> str:
-        return f"{snapshot(self._state())}\n"
+    def snapshot_text(self) -> str:
+        return f"{snapshot_text(self._state())}\n"
 
     def json_line(self) -> str:
         import json  # noqa: PLC0415
@@ -130,9 +130,9 @@ class _Watch:
         return WatchState(
             self._status,
             self._arrays,
-            self._node_counts,
+            self._node_count_by_array,
             events,
-            self._problem,
+            self._poll_error,
             time.time(),
             self._latencies,
         )
@@ -143,16 +143,16 @@ class _Watch:
         try:
             self._status = self._client.query(Verb.STATUS, NoArgs(), ClusterStatus)
             self._arrays = self._client.query(Verb.MDSTAT, NoArgs(), MdstatData).arrays
-            self._node_counts = self._serving_node_counts()
+            self._node_count_by_array = self._serving_node_counts()
             self._read_counters()
         except ControlError as error:
             self._client.close()
             self._retry_delay_s = (
-                min(2 * self._retry_delay_s, IDLE_POLL_S) if self._problem else BUSY_POLL_S
+                min(2 * self._retry_delay_s, IDLE_POLL_S) if self._poll_error else FAST_POLL_S
             )
-            self._problem = str(error)
+            self._poll_error = str(error)
             return
-        self._problem = ""
+        self._poll_error = ""
 
     def _serving_node_counts(self) -> dict[str, int]:
         counts = {x.name: x.serving for x in self._arrays if x.serving is not None}
@@ -165,20 +165,20 @@ class _Watch:
         now = MemberIoData()
         with suppress(RefusedError):  # Older daemons do not support this request.
             now = self._client.query(Verb.MEMBER_IO, NoArgs(), MemberIoData)
-        self._counters, self._latencies = now, tuple(latencies(self._counters, now))
+        self._io_counters, self._latencies = now, tuple(latencies(self._io_counters, now))
 
     def _load_history(self) -> None:
         with suppress(ControlError):
-            for entry in latest(self._client, EVENTS_MAX):
+            for entry in fetch_latest(self._client, EVENTS_MAX):
                 about = {"array": entry.array, "node": entry.node, "by": entry.by}
                 fields = {"time": entry.time, "on": entry.on, "what": entry.text, **about}
                 self._events.append(EventLine(entry.event, fields))
 
-    def _wait(self, screen: Screen | None) -> bool:
+    def _wait_for_next_poll(self, screen: Screen | None) -> bool:
         """Collect events until the next poll is due. Return True if the user quit."""
         while (left_s := self._next_poll_s() - time.monotonic()) > 0:
             lines, ready = self._stream.wait_for_events(
-                min(left_s, BUSY_POLL_S), () if screen is None else screen.inputs
+                min(left_s, FAST_POLL_S), () if screen is None else screen.input_streams
             )
             shown = [line for line in lines if line.event not in _HIDDEN_EVENTS]
             self._events.extend(shown)
@@ -190,14 +190,14 @@ class _Watch:
     def _next_poll_s(self) -> float:
         if self._has_new_events:
             return self._polled_at_s + MIN_POLL_S
-        if self._problem:
+        if self._poll_error:
             return self._polled_at_s + self._retry_delay_s
         waits = self._status is not None and self._status.waiting
         syncs = any(array.sync is not None for array in self._arrays)
-        return self._polled_at_s + (BUSY_POLL_S if waits or syncs else IDLE_POLL_S)
+        return self._polled_at_s + (FAST_POLL_S if waits or syncs else IDLE_POLL_S)
 
 
-def change_key(state: WatchState) -> object:
+def comparable_state(state: WatchState) -> object:
     """Return `state` without timers and fractions of a percent, to detect changes worth showing."""
     status = state.status
     if status is not None:

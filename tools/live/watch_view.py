@@ -35,11 +35,11 @@ from mdcluster.tools.render.history import describe_event, local_time
 
 SECTOR: Final = 512
 WIDTH_MAX: Final = 8192
-PROBLEM_LINES_MAX: Final = 3
+ERROR_LINES_MAX: Final = 3
 BAR_WIDTH: Final = 20
 MIN_WAIT_SHOWN_MS: Final = 1000
 _QUIT_HINT: Final = "q:quit"
-_HIDDEN_FIELDS: Final = (
+_HIDDEN_EVENT_FIELDS: Final = (
     *("time", "on", "array", "array_uuid", "node", "node_uuid", "name", "by", "seq", "serial"),
 )
 """These fields are left out of an event's line, as they are shown elsewhere or add nothing."""
@@ -95,7 +95,7 @@ def layout_screen(state: WatchState, width: int, height: int) -> list[Text]:
     return lines[:height]
 
 
-def snapshot(state: WatchState) -> str:
+def snapshot_text(state: WatchState) -> str:
     lines = list(_header_lines(state))
     for section in _sections(state):
         if section.blocks:
@@ -139,21 +139,21 @@ def _header_lines(state: WatchState, width: int = WIDTH_MAX) -> Iterator[Text]:
         writer = one_line(status.writer)
         yield Text.assemble(
             (one_line(status.name), "bold"),
-            f" at {_clock(state.now_s)}, seen from {one_line(status.node)}: ",
+            f" at {_clock_text(state.now_s)}, seen from {one_line(status.node)}: ",
             f"writer {writer}" if writer else ("no writer", "red"),
             f", term {status.term}, ",
-            _quorum(status),
+            _quorum_text(status),
         )
     if state.problem:
         wrapped = textwrap.wrap(f"RECONNECTING: {one_line(state.problem)}", width)
-        yield from (Text(line, "red") for line in wrapped[:PROBLEM_LINES_MAX])
+        yield from (Text(line, "red") for line in wrapped[:ERROR_LINES_MAX])
 
 
-def _clock(now_s: float) -> str:
+def _clock_text(now_s: float) -> str:
     return time.strftime("%H:%M", time.localtime(now_s))
 
 
-def _quorum(status: ClusterStatus) -> Text:
+def _quorum_text(status: ClusterStatus) -> Text:
     quorum = status.quorum
     lost = quorum.alive < quorum.needed
     text = f"{quorum.alive} of {quorum.voters} voters, {quorum.needed} needed"
@@ -180,12 +180,12 @@ def _sections(state: WatchState) -> Iterator[ScreenSection]:
         ]
         yield ScreenSection(Text(f"Problems: {len(problems)}", "bold"), problems, 2)
         yield ScreenSection(Text(f"Waiting: {len(blocks)}", "bold"), blocks, 2)
-    yield ScreenSection(Text("Member latency by node", "bold"), _latencies(state), 2)
+    yield ScreenSection(Text("Member latency by node", "bold"), _latency_rows(state), 2)
     events = [[Text(f"  {event_text(line)}")] for line in state.events]
     yield ScreenSection(Text("Events, newest first", "bold"), events, 1)
 
 
-def _latencies(state: WatchState) -> list[LineGroup]:
+def _latency_rows(state: WatchState) -> list[LineGroup]:
     """Return one row per member: members with errors first, then the slowest."""
     by_member = defaultdict(list)
     for one in state.latencies:
@@ -273,7 +273,7 @@ def _array_lines(array: MdstatArray, state: WatchState) -> Iterator[Text]:
         )
         yield Text("    ").append(Text(", ").join(map(_member_text, members)))
     if array.sync is not None:
-        yield Text(f"    {progress(array.sync)}", "cyan")
+        yield Text(f"    {progress_text(array.sync)}", "cyan")
 
 
 def _member_text(member: MemberInfo) -> Text:
@@ -283,7 +283,7 @@ def _member_text(member: MemberInfo) -> Text:
     return Text(f"{name}{role} {'replacing' if member.replacement else word}", style)
 
 
-def progress(sync: SyncInfo) -> str:
+def progress_text(sync: SyncInfo) -> str:
     if sync.state is not SyncState.RUNNING:
         return f"{sync.kind}: {sync.state}"
     milli = min(sync.position_sectors * 1000 // max(sync.end_sectors, 1), 1000)
@@ -305,7 +305,7 @@ def event_text(line: EventLine) -> str:
     """Format an event in local time, as in "14:03:07 a disconnected from c"."""
     fields = {key: str(value) for key, value in line.fields.items()}
     rest = format_fields(
-        {key: value for key, value in line.fields.items() if key not in _HIDDEN_FIELDS}
+        {key: value for key, value in line.fields.items() if key not in _HIDDEN_EVENT_FIELDS}
     )
     about = (fields.get("array", ""), fields.get("node", ""))
     description = describe_event(line.event, *about, rest, fields.get("by", ""))

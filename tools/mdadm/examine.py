@@ -37,18 +37,18 @@ def run(command: Command, output: Output) -> int:
     """
     paths = [path for path in command.devices if path]
     if not paths:
-        if not command.has("scan"):
+        if not command.has_option("scan"):
             raise UsageError("No devices to examine")
         paths = _all_devices(command.options.get("config"))
     members = [scan.read_member(path, with_rings=False) for path in paths]
-    forks = _forks(members)
-    if command.has("json"):
+    forks = _fork_errors(members)
+    if command.has_option("json"):
         found = [replace(m, problems=(*m.problems, *forks.get(m.path, ()))) for m in members]
-        return _report(found, command, output)
+        return _print_members(found, command, output)
     code = 0
     # With `--brief` all devices form one batch, because an ARRAY line covers several members.
     for batch in [members] if command.brief else [[device] for device in members]:
-        theirs = [device for device in batch if _needs_mdadm(device, command)]
+        theirs = [device for device in batch if _needs_real_mdadm(device, command)]
         paths = [device.path for device in batch]
         batch_code = examine_with_mdadm(command, paths, output) if theirs else None
         if batch_code is None:
@@ -56,7 +56,9 @@ def run(command: Command, output: Output) -> int:
                 output.error(
                     f"{device.path}: skipped: install mdadm to read metadata other than 1.2"
                 )
-            batch_code = _report([one for one in batch if one not in theirs], command, output)
+            batch_code = _print_members(
+                [one for one in batch if one not in theirs], command, output
+            )
             batch_code |= bool(theirs) and not command.brief
         code |= batch_code
     for (fork,) in forks.values():
@@ -64,7 +66,7 @@ def run(command: Command, output: Output) -> int:
     return code
 
 
-def _forks(members: list[scan.ScannedDevice]) -> dict[str, tuple[errors.MetadataError]]:
+def _fork_errors(members: list[scan.ScannedDevice]) -> dict[str, tuple[errors.MetadataError]]:
     """Return an error, by device path, for each array whose members have diverged (forked)."""
     if sum(m.superblock is not None and m.superblock.has_guard_bit for m in members) < 2:
         return {}
@@ -73,7 +75,7 @@ def _forks(members: list[scan.ScannedDevice]) -> dict[str, tuple[errors.Metadata
     return {fork.location.path: (fork,) for fork in find_forks(members)}
 
 
-def _needs_mdadm(device: scan.ScannedDevice, command: Command) -> bool:
+def _needs_real_mdadm(device: scan.ScannedDevice, command: Command) -> bool:
     if command.options.get("metadata", "1.2") not in ("1.2", "1", "default"):
         return True
     first = device.problems[0] if device.problems and device.superblock is None else None
@@ -82,7 +84,7 @@ def _needs_mdadm(device: scan.ScannedDevice, command: Command) -> bool:
     return isinstance(first, errors.UnsupportedError)
 
 
-def _report(members: list[scan.ScannedDevice], command: Command, output: Output) -> int:
+def _print_members(members: list[scan.ScannedDevice], command: Command, output: Output) -> int:
     found = [examine_member(device) for device in members]
     code = 0
     for device, one in zip(members, found, strict=True):
@@ -92,7 +94,7 @@ def _report(members: list[scan.ScannedDevice], command: Command, output: Output)
         if device.superblock is None and not skipped:
             output.error(_no_superblock_message(device))
     good = [one for one in found if one is not None]
-    if command.has("json"):
+    if command.has_option("json"):
         pairs = zip(members, found, strict=True)
         output.print_json({"members": [_as_json(device, one) for device, one in pairs]})
     elif command.brief:
@@ -105,7 +107,7 @@ def _report(members: list[scan.ScannedDevice], command: Command, output: Output)
 
 def _skip_silently(device: scan.ScannedDevice, command: Command) -> bool:
     if any(isinstance(problem, errors.DeviceError) for problem in device.problems):
-        return command.has("scan")
+        return command.has_option("scan")
     return command.brief
 
 
@@ -151,7 +153,7 @@ def examine_member(scanned_device: scan.ScannedDevice) -> ExaminedMember | None:
 
 def _print_member(one: ExaminedMember, command: Command, output: Output) -> None:
     device = one.member
-    if command.has("export"):
+    if command.has_option("export"):
         output.print(examine.export_text(one.superblock))
         return
     host, owner = socket.gethostname(), _md_cluster_name(one)

@@ -25,9 +25,9 @@ from mdcluster.metadata.superblock import SECTOR, Superblock, md_uuid
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.output import Output
 
-_STATES: Final = {0: "OK", 2: "Out of date"}
+_STATE_LABELS: Final = {0: "OK", 2: "Out of date"}
 _CHUNK_UNITS: Final = ("B", "KB", "MB", "GB", "TB")
-NODES_MAX: Final = 64
+MD_CLUSTER_NODES_MAX: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ def run(command: Command, output: Output) -> int:
     found, code = [], 0
     for path in command.devices:
         try:
-            one = _read(path)
+            one = _read_bitmaps(path)
         except MetadataError as error:
             one = str(error)
         if isinstance(one, str):
@@ -65,15 +65,15 @@ def run(command: Command, output: Output) -> int:
             code = 1
         else:
             found.append(one)
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json({"bitmaps": [_as_json(one) for one in found]})
         return code
     for one in found:
-        output.print("".join(f"{line}\n" for line in _lines(one, command.brief)))
+        output.print("".join(f"{line}\n" for line in _report_lines(one, command.brief)))
     return code
 
 
-def _read(path: str) -> DeviceBitmaps | str:
+def _read_bitmaps(path: str) -> DeviceBitmaps | str:
     scanned_device = scan.read_member(path)
     one = scanned_device.superblock
     if one is not None and one.has_guard_bit and scanned_device.header is not None:
@@ -100,7 +100,7 @@ def _read_cluster_slots(scanned_device: scan.ScannedDevice) -> DeviceBitmaps:
         for slot in range(area.slot_count):
             bits = strip_header(device.read(area.slot_offset_bytes(slot), area.slot_bytes))
             if slot in names or any(bits):
-                dirty = bitmap.count(bits, chunks)
+                dirty = bitmap.count_set_bits(bits, chunks)
                 found.append(BitmapSummary(slot, names.get(slot, ""), None, None, 0, chunks, dirty))
     return DeviceBitmaps(
         scanned_device.path,
@@ -128,21 +128,21 @@ def _read_native_bitmap(
     name = None
     if head.nodes:
         name = head.cluster_name.split(b"\0")[0].decode("utf-8", "replace")
-    slots = tuple(_native_summaries(device, offset, head))
+    slots = tuple(_md_bitmap_summaries(device, offset, head))
     uuid = UUID(bytes=head.uuid)
     return DeviceBitmaps(
         device.path, head, uuid, name, head.chunk_bytes, head.sync_size_sectors, slots
     )
 
 
-def _native_summaries(
+def _md_bitmap_summaries(
     device: DeviceReader, at: int, first: plain_md.BitmapHeader
 ) -> Iterator[BitmapSummary]:
     """Yield md's only bitmap, or one bitmap per md-cluster node. md-cluster stores its bitmaps
     consecutively, each padded to whole blocks (super1.c, locate_bitmap1)."""
     length = BITMAP_HEADER_BYTES
     stride = -(-(length + -(-first.chunks // 8)) // sb.BLOCK) * sb.BLOCK
-    for slot in range(min(max(first.nodes, 1), NODES_MAX)):
+    for slot in range(min(max(first.nodes, 1), MD_CLUSTER_NODES_MAX)):
         start = at + slot * stride
         if start < 0 or start + length > device.size_bytes:
             return
@@ -150,55 +150,55 @@ def _native_summaries(
         room = min(device.size_bytes - start - length, READ_BYTES_MAX - 8192)
         body = device.read(start + length, min(-(-head.chunks // 8), room))
         bits = min(head.chunks, 8 * len(body))
-        dirty = bitmap.count(body, bits)
+        dirty = bitmap.count_set_bits(body, bits)
         yield BitmapSummary(slot, "", head.events, head.events_cleared, head.state, bits, dirty)
 
 
-def _line(label: str, value: object) -> str:
+def _labelled_line(label: str, value: object) -> str:
     return f"{label:>16} : {value}"
 
 
-def _lines(bitmaps: DeviceBitmaps, brief: bool) -> Iterator[str]:
+def _report_lines(bitmaps: DeviceBitmaps, brief: bool) -> Iterator[str]:
     head = bitmaps.md_header
-    yield _line("Filename", printable(bitmaps.device))
+    yield _labelled_line("Filename", printable(bitmaps.device))
     if head is not None:
-        yield _line("Magic", f"{head.magic:08x}")
-        yield _line("Version", head.version)
-    yield _line("UUID", md_uuid(bitmaps.uuid))
+        yield _labelled_line("Magic", f"{head.magic:08x}")
+        yield _labelled_line("Version", head.version)
+    yield _labelled_line("UUID", md_uuid(bitmaps.uuid))
     if bitmaps.cluster_name is None:
         yield from _state_lines(bitmaps.slots[0])
-    yield _line("Chunksize", _chunk_size_text(bitmaps.chunk_bytes))
+    yield _labelled_line("Chunksize", _chunk_size_text(bitmaps.chunk_bytes))
     if head is not None:
-        yield _line("Daemon", f"{head.daemon_sleep_s}s flush period")
+        yield _labelled_line("Daemon", f"{head.daemon_sleep_s}s flush period")
     behind = head.write_behind if head is not None else 0
-    yield _line("Write Mode", f"Allow write behind, max {behind}" if behind else "Normal")
+    yield _labelled_line("Write Mode", f"Allow write behind, max {behind}" if behind else "Normal")
     size = bitmaps.sync_size_sectors
-    yield _line("Sync Size", f"{size // 2}{human_size(size * SECTOR)}")
+    yield _labelled_line("Sync Size", f"{size // 2}{human_size(size * SECTOR)}")
     if bitmaps.cluster_name is None:
         if not brief:
-            yield _dirty_line(bitmaps.slots[0])
+            yield _dirty_bits_line(bitmaps.slots[0])
         return
-    yield _line("Cluster nodes", head.nodes if head is not None else len(bitmaps.slots))
-    yield _line("Cluster name", f"{printable(bitmaps.cluster_name):<64}")
+    yield _labelled_line("Cluster nodes", head.nodes if head is not None else len(bitmaps.slots))
+    yield _labelled_line("Cluster name", f"{printable(bitmaps.cluster_name):<64}")
     for one in bitmaps.slots:
-        yield _line("Node Slot", one.slot)
+        yield _labelled_line("Node Slot", one.slot)
         if one.node:
-            yield _line("Node Name", printable(one.node))
+            yield _labelled_line("Node Name", printable(one.node))
         yield from _state_lines(one)
         if not brief:
-            yield _dirty_line(one)
+            yield _dirty_bits_line(one)
 
 
 def _state_lines(one: BitmapSummary) -> Iterator[str]:
     if one.events is not None:
-        yield _line("Events", one.events)
-        yield _line("Events Cleared", one.events_cleared)
-    yield _line("State", _STATES.get(one.state, "Unknown"))
+        yield _labelled_line("Events", one.events)
+        yield _labelled_line("Events Cleared", one.events_cleared)
+    yield _labelled_line("State", _STATE_LABELS.get(one.state, "Unknown"))
 
 
-def _dirty_line(one: BitmapSummary) -> str:
+def _dirty_bits_line(one: BitmapSummary) -> str:
     share = 100.0 * one.dirty / (one.bits or 1)
-    return _line("Bitmap", f"{one.bits} bits (chunks), {one.dirty} dirty ({share:2.1f}%)")
+    return _labelled_line("Bitmap", f"{one.bits} bits (chunks), {one.dirty} dirty ({share:2.1f}%)")
 
 
 def _chunk_size_text(size_bytes: int) -> str:
@@ -223,7 +223,7 @@ def _as_json(bitmaps: DeviceBitmaps) -> dict[str, object]:
                 "node": printable(one.node) or None,
                 "events": one.events,
                 "events_cleared": one.events_cleared,
-                "state": _STATES.get(one.state, "Unknown"),
+                "state": _STATE_LABELS.get(one.state, "Unknown"),
                 "bits": one.bits,
                 "dirty": one.dirty,
             }

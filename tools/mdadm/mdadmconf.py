@@ -58,18 +58,20 @@ def read_arrays(path: str | None) -> list[ArrayLine]:
 
 
 def parse_arrays(text: str) -> list[ArrayLine]:
-    found = (_array_line(words) for keyword, words in _lines(text) if keyword == "array")
+    found = (
+        _parse_array_line(words) for keyword, words in _keyword_lines(text) if keyword == "array"
+    )
     return [line for line in found if line.device.lower() != "<ignore>"]
 
 
-def load(path: str | None) -> MonitorConf:
+def load_monitor_conf(path: str | None) -> MonitorConf:
     """Read the `--monitor` settings from `path`, or from the default mdadm.conf if it is None."""
-    return parse(_read_config(path))
+    return parse_monitor_conf(_read_config(path))
 
 
 def device_patterns(path: str | None) -> list[str]:
     """Return the glob patterns and keywords (such as "partitions") of all DEVICE lines."""
-    found = (words for keyword, words in _lines(_read_config(path)) if keyword == "devices")
+    found = (words for keyword, words in _keyword_lines(_read_config(path)) if keyword == "devices")
     return [word if "/" in word else word.lower() for words in found for word in words]
 
 
@@ -77,36 +79,38 @@ def _read_config(path: str | None) -> str:
     if path in CONFIG_KEYWORDS:
         return ""
     if path:
-        return _read(path)
+        return _read_file_or_dir(path)
     file = next((file for file in FILES if os.access(file, os.R_OK)), FILES[0])
-    return "\n".join(_read(one) for one in (file, f"{file}.d") if os.access(one, os.R_OK))
+    return "\n".join(
+        _read_file_or_dir(one) for one in (file, f"{file}.d") if os.access(one, os.R_OK)
+    )
 
 
-def parse(text: str) -> MonitorConf:
+def parse_monitor_conf(text: str) -> MonitorConf:
     """Parse MAILADDR, PROGRAM and other `--monitor` settings. A keyword's first value wins."""
     found: dict[str, str] = {}
     spares: dict[str, int] = {}
-    for keyword, words in _lines(text):
+    for keyword, words in _keyword_lines(text):
         if keyword == "array":
-            spares |= _spares(_array_line(words))
+            spares |= _spare_counts(_parse_array_line(words))
         elif words:
             found.setdefault(keyword, " ".join(words) if keyword == "mailfrom" else words[0])
     return MonitorConf(
         found.get("mailaddr", ""),
         found.get("mailfrom", ""),
         found.get("program", ""),
-        _number(found.get("monitordelay", ""), 6) or 0,
+        _parse_number(found.get("monitordelay", ""), 6) or 0,
         spares,
     )
 
 
-def _read(path: str) -> str:
+def _read_file_or_dir(path: str) -> str:
     """Read a file, or a directory's *.conf files in name order (config.c, conf_file_or_dir)."""
     try:
         if os.path.isdir(path):
             names = sorted(name for name in os.listdir(path) if re.fullmatch(r"[^.].*\.conf", name))
             files = (os.path.join(path, name) for name in names)
-            return "\n".join(_read(file) for file in files if os.path.isfile(file))
+            return "\n".join(_read_file_or_dir(file) for file in files if os.path.isfile(file))
         raw = (_read_pipe if Path(path).is_fifo() else read_bounded)(path, FILE_BYTES_MAX)
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else str(error)
@@ -124,7 +128,7 @@ _read_pipe = cache(read_bounded)
 """A cached reader, because a pipe such as `--config=<(...)` can be read only once."""
 
 
-def _lines(text: str) -> Iterator[tuple[str, list[str]]]:
+def _keyword_lines(text: str) -> Iterator[tuple[str, list[str]]]:
     """Yield (keyword, arguments) per known line. An indented line continues the previous line."""
     lines: list[list[str]] = []
     for line in text.splitlines():
@@ -144,7 +148,7 @@ def _lines(text: str) -> Iterator[tuple[str, list[str]]]:
                 break
 
 
-def _array_line(words: list[str]) -> ArrayLine:
+def _parse_array_line(words: list[str]) -> ArrayLine:
     device, given = "", {}
     for word in words:
         key, equals, value = word.partition("=")
@@ -152,12 +156,12 @@ def _array_line(words: list[str]) -> ArrayLine:
             given[key.lower()] = value
         elif not device:
             device = word
-    spares = _number(given.get("spares", ""), 4)
+    spares = _parse_number(given.get("spares", ""), 4)
     devices = tuple(filter(None, given.get("devices", "").split(",")))
     return ArrayLine(device, given.get("uuid", ""), given.get("name", ""), spares, devices)
 
 
-def _spares(line: ArrayLine) -> dict[str, int]:
+def _spare_counts(line: ArrayLine) -> dict[str, int]:
     if line.spares is None:
         return {}
     names = [array_name_of(line.device).rpartition("/")[2].lower()] if line.device else []
@@ -167,5 +171,5 @@ def _spares(line: ArrayLine) -> dict[str, int]:
     return dict.fromkeys(names, line.spares)
 
 
-def _number(text: str, digits_max: int) -> int | None:
+def _parse_number(text: str, digits_max: int) -> int | None:
     return int(text) if text.isascii() and text.isdigit() and len(text) <= digits_max else None

@@ -55,7 +55,7 @@ def pass_to_mdadm(command: Command, words: list[str], output: Output) -> int:
         if not theirs:
             return 0
         if len(theirs) < len(command.steps):
-            return _run_local_steps(command, theirs, output)
+            return _run_steps_with_mdadm(command, theirs, output)
     elif not is_for_mdadm(command):
         return 0
     output.out.flush()
@@ -63,10 +63,10 @@ def pass_to_mdadm(command: Command, words: list[str], output: Output) -> int:
     try:
         os.execvpe(program, [program, *words], env)
     except OSError as error:
-        raise _cannot_run(program, error) from None
+        raise _cannot_run_error(program, error) from None
 
 
-def _run_local_steps(command: Command, theirs: list[Step], output: Output) -> int:
+def _run_steps_with_mdadm(command: Command, theirs: list[Step], output: Output) -> int:
     import subprocess  # noqa: PLC0415
 
     code = 0
@@ -76,7 +76,7 @@ def _run_local_steps(command: Command, theirs: list[Step], output: Output) -> in
         try:
             code |= subprocess.run([program, *part.to_argv()], env=env, check=False).returncode
         except OSError as error:
-            raise _cannot_run(program, error) from None
+            raise _cannot_run_error(program, error) from None
     command.steps = tuple(step for step in command.steps if step not in theirs)
     return code
 
@@ -89,7 +89,7 @@ def real_mdadm() -> tuple[str, dict[str, str]]:
     return program, {**os.environ, _LOOP_GUARD_ENV: "1"}
 
 
-def _cannot_run(program: str, error: OSError) -> UsageError:
+def _cannot_run_error(program: str, error: OSError) -> UsageError:
     return UsageError(
         f"this command is for mdadm, but {program} cannot be run: {error.strerror}", 1
     )
@@ -99,14 +99,14 @@ def _steps_for_mdadm(command: Command) -> list[Step]:
     arrays = {
         s.device: _local_array_name(s.device) for s in command.steps if s.action in _ARRAY_ACTIONS
     }
-    known = _known_arrays(command) if any(arrays.values()) else None
+    known = _cluster_array_names(command) if any(arrays.values()) else None
     theirs = []
     for step in command.steps:
         if step.action in _DEVICE_ACTIONS:
             if step.device and not why_may_be_clustered(step.device):
                 theirs.append(step)
         elif step.action in ("examine-bitmap", "examine-badblocks", "query"):
-            if _has_other_metadata(step.device):
+            if _has_unsupported_metadata(step.device):
                 theirs.append(step)
         elif arrays.get(step.device) and not _names_cluster_array(step.device, known):
             if step.action not in _READ_ONLY_ACTIONS:
@@ -115,7 +115,7 @@ def _steps_for_mdadm(command: Command) -> list[Step]:
     return theirs
 
 
-def _has_other_metadata(path: str) -> bool:
+def _has_unsupported_metadata(path: str) -> bool:
     from mdcluster.metadata.errors import UnsupportedError  # noqa: PLC0415
     from mdcluster.metadata.scan import read_member  # noqa: PLC0415
 
@@ -130,7 +130,7 @@ def is_for_mdadm(command: Command) -> bool:
     if command.action in _ALWAYS_MDADM_ACTIONS:
         return True
     if command.mode is Mode.INCREMENTAL:
-        return _is_local_incremental(command)
+        return _may_pass_incremental(command)
     if command.mode in (Mode.ASSEMBLE, Mode.BUILD):
         return _starts_local_array(command)
     if command.mode in (Mode.MANAGE, Mode.GROW):
@@ -150,7 +150,7 @@ def _targets_local_arrays(
     found = {array: _local_array_name(array) for array in arrays}
     if not any(found.values()):
         return False
-    known = _known_arrays(command)
+    known = _cluster_array_names(command)
     theirs = [array for array in found if found[array] and not _names_cluster_array(array, known)]
     if not theirs:
         return False
@@ -169,7 +169,7 @@ def _starts_local_array(command: Command) -> bool:
     if not command.array:
         return False  # A bare `--assemble --scan` starts cluster arrays, not local ones.
     devices = _device_paths(command)
-    known = _known_arrays(command)
+    known = _cluster_array_names(command)
     if _names_cluster_array(command.array, known):
         return False
     if devices:
@@ -205,13 +205,13 @@ def _line_matches_cluster(line: ArrayLine, known: frozenset[str]) -> bool:
     return any(why_may_be_clustered(path) for pattern in line.devices for path in iglob(pattern))
 
 
-def _is_local_incremental(command: Command) -> bool:
+def _may_pass_incremental(command: Command) -> bool:
     """Return whether mdadm may run `--incremental`. For a cluster member the command must fail,
     so that udev's rules leave the device to the daemon."""
-    if command.has("scan"):
+    if command.has_option("scan"):
         return not _cluster_kernel_arrays()  # mdadm's scan could start half-built cluster arrays.
     for word in command.devices:
-        gone = command.has("fail") or command.has("remove")
+        gone = command.has_option("fail") or command.has_option("remove")
         if gone and _is_used_by_cluster(os.path.basename(word)):
             return False
         if why_may_be_clustered(word) or _is_cluster_array(_kernel_name(word)):
@@ -250,15 +250,15 @@ def _refuse_name_in_use(word: str) -> None:
     """Refuse to create an array with a local array's name, as writes would go to the wrong one.
     An array in state "clear" does not count: merely opening an md device node creates one."""
     kernel = _local_array_name(word)
-    if kernel and _attribute(kernel, "md/array_state") != "clear":
+    if kernel and _read_sysfs(kernel, "md/array_state") != "clear":
         raise UsageError(f"{word} is in use by the local array {kernel}", REFUSED_EXIT)
 
 
 def _is_cluster_array(kernel: str) -> bool:
-    return _attribute(kernel, "md/metadata_version") == "external:mdcluster"
+    return _read_sysfs(kernel, "md/metadata_version") == "external:mdcluster"
 
 
-def _attribute(kernel: str, name: str) -> str:
+def _read_sysfs(kernel: str, name: str) -> str:
     try:
         with open(f"{SYS}/block/{kernel}/{name}") as file:
             return file.read(64).strip()
@@ -277,15 +277,15 @@ def _member_paths(kernel: str) -> list[str]:
 def _member_kernel_names(kernel: str) -> list[str]:
     names = _list_directory(f"{SYS}/block/{kernel}/md")
     devices = (name.removeprefix("dev-") for name in names if name.startswith("dev-"))
-    return [member for device in devices for member in _below_error_gates(device)]
+    return [member for device in devices for member in _underlying_disks(device)]
 
 
-def _below_error_gates(device: str) -> set[str]:
+def _underlying_disks(device: str) -> set[str]:
     """Return the disks below `device` if it is an error gate, and otherwise `{device}`."""
-    if not _attribute(device, "dm/name").startswith("mdcluster-gate-"):
+    if not _read_sysfs(device, "dm/name").startswith("mdcluster-gate-"):
         return {device}
     slaves = _list_directory(f"{SYS}/block/{device}/slaves")
-    return {member for slave in slaves for member in _below_error_gates(slave)}
+    return {member for slave in slaves for member in _underlying_disks(slave)}
 
 
 def _list_directory(folder: str) -> list[str]:
@@ -304,7 +304,7 @@ def expand_short_names(command: Command) -> None:
     words = (command.array, *(step.device for step in command.steps if is_array(step)))
     if command.mode is Mode.CREATE or not any(map(values.is_short_md_name, words)):
         return
-    known = _known_arrays(command) or frozenset()
+    known = _cluster_array_names(command) or frozenset()
 
     def expand(word: str) -> str:
         is_name = values.is_short_md_name(word) and word in known
@@ -316,7 +316,7 @@ def expand_short_names(command: Command) -> None:
     )
 
 
-def _known_arrays(command: Command) -> frozenset[str] | None:
+def _cluster_array_names(command: Command) -> frozenset[str] | None:
     """Return the names and UUIDs of the cluster's arrays, or None if the daemon is unreachable."""
     from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
     from mdcluster.tools import queries  # noqa: PLC0415

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from mdcluster.blockdev import attribute, is_error_gate
+from mdcluster.blockdev import is_error_gate, read_attribute
 from mdcluster.errors import MdclusterError
 from mdcluster.formatting import human_size_brief, printable
 from mdcluster.metadata import examine, scan
@@ -40,8 +40,8 @@ def query(command: Command, output: Output) -> int:
             number = _device_number(path)
         except (OSError, ValueError) as error:
             if (found := _query_cluster_array(path, command)) is not None:
-                documents.append(_query_data(path, found[0], None, None))
-                output.print("" if command.has("json") else found[1])
+                documents.append(_query_json(path, found[0], None, None))
+                output.print("" if command.has_option("json") else found[1])
                 continue
             why = error.strerror if isinstance(error, OSError) else str(error)
             output.error(f"cannot open {path}: {why}")
@@ -49,11 +49,11 @@ def query(command: Command, output: Output) -> int:
             continue
         array = _read_md_array(number)
         one = _superblock(path, output)
-        activity, user = _member_activity(path, one, number, command)
-        documents.append(_query_data(path, array, one, user))
-        if not command.has("json"):
+        activity, user = _member_state_and_array(path, one, number, command)
+        documents.append(_query_json(path, array, one, user))
+        if not command.has_option("json"):
             output.print(_query_text(path, array, one, activity, user))
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json({"devices": documents})
     return code
 
@@ -126,18 +126,18 @@ def _read_md_array(number: str | None) -> dict[str, object] | None:
         return None
 
 
-def _holding_array(number: str | None) -> str | None:
+def _array_using_device(number: str | None) -> str | None:
     """Return the path of the md array that holds this device, directly or through an error gate."""
     holders = sorted((_SYSFS / number).glob("holders/*")) if number else []
     for holder in holders:
         if holder.name.startswith("md"):
             return f"/dev/{holder.name}"
-        if is_error_gate(holder) and (array := _holding_array(attribute(holder, "dev"))):
+        if is_error_gate(holder) and (array := _array_using_device(read_attribute(holder, "dev"))):
             return array
     return None
 
 
-def _member_activity(
+def _member_state_and_array(
     path: str, superblock: Superblock | None, number: str | None, command: Command
 ) -> tuple[str, str | None]:
     """Return the member's state for `--query`, such as "active", and the path of its array.
@@ -149,7 +149,7 @@ def _member_activity(
                 return "inactive", None
             used = any(_same_device(member.path, path) for member in array.members)
             return "active" if used else "mismatch", f"/dev/md/{array.name}"
-    user = _holding_array(number)
+    user = _array_using_device(number)
     unused = "undetected" if superblock is not None and superblock.has_guard_bit else "inactive"
     return "active" if user else unused, user
 
@@ -188,7 +188,7 @@ def _array_text(path: str, array: dict[str, object], program: str) -> str:
     )
 
 
-def _query_data(
+def _query_json(
     path: str, array: dict[str, object] | None, superblock: Superblock | None, user: str | None
 ) -> dict[str, object]:
     member = None if superblock is None else examine.as_dict(superblock)
@@ -219,9 +219,9 @@ def badblocks(command: Command, output: Output) -> int:
             continue
         listed = None if extents is None else [list(extent) for extent in extents]
         documents.append({"device": printable(path), "extents_sectors": listed})
-        if not command.has("json"):
+        if not command.has_option("json"):
             output.print(_bad_blocks_text(printable(path), one, extents))
-    if command.has("json"):
+    if command.has_option("json"):
         output.print_json({"members": documents})
     return code
 

@@ -10,13 +10,13 @@ from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole
 from mdcluster.formatting import format_local
 from mdcluster.tools.output import Output, duration, one_line
 
-_TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "VERSION", "LINKS")
+_COLUMN_TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "VERSION", "LINKS")
 STATE_COLOURS: Final = {"alive": "green", "suspect": "yellow", "silent": "red", "fenced": "red"}
 
 
 def cluster_text(status: ClusterStatus, output: Output) -> str:
-    lines = [*_header_lines(status), "", *_nodes(status, output)]
-    if refused := list(_refusals(status)):
+    lines = [*_header_lines(status), "", *_node_table(status, output)]
+    if refused := list(_refused_link_lines(status)):
         lines += ["", "Refused", *refused]
     if status.refused:
         lines += ["", "Refusals since the daemon started"]
@@ -54,7 +54,7 @@ def why_text(data: WhyData) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
-def _lease(status: ClusterStatus) -> str:
+def _lease_text(status: ClusterStatus) -> str:
     if status.lease_ms_left is not None:
         return f"{status.lease_ms_left} ms left"
     left_ms = status.io_lease_ms_left
@@ -72,7 +72,7 @@ def _header_lines(status: ClusterStatus) -> Iterator[str]:
         yield f"    Health : {status.health}"
     yield f"    Writer : {one_line(status.writer) or 'none'}"
     yield f"      Term : {status.term}"
-    yield f"     Lease : {_lease(status)}"
+    yield f"     Lease : {_lease_text(status)}"
     yield (
         f"    Quorum : {quorum.alive} of {quorum.voters} voters alive, "
         f"{quorum.needed} needed{verdict}"
@@ -89,9 +89,9 @@ def _header_lines(status: ClusterStatus) -> Iterator[str]:
     yield f"  Features : level {status.feature_level}{step}"
 
 
-def _nodes(status: ClusterStatus, output: Output) -> Iterator[str]:
-    rows: list[tuple[str, ...]] = [_TITLES]
-    rows += [_row(node, status.node_uuid) for node in status.nodes]
+def _node_table(status: ClusterStatus, output: Output) -> Iterator[str]:
+    rows: list[tuple[str, ...]] = [_COLUMN_TITLES]
+    rows += [_node_row(node, status.node_uuid) for node in status.nodes]
     if any(node.site for node in status.nodes):
         sites = ["SITE", *(one_line(node.site) or "-" for node in status.nodes)]
         rows = [(*row[:-1], site, row[-1]) for row, site in zip(rows, sites, strict=True)]
@@ -106,13 +106,13 @@ def _nodes(status: ClusterStatus, output: Output) -> Iterator[str]:
         yield "  ".join(cells)
 
 
-def _refusals(status: ClusterStatus) -> Iterator[str]:
+def _refused_link_lines(status: ClusterStatus) -> Iterator[str]:
     for node in status.nodes:
         for why in dict.fromkeys(link.refusal for link in node.links if link.refusal):
             yield "  " + one_line(f"{node.name}: {why}")
 
 
-def _row(node: NodeInfo, local_uuid: str) -> tuple[str, ...]:
+def _node_row(node: NodeInfo, local_uuid: str) -> tuple[str, ...]:
     mark = "*" if node.uuid == local_uuid else ""
     return (
         one_line(node.name) + mark,
@@ -120,7 +120,7 @@ def _row(node: NodeInfo, local_uuid: str) -> tuple[str, ...]:
         node_state(node),
         format_local(node.since_s, "%Y-%m-%d %H:%M:%S") if node.since_s else "-",
         one_line(node.version) or "-",
-        ", ".join(map(_link, node.links)) or "-",
+        ", ".join(map(_link_text, node.links)) or "-",
     )
 
 
@@ -135,7 +135,7 @@ def link_endpoints(link: LinkInfo) -> str:
     return one_line("-".join(filter(None, (link.local, link.remote))))
 
 
-def _link(link: LinkInfo) -> str:
+def _link_text(link: LinkInfo) -> str:
     rtt = "" if link.rtt_us is None else f" {link.rtt_us / 1000:.1f} ms"
     state = ("up" if link.up else "DOWN") + " encrypted" * bool(link.key)
     return f"{link_endpoints(link)} {state}{rtt}"

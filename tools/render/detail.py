@@ -21,7 +21,7 @@ from mdcluster.control.arrays import (
 )
 from mdcluster.formatting import format_local, human_size, printable, shell_value
 from mdcluster.tools.output import array_link, array_path, duration
-from mdcluster.tools.render.health import EXIT_CODES, describe
+from mdcluster.tools.render.health import EXIT_CODES, describe_wait
 
 _SYNC_LABELS: Final = {
     SyncKindName.RESYNC: ("resyncing", "Resync"),
@@ -30,7 +30,7 @@ _SYNC_LABELS: Final = {
     SyncKindName.RECOVER: ("recovering", "Rebuild"),
     SyncKindName.CHECK: ("checking", "Check"),
 }
-_STATES: Final = {
+_MEMBER_STATE_LABELS: Final = {
     MemberStateName.IN_SYNC: " active sync",
     MemberStateName.RECOVERING: " spare rebuilding",
     MemberStateName.SPARE: " spare",
@@ -103,7 +103,7 @@ def state_text(array: ArrayDetail) -> str:
 def detail_text(array: ArrayDetail, typed_path: str = "") -> str:
     blocks = (
         _header_rows(array, typed_path),
-        _count_rows(array),
+        _device_count_rows(array),
         _layout_rows(array),
         _identity_rows(array),
         _member_table(array),
@@ -149,7 +149,7 @@ def _header_rows(array: ArrayDetail, typed_path: str) -> Iterator[str]:
     yield _row("State", f"{state_text(array)} ")  # mdadm also prints the trailing space.
 
 
-def _count_rows(array: ArrayDetail) -> Iterator[str]:
+def _device_count_rows(array: ArrayDetail) -> Iterator[str]:
     """Yield the device counts. As in md.c (get_array_info), a rebuilding member is a spare."""
     states = [member.state for member in array.members if not member.snapshot]
     active, failed = states.count(MemberStateName.IN_SYNC), states.count(MemberStateName.FAULTY)
@@ -227,7 +227,7 @@ def _problem_rows(array: ArrayDetail) -> Iterator[str]:
     if array.problems:
         yield _row("Health", array.health)
     for problem in array.problems:
-        yield _row("Problem", printable(describe(problem)))
+        yield _row("Problem", printable(describe_wait(problem)))
     reported = {problem.key for problem in array.problems}
     for wait in (one for one in array.waiting if one.key not in reported):
         text = f"{wait.subject}: {wait.reason} (for {duration(wait.since_ms)})"
@@ -277,7 +277,7 @@ def _member_table(array: ArrayDetail) -> Iterator[str]:
 
 
 def _member_row(array: ArrayDetail, member: MemberInfo, role: str) -> str:
-    state = " split" if member.snapshot else _STATES[member.state]
+    state = " split" if member.snapshot else _MEMBER_STATE_LABELS[member.state]
     if member.state is MemberStateName.IN_SYNC:
         state += _mirror_set_suffix(array, member.role)
     if member.uuid in array.write_mostly:

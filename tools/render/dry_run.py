@@ -9,7 +9,7 @@ from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import Verb
 from mdcluster.formatting import printable
-from mdcluster.tools.cli.actions import BY_VERB
+from mdcluster.tools.cli.actions import ACTIONS_BY_VERB
 from mdcluster.tools.output import array_path
 
 _LABEL_WIDTH: Final = 9
@@ -20,11 +20,11 @@ def describe_request(verb: Verb, **what: str) -> str:
     """Describe a request as a verb phrase, such as "stop /dev/md/data"."""
     if "array" in what:
         what["array"] = array_path(what["array"])
-    text = BY_VERB[verb].plan_text if verb in BY_VERB else ""
+    text = ACTIONS_BY_VERB[verb].plan_text if verb in ACTIONS_BY_VERB else ""
     return text.format(**what) if text else " ".join([verb, *what.values()])
 
 
-def member_action(verb: Verb, device: str, by: str = "") -> str:
+def describe_member_action(verb: Verb, device: str, by: str = "") -> str:
     return f"{_MEMBER_ACTION_WORDS.get(verb, verb)} {device}{' with ' * bool(by)}{by}"
 
 
@@ -48,7 +48,7 @@ def verbose_text(data: object, success_text: str) -> str:
     """Format the plan of `--dry-run --verbose`. `success_text` is the real command's message."""
     plan = from_json(DryRunData, data, "answer to a dry run", strict=False)
     lines = [f"dry run, nothing is changed: {success_text.rstrip('.')}"]
-    lines += [_line("waits", why) for why in plan.waits]
+    lines += [_labelled_line("waits", why) for why in plan.waits]
     for change in plan.changes:
         lines += _change_lines(change)
     if _does_nothing(plan):
@@ -59,16 +59,16 @@ def verbose_text(data: object, success_text: str) -> str:
 def _change_lines(change: ChangePlan) -> list[str]:
     lines = [f"  {change.change}"]
     lines += _node_lines("first", change.first)
-    lines += [_line("entry", what) for what in change.entry]
-    lines += [_line("commit", change.commit)] if change.commit else []
+    lines += [_labelled_line("entry", what) for what in change.entry]
+    lines += [_labelled_line("commit", change.commit)] if change.commit else []
     lines += _node_lines("then", change.nodes)
-    lines += [_line("release", change.release)] if change.release else []
-    return [*lines, *(_line("after", what) for what in change.afterwards)]
+    lines += [_labelled_line("release", change.release)] if change.release else []
+    return [*lines, *(_labelled_line("after", what) for what in change.afterwards)]
 
 
 def _node_lines(word: str, plans: tuple[NodePlan, ...]) -> list[str]:
-    return [_line(word, f"{plan.node}: {step}") for plan in plans for step in plan.steps]
+    return [_labelled_line(word, f"{plan.node}: {step}") for plan in plans for step in plan.steps]
 
 
-def _line(word: str, what: str) -> str:
+def _labelled_line(word: str, what: str) -> str:
     return f"  {word:>{_LABEL_WIDTH}} : {what}"

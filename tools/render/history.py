@@ -35,7 +35,7 @@ def fetch(client: Client) -> History:
     return History(max(first - 1, 0), tuple(entries))
 
 
-def latest(client: Client, count: int) -> tuple[HistoryEntry, ...]:
+def fetch_latest(client: Client, count: int) -> tuple[HistoryEntry, ...]:
     last = client.query(Verb.HISTORY, HistoryArgs(ENTRY_NUMBER_MAX), HistoryData).last
     return client.query(Verb.HISTORY, HistoryArgs(max(last - count, 0)), HistoryData).entries
 
@@ -51,11 +51,11 @@ def history_text(history: History) -> str:
     lines = []
     if history.dropped:
         lines.append(f"({history.dropped} older entries are no longer kept)")
-    lines += _lines(history.entries)
+    lines += _entry_lines(history.entries)
     return "".join(f"{line}\n" for line in lines) or "no events recorded\n"
 
 
-def _lines(entries: tuple[HistoryEntry, ...]) -> Iterator[str]:
+def _entry_lines(entries: tuple[HistoryEntry, ...]) -> Iterator[str]:
     for entry in entries:
         yield one_line(
             f"{local_time(entry.time)} {entry.on} term {entry.term} "

@@ -32,15 +32,15 @@ class LineProgress:
     def __init__(self, device: str, output: Output) -> None:
         self._device = device
         self._output = output
-        self._last: tuple[str, int] | None = None
+        self._last_printed_step: tuple[str, int] | None = None
 
     def show(self, sync: SyncInfo | None, text: str) -> None:
         step = int(_percent(sync) // self.STEP_PERCENT)
-        reason = _reason(sync, text)
+        reason = _delay_reason(sync, text)
         position = (f"{sync.kind} {sync.state} {reason}" if sync is not None else reason, step)
-        if position == self._last:
+        if position == self._last_printed_step:
             return
-        self._last = position
+        self._last_printed_step = position
         words = (sync_line(sync).strip() if sync is not None else "", reason)
         self._output.info(f"{self._device}: {': '.join(filter(None, words)) or 'waiting'}")
 
@@ -87,7 +87,7 @@ def make_progress(device: str, output: Output) -> ProgressDisplay:
     return LineProgress(device, output)
 
 
-def _reason(sync: SyncInfo | None, text: str) -> str:
+def _delay_reason(sync: SyncInfo | None, text: str) -> str:
     """Return `text`, which says why the sync operation is delayed, or "" if it is running."""
     return "" if sync is not None and sync.state == "running" else text
 

@@ -25,20 +25,20 @@ from mdcluster.tools.serve.relay import listen
 NBD_PORT = 10809
 
 
-class Reporter:
+class StatusReporter:
     """Prints each state change of `--serve` and publishes it for `systemctl status`."""
 
     def __init__(self, array: str, uri: str, output: Output, *, as_json: bool) -> None:
         self._array, self._uri = array, uri
         self._output, self._as_json = output, as_json
         self._notifier = SystemdNotifier()
-        self._last = ""
+        self._last_line = ""
 
     def __call__(self, state: str, text: str) -> None:
         line = one_line(f"{self._uri}: {state}: {text}")
-        if line == self._last:
+        if line == self._last_line:
             return
-        self._last = line
+        self._last_line = line
         self._notifier.notify(f"STATUS={line}")
         if self._as_json:
             self._output.print_json_line(
@@ -51,22 +51,22 @@ class Reporter:
 def run(command: Command, path: str, output: Output) -> int:
     if len(command.named_devices) != 1:
         raise UsageError("--serve takes one array; run it once for each, with different ports")
-    address = _address(command.options.get("listen", ""))
+    address = _parse_listen_address(command.options.get("listen", ""))
     tls = _tls_options(command)
     config = command.options.get("config", SETTINGS_FILE)
-    wait_ms = load_settings(config, required=command.has("config")).policy.degraded_wait_ms
+    wait_ms = load_settings(config, required=command.has_option("config")).policy.degraded_wait_ms
     with Client(path, silence_timeout_s=KEEPALIVE_S + 2, reconnect_timeout_s=0) as daemon:
         array = queries.detail(daemon, command.named_devices[0])
         check_servable(array, queries.status(daemon))
         uri = f"{'nbds' if tls else 'nbd'}://{Address(address.host)}:{address.port}/{array.name}"
-        report = Reporter(array.name, uri, output, as_json=command.has("json"))
+        report = StatusReporter(array.name, uri, output, as_json=command.has_option("json"))
         try:
             with _lock(Path(path).parent, array):
                 listen(address).close()
-                qemu.check(tls)
+                qemu.check_can_start(tls)
                 if not tls:
                     output.info(f"without --tls-creds, anyone who reaches {uri} can use the array")
-                if command.has("dry-run"):
+                if command.has_option("dry-run"):
                     report("dry_run", "would serve the array here; nothing was changed")
                     return 0
                 for number in (signal.SIGTERM, signal.SIGHUP):
@@ -77,9 +77,9 @@ def run(command: Command, path: str, output: Output) -> int:
                         array.uuid,
                         daemon,
                         address,
-                        tls=tls,
+                        tls_options=tls,
                         degraded_wait_ms=wait_ms,
-                        report=report,
+                        report_status=report,
                     ).run()
         except OSError as error:
             hint = "run this as root, with an address of this host and a free port"
@@ -87,7 +87,7 @@ def run(command: Command, path: str, output: Output) -> int:
     return 0
 
 
-def _address(text: str) -> Address:
+def _parse_listen_address(text: str) -> Address:
     hint = "give one address of this host, as in --listen=192.0.2.1:10809"
     if not text:
         raise UsageError(f"--serve has no default address; {hint}")
@@ -99,7 +99,7 @@ def _address(text: str) -> Address:
 
 
 def _tls_options(command: Command) -> list[str]:
-    if not command.has("tls-creds"):
+    if not command.has_option("tls-creds"):
         return []
     directory = command.options["tls-creds"]
     if not os.path.isdir(directory):

@@ -29,7 +29,7 @@ from mdcluster.tools.serve.relay import Relay, listen
 from mdcluster.write_gate import boottime_ms
 
 POLL_S = 0.5
-LEASE_RENEW_MIN_S = 0.1
+MIN_RENEWAL_INTERVAL_S = 0.1
 RETRY_S = 1.5
 """How long the port stays closed after an error: long enough for QEMU to try another node."""
 DEACTIVATE_TIMEOUT_S = 60
@@ -52,20 +52,20 @@ class Export:
 
     def __init__(
         self,
-        name: str,
+        array_uuid: str,
         daemon: Client,
         address: Address,
         *,
-        tls: list[str],
+        tls_options: list[str],
         degraded_wait_ms: int,
-        report: Callable[[str, str], None],
+        report_status: Callable[[str, str], None],
     ) -> None:
-        self._name = name
+        self._array_uuid = array_uuid
         self._daemon = daemon
         self._address = address
-        self._tls = tls
+        self._tls_options = tls_options
         self._degraded_wait_ms = degraded_wait_ms
-        self._report = report
+        self._report_status = report_status
         self._listener: socket.socket | None = None
         self._lease_until_ms = 0
         self._activated = False  # True if the array is, or may be, activated on this node
@@ -76,9 +76,9 @@ class Export:
         try:
             while True:
                 try:
-                    self._step()
+                    self._poll_and_serve()
                 except (ControlError, qemu.StartError) as error:  # The daemon may be stopping.
-                    self._stand_by(str(error), RETRY_S)
+                    self._close_port_and_wait(str(error), RETRY_S)
         finally:
             self._stop_listening()
             self._daemon.close()  # An interrupted request may have left its reply unread.
@@ -96,30 +96,30 @@ class Export:
                         f"the array may still be active on this node: {error}; "
                         "run mdcadm --deactivate so that another node can serve it"
                     ) from None
-                self._stand_by(str(error), RETRY_S)
+                self._close_port_and_wait(str(error), RETRY_S)
 
-    def _step(self) -> None:
+    def _poll_and_serve(self) -> None:
         status = self._renew_lease()
         if status.io_lease_ms_left == 0:
-            self._stand_by("this node has no I/O lease; see mdcadm --why")
+            self._close_port_and_wait("this node has no I/O lease; see mdcadm --why")
             return
-        array = queries.detail(self._daemon, self._name)
+        array = queries.detail(self._daemon, self._array_uuid)
         self._activated &= array.exclusive
         check_servable(array, status)
         if self._activated or local_device(array):
             self._deactivate()
         elif array.running:
             self._degraded_since_ms = None
-            self._stand_by(f"active on {', '.join(array.running)}")
+            self._close_port_and_wait(f"active on {', '.join(array.running)}")
         else:
             self._listener = listener = self._listener or listen(self._address)
-            self._report("listening", "waiting for a client")
+            self._report_status("listening", "waiting for a client")
             if select.select([listener], [], [], POLL_S)[0]:
                 self._activate()
                 self._serve(listener)
 
     def _serve(self, listener: socket.socket) -> None:
-        array = queries.detail(self._daemon, self._name)
+        array = queries.detail(self._daemon, self._array_uuid)
         device = local_device(array)
         if not (device and array.exclusive and len(array.running) == 1):
             raise ControlError("the array was changed during its activation")
@@ -135,19 +135,21 @@ class Export:
             image = qemu.image_options(array.name, pinned.device, readonly=array.readonly)
             with (
                 client,
-                qemu.server([*self._tls, *image], fds=pinned.fds) as server,
+                qemu.start_server([*self._tls_options, *image], fds=pinned.fds) as server,
                 closing(Relay(client, server)) as relay,
             ):
-                self._supervise(relay, pinned, f"client {peer[0]}", embedded=bool(array.nbd_uri))
+                self._supervise_connection(
+                    relay, pinned, f"client {peer[0]}", embedded=bool(array.nbd_uri)
+                )
 
-    def _supervise(
+    def _supervise_connection(
         self, relay: Relay, pinned: PinnedDevice, client: str, *, embedded: bool
     ) -> None:
         while not relay.ended.is_set() and pinned.is_current():
             try:
                 status = self._renew_lease()
                 if status.io_lease_ms_left and not local_device(
-                    queries.detail(self._daemon, self._name)
+                    queries.detail(self._daemon, self._array_uuid)
                 ):
                     return
                 relay.lease_until_ms = self._lease_until_ms
@@ -158,14 +160,14 @@ class Export:
             if left_ms < -LEASE_GRACE_MS:
                 raise ControlError(f"disconnected {client}: this node has no I/O lease")
             if left_ms > 0:
-                self._report("serving", client)
+                self._report_status("serving", client)
             else:
-                self._report("paused", "this node has no I/O lease")
-            relay.ended.wait(max(left_ms / 3000, LEASE_RENEW_MIN_S))
+                self._report_status("paused", "this node has no I/O lease")
+            relay.ended.wait(max(left_ms / 3000, MIN_RENEWAL_INTERVAL_S))
 
     def _activate(self) -> None:
         def activate(*, degraded: bool, dry_run: bool = False) -> None:
-            args = ActivateArgs(new_proposal_id(), self._name, run=degraded)
+            args = ActivateArgs(new_proposal_id(), self._array_uuid, run=degraded)
             self._daemon.call(Verb.ACTIVATE, args, self._report_waiting, dry_run=dry_run)
 
         since_ms, self._degraded_since_ms = self._degraded_since_ms, None
@@ -181,13 +183,15 @@ class Export:
 
     def _deactivate(self) -> None:
         self._daemon.call(
-            Verb.DEACTIVATE, ExclusiveArgs(new_proposal_id(), self._name), self._report_waiting
+            Verb.DEACTIVATE,
+            ExclusiveArgs(new_proposal_id(), self._array_uuid),
+            self._report_waiting,
         )
         self._activated = False
 
     def _report_waiting(self, reply: Reply) -> None:
         if reply.text and boottime_ms() > self._lease_until_ms:  # Brief waits are not reported.
-            self._report("waiting", reply.text)
+            self._report_status("waiting", reply.text)
 
     def _renew_lease(self) -> ClusterStatus:
         sent_ms = boottime_ms()  # Read the clock first, so a late reply cannot extend the lease.
@@ -198,9 +202,9 @@ class Export:
             self._lease_until_ms = min(self._lease_until_ms, sent_ms)
         return status
 
-    def _stand_by(self, reason: str, wait_s: float = POLL_S) -> None:
+    def _close_port_and_wait(self, reason: str, wait_s: float = POLL_S) -> None:
         self._stop_listening()
-        self._report("standby", reason)
+        self._report_status("standby", reason)
         time.sleep(wait_s)
 
     def _stop_listening(self) -> None:

@@ -46,15 +46,15 @@ def image_options(name: str, device: str, *, readonly: bool) -> list[str]:
     return [f"--export-name={name}", "--cache=directsync", *access, "--image-opts", image]
 
 
-def check(tls: list[str]) -> None:
+def check_can_start(tls: list[str]) -> None:
     """Raise StartError unless qemu-nbd is installed and accepts the credentials."""
-    with server([*tls, "--image-opts", "driver=null-co"], capture=True) as connection:
+    with start_server([*tls, "--image-opts", "driver=null-co"], capture=True) as connection:
         connection.settimeout(START_TIMEOUT_S)
         connection.recv(1)
 
 
 @contextmanager
-def server(
+def start_server(
     options: list[str], *, capture: bool = False, fds: tuple[int, ...] = ()
 ) -> Iterator[socket.socket]:
     """Yield a connection to a new qemu-nbd, which inherits `fds` and dies with this thread.

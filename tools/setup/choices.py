@@ -14,7 +14,7 @@ from mdcluster.tools.setup.request import TomlTable
 
 WATCHDOG: Final = "/dev/watchdog"
 WATCHDOG_MS: Final = 10_000
-_KERNEL_NAME: Final = re.compile(r"/dev/(sd|vd|xvd|nvme|dm-|loop)[^/]*")
+_UNSTABLE_PATH: Final = re.compile(r"/dev/(sd|vd|xvd|nvme|dm-|loop)[^/]*")
 
 
 class SharedDisk(NamedTuple):
@@ -29,7 +29,7 @@ def pick_address(host: str, own: Sequence[str], resolved: Sequence[str], peers: 
     address that shares the longest prefix with a peer's. Raise SetupError on a tie."""
     usable = [one for one in resolved if one in own] or list(own)
     usable = [one for one in usable if ":" not in one] or usable
-    ranked = sorted((_prefix_distance(one, peers), one) for one in usable)
+    ranked = sorted((_distance_to_nearest_peer(one, peers), one) for one in usable)
     if not ranked or (len(ranked) > 1 and ranked[0][0] == ranked[1][0]):
         raise SetupError(
             f"{host} has the addresses {', '.join(own) or '(none)'}; name the one for the cluster: "
@@ -38,7 +38,7 @@ def pick_address(host: str, own: Sequence[str], resolved: Sequence[str], peers: 
     return f"[{ranked[0][1]}]" if ":" in ranked[0][1] else ranked[0][1]
 
 
-def _prefix_distance(address: str, peers: list[str]) -> int:
+def _distance_to_nearest_peer(address: str, peers: list[str]) -> int:
     """Return the number of bits after the longest prefix that `address` shares with any peer."""
     own, found = ipaddress.ip_address(address), [129]
     for peer in peers:
@@ -52,7 +52,7 @@ def _prefix_distance(address: str, peers: list[str]) -> int:
 
 
 def is_stable_path(path: str) -> bool:
-    return not _KERNEL_NAME.fullmatch(path)
+    return not _UNSTABLE_PATH.fullmatch(path)
 
 
 def shared_disks(seen: Sequence[Sequence[DiskInfo]]) -> list[SharedDisk]:
@@ -89,7 +89,7 @@ def pick_fencing(settings: Settings, disks: Sequence[SharedDisk]) -> TomlTable:
     return {"fence": {"watchdog": WATCHDOG}, "timing": {"watchdog_ms": WATCHDOG_MS}}
 
 
-def check_agent(settings: Settings, voters: Sequence[str]) -> None:
+def check_fence_agent(settings: Settings, voters: Sequence[str]) -> None:
     """Require fence agent options that identify each voter, or the wrong host could be fenced."""
     if (agent := settings.fence.agent) is None:
         return
@@ -107,12 +107,14 @@ def check_agent(settings: Settings, voters: Sequence[str]) -> None:
 
 def check_cluster(settings: Settings, nodes: Sequence[NodeLine]) -> None:
     """Raise SetupError for a configuration that `mdcadm --doctor` would report as faulty."""
-    check_agent(settings, [node.name for node in nodes if not node.spectator])
+    check_fence_agent(settings, [node.name for node in nodes if not node.spectator])
     if found := cluster_findings(settings, nodes):
         raise SetupError(found[0].text)
 
 
-def risks(settings: Settings, voters: int, virtual: Mapping[str, bool]) -> Iterator[str]:
+def fencing_and_quorum_risks(
+    settings: Settings, voters: int, virtual: Mapping[str, bool]
+) -> Iterator[str]:
     fence = settings.fence
     if voters == 2 and not settings.quorum.location:
         yield "two voters and no witness: when one fails, the other suspends all writes"

@@ -16,7 +16,9 @@ from mdcluster.tools.setup.hosts import HostSession, Sessions, run_on_all
 from mdcluster.tools.setup.request import HostSpec, TomlTable
 from mdcluster.tools.setup.steps import SetupPlan, SetupStep
 
-_HEADER = "# The nodes of the cluster; see clusterips(5). Keep this file the same on all of them.\n"
+_CLUSTERIPS_HEADER = (
+    "# The nodes of the cluster; see clusterips(5). Keep this file the same on all of them.\n"
+)
 
 
 def plan(
@@ -25,16 +27,18 @@ def plan(
     hosts = [sessions.open(spec.target) for spec in specs]
     lines = steps.new_node_lines(specs, hosts)
     for host in hosts:
-        _check_clusterips(host, _with_keys(lines, [one.survey.key for one in hosts]), force=force)
+        _check_clusterips(
+            host, _with_public_keys(lines, [one.survey.key for one in hosts]), force=force
+        )
     is_new = not any(host.survey.has_state for host in hosts)
 
-    text = _base_settings(hosts)
-    if ("driver", "kind") not in files.values_of(text) and is_new:
+    text = _most_complete_settings(hosts)
+    if ("driver", "kind") not in files.flat_toml_values(text) and is_new:
         text = files.with_settings(text, {"driver": {"kind": "kernel"}})
     witness = None
     path = requested.get("quorum", {}).get("disk") or files.parse_planned_settings(text).quorum.disk
     if path:
-        witness = _witness_disk(hosts, path, is_new=is_new)
+        witness = _check_witness_disk(hosts, path, is_new=is_new)
         if "quorum" in requested:
             requested = requested | {"quorum": {"disk": witness.path}}
     text = files.with_settings(text, requested)
@@ -55,7 +59,9 @@ def plan(
         made.sections["Disks that all hosts see"] = list(map(_disk_row, disks)) or ["none"]
     made.sections["Settings"] = files.display_lines(text)
     virtual = {host.name: host.survey.virtual for host in hosts}
-    made.sections["Warnings"] = list(choices.risks(settings, len(voters), virtual))
+    made.sections["Warnings"] = list(
+        choices.fencing_and_quorum_risks(settings, len(voters), virtual)
+    )
     return made
 
 
@@ -65,24 +71,28 @@ def _steps(
     settings = files.parse_planned_settings(text)
 
     def write_clusterips() -> None:
-        nodes = _with_keys(lines, run_on_all(hosts, lambda host: host.call(Op.KEYGEN)))
-        whole = _HEADER + "".join(f"{render_line(node)}\n" for node in nodes.values())
+        nodes = _with_public_keys(lines, run_on_all(hosts, lambda host: host.call(Op.KEYGEN)))
+        whole = _CLUSTERIPS_HEADER + "".join(f"{render_line(node)}\n" for node in nodes.values())
         if files.nodes_of(whole) != nodes:
             raise SetupError("two hosts have the same key; empty the clone's /var/lib/mdcluster")
-        stale = [x for x in hosts if files.nodes_of(x.files[ConfigFile.CLUSTERIPS]) != nodes]
+        stale = [x for x in hosts if files.nodes_of(x.config_texts[ConfigFile.CLUSTERIPS]) != nodes]
         run_on_all(stale, lambda host: host.write(ConfigFile.CLUSTERIPS, whole))
 
     def write_settings() -> None:
         for host in hosts:  # Write the first host first, as a rerun of `--setup` uses its file.
-            if files.values_of(host.files[ConfigFile.SETTINGS]) != files.values_of(text):
+            if files.flat_toml_values(
+                host.config_texts[ConfigFile.SETTINGS]
+            ) != files.flat_toml_values(text):
                 steps.write_settings(host, text)
 
     def start() -> None:
         run_on_all(hosts, lambda host: host.call(Op.CHECK))
         run_on_all(hosts, lambda host: host.call(Op.START))
-        run_on_all([host for host in hosts if host.survey.running], lambda x: x.mdcadm("--reload"))
+        run_on_all(
+            [host for host in hosts if host.survey.running], lambda x: x.run_mdcadm("--reload")
+        )
 
-    yield from steps.host_tests(settings, list(zip(hosts, lines, strict=True)), hosts)
+    yield from steps.host_test_steps(settings, list(zip(hosts, lines, strict=True)), hosts)
     if witness is not None and not witness.witness:
         text_ = f"format {witness.path} as the quorum disk"
         yield SetupStep(text_, lambda: _format_witness(hosts, witness.path))
@@ -90,15 +100,15 @@ def _steps(
     yield SetupStep("write /etc/mdcluster.toml", write_settings)
     yield SetupStep("make the keys and write /etc/clusterips", write_clusterips)
     yield SetupStep("check the files, then enable and start the services", start)
-    yield steps.wait_joined(hosts, settings)
+    yield steps.wait_for_join_step(hosts, settings)
 
 
-def _with_keys(lines: Sequence[NodeLine], keys: Sequence[str]) -> dict[str, NodeLine]:
+def _with_public_keys(lines: Sequence[NodeLine], keys: Sequence[str]) -> dict[str, NodeLine]:
     return {x.name: replace(x, keys=(key,)) for x, key in zip(lines, keys, strict=True)}
 
 
 def _check_clusterips(host: HostSession, planned: dict[str, NodeLine], *, force: bool) -> None:
-    present = files.nodes_of(host.files[ConfigFile.CLUSTERIPS])
+    present = files.nodes_of(host.config_texts[ConfigFile.CLUSTERIPS])
     if present == planned:
         return
     if host.survey.has_state:
@@ -111,16 +121,18 @@ def _check_clusterips(host: HostSession, planned: dict[str, NodeLine], *, force:
         raise SetupError(f"{host.name} has another /etc/clusterips; --force replaces it")
 
 
-def _base_settings(hosts: Sequence[HostSession]) -> str:
+def _most_complete_settings(hosts: Sequence[HostSession]) -> str:
     """Return the mdcluster.toml that has every host's settings, or else the first host's file."""
-    texts = [host.files[ConfigFile.SETTINGS] for host in hosts]
-    complete = (new for new in texts if not any(files.lost_keys(old, new) for old in texts))
+    texts = [host.config_texts[ConfigFile.SETTINGS] for host in hosts]
+    complete = (new for new in texts if not any(files.changed_keys(old, new) for old in texts))
     return next(complete, texts[0])
 
 
 def _check_settings(host: HostSession, text: str, *, force: bool) -> None:
-    old = host.files[ConfigFile.SETTINGS]
-    changed = files.lost_keys(old, text) or (host.survey.has_state and files.lost_keys(text, old))
+    old = host.config_texts[ConfigFile.SETTINGS]
+    changed = files.changed_keys(old, text) or (
+        host.survey.has_state and files.changed_keys(text, old)
+    )
     if changed and not force:
         raise SetupError(
             f"this would change {', '.join(changed)} in /etc/mdcluster.toml of {host.name}; see "
@@ -128,9 +140,9 @@ def _check_settings(host: HostSession, text: str, *, force: bool) -> None:
         )
 
 
-def _witness_disk(hosts: Sequence[HostSession], path: str, *, is_new: bool) -> DiskInfo:
+def _check_witness_disk(hosts: Sequence[HostSession], path: str, *, is_new: bool) -> DiskInfo:
     """Check that all hosts share a usable quorum disk, which is at `path` on the first host."""
-    disk = _one_disk(hosts[0], path)
+    disk = _disk_at_path(hosts[0], path)
     if not choices.is_stable_path(disk.path):
         raise SetupError(f"{path} can change at a reboot; name the witness by /dev/disk/by-id")
     if is_new and disk.witness_used:
@@ -139,7 +151,7 @@ def _witness_disk(hosts: Sequence[HostSession], path: str, *, is_new: bool) -> D
             "--init-quorum-disk --force on it"
         )
     identity = (disk.serial, disk.size_bytes, disk.witness)
-    views = run_on_all(hosts, lambda host: _one_disk(host, disk.path))
+    views = run_on_all(hosts, lambda host: _disk_at_path(host, disk.path))
     for host, view in zip(hosts, views, strict=True):
         if (view.serial, view.size_bytes, view.witness) != identity:
             raise SetupError(f"{disk.path} is not the same disk on {host.name} and {hosts[0].name}")
@@ -149,7 +161,7 @@ def _witness_disk(hosts: Sequence[HostSession], path: str, *, is_new: bool) -> D
     return disk
 
 
-def _one_disk(host: HostSession, path: str) -> DiskInfo:
+def _disk_at_path(host: HostSession, path: str) -> DiskInfo:
     if len(found := host.disks(path)) != 1:
         raise SetupError(f"{host.name} has no disk {path}; map the witness to every host")
     return found[0]
@@ -157,7 +169,9 @@ def _one_disk(host: HostSession, path: str) -> DiskInfo:
 
 def _format_witness(hosts: Sequence[HostSession], path: str) -> None:
     hosts[0].call(Op.INIT_WITNESS, path=path)
-    _witness_disk(hosts, path, is_new=False)  # Verify that every host sees the formatted disk.
+    _check_witness_disk(
+        hosts, path, is_new=False
+    )  # Verify that every host sees the formatted disk.
 
 
 def _shared_disks(

@@ -13,7 +13,7 @@ from mdcluster.control.provision import SetupError
 from mdcluster.fence.checks import SECRET_OPTION_PATTERN
 from mdcluster.tools.setup.request import TomlTable
 
-Key = tuple[str, ...]
+TomlKeyPath = tuple[str, ...]
 
 
 def nodes_of(text: str) -> dict[str, NodeLine] | None:
@@ -38,11 +38,11 @@ def without_node(text: str, name: str) -> str:
     return "\n".join(line for number, line in lines if node is None or number != node.line)
 
 
-def values_of(text: str) -> dict[Key, Any]:
+def flat_toml_values(text: str) -> dict[TomlKeyPath, Any]:
     return dict(flatten(tomllib.loads(text)))
 
 
-def flatten(table: Mapping[str, Any], above: Key = ()) -> Iterator[tuple[Key, Any]]:
+def flatten(table: Mapping[str, Any], above: TomlKeyPath = ()) -> Iterator[tuple[TomlKeyPath, Any]]:
     for key, value in table.items():
         if isinstance(value, Mapping):
             yield from flatten(value, (*above, key))
@@ -50,19 +50,19 @@ def flatten(table: Mapping[str, Any], above: Key = ()) -> Iterator[tuple[Key, An
             yield (*above, key), value
 
 
-def lost_keys(old: str, new: str) -> list[str]:
+def changed_keys(old: str, new: str) -> list[str]:
     """Return the keys of the settings in `old` that `new` omits or changes."""
-    kept = values_of(new)
-    return [".".join(key) for key, value in values_of(old).items() if kept.get(key) != value]
+    kept = flat_toml_values(new)
+    return [".".join(key) for key, value in flat_toml_values(old).items() if kept.get(key) != value]
 
 
 def with_settings(text: str, changes: TomlTable) -> str:
-    wanted = values_of(text) | dict(flatten(changes))
-    if wanted == values_of(text):
+    wanted = flat_toml_values(text) | dict(flatten(changes))
+    if wanted == flat_toml_values(text):
         return text
     document = tomlkit.parse(text)
     _merge(document, changes)
-    return _verify_or_rebuild(tomlkit.dumps(document), wanted)
+    return _toml_with_values(tomlkit.dumps(document), wanted)
 
 
 def _merge(table: MutableMapping[str, Any], changes: TomlTable) -> None:
@@ -83,15 +83,15 @@ def without_fence_options(text: str, name: str) -> str:
         return text
     document: Any = tomlkit.parse(text)
     del document["fence"]["agent"]["nodes"][name]
-    wanted = {key: value for key, value in values_of(text).items() if key[:4] != own}
-    return _verify_or_rebuild(tomlkit.dumps(document), wanted)
+    wanted = {key: value for key, value in flat_toml_values(text).items() if key[:4] != own}
+    return _toml_with_values(tomlkit.dumps(document), wanted)
 
 
-def _verify_or_rebuild(text: str, wanted: dict[Key, Any]) -> str:
+def _toml_with_values(text: str, wanted: dict[TomlKeyPath, Any]) -> str:
     """Return the TOML `text` if its values equal `wanted`. Otherwise tomlkit has misplaced a key,
     so generate new text from `wanted`, without comments."""
     try:
-        if values_of(text) == wanted:
+        if flat_toml_values(text) == wanted:
             return text
     except tomllib.TOMLDecodeError:
         pass
@@ -112,11 +112,11 @@ def parse_planned_settings(text: str) -> Settings:
 
 
 def has_secrets(text: str) -> bool:
-    return any(SECRET_OPTION_PATTERN.search(key[-1]) for key in values_of(text))
+    return any(SECRET_OPTION_PATTERN.search(key[-1]) for key in flat_toml_values(text))
 
 
 def display_lines(text: str) -> list[str]:
-    values = values_of(text).items()
+    values = flat_toml_values(text).items()
     return [
         f"{'.'.join(key)} = "
         + ("(hidden)" if SECRET_OPTION_PATTERN.search(key[-1]) else tomlkit.item(value).as_string())

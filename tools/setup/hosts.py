@@ -26,12 +26,12 @@ from mdcluster.control.status import ClusterStatus
 from mdcluster.version import VERSION
 
 SSH: Final = ("ssh", "-T", "-o", "ConnectTimeout=30", "-o", "ServerAliveInterval=20", "--")
-HELPER_COMMAND: Final = (
+PROVISION_COMMAND: Final = (
     # Resolve mdclusterd's path first, because sudo's search path may lack /usr/local/bin.
     "sh -c 'test $(id -u) = 0 && exec mdclusterd --provision; "
     'exec sudo -n "$(command -v mdclusterd || echo mdclusterd)" --provision\''
 )
-_SSH_FAILED: Final = 255
+_SSH_ERROR_EXIT_CODE: Final = 255
 
 T = TypeVar("T")
 
@@ -42,24 +42,24 @@ class UnreachableError(SetupError):
 
 class HostSession:
     """A session with the ssh destination `target`, or with this host if `target` is empty.
-    `files` caches the host's configuration files, and `write` keeps the cache current."""
+    `config_texts` caches the host's configuration files, and `write` keeps the cache current."""
 
     def __init__(self, target: str) -> None:
         self.target = target
         self.name = target or socket.gethostname()
         local = not target or target.lower() in local_addresses()
-        command = ["sh", "-c", HELPER_COMMAND] if local else [*SSH, target, HELPER_COMMAND]
+        command = ["sh", "-c", PROVISION_COMMAND] if local else [*SSH, target, PROVISION_COMMAND]
         try:
             self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         except OSError as error:
             raise SetupError(f"cannot run ssh ({error.strerror}); install OpenSSH") from None
         self.survey = HostSurvey(self.name)
-        self.files: dict[ConfigFile, str] = {}
+        self.config_texts: dict[ConfigFile, str] = {}
 
     def open(self) -> None:
         self._read_greeting()
         self.survey = from_json(HostSurvey, self.call(Op.SURVEY), self.name)
-        self.files = {file: self.call(Op.READ, file=file) for file in ConfigFile}
+        self.config_texts = {file: self.call(Op.READ, file=file) for file in ConfigFile}
 
     def _read_greeting(self) -> None:
         assert self._process.stdout is not None
@@ -69,7 +69,7 @@ class HostSession:
                 raise SetupError(f"{self.name} has mdcluster {version}; install {VERSION} there")
             if found:
                 return
-        if self._process.wait() == _SSH_FAILED:
+        if self._process.wait() == _SSH_ERROR_EXIT_CODE:
             raise UnreachableError(f"cannot log in to {self.name}; make 'ssh {self.target}' work")
         raise SetupError(
             f"{self.name} cannot run mdclusterd --provision; install mdcluster {VERSION} there, "
@@ -97,9 +97,11 @@ class HostSession:
         return reply["result"]
 
     def write(self, file: ConfigFile, text: str, *, private: bool = False) -> None:
-        if text != self.files[file]:
-            self.call(Op.WRITE, file=file, text=text, expected=self.files[file], private=private)
-            self.files[file] = text
+        if text != self.config_texts[file]:
+            self.call(
+                Op.WRITE, file=file, text=text, expected=self.config_texts[file], private=private
+            )
+            self.config_texts[file] = text
 
     def disks(self, *patterns: str) -> list[DiskInfo]:
         return [
@@ -110,7 +112,7 @@ class HostSession:
         raw = self.call(Op.STATUS)
         return raw and from_json(ClusterStatus, raw, self.name, strict=False)
 
-    def mdcadm(self, *words: str, codes: Sequence[int] = (0,)) -> str:
+    def run_mdcadm(self, *words: str, codes: Sequence[int] = (0,)) -> str:
         done = CommandResult(**self.call(Op.MDCADM, words=words))
         if done.code not in codes:
             raise SetupError(f"{self.name}: {done.err.strip().removeprefix('mdcadm: ')}")
@@ -127,7 +129,7 @@ class Sessions(ExitStack):
         return host
 
 
-def resolve(target: str) -> list[str]:
+def resolve_ssh_target(target: str) -> list[str]:
     """Return the addresses that ssh would try for `target`, after applying ssh's configuration."""
     try:
         options = subprocess.run(

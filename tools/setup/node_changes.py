@@ -11,7 +11,13 @@ from mdcluster.config.clusterips import NodeLine, did_you_mean, render_line
 from mdcluster.control.provision import ConfigFile, Op, SetupError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.tools.setup import choices, files, steps
-from mdcluster.tools.setup.hosts import HostSession, Sessions, UnreachableError, resolve, run_on_all
+from mdcluster.tools.setup.hosts import (
+    HostSession,
+    Sessions,
+    UnreachableError,
+    resolve_ssh_target,
+    run_on_all,
+)
 from mdcluster.tools.setup.request import HostSpec
 from mdcluster.tools.setup.steps import SetupPlan, SetupStep
 
@@ -21,19 +27,19 @@ Nodes = dict[str, NodeLine]
 def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
     local, nodes = _connect_local(sessions)
     new = sessions.open(spec.target)
-    others = _without(nodes, spec.name or new.survey.hostname)
+    others = _without_node(nodes, spec.name or new.survey.hostname)
     (line,) = steps.new_node_lines([spec], [new], list(others.values()))
     keyed = any(node.keys for node in others.values())
     known = replace(line, keys=(new.survey.key,) * keyed)
     members = _connect_nodes(sessions, local, others, line.name)
     for host in members:
-        if _nodes(host).get(line.name, known) != known:
+        if _listed_nodes(host).get(line.name, known) != known:
             raise SetupError(
                 f"{host.name} already lists another {line.name} in /etc/clusterips; remove that "
                 "node first, or choose another name="
             )
     options = steps.fence_options([spec], [new])
-    texts = {x: files.with_settings(x.files[ConfigFile.SETTINGS], options) for x in members}
+    texts = {x: files.with_settings(x.config_texts[ConfigFile.SETTINGS], options) for x in members}
     text = texts[local]
     settings = files.parse_planned_settings(text)
     voters = [node.name for node in (*others.values(), line) if not node.spectator]
@@ -44,19 +50,21 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
         # Write mdcluster.toml first: it names the state directory, where the new key is stored.
         steps.write_settings(new, text)
         own = replace(line, keys=(new.call(Op.KEYGEN),) if keyed else ())
-        whole = files.with_node(local.files[ConfigFile.CLUSTERIPS], own)
+        whole = files.with_node(local.config_texts[ConfigFile.CLUSTERIPS], own)
         if files.nodes_of(whole) is None:
             raise SetupError(f"{new.name} has another node's key; empty its /var/lib/mdcluster")
         new.write(ConfigFile.CLUSTERIPS, whole)
         new.call(Op.CHECK)
 
     def write_members(host: HostSession) -> None:
-        own = _nodes(new)[line.name]
-        host.write(ConfigFile.CLUSTERIPS, files.with_node(host.files[ConfigFile.CLUSTERIPS], own))
+        own = _listed_nodes(new)[line.name]
+        host.write(
+            ConfigFile.CLUSTERIPS, files.with_node(host.config_texts[ConfigFile.CLUSTERIPS], own)
+        )
         steps.write_settings(host, texts[host])
 
     _check_disks(new, local, [*settings.fence.reservations, settings.quorum.disk or ""])
-    made = SetupPlan(local, [*steps.host_tests(settings, [(new, line)], members)])
+    made = SetupPlan(local, [*steps.host_test_steps(settings, [(new, line)], members)])
     made.steps += [
         *steps.prepare_watchdog(settings, [new]),
         SetupStep(f"make a key, and write and check the files on {new.name}", write_new),
@@ -65,17 +73,19 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
         ),
         SetupStep("reload the other nodes", lambda: steps.reload_all(members)),
         steps.step_on_all(f"enable and start the services on {new.name}", [new], Op.START),
-        steps.wait_joined([*members, new], settings),
+        steps.wait_for_join_step([*members, new], settings),
     ]
     made.sections["New node"] = [render_line(line)]
     made.sections["Its settings"] = files.display_lines(text)
     virtual = {new.name: new.survey.virtual}
-    made.sections["Warnings"] = list(choices.risks(settings, len(voters), virtual))
+    made.sections["Warnings"] = list(
+        choices.fencing_and_quorum_risks(settings, len(voters), virtual)
+    )
     return made
 
 
 def _check_new_host(new: HostSession, others: Nodes, text: str, *, force: bool) -> None:
-    present = files.nodes_of(new.files[ConfigFile.CLUSTERIPS])
+    present = files.nodes_of(new.config_texts[ConfigFile.CLUSTERIPS])
     if _is_in_cluster(new, others):  # Accept a host that was partly added, or removed earlier.
         return
     if new.survey.has_state:
@@ -83,7 +93,9 @@ def _check_new_host(new: HostSession, others: Nodes, text: str, *, force: bool) 
             f"{new.name} has run in another cluster or as another node; stop its daemon and move "
             "its /var/lib/mdcluster away"
         )
-    if (present != {} or files.lost_keys(new.files[ConfigFile.SETTINGS], text)) and not force:
+    if (
+        present != {} or files.changed_keys(new.config_texts[ConfigFile.SETTINGS], text)
+    ) and not force:
         raise SetupError(f"{new.name} has another configuration; --force replaces it")
 
 
@@ -96,15 +108,17 @@ def _check_disks(new: HostSession, local: HostSession, patterns: Sequence[str]) 
 
 def plan_remove(sessions: Sessions, name: str) -> SetupPlan:
     local, nodes = _connect_local(sessions)
-    others = _without(nodes, name)
+    others = _without_node(nodes, name)
     voters = [node for node in others.values() if not node.spectator]
     if not voters:
         raise SetupError(f"{name} is the last voter; to end the cluster, see mdcadm --release")
     members = _connect_nodes(sessions, local, others, name)
-    line = next((_nodes(x)[name] for x in (local, *members) if name in _nodes(x)), None)
+    line = next(
+        (_listed_nodes(x)[name] for x in (local, *members) if name in _listed_nodes(x)), None
+    )
     status = members[0].status()
     listed = next((node for node in (status.nodes if status else ()) if node.name == name), None)
-    leaver = local if local.name == name else _open_leaving_node(sessions, name, line, others)
+    leaver = local if local.name == name else _connect_leaving_node(sessions, name, line, others)
     if leaver is None and line is None and listed is None:
         known = ", ".join(others)
         raise SetupError(f"there is no node {name}{did_you_mean(name, others)}; there are {known}")
@@ -116,8 +130,8 @@ def plan_remove(sessions: Sessions, name: str) -> SetupPlan:
     spare = status is not None and status.quorum.alive > status.quorum.needed
     made = SetupPlan(members[0], list(_removal_steps(name, members, leaver, has_spare_vote=spare)))
     made.sections["Remaining nodes"] = list(others)
-    settings = files.parse_planned_settings(local.files[ConfigFile.SETTINGS])
-    warnings = list(choices.risks(settings, len(voters), {}))
+    settings = files.parse_planned_settings(local.config_texts[ConfigFile.SETTINGS])
+    warnings = list(choices.fencing_and_quorum_risks(settings, len(voters), {}))
     warnings += [f"{name} cannot be reached; disable mdclusterd before it returns"] * (not leaver)
     made.sections["Warnings"] = warnings
     return made
@@ -132,13 +146,16 @@ def _removal_steps(
     def stop_arrays(host: HostSession) -> None:
         status = members[0].status()
         if status and status.writer == name:
-            successor = next(x for x in members if not _nodes(x)[x.name].spectator)
-            successor.mdcadm("--transfer", successor.name)
+            successor = next(x for x in members if not _listed_nodes(x)[x.name].spectator)
+            successor.run_mdcadm("--transfer", successor.name)
         for array in members[0].call(Op.ARRAYS_OF, node=name):
-            host.mdcadm("--stop", "--local", f"/dev/md/{array}")
+            host.run_mdcadm("--stop", "--local", f"/dev/md/{array}")
 
     def edit(host: HostSession) -> None:
-        settings, clusterips = host.files[ConfigFile.SETTINGS], host.files[ConfigFile.CLUSTERIPS]
+        settings, clusterips = (
+            host.config_texts[ConfigFile.SETTINGS],
+            host.config_texts[ConfigFile.CLUSTERIPS],
+        )
         steps.write_settings(host, files.without_fence_options(settings, name))
         host.write(ConfigFile.CLUSTERIPS, files.without_node(clusterips, name))
 
@@ -177,7 +194,7 @@ def _connect_local(sessions: Sessions) -> tuple[HostSession, Nodes]:
     if not local.survey.node or not local.survey.has_state:
         raise SetupError("this host is not in a cluster; run this on a node, or use --setup")
     local.name = local.survey.node
-    return local, _nodes(local)
+    return local, _listed_nodes(local)
 
 
 def _connect_nodes(
@@ -193,7 +210,7 @@ def _connect_nodes(
             raise SetupError(f"'ssh {host.target}' does not lead to the node {name}; correct that")
         if not host.survey.running:
             raise SetupError(f"mdclusterd is not running on {name}; start it first")
-        if _without(_nodes(host), changing) != nodes:
+        if _without_node(_listed_nodes(host), changing) != nodes:
             raise SetupError(f"/etc/clusterips differs on {name} and {local.name}; make it equal")
         hosts.append(host)
     if local.name not in nodes and local.name != changing:
@@ -201,11 +218,11 @@ def _connect_nodes(
     return hosts
 
 
-def _open_leaving_node(
+def _connect_leaving_node(
     sessions: Sessions, name: str, node: NodeLine | None, others: Nodes
 ) -> HostSession | None:
     """Open a session with the node to remove. Return None if it is down or was reconfigured."""
-    if node is None and not resolve(name):
+    if node is None and not resolve_ssh_target(name):
         return None
     try:
         host = sessions.open(_ssh_target(name, node) if node else name)
@@ -216,17 +233,17 @@ def _open_leaving_node(
 
 
 def _is_in_cluster(host: HostSession, others: Nodes) -> bool:
-    lists_a_peer = any(others.get(name) == node for name, node in _nodes(host).items())
+    lists_a_peer = any(others.get(name) == node for name, node in _listed_nodes(host).items())
     return lists_a_peer and host.survey.node == host.name
 
 
 def _ssh_target(name: str, node: NodeLine) -> str:
-    return name if resolve(name) else node.addresses[0].host
+    return name if resolve_ssh_target(name) else node.addresses[0].host
 
 
-def _nodes(host: HostSession) -> Nodes:
-    return files.nodes_of(host.files[ConfigFile.CLUSTERIPS]) or {}
+def _listed_nodes(host: HostSession) -> Nodes:
+    return files.nodes_of(host.config_texts[ConfigFile.CLUSTERIPS]) or {}
 
 
-def _without(nodes: Nodes, name: str) -> Nodes:
+def _without_node(nodes: Nodes, name: str) -> Nodes:
     return {other: node for other, node in nodes.items() if other != name}

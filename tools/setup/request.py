@@ -9,7 +9,7 @@ from mdcluster.config.clusterips import NODES_MAX, did_you_mean
 from mdcluster.tools.cli.values import UsageError
 
 AGENTS_DIR: Final = "/usr/sbin"
-_TARGET: Final = re.compile(r"(\w[\w.@\\-]*@)?[\w:][\w.:%-]*", re.ASCII)
+_SSH_TARGET_PATTERN: Final = re.compile(r"(\w[\w.@\\-]*@)?[\w:][\w.:%-]*", re.ASCII)
 _OPTIONS_WITH_VALUE: Final = ("name", "address", "site", "priority")
 _FLAGS: Final = ("preferred", "spectator")
 _BOOLEANS: Final = {"true": True, "false": False}
@@ -31,16 +31,16 @@ class HostSpec:
 def parse_hosts(words: Sequence[str]) -> list[HostSpec]:
     if len(words) > NODES_MAX:
         raise UsageError(f"{len(words)} hosts are given; a cluster has at most {NODES_MAX}")
-    specs = [_host(word) for word in words]
+    specs = [_parse_host(word) for word in words]
     hosts = [spec.target.rpartition("@")[2].lower() for spec in specs]
     if twice := next((host for host in hosts if hosts.count(host) > 1), None):
         raise UsageError(f"host {twice} is given twice")
     return specs
 
 
-def _host(word: str) -> HostSpec:
+def _parse_host(word: str) -> HostSpec:
     target, *options = word.split(",")
-    if not _TARGET.fullmatch(target):
+    if not _SSH_TARGET_PATTERN.fullmatch(target):
         raise UsageError(f"{target!r} is not a host; write [USER@]HOST[,OPTION...]")
     spec = HostSpec(target)
     for option in options:
@@ -74,18 +74,18 @@ def requested_settings(given: Mapping[str, str]) -> TomlTable:
         if "disk" in table["quorum"] and not witness.startswith("/"):
             raise UsageError("--witness takes the absolute path of a disk, or etcd's URLs")
     if "sites" in given:
-        for site, pattern in _pairs("--sites", given["sites"].split(","), "SITE=GLOB"):
+        for site, pattern in _parse_key_values("--sites", given["sites"].split(","), "SITE=GLOB"):
             table.setdefault("sites", {}).setdefault(site, []).append(pattern)
     if "fence-agent" in given:
         command, *words = given["fence-agent"].split(",")
         agent: TomlTable = {"command": command if "/" in command else f"{AGENTS_DIR}/{command}"}
-        if pairs := _pairs("--fence-agent", words, "AGENT,KEY=VALUE"):
+        if pairs := _parse_key_values("--fence-agent", words, "AGENT,KEY=VALUE"):
             agent["options"] = {key: _BOOLEANS.get(value, value) for key, value in pairs}
         table["fence"] = {"agent": agent}
     return table
 
 
-def _pairs(option: str, words: Sequence[str], form: str) -> list[tuple[str, str]]:
+def _parse_key_values(option: str, words: Sequence[str], form: str) -> list[tuple[str, str]]:
     parts = [word.partition("=") for word in words]
     if not all(key and value for key, _, value in parts):
         raise UsageError(f"write {option}={form},...; a value cannot contain a comma")

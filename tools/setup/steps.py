@@ -12,7 +12,7 @@ from mdcluster.control.provision import ConfigFile, Op, SetupError
 from mdcluster.control.status import ClusterStatus, NodeRole
 from mdcluster.tools.setup import files
 from mdcluster.tools.setup.choices import pick_address
-from mdcluster.tools.setup.hosts import HostSession, resolve, run_on_all
+from mdcluster.tools.setup.hosts import HostSession, resolve_ssh_target, run_on_all
 from mdcluster.tools.setup.request import HostSpec
 
 WAIT_TIMEOUT_S: Final = 180
@@ -41,7 +41,7 @@ def new_node_lines(
     specs: Sequence[HostSpec], hosts: Sequence[HostSession], others: Sequence[NodeLine] = ()
 ) -> list[NodeLine]:
     """Return the hosts' /etc/clusterips lines, without public keys, and set each `host.name`."""
-    resolved = [[] if spec.addresses else resolve(spec.target) for spec in specs]
+    resolved = [[] if spec.addresses else resolve_ssh_target(spec.target) for spec in specs]
     peers = [node.addresses[0].host for node in others]
     peers += [
         a for h, xs in zip(hosts, resolved, strict=True) for a in xs if a in h.survey.addresses
@@ -66,7 +66,7 @@ def fence_options(specs: Sequence[HostSpec], hosts: Sequence[HostSession]) -> di
     return {"fence": {"agent": {"nodes": nodes}}} if nodes else {}
 
 
-def host_tests(
+def host_test_steps(
     settings: Settings, new: Sequence[tuple[HostSession, NodeLine]], everyone: Sequence[HostSession]
 ) -> Iterator[SetupStep]:
     idle = [(host, line) for host, line in new if not host.survey.running]
@@ -109,7 +109,7 @@ def reload_all(hosts: Sequence[HostSession]) -> None:
     writer = status.writer if status else ""
     for group in (False, True):
         run_on_all(
-            [x for x in hosts if (x.name == writer) == group], lambda x: x.mdcadm("--reload")
+            [x for x in hosts if (x.name == writer) == group], lambda x: x.run_mdcadm("--reload")
         )
 
 
@@ -127,7 +127,7 @@ def wait_until(
             time.sleep(POLL_S)
 
 
-def wait_joined(hosts: Sequence[HostSession], settings: Settings) -> SetupStep:
+def wait_for_join_step(hosts: Sequence[HostSession], settings: Settings) -> SetupStep:
 
     def joined(status: ClusterStatus) -> bool:
         up = {x.name for x in status.nodes if x.alive and x.role is not NodeRole.UNKNOWN}

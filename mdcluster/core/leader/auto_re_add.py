@@ -17,17 +17,17 @@ from mdcluster.core.model.changes import FailMember, ReAddMember
 from mdcluster.core.model.ids import CommitVersion, DeviceId
 from mdcluster.core.rules.sync.bad_sectors import awaits_bad_sector_re_add
 
-BAD_SECTOR_DELAY_MS = 1000
-SPARE_WAIT_MS = 16_000
+BAD_SECTOR_RE_ADD_DELAY_MS = 1000
+USE_SPARE_AFTER_MS = 16_000
 """Once the backoff exceeds this, a spare replaces a member that failed for a bad sector."""
 RETRY_MAX_MS = 60_000  # between re-add attempts while a member is unreachable
-DELAY_MAX_MS = 3_600_000
+RE_ADD_DELAY_MAX_MS = 3_600_000
 """Longest delay for a flapping member. The delay resets once the member has worked this long."""
 
 
 @dataclass(slots=True)
 class _Backoff:
-    failure: CommitVersion  # `Member.version_at_failure`, which identifies the failure
+    failure_version: CommitVersion  # `Member.version_at_failure`, which identifies the failure
     delay_ms: int  # before the first re-add attempt
     retry_ms: int  # between later attempts
     due_ms: int | None  # None means no further attempts
@@ -50,10 +50,10 @@ class ReAdder:
             if (delay_ms := self._first_delay_ms(member)) is None:
                 continue
             backoff = self._backoffs.get(member.device)
-            if backoff is None or backoff.failure != member.version_at_failure:
-                backoff = self._schedule(state, member, delay_ms)
+            if backoff is None or backoff.failure_version != member.version_at_failure:
+                backoff = self._start_backoff(state, member, delay_ms)
             backoff.last_faulty_ms = now_ms
-            overdue = max(backoff.delay_ms, backoff.retry_ms) > SPARE_WAIT_MS
+            overdue = max(backoff.delay_ms, backoff.retry_ms) > USE_SPARE_AFTER_MS
             spare = any(m.state is MemberState.SPARE for m in state.members)
             if overdue and spare and awaits_bad_sector_re_add(member):
                 return FailMember(state.uuid, member.device, "a spare replaces it")
@@ -66,20 +66,20 @@ class ReAdder:
 
     def _first_delay_ms(self, member: Member) -> int | None:
         if member.io_error and member.bad_sectors:
-            return BAD_SECTOR_DELAY_MS
+            return BAD_SECTOR_RE_ADD_DELAY_MS
         config = self._env.config
         covered = member.site or member.site_loss or not config.re_add_only_after_site_loss
         return config.re_add_delay_ms if member.io_error and covered else None
 
-    def _schedule(self, state: ArrayState, member: Member, first_ms: int) -> _Backoff:
+    def _start_backoff(self, state: ArrayState, member: Member, first_ms: int) -> _Backoff:
         now_ms = self._env.now_ms
         self._backoffs = {
             device: backoff
             for device, backoff in self._backoffs.items()
-            if now_ms - backoff.last_faulty_ms < DELAY_MAX_MS
+            if now_ms - backoff.last_faulty_ms < RE_ADD_DELAY_MAX_MS
         }
         before = self._backoffs.get(member.device)
-        delay_ms = first_ms if before is None else min(2 * before.delay_ms, DELAY_MAX_MS)
+        delay_ms = first_ms if before is None else min(2 * before.delay_ms, RE_ADD_DELAY_MAX_MS)
         backoff = _Backoff(member.version_at_failure, delay_ms, first_ms, now_ms + delay_ms, now_ms)
         self._backoffs[member.device] = backoff
         if member.bitmap_covered:

@@ -42,7 +42,7 @@ OUTAGE_POLL_MS = 500
 class _FenceProgress:
     """The fence providers' latest result for a node, valid until that node answers again."""
 
-    answer: FencePending
+    latest_result: FencePending
     unreachable_since_ms: dict[DeviceId, int]  # when each member's continuous outage began
 
 
@@ -74,7 +74,7 @@ class DeferredFences:
             self._fence_attempts[ev.incarnation] = self._fence_attempts[ev.incarnation][0], ev.why
         if not self._is_current(ev) or self._stable_state.cluster.level < SITES_FEATURE_LEVEL:
             return
-        self._rounds.skip_in_probes(ev.incarnation)
+        self._rounds.drop_from_probe_rounds(ev.incarnation)
         known = self._progress_of(ev.incarnation)
         before = known.unreachable_since_ms if known else {}
         unreachable = (
@@ -84,7 +84,7 @@ class DeferredFences:
         progress = self._progress[ev.incarnation] = _FenceProgress(ev, since_ms)
         for pipeline, state in self._commits.committed_arrays():
             if ev.incarnation in state.running:
-                self._defer(pipeline, state, progress)
+                self._propose_deferral(pipeline, state, progress)
 
     def _is_current(self, answer: FencePending) -> bool:
         detector = self._detector
@@ -93,18 +93,20 @@ class DeferredFences:
 
     def _progress_of(self, incarnation: Incarnation) -> _FenceProgress | None:
         if incarnation in self._progress and not self._is_current(
-            self._progress[incarnation].answer
+            self._progress[incarnation].latest_result
         ):
             del self._progress[incarnation]
         return self._progress.get(incarnation)
 
-    def _defer(self, pipeline: Pipeline, state: ArrayState, progress: _FenceProgress) -> None:
-        incarnation = progress.answer.incarnation
+    def _propose_deferral(
+        self, pipeline: Pipeline, state: ArrayState, progress: _FenceProgress
+    ) -> None:
+        incarnation = progress.latest_result.incarnation
         at_risk = members_at_risk(self._replica, state) - unfenced_devices(state, incarnation)
         lost = at_risk & progress.unreachable_since_ms.keys()
         if lost and survives_without(state, *lost):
             if all(
-                self._outage_has_lasted(state, one, progress.unreachable_since_ms[one])
+                self._outage_is_long_enough(state, one, progress.unreachable_since_ms[one])
                 for one in lost
             ):
                 self._commits.propose_internal(
@@ -114,20 +116,20 @@ class DeferredFences:
             else:
                 self._detector.retry_fence_in(incarnation, OUTAGE_POLL_MS)
         elif self._cannot_write(state, progress) and (
-            dropped := self._failed_without_deferral(state, incarnation)
+            dropped := self._members_needing_deferral(state, incarnation)
         ):
             self._commits.propose_internal(
                 DeferFence(state.uuid, incarnation, tuple(sorted(dropped)))
             )
-        self._commits.unblock_early(pipeline)
+        self._commits.unblock_before_fence(pipeline)
 
-    def _outage_has_lasted(self, state: ArrayState, device: DeviceId, since_ms: int) -> bool:
+    def _outage_is_long_enough(self, state: ArrayState, device: DeviceId, since_ms: int) -> bool:
         member = state.member(device)
         if member is not None and member.io_error:
             return True  # the node that reported the I/O error has already waited out the outage
         return self._env.now_ms - since_ms >= (self._env.config.path_retry_ms or 0)
 
-    def _failed_without_deferral(
+    def _members_needing_deferral(
         self, state: ArrayState, incarnation: Incarnation
     ) -> set[DeviceId]:
         """Return the failed members that the node may write to and that have no deferred fence."""
@@ -136,15 +138,15 @@ class DeferredFences:
 
     @staticmethod
     def _cannot_write(state: ArrayState, progress: _FenceProgress) -> bool:
-        locked_out = {m.device for m in state.writable} <= set(progress.answer.locked_out)
-        return progress.answer.stopped or locked_out
+        locked_out = {m.device for m in state.writable} <= set(progress.latest_result.locked_out)
+        return progress.latest_result.stopped or locked_out
 
     def is_unable_to_write(self, state: ArrayState, incarnation: Incarnation) -> bool:
         """Return whether writes may be unblocked before this incarnation applies `state`."""
         progress = self._progress_of(incarnation)
         if progress is None or not unfenced_devices(state, incarnation):
             return False
-        return not self._failed_without_deferral(state, incarnation) and self._cannot_write(
+        return not self._members_needing_deferral(state, incarnation) and self._cannot_write(
             state, progress
         )
 
@@ -157,9 +159,9 @@ class DeferredFences:
 
     def on_confirmed(self, ev: Fenced) -> None:
         if ev.deferred and ev.last_request_ms == self._detector.last_request_ms(ev.incarnation):
-            self.confirm(ev.incarnation)
+            self.confirm_fenced(ev.incarnation)
 
-    def confirm(self, incarnation: Incarnation) -> None:
+    def confirm_fenced(self, incarnation: Incarnation) -> None:
         """Record that no write of this incarnation can reach any member."""
         if incarnation in self._stable_state.with_deferred_fence:
             self._confirmed_fenced.add(incarnation)
@@ -172,7 +174,7 @@ class DeferredFences:
         }
         for pipeline, state in self._commits.committed_arrays() if unfenced else ():
             for incarnation in sorted({incarnation for incarnation, _ in state.deferred_fences}):
-                if incarnation in self._confirmed_fenced or self._has_applied(
+                if incarnation in self._confirmed_fenced or self._has_applied_latest(
                     pipeline, incarnation
                 ):
                     self._commits.propose_internal(CompleteFence(state.uuid, incarnation))
@@ -182,7 +184,7 @@ class DeferredFences:
                 ):
                     self._request_fence(incarnation)
 
-    def _has_applied(self, pipeline: Pipeline, incarnation: Incarnation) -> bool:
+    def _has_applied_latest(self, pipeline: Pipeline, incarnation: Incarnation) -> bool:
         assert pipeline.committed is not None
         applied = pipeline.applied_by.get(incarnation, ZERO_VERSION) >= pipeline.committed.version
         return applied and self._detector.has_reported(incarnation)

@@ -35,41 +35,45 @@ class FormerWriters:
         self._env = env
         self._stable_state = stable_state
         self._detector = detector
-        self._finished: set[Incarnation] = set()
-        self._writing: set[Incarnation] = set()  # former writers that reported a write in flight
+        self._done_writing: set[Incarnation] = set()
+        self._reported_writing: set[Incarnation] = (
+            set()
+        )  # former writers that reported a write in flight
 
     def on_heartbeat(self, incarnation: Incarnation, *, writing: bool) -> None:
         """Record a heartbeat reply, which proves that the sender has closed its write gate."""
         if incarnation in self._stable_state.cluster.writers:
-            (self._writing if writing else self._finished).add(incarnation)
+            (self._reported_writing if writing else self._done_writing).add(incarnation)
 
     def on_confirmed_dead(self, incarnation: Incarnation) -> None:
         self.on_heartbeat(incarnation, writing=False)
 
     def next_step(self) -> ForgetWriter | None:
-        return next(map(ForgetWriter, filter(self._has_finished, self._former_writers)), None)
+        return next(map(ForgetWriter, filter(self._is_done_writing, self._former_writers)), None)
 
     @property
-    def unfinished(self) -> list[Incarnation]:
+    def possibly_writing(self) -> list[Incarnation]:
         return [
             incarnation
             for incarnation in self._former_writers
-            if not self._has_finished(incarnation)
+            if not self._is_done_writing(incarnation)
         ]
 
     @property
     def answering(self) -> set[Incarnation]:
-        incarnations = self._writing.intersection(self.unfinished)
+        incarnations = self._reported_writing.intersection(self.possibly_writing)
         return {x for x in incarnations if not self._detector.is_silent(x)}
 
     def wait_reason(self, change: Change) -> str:
         if isinstance(change, ReleaseArray | EraseDevice):
-            return self.fence_and_wait(self.unfinished)
+            return self.fence_silent_writers(self.possibly_writing)
         if isinstance(change, CreateArray | AdoptArray | AddMember):
-            return self.fence_and_wait([x for x in self.unfinished if x not in self.answering])
+            return self.fence_silent_writers(
+                [x for x in self.possibly_writing if x not in self.answering]
+            )
         return ""
 
-    def fence_and_wait(self, incarnations: list[Incarnation]) -> str:
+    def fence_silent_writers(self, incarnations: list[Incarnation]) -> str:
         """Fence those former writers that are silent. Return the reason to wait, or '' if none."""
         for incarnation in incarnations:
             if self._detector.died_after_leaving(incarnation):
@@ -88,8 +92,8 @@ class FormerWriters:
     def _former_writers(self) -> list[Incarnation]:
         return [x for x in self._stable_state.cluster.writers if x != self._env.me]
 
-    def _has_finished(self, incarnation: Incarnation) -> bool:
-        if incarnation in self._finished or incarnation in self._detector.fenced:
+    def _is_done_writing(self, incarnation: Incarnation) -> bool:
+        if incarnation in self._done_writing or incarnation in self._detector.fenced:
             return True
         if (succeeded_ms := self._detector.successor_seen_ms(incarnation)) != NEVER:
             # The node has restarted. Wait for its earlier writes, which may still be in the SAN.

@@ -23,8 +23,10 @@ JOIN_PAUSE_REASON = "a node is joining"
 class MissingMembers:
     """The members that each node cannot find, for an array that cannot start yet."""
 
-    def __init__(self, since_ms: int) -> None:
-        self.since_ms: int | None = since_ms  # None while too many members are missing to start
+    def __init__(self, startable_since_ms: int) -> None:
+        self.startable_since_ms: int | None = (
+            startable_since_ms  # None while too many members are missing to start
+        )
         self.by_incarnation: dict[Incarnation, MissingDevices] = {}
 
 
@@ -41,7 +43,7 @@ class Joins:
         self._next_join_ms: dict[tuple[ArrayId, Incarnation], tuple[int, int]] = {}
         self._degraded_wait_done: set[ArrayId] = set()  # arrays that waited `degraded_wait_ms`
 
-    def is_steady(self, array: ArrayId) -> bool:
+    def has_no_join_problem(self, array: ArrayId) -> bool:
         return not (array in self.missing_members or self.errors.get(array))
 
     def on_report(self, incarnation: Incarnation) -> None:
@@ -54,7 +56,7 @@ class Joins:
         listed = {x.node for x in state.running}  # includes nodes that have since restarted
         absent = (x for x in able if state.is_started_on(x.node) and x.node not in listed)
         wanted = [x for x in absent if self._may_join(state, x)]
-        if wanted and not self._paused_for_join(state.uuid):
+        if wanted and not self._try_pause_sync(state.uuid):
             return
         for incarnation in sorted(wanted):
             t = self._env.timing
@@ -63,7 +65,7 @@ class Joins:
             self._next_join_ms[state.uuid, incarnation] = (self._env.now_ms + wait_ms, wait_ms)
             self._commits.propose_internal(AddRunningNode(state.uuid, incarnation))
         if not wanted:
-            self._resume_after_join(state)
+            self._resume_sync(state)
         if not state.running:
             self._start_degraded(state)
 
@@ -75,15 +77,15 @@ class Joins:
         due_ms = self._next_join_ms.get((state.uuid, incarnation), (0, 0))[0]
         return self._detector.has_reported(incarnation) and self._env.now_ms >= due_ms
 
-    def _paused_for_join(self, array: ArrayId) -> bool:
+    def _try_pause_sync(self, array: ArrayId) -> bool:
         """Pause any sync so that a node can join and write. Return whether copying has stopped."""
         sync = self._syncs.jobs.get(array)
         if sync is None:
             return True
         sync.pause(JOIN_PAUSE_REASON)
-        return sync.idle
+        return sync.is_fully_paused
 
-    def _resume_after_join(self, state: ArrayState) -> None:
+    def _resume_sync(self, state: ArrayState) -> None:
         sync, pipeline = self._syncs.jobs.get(state.uuid), self._commits.pipelines[state.uuid]
         if sync is not None and not self._commits.has_pending(pipeline, AddRunningNode):
             sync.resume(JOIN_PAUSE_REASON)
@@ -130,17 +132,17 @@ class Joins:
         if state.uuid in self._degraded_wait_done:
             wait_ms = min(wait_ms, DEGRADED_WAIT_MS)
         if not survives_without(state, *missing):
-            members.since_ms = None
-        elif members.since_ms is None:
-            members.since_ms = now_ms
+            members.startable_since_ms = None
+        elif members.startable_since_ms is None:
+            members.startable_since_ms = now_ms
             self.reset_backoff(state.uuid)  # the remaining members may appear at any moment
-        elif missing and now_ms - members.since_ms >= wait_ms:
+        elif missing and now_ms - members.startable_since_ms >= wait_ms:
             why = f"no node can use it: {tried[0][missing[0]]}"
             self._env.notify("member_failed", array=state.uuid, device=missing[0], why=why)
             self._commits.propose_internal(FailMember(state.uuid, missing[0], why, io_error=True))
             del self.missing_members[state.uuid]
             self._degraded_wait_done.add(state.uuid)
-        elif missing and now_ms - members.since_ms >= DEGRADED_WAIT_MS:
+        elif missing and now_ms - members.startable_since_ms >= DEGRADED_WAIT_MS:
             # Cap the join backoff, so that a member that arrives during a long wait is noticed.
             soon = now_ms + DEGRADED_WAIT_MS, DEGRADED_WAIT_MS
             for key in ((state.uuid, incarnation) for incarnation in able):

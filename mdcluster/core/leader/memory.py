@@ -3,7 +3,7 @@
 from mdcluster.core.env import Env
 from mdcluster.core.leader.auto_re_add import ReAdder
 from mdcluster.core.leader.sync.repair_schedule import RepairScheduler
-from mdcluster.core.leader.sync.unowned_schedule import UnownedSyncs
+from mdcluster.core.leader.sync.unowned_schedule import InactiveArraySyncs
 from mdcluster.core.model.ids import ArrayId
 
 
@@ -11,14 +11,16 @@ class WriterMemory:
     def __init__(self, env: Env) -> None:
         self.re_adder = ReAdder(env)
         self.repairs = RepairScheduler(env)
-        self.unowned_syncs = UnownedSyncs(env)
+        self.unowned_syncs = InactiveArraySyncs(env)
         self.proposal_serial = 0  # counter for the IDs of the writer's own proposals
-        self.refused: dict[str, str] = {}  # proposal ID -> reason, oldest first
-        self.last_refreshed = ""  # the array whose superblocks were refreshed last
-        self.next_compaction_ms = 0  # earliest time to retry `CompactRoles`, which nodes may refuse
+        self.refusals: dict[str, str] = {}  # proposal ID -> reason, oldest first
+        self.last_refreshed_array = ""  # the array whose superblocks were refreshed last
+        self.next_compact_roles_ms = (
+            0  # earliest time to retry `CompactRoles`, which nodes may refuse
+        )
         self.next_site_check_ms = 0
         # For each start that waits for members: its proposal ID, and when the wait began.
-        self.member_waits: dict[ArrayId, tuple[str, int]] = {}
+        self.degraded_start_waits: dict[ArrayId, tuple[str, int]] = {}
         # For each array with a member that the writer's site cannot reach: first and last seen, ms.
         self.site_outages: dict[ArrayId, tuple[int, int]] = {}
         # Rounds whose late replies get `Abandon`: ID -> the array of a `READONLY` round, or None.

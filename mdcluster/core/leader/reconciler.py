@@ -12,7 +12,11 @@ from mdcluster.core.leader.commit.pipeline import Pipeline, Stage
 from mdcluster.core.leader.joins import Joins
 from mdcluster.core.leader.memory import WriterMemory
 from mdcluster.core.leader.sync.runner import SyncRunner
-from mdcluster.core.leader.sync.writer_choice import SYNC_TIME_SLICE_MS, better_writers, due_sync
+from mdcluster.core.leader.sync.writer_choice import (
+    SYNC_TIME_SLICE_MS,
+    due_sync,
+    writers_for_urgent_sync,
+)
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.model.array import ArrayState, BitmapMode
@@ -32,7 +36,7 @@ from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.rules.re_add import may_compact_roles, must_compact_roles
 from mdcluster.core.rules.sync.unowned import is_unowned
 
-TRANSFER_WAIT_MS = 10_000
+WRITER_TRANSFER_WAIT_MS = 10_000
 """How long a new writer keeps its role although it does not run an array that needs a sync."""
 
 
@@ -56,34 +60,34 @@ class Reconciler:
         self._joins = joins
         self._syncs = syncs
         self._memory = memory
-        self._next_transfer_ms = env.now_ms + TRANSFER_WAIT_MS
+        self._next_transfer_ms = env.now_ms + WRITER_TRANSFER_WAIT_MS
         self._next_writer_search_ms = 0
         # These arrays need no action until their state or the set of nodes changes.
-        self._steady: dict[str, ArrayState] = {}
-        self._steady_nodes: tuple[set[Incarnation], ...] = ()
+        self._settled_arrays: dict[str, ArrayState] = {}
+        self._last_node_sets: tuple[set[Incarnation], ...] = ()
 
     def recheck(self, array: str | None = None) -> None:
         """Make the next `reconcile` examine this array, or all arrays, even if unchanged."""
         if array is None:
-            self._steady = {}
+            self._settled_arrays = {}
         else:
-            self._steady.pop(array, None)
+            self._settled_arrays.pop(array, None)
 
     def reconcile(self, key: str = CLUSTER_KEY) -> None:
         """Propose the due changes for the array `key`. `CLUSTER_KEY` means all."""
         able = self._detector.candidates()
-        if self._steady_nodes != (nodes := self._node_sets(able)):
-            self._steady, self._steady_nodes = {}, nodes
+        if self._last_node_sets != (nodes := self._current_node_sets(able)):
+            self._settled_arrays, self._last_node_sets = {}, nodes
         one = self._commits.pipelines.get(key)
-        for pipeline in self._due_pipelines() if key == CLUSTER_KEY else filter(None, [one]):
+        for pipeline in self._pipelines_to_check() if key == CLUSTER_KEY else filter(None, [one]):
             state = pipeline.committed.state if pipeline.committed else None
             if isinstance(state, ArrayState):
-                self._steady.pop(pipeline.key, None)
+                self._settled_arrays.pop(pipeline.key, None)
                 self._reconcile_array(pipeline, state, able)
-                if self._is_steady(state, able):
-                    self._steady[pipeline.key] = state
+                if self._needs_no_action(state, able):
+                    self._settled_arrays[pipeline.key] = state
 
-    def _due_pipelines(self) -> list[Pipeline]:
+    def _pipelines_to_check(self) -> list[Pipeline]:
         """Return the pipelines to check. Large clusters skip those with a commit in flight."""
         pipelines = self.unsettled_pipelines()
         if len(pipelines) <= ARRAYS_PER_MESSAGE_MAX + 1:
@@ -92,8 +96,8 @@ class Reconciler:
 
     def unsettled_pipelines(self) -> list[Pipeline]:  # all but idle, healthy arrays
         steady = (
-            self._steady
-            if self._steady_nodes == self._node_sets(self._detector.candidates())
+            self._settled_arrays
+            if self._last_node_sets == self._current_node_sets(self._detector.candidates())
             else {}
         )
         return [
@@ -107,13 +111,13 @@ class Reconciler:
             or pipeline.superblock_errors
         ]
 
-    def _node_sets(self, able: set[Incarnation]) -> tuple[set[Incarnation], ...]:
+    def _current_node_sets(self, able: set[Incarnation]) -> tuple[set[Incarnation], ...]:
         return able, set(self._detector.reports), set(self._detector.fenced)
 
-    def _is_steady(self, state: ArrayState, able: set[Incarnation]) -> bool:
+    def _needs_no_action(self, state: ArrayState, able: set[Incarnation]) -> bool:
         return (
-            self._syncs.is_steady(state.uuid)
-            and self._joins.is_steady(state.uuid)
+            self._syncs.has_no_sync_work(state.uuid)
+            and self._joins.has_no_join_problem(state.uuid)
             and not (state.released or state.is_splitting)
             and not state.sync_only
             and len(state.writable) == len(state.members)
@@ -131,9 +135,9 @@ class Reconciler:
         if state.exclusive:
             self._syncs.check_quiesced(state.uuid)  # `--activate` may be waiting for a sync to end
         if state.released and pipeline.committed is not None:
-            self._syncs.drop(state.uuid)
+            self._syncs.drop_job(state.uuid)
             forget = ForgetArray(state.uuid, pipeline.committed.version, state.last_sync_serial)
-            if self._commits.evaluation.may_forget(forget):
+            if self._commits.evaluator.may_forget(forget):
                 self._commits.propose_internal(forget)
         for incarnation in state.running:
             if incarnation in self._detector.fenced:
@@ -145,18 +149,18 @@ class Reconciler:
         if pipeline.stage is not Stage.IDLE or pipeline.unapplied or pipeline.queue:
             return
         self._syncs.resume(state.uuid)
-        if not self._syncs.stopping and not self._syncs.lift_orphaned_ranges(state):
+        if not self._syncs.stopping and not self._syncs.end_leftover_suspensions(state):
             level = self._stable_state.cluster.level
             if step := self._memory.unowned_syncs.next_step(state, level):
                 self._commits.propose_internal(step)
                 return
-            self._reconcile_shape_and_sync(state)
+            self._propose_reshape_or_sync(state)
             if attempt := self._memory.re_adder.next_attempt(
                 state, unowned=is_unowned(state, level)
             ):
                 self._commits.propose_internal(attempt)
 
-    def _reconcile_shape_and_sync(self, state: ArrayState) -> None:
+    def _propose_reshape_or_sync(self, state: ArrayState) -> None:
         """Propose the next reshape or sync step. Call this only when all commits are applied."""
         if state.old_size_sectors is not None:
             self._commits.propose_internal(CompleteResize(state.uuid))
@@ -168,8 +172,10 @@ class Reconciler:
             self._commits.propose_internal(CompleteSplit(state.uuid, state.snapshot.uuid))
         if must_compact_roles(state):
             self._memory.repairs.defer(state.uuid)
-            if may_compact_roles(state) and self._env.now_ms >= self._memory.next_compaction_ms:
-                self._memory.next_compaction_ms = self._env.now_ms + self._env.timing.heartbeat_ms
+            if may_compact_roles(state) and self._env.now_ms >= self._memory.next_compact_roles_ms:
+                self._memory.next_compact_roles_ms = (
+                    self._env.now_ms + self._env.timing.heartbeat_ms
+                )
                 self._commits.propose_internal(CompactRoles(state.uuid))
                 return
         kind, runs_here = needs_sync(state), self._replica.runs(state)
@@ -186,7 +192,7 @@ class Reconciler:
             return
         if not runs_here:
             if due_sync(state) is not None:
-                self._transfer_for_sync(state)
+                self._transfer_writer_for_sync(state)
             return
         if state.sync is None and kind is not None and state.active and not state.sync_blocked:
             self._syncs.begun.add((state.uuid, state.last_sync_serial + 1))
@@ -194,13 +200,13 @@ class Reconciler:
         elif state.sync is not None and state.uuid not in self._syncs.jobs:
             self._syncs.start(state)
 
-    def _transfer_for_sync(self, state: ArrayState) -> None:
+    def _transfer_writer_for_sync(self, state: ArrayState) -> None:
         """Transfer the writer role, if due, since only a node that runs an array can sync it."""
         now_ms = self._env.now_ms
         if now_ms < max(self._next_transfer_ms, self._next_writer_search_ms) or not state.running:
             return
         self._next_writer_search_ms = now_ms + 1  # one search per step covers all arrays
-        able = better_writers(
+        able = writers_for_urgent_sync(
             (s for _, s in self._commits.committed_arrays() if self._detector.all_reported(s)),
             self._env.me.node,
             {x.node for x in self._detector.candidates()},
@@ -208,5 +214,5 @@ class Reconciler:
         )
         target = self._detector.successor(self._stable_state.cluster, able)
         if target is not None:
-            self._next_transfer_ms = self._env.now_ms + TRANSFER_WAIT_MS
+            self._next_transfer_ms = self._env.now_ms + WRITER_TRANSFER_WAIT_MS
             self._commits.propose_internal(TransferWriter(target))

@@ -17,7 +17,7 @@ from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
 from mdcluster.core.rules.site_placement import sites_without_full_copy
 
 CHECK_INTERVAL_MS = 1000
-TRANSFER_DELAY_MS = 10_000
+WRITER_TRANSFER_DELAY_MS = 10_000
 """How long a node at a better site must be available before the writer role moves to it."""
 
 
@@ -47,10 +47,12 @@ class SiteReconciler:
         states = [state for _, state in self._commits.committed_arrays() if not state.released]
         for state in states if self._stable_state.cluster.level >= SITES_FEATURE_LEVEL else ():
             self._record_sites(state)
-        target = self._better_writer([state for state in states if state.active])
+        target = self._writer_at_better_site([state for state in states if state.active])
         if target != self._transfer_candidate[0]:
             self._transfer_candidate = target, now_ms
-        elif target is not None and now_ms - self._transfer_candidate[1] >= TRANSFER_DELAY_MS:
+        elif (
+            target is not None and now_ms - self._transfer_candidate[1] >= WRITER_TRANSFER_DELAY_MS
+        ):
             self._transfer_candidate = None, 0
             self._commits.propose_internal(TransferWriter(target))
 
@@ -60,7 +62,7 @@ class SiteReconciler:
         if changed := tuple((m.device, site) for m, site in found if site != m.site):
             self._commits.propose_internal(SetSites(state.uuid, changed))
 
-    def _better_writer(self, states: list[ArrayState]) -> NodeId | None:
+    def _writer_at_better_site(self, states: list[ArrayState]) -> NodeId | None:
         env, detector = self._env, self._detector
         here = env.site_of(env.me.node)
         lacking = {site for state in states for site in sites_without_full_copy(state)}

@@ -65,7 +65,7 @@ from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.sync.unowned import needs_stopped_array
 from mdcluster.core.upgrade import Upgrade
 
-REFRESH_INTERVAL_MS = 60_000
+SUPERBLOCK_REFRESH_MS = 60_000
 """How often each array's superblocks are rewritten. This undoes late writes by former writers, and
 makes older clones of a member recognisable as outdated."""
 
@@ -90,7 +90,7 @@ class WriterTerm:
         self._connections, self._memory, self._witness_setup = connections, memory, witness_setup
         self._replica, self._suspensions = replica, suspensions
         self._departures, self._proposer = departures, proposer
-        self._bootstrap = upgrade.bootstrap
+        self._bootstrap = upgrade.with_initial_level
         self.detector = detector = FailureDetector(env, stable_state, election, connections, self)
         self.former_writers = FormerWriters(env, stable_state, detector)
         self.upgrade = UpgradeReconciler(
@@ -108,12 +108,12 @@ class WriterTerm:
             stable_state.term,
             memory.ended_rounds,
             stable_state.version_on_members,
-            commits.missed_stop,
-            commits.awaits_readonly,
+            commits.has_unapplied_stop,
+            commits.has_unapplied_readonly,
         )
         self.planner = RoundPlanner(*base, rounds, self.former_writers, self.note_missing, memory)
         self.dry_runner = DryRunner(env, commits, self.planner, detector, self.waiting)
-        self.write_paths = WritePathFinder(env, rounds, self.transfer_to)
+        self.write_path_finder = WritePathFinder(env, rounds, self.transfer_to)
         self.deferred_fences = DeferredFences(*base, rounds, replica)
         self.leave_records = LeaveRecords(*base, election)
         self.sites = SiteReconciler(*base, memory)
@@ -131,12 +131,14 @@ class WriterTerm:
             events.FenceStarted: detector.on_fence_started,
             events.FencePending: self.on_fence_pending,
             events.Fenced: self.on_fenced,
-            events.SuperblocksWritten: commits.on_superblocks,
-            events.NoncesWritten: rounds.on_nonces,
+            events.SuperblocksWritten: commits.on_superblocks_written,
+            events.NoncesWritten: rounds.on_nonces_written,
             events.Erased: rounds.on_erased,
             events.LeaveRecordsRead: self.leave_records.on_read,
-            events.BitsSet: lambda e: syncs.forward(e.array, lambda job: job.on_bits_set(e)),
-            events.SlotZeroed: lambda e: syncs.forward(e.array, lambda job: job.on_slot_zeroed(e)),
+            events.BitsSet: lambda e: syncs.forward_to_job(e.array, lambda job: job.on_bits_set(e)),
+            events.SlotZeroed: lambda e: syncs.forward_to_job(
+                e.array, lambda job: job.on_slot_zeroed(e)
+            ),
             events.SyncReached: self.on_sync_reached,
             events.SyncStopped: self.on_sync_stopped,
             messages.HeartbeatAck: self.on_heartbeat_ack,
@@ -163,7 +165,7 @@ class WriterTerm:
 
     def begin(self, newest: dict[str, Entry], on_members: dict[str, CommitVersion]) -> None:
         for key, version in on_members.items():
-            self._stable_state.note_on_members(key, version)
+            self._stable_state.note_version_on_members(key, version)
         if CLUSTER_KEY not in newest:
             names = self._env.names
             seed = f"{self._env.me.node}/{self._env.me.boot_id}/{self._stable_state.term}"
@@ -184,7 +186,7 @@ class WriterTerm:
     def close(self) -> None:
         """Stop all syncs, rounds and timers. Nothing may use this term afterwards."""
         for sync in self.syncs.jobs.values():
-            self._suspensions.note_own_progress(sync.report())
+            self._suspensions.note_own_sync_progress(sync.report())
         self.syncs.stop_all()
         self.commits.close()
         self.rounds.close()
@@ -214,8 +216,8 @@ class WriterTerm:
     def waiting(self) -> list[Wait]:
         return [*self._waits.waits(), *self.deferred_fences.waiting()]
 
-    def forget(self, array: ArrayId) -> None:
-        self.syncs.drop(array)
+    def forget_array(self, array: ArrayId) -> None:
+        self.syncs.drop_job(array)
         self.joins.forget(array)
         self.reconciler.recheck(array)
 
@@ -224,17 +226,17 @@ class WriterTerm:
         self.reconcile()
 
     def on_refresh_timer(self, _: TimerKey) -> None:
-        self.commits.refresh_superblocks(self._refresh_batch_size())
+        self.commits.refresh_superblocks(self._arrays_per_refresh())
         self._schedule_refresh()
 
     def _schedule_refresh(self) -> None:
         """Schedule the next superblock refresh. Arrays are staggered so heartbeats are not late."""
         arrays = len(self.commits.pipelines) - 1
         self._env.set_timer_in(
-            ("patrol",), REFRESH_INTERVAL_MS * self._refresh_batch_size() // max(arrays, 1)
+            ("patrol",), SUPERBLOCK_REFRESH_MS * self._arrays_per_refresh() // max(arrays, 1)
         )
 
-    def _refresh_batch_size(self) -> int:
+    def _arrays_per_refresh(self) -> int:
         """Return how many arrays to refresh at once. In a large cluster, several share an fsync."""
         arrays = len(self.commits.pipelines) - 1
         return 1 if arrays <= ARRAYS_PER_MESSAGE_MAX else arrays // 16
@@ -251,8 +253,8 @@ class WriterTerm:
     def check_behind(self, node: NodeId) -> None:
         """Resend commits and `UnblockWrites` to `node` if its heartbeat shows that it lacks any."""
         commits, peer = self.commits, self.detector.peers[node]
-        commits.on_digest(node, peer.digest)
-        peer.caught_up = peer.caught_up or commits.has_caught_up(peer.digest)
+        commits.on_digest(node, peer.commits_digest)
+        peer.caught_up = peer.caught_up or commits.has_caught_up(peer.commits_digest)
 
     def on_first_report(self, incarnation: Incarnation) -> None:
         """Handle a node's first report. Its old writes have now ended, so rewrite superblocks."""
@@ -272,7 +274,7 @@ class WriterTerm:
         self.reconcile()
 
     def on_fence_confirmed(self, incarnation: Incarnation) -> None:
-        self.deferred_fences.confirm(incarnation)
+        self.deferred_fences.confirm_fenced(incarnation)
         if incarnation != self._env.me:
             self.former_writers.on_confirmed_dead(incarnation)
 
@@ -287,12 +289,12 @@ class WriterTerm:
     # --- syncs -----------------------------------------------------------------------------
 
     def on_sync_reached(self, ev: events.SyncReached) -> None:
-        self.syncs.forward(ev.array, lambda job: job.on_sync_reached(ev))
+        self.syncs.forward_to_job(ev.array, lambda job: job.on_sync_reached(ev))
         self.syncs.check_quiesced(ev.array)
         self.commits.on_sync_quiesced(ev.array)
 
     def on_sync_stopped(self, ev: events.SyncStopped) -> None:
-        self.syncs.forward(ev.array, lambda job: job.on_sync_stopped(ev))
+        self.syncs.forward_to_job(ev.array, lambda job: job.on_sync_stopped(ev))
         self.syncs.check_quiesced(ev.array)
         self.commits.on_sync_quiesced(ev.array)
         self.reconcile(ev.array)
@@ -302,7 +304,7 @@ class WriterTerm:
     def seek_write_path(self, state: ArrayState, version: CommitVersion) -> bool:
         """Return whether the commit must wait while a node is sought that can write superblocks."""
         others = self.detector.candidates().intersection(state.running) - {self._env.me}
-        return self.write_paths.find_better_writer(
+        return self.write_path_finder.find_better_writer(
             state, version, others, self.commits.on_gate_opened
         )
 
@@ -320,7 +322,7 @@ class WriterTerm:
         if self.is_failure_from_fenced_node(sender, msg):
             self.commits.answer(proposal, "refused", "this node no longer runs the array")
             return
-        if isinstance(change, ArrayChange) and Policy.NEEDS_NO_SYNC in policy_of(change):
+        if isinstance(change, ArrayChange) and Policy.REFUSED_DURING_SYNC in policy_of(change):
             self._memory.repairs.defer(change.array)
         self.commits.propose(proposal)  # this can end the term, but only for `AdoptArray`
         if isinstance(change, FailMember):

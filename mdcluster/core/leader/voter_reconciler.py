@@ -13,9 +13,9 @@ from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.changes import AddVoter, BindVoter, RemoveVoter, TransferWriter
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import CLUSTER_KEY
-from mdcluster.core.quorum.revocation import next_unbinding
+from mdcluster.core.quorum.revocation import next_vote_revocation
 from mdcluster.core.quorum.stable_state import StableState, is_quorum
-from mdcluster.core.rules.cluster.capacity import voter_problem
+from mdcluster.core.rules.cluster.capacity import voter_limit_refusal
 
 
 class VoterReconciler:
@@ -35,8 +35,8 @@ class VoterReconciler:
         if not isinstance(cluster, ClusterState) or pipeline.queue or pipeline.proposal:
             return
         change = (
-            next_unbinding(cluster, self._env.config.revoked)
-            or self._bind(cluster)
+            next_vote_revocation(cluster, self._env.config.revoked)
+            or self._record_voter_uuid(cluster)
             or self._follow_clusterips(cluster)
         )
         if change is None:
@@ -51,7 +51,7 @@ class VoterReconciler:
             if any(node not in pipeline.stored_by for pipeline in self._commits.pipelines.values()):
                 self._commits.catch_up(node)
 
-    def _bind(self, cluster: ClusterState) -> BindVoter | None:
+    def _record_voter_uuid(self, cluster: ClusterState) -> BindVoter | None:
         """Return a change that records the UUID of a connected voter known only by name, if any."""
         # A reinstalled node's old UUID counts as alive until it times out, so require a connection.
         connected = self._detector.up | {self._env.me.node}
@@ -85,7 +85,7 @@ class VoterReconciler:
         half = 2 * sum(node in agree for node in bound) >= len(bound)
         if not (half and is_quorum(remaining, agree, self._env.names)):
             return None
-        full = voter_problem(len(present) + 1, len(self._stable_state.entries) - 1)
+        full = voter_limit_refusal(len(present) + 1, len(self._stable_state.entries) - 1)
         for name, priority in sorted(wanted.items()):
             if present.get(name) != priority and (name in present or not full):
                 return AddVoter(name, priority)

@@ -20,14 +20,14 @@ from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.model.reasons import Code, reason_of
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.stable_state import StableState
-from mdcluster.core.rules.arrays import free_slots, last_copy_lost_hint
+from mdcluster.core.rules.arrays import last_copy_lost_hint, unused_slot_indexes
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.hints import forget_command
 from mdcluster.core.rules.site_placement import site_conflict
-from mdcluster.core.rules.snapshots import free_roles
+from mdcluster.core.rules.snapshots import assignable_roles
 from mdcluster.core.rules.sync.unowned import is_sync_due
 
-WHEN_FIXED = "this problem is fixed"
+ENDS_WHEN_FIXED_TEXT = "this problem is fixed"
 
 
 class WriterWaits:
@@ -98,10 +98,10 @@ class WriterWaits:
         if pipeline.stage is Stage.WRITING_SUPERBLOCKS:
             if pipeline.stall_reason:
                 text = f"{pipeline.stage}: {pipeline.stall_reason}"
-                return Wait(pipeline.key, WaitCause.SUPERBLOCKS, text, me, WHEN_FIXED)
+                return Wait(pipeline.key, WaitCause.SUPERBLOCKS, text, me, ENDS_WHEN_FIXED_TEXT)
             ends = "the superblocks are written, or the unwritable members are set faulty"
             return Wait(pipeline.key, WaitCause.SUPERBLOCKS, str(pipeline.stage), me, ends)
-        by = tuple(self._rounds.awaited(pipeline.key)) or me
+        by = tuple(self._rounds.awaited_node_names(pipeline.key)) or me
         ends = "the nodes answer; after a timeout the change is refused or retried"
         return Wait(pipeline.key, WaitCause.PREPARE, str(pipeline.stage), by, ends)
 
@@ -122,10 +122,10 @@ class WriterWaits:
             if incarnation in there:
                 name = self._env.name_of(incarnation.node)
                 text = f"{name} cannot run the array: {why}"
-                yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (name,), WHEN_FIXED)
+                yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (name,), ENDS_WHEN_FIXED_TEXT)
         yield from self._pending_sync_waits(state)
         yield from _idle_spare_waits(state)
-        if state.running and not free_slots(state):
+        if state.running and not unused_slot_indexes(state):
             yield from self._bitmap_slot_waits(state)
         if state.active and not state.running:
             ends = "a node can access enough members to start it"
@@ -205,7 +205,7 @@ def _release_wait(state: ArrayState) -> Wait:
 
 def _idle_spare_waits(state: ArrayState) -> Iterator[Wait]:
     spares = [m for m in state.members if m.state is MemberState.SPARE and m.site]
-    for role in free_roles(state) if spares else ():
+    for role in assignable_roles(state) if spares else ():
         if why := site_conflict(state, replace(spares[0], role=role)):
             ends = Hint(
                 "that site's member returns, or you add a disk there: ",

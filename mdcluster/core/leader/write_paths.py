@@ -25,23 +25,23 @@ def has_unrecorded_failure(
     return not recorded and any(member.version_at_failure >= on_members for member in failed)
 
 
-def awaits_path(pipeline: Pipeline, state: ArrayState, ev: SuperblocksWritten) -> bool:
+def must_await_member_path(pipeline: Pipeline, state: ArrayState, ev: SuperblocksWritten) -> bool:
     """Return whether a commit that fails a member must wait until another member is reachable."""
     away = {device for device, why in ev.failed if reason_of(why).code == Code.UNAVAILABLE}
     may_return = any(member.device in away for member in state.in_sync)
-    is_new = ev.version in pipeline.failed_at.values()
+    is_new = ev.version in pipeline.failure_versions.values()
     return (
         is_new and may_return and bool(state.running) and not any(x.origin for x in pipeline.queue)
     )
 
 
 class WritePathFinder:
-    def __init__(self, env: Env, rounds: Rounds, transfer: Callable[[NodeId], None]) -> None:
+    def __init__(self, env: Env, rounds: Rounds, transfer_writer: Callable[[NodeId], None]) -> None:
         self._env = env
         self._rounds = rounds
-        self._transfer = transfer
-        self._probing: set[ArrayId] = set()
-        self._no_better_writer: dict[ArrayId, CommitVersion] = {}
+        self._transfer_writer = transfer_writer
+        self._arrays_being_probed: set[ArrayId] = set()
+        self._failed_searches: dict[ArrayId, CommitVersion] = {}
 
     def find_better_writer(
         self,
@@ -52,19 +52,19 @@ class WritePathFinder:
     ) -> bool:
         """Seek a node that can write superblocks. Return whether the commit has to wait."""
         array, me = state.uuid, self._env.me
-        if not others or self._no_better_writer.pop(array, None) == version:
+        if not others or self._failed_searches.pop(array, None) == version:
             return False
 
         def probed(round_: Round, _why: str) -> None:
-            self._probing.discard(array)
+            self._arrays_being_probed.discard(array)
             able = sorted(x for x, reply in round_.replies.items() if not reply.problem)
             if able and me not in able:
-                self._transfer(able[0].node)
+                self._transfer_writer(able[0].node)
             else:
-                self._no_better_writer[array] = version
+                self._failed_searches[array] = version
                 retry()
 
-        if array not in self._probing:
-            self._probing.add(array)
+        if array not in self._arrays_being_probed:
+            self._arrays_being_probed.add(array)
             self._rounds.probe(array, state.in_sync[0].device, others | {me}, probed)
         return True

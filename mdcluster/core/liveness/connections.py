@@ -54,7 +54,7 @@ class Connections:
     def is_connected(self, incarnation: Incarnation) -> bool:
         return incarnation.node in self.up and self.incarnations[incarnation.node] == incarnation
 
-    def has_successor(self, incarnation: Incarnation) -> bool:
+    def is_replaced(self, incarnation: Incarnation) -> bool:
         """Return whether `incarnation` is an earlier incarnation of this node."""
         return incarnation.node == self._env.me.node and incarnation != self._env.me
 

@@ -41,7 +41,7 @@ from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState, may_vote
 
-FENCED_MAX = 256
+FENCED_INCARNATIONS_MAX = 256
 WRITABLE_AGAIN_TEXT = "the state directory is writable again"
 
 
@@ -49,14 +49,14 @@ class PeerState:
     """The writer's view of another node's current incarnation, for one term."""
 
     def __init__(self, now_ms: int) -> None:
-        self.since_ms = now_ms
+        self.tracked_since_ms = now_ms
         self.last_ack_ms = now_ms
         self.silent_since_ms = now_ms  # the time from which silence counts towards eviction
         self.silence_before_term_ms = 0  # for the former writer: its silence before this term began
         self.acked = False  # the node has acknowledged a heartbeat in this term
         self.lease_request = 0
         self.clusterips_digest = ""
-        self.digest = -1
+        self.commits_digest = -1
         self.caught_up = False  # the node's current daemon had all commits at some time this term
         self.storage_error = ""
         self.next_report_request_ms = 0
@@ -79,13 +79,13 @@ class FailureDetector:
         stable_state: StableState,
         election: Election,
         connections: Connections,
-        writer: DetectorHooks,
+        hooks: DetectorHooks,
     ) -> None:
         self._env = env
         self._stable_state = stable_state
         self._election = election
         self._connections = connections
-        self._writer = writer
+        self._hooks = hooks
         self._term_began_ms = env.now_ms
         self.up, self.incarnations = connections.up, connections.incarnations  # shared, not copied
         self.peers: dict[NodeId, PeerState] = {}
@@ -112,7 +112,7 @@ class FailureDetector:
     def _on_daemon_restarted(self, incarnation: Incarnation) -> None:
         """Forget what a peer's old daemon sent. The peer's arrays have kept running."""
         peer = self.peers[incarnation.node]
-        peer.lease_request, peer.digest, peer.next_report_request_ms, peer.caught_up = (
+        peer.lease_request, peer.commits_digest, peer.next_report_request_ms, peer.caught_up = (
             0,
             -1,
             0,
@@ -122,7 +122,7 @@ class FailureDetector:
         self._env.notify(
             "node_restarted", node=incarnation.node, name=self._env.name_of(incarnation.node)
         )
-        self._writer.on_restarted(incarnation)
+        self._hooks.on_restarted(incarnation)
 
     def peer_down(self, node: NodeId) -> None:
         self._connections.peer_down(node, self._last_heard_ms(node))
@@ -164,17 +164,17 @@ class FailureDetector:
 
     def send_heartbeats(self) -> None:
         self._detect_silence()
-        round_ = self._election.new_round()
+        round_ = self._election.new_heartbeat_round()
         grants = self._election.ready and self._election.has_lease
         suspects = tuple(sorted(self.possibly_dead))
         for node in sorted(self.up):
-            granted = self._grantable_request(node) if grants else 0
+            granted = self._grantable_lease_request(node) if grants else 0
             behind = node not in self.peers or not self.peers[node].caught_up
             heartbeat = Heartbeat(self._stable_state.term, round_, granted, suspects, behind)
             self._env.send(node, heartbeat, urgent=True)
         self._env.set_timer_in(("beat",), self._env.timing.heartbeat_ms)
 
-    def _grantable_request(self, node: NodeId) -> int:
+    def _grantable_lease_request(self, node: NodeId) -> int:
         """Return the number of the node's I/O lease request if it may be granted, or else 0."""
         peer = None if self._connections.has_fence_action(node) else self.peers.get(node)
         if peer is None or self.incarnations[node] in self._marked_for_fencing:
@@ -196,17 +196,17 @@ class FailureDetector:
         peer.acked = True
         peer.lease_request = msg.lease_request
         peer.clusterips_digest = msg.clusterips_digest
-        peer.digest = msg.digest
+        peer.commits_digest = msg.digest
         peer.storage_error = msg.storage_error
         if self._connections.has_fence_action(sender.node):
-            self._election.on_round_ack(sender.node, msg.round)
+            self._election.on_heartbeat_acked(sender.node, msg.round)
             return
         if sender not in self._marked_for_fencing:
             self.fencing.pop(sender, None)
-        self._election.on_round_ack(sender.node, msg.round)
+        self._election.on_heartbeat_acked(sender.node, msg.round)
         if sender not in self.reports:
             self._request_report(sender, peer)
-        self._writer.check_behind(sender.node)
+        self._hooks.check_behind(sender.node)
 
     def _request_report(self, incarnation: Incarnation, peer: PeerState) -> None:
         """Ask the node for a `NodeReport`, at most once per two heartbeats."""
@@ -219,7 +219,7 @@ class FailureDetector:
             return
         self.reports[sender] = msg
         self._env.notify("node_reported", node=sender.node)
-        self._writer.on_first_report(sender)
+        self._hooks.on_first_report(sender)
 
     def has_reported(self, incarnation: Incarnation) -> bool:
         return incarnation in self.reports or incarnation == self._env.me
@@ -307,7 +307,7 @@ class FailureDetector:
     def _must_be_fenced(self, incarnation: Incarnation) -> bool:
         if incarnation == self._env.me:
             return False
-        if self.has_successor(incarnation):
+        if self.is_replaced(incarnation):
             return True
         peer = self.peers.get(incarnation.node)
         if peer is None:
@@ -318,7 +318,7 @@ class FailureDetector:
             limit_ms = self._env.timing.suspect_ms  # the process has probably died, so evict sooner
         return silent_ms > limit_ms
 
-    def has_successor(self, incarnation: Incarnation) -> bool:
+    def is_replaced(self, incarnation: Incarnation) -> bool:
         """Return whether a later incarnation of the same node has replaced `incarnation`.
 
         The replacement must have answered in this term. If it was only seen earlier, it may be the
@@ -357,7 +357,7 @@ class FailureDetector:
         if peer is None:
             return self._term_began_ms
         is_current = self.incarnations.get(incarnation.node) == incarnation
-        return peer.last_ack_ms if is_current else peer.since_ms
+        return peer.last_ack_ms if is_current else peer.tracked_since_ms
 
     def evict(self, incarnation: Incarnation) -> None:
         """Start to fence `incarnation`. Work that waits for it continues once it is fenced."""
@@ -384,7 +384,7 @@ class FailureDetector:
         name = voter.name if voter is not None else self._env.name_of(incarnation.node)
         succeeded_ms = self.successor_seen_ms(incarnation)
         daemon_exited = incarnation.node in self._connections.daemon_exited
-        delay_ms = self._delay_left_ms(incarnation)
+        delay_ms = self._fence_delay_left_ms(incarnation)
         restart = self._stable_state.cluster.restart_of(incarnation)
         heard_ms = self.last_request_ms(incarnation)
         restart_ms = restart.window_ms if restart else 0
@@ -396,7 +396,7 @@ class FailureDetector:
         """Return when a later incarnation of the node was first seen, or `NEVER` if none is up."""
         return (
             self._connections.first_seen_ms[incarnation.node]
-            if self.has_successor(incarnation)
+            if self.is_replaced(incarnation)
             else NEVER
         )
 
@@ -409,7 +409,7 @@ class FailureDetector:
             and self.incarnations.get(incarnation.node) == incarnation
         )
 
-    def _delay_left_ms(self, incarnation: Incarnation) -> int:
+    def _fence_delay_left_ms(self, incarnation: Incarnation) -> int:
         silent_ms = self._env.now_ms - self.last_request_ms(incarnation)
         peer = self.peers.get(incarnation.node)
         if peer is not None and not peer.acked:
@@ -451,18 +451,18 @@ class FailureDetector:
         del self.fencing[incarnation]
         self._marked_for_fencing.pop(incarnation, None)
         self._locked_out.discard(incarnation)
-        if len(self.fenced) >= FENCED_MAX:
+        if len(self.fenced) >= FENCED_INCARNATIONS_MAX:
             del self.fenced[next(iter(self.fenced))]
         self.fenced[incarnation] = how
         self.reports.pop(incarnation, None)
         self._env.notify("node_fenced", node=incarnation.node, how=how)
-        self._writer.on_incarnation_fenced(incarnation)
+        self._hooks.on_incarnation_fenced(incarnation)
 
     def confirm_fence(self, incarnation: Incarnation) -> None:
         """Accept an administrator's word that `incarnation` is dead, unless it still answers."""
         if self.incarnations.get(incarnation.node) == incarnation and self.alive(incarnation.node):
             return
-        self._writer.on_fence_confirmed(incarnation)
+        self._hooks.on_fence_confirmed(incarnation)
         if incarnation in self.fencing:
             self._record_fenced(incarnation, "confirmed by an administrator")
 

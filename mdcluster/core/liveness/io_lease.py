@@ -20,7 +20,7 @@ class IoLease:
         self._env = env
         self._stable_state = stable_state
         self._election = election
-        self._lease_request = 0
+        self._last_request_number = 0
         self._request_sent_ms: dict[int, int] = {}
         self._granted_until_ms = 0
         self.all_suspended = False
@@ -36,13 +36,13 @@ class IoLease:
         if sent_ms is not None:
             until_ms = sent_ms + self._env.timing.io_lease_usable_ms
             self._granted_until_ms = max(self._granted_until_ms, until_ms)
-        self._lease_request += 1
-        self._request_sent_ms[self._lease_request] = self._env.now_ms
-        self._request_sent_ms.pop(self._lease_request - LEASE_REQUESTS_MAX, None)
+        self._last_request_number += 1
+        self._request_sent_ms[self._last_request_number] = self._env.now_ms
+        self._request_sent_ms.pop(self._last_request_number - LEASE_REQUESTS_MAX, None)
         ack = HeartbeatAck(
             msg.term,
             msg.round,
-            self._lease_request,
+            self._last_request_number,
             digest,
             self._env.config.clusterips_digest,
             self.storage_error,

@@ -9,7 +9,7 @@ from mdcluster.core.liveness.io_lease import IoLease
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId, Incarnation, NodeId
-from mdcluster.core.quorum.current_term import Term
+from mdcluster.core.quorum.current_term import WriterState
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.geometry import resync_sources
@@ -27,7 +27,7 @@ class PreemptionTargets:
     deferred: tuple[DeviceId, ...] = ()  # failed members on which the node is preempted later
     arrays: tuple[frozenset[DeviceId], ...] = ()  # the required members, grouped by array
 
-    def without(self, failed: Collection[DeviceId]) -> "PreemptionTargets":
+    def without_arrays_of(self, failed: Collection[DeviceId]) -> "PreemptionTargets":
         """Return the targets without the arrays that have a member in `failed`. There, the fenced
         node could drop a preempted member and acknowledge writes that only a failed member has."""
         arrays = self.arrays or (frozenset(self.required),)
@@ -35,7 +35,7 @@ class PreemptionTargets:
         return replace(self, required=tuple(d for d in self.required if d not in spared))
 
     @property
-    def stages(self) -> tuple[tuple[DeviceId, ...], ...]:
+    def preemption_stages(self) -> tuple[tuple[DeviceId, ...], ...]:
         """The required members in the order of preemption. Each stage waits for the previous one.
 
         An error gate does not pause on a reservation conflict, so the node's md may drop a
@@ -46,7 +46,7 @@ class PreemptionTargets:
         return tuple(stage for stage in (first, last) if stage)
 
 
-class Reserver(Protocol):
+class ReservationContext(Protocol):
     env: Env
     stable_state: StableState
     election: Election
@@ -54,25 +54,30 @@ class Reserver(Protocol):
     replica: Replica
 
     @property
-    def term(self) -> Term | None: ...
+    def term(self) -> WriterState | None: ...
 
 
-def to_reserve(node: Reserver) -> list[DeviceId]:
-    if _reservation_obstacle(node, frozenset()):
+def members_to_reserve(node: ReservationContext) -> list[DeviceId]:
+    if _why_not_reserve(node, frozenset()):
         return []
-    return [m.device for state in _states(node) if state.running for m in state.writable]
+    return [
+        m.device
+        for state in _stored_and_applied_states(node)
+        if state.running
+        for m in state.writable
+    ]
 
 
-def to_refresh(node: Reserver) -> list[DeviceId]:
+def members_to_reregister(node: ReservationContext) -> list[DeviceId]:
     """Return the members to register this node's reservation key on again."""
     # A node without an I/O lease may have been preempted, so it must not register its key again.
     states = () if node.io_lease.all_suspended else node.replica.states.values()
     return [m.device for state in states if node.env.me in state.running for m in state.writable]
 
 
-def to_preempt(node: Reserver, incarnation: Incarnation) -> PreemptionTargets:
+def preemption_targets(node: ReservationContext, incarnation: Incarnation) -> PreemptionTargets:
     arrays, others = list[frozenset[DeviceId]](), set[DeviceId]()
-    for state in _states(node):
+    for state in _stored_and_applied_states(node):
         if incarnation in state.running:
             arrays.append(frozenset(members_at_risk(node.replica, state)))
         elif state.running:
@@ -82,10 +87,10 @@ def to_preempt(node: Reserver, incarnation: Incarnation) -> PreemptionTargets:
     required = frozenset().union(*arrays)
     committed = node.term.commits.committed_arrays() if node.term else []
     deferred = {d for _, state in committed for d in unfenced_devices(state, incarnation)}
-    obstacle = _reservation_obstacle(
-        node, frozenset(node.term.detector.fencing if node.term else ())
+    obstacle = _why_not_reserve(node, frozenset(node.term.detector.fencing if node.term else ()))
+    sources = frozenset(
+        device for state in _stored_states(node) for device in resync_sources(state)
     )
-    sources = frozenset(device for state in _stored(node) for device in resync_sources(state))
     return PreemptionTargets(
         tuple(sorted(required - deferred)),
         tuple(sorted(others - required)),
@@ -100,26 +105,26 @@ def members_at_risk(replica: Replica, state: ArrayState) -> set[DeviceId]:
     """Return the members that a node may write to, even if it has missed a member's failure."""
     applied = replica.states.get(state.uuid, state)
     in_use = {m.device for m in (*state.writable, *applied.writable)}
-    return in_use | replica.possibly_in_use(state)
+    return in_use | replica.failed_but_maybe_in_use(state)
 
 
-def users_of(node: Reserver, device: DeviceId) -> set[NodeId]:
+def users_of(node: ReservationContext, device: DeviceId) -> set[NodeId]:
     """Return the nodes that a reservation of this member must not lock out."""
-    states = (state for state in _stored(node) if state.member(device))
+    states = (state for state in _stored_states(node) if state.member(device))
     fenced = node.term.detector.fenced if node.term else {}
     return {x.node for state in states for x in state.running if x not in fenced}
 
 
-def _states(node: Reserver) -> list[ArrayState]:
-    return [*_stored(node), *node.replica.states.values()]
+def _stored_and_applied_states(node: ReservationContext) -> list[ArrayState]:
+    return [*_stored_states(node), *node.replica.states.values()]
 
 
-def _stored(node: Reserver) -> list[ArrayState]:
+def _stored_states(node: ReservationContext) -> list[ArrayState]:
     states = (entry.state for entry in node.stable_state.entries.values())
     return [state for state in states if isinstance(state, ArrayState)]
 
 
-def _reservation_obstacle(node: Reserver, exempt: frozenset[Incarnation]) -> str:
+def _why_not_reserve(node: ReservationContext, exempt: frozenset[Incarnation]) -> str:
     """Return why reserving members now could lock out a healthy node that has no key, or ''."""
     if not (node.term and node.election.has_lease):
         return "this node is not the writer"

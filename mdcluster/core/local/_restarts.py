@@ -18,7 +18,7 @@ from mdcluster.core.model.cluster import Restart
 from mdcluster.core.quorum.stable_state import StableState
 
 
-class Restarts:
+class RestartAnnouncer:
     def __init__(
         self,
         env: Env,

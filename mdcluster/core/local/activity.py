@@ -9,12 +9,12 @@ IDLE_AFTER_MS = 5_000
 
 class WriteActivity:
     def __init__(self) -> None:
-        self._count = 0
+        self._last_write_count = 0
         self._busy_until_ms = 0
         self.idle = False
 
     def sample(self, write_count: int | None, now_ms: int) -> None:
         """Update `idle`. A `write_count` of None means unknown, and counts as a write."""
-        if write_count != self._count:
-            self._count, self._busy_until_ms = write_count or 0, now_ms + IDLE_AFTER_MS
+        if write_count != self._last_write_count:
+            self._last_write_count, self._busy_until_ms = write_count or 0, now_ms + IDLE_AFTER_MS
         self.idle = now_ms >= self._busy_until_ms

@@ -14,19 +14,19 @@ from mdcluster.core.quorum.stable_state import StableState
 class BlockSizes:
     def __init__(self, me: Incarnation, stable_state: StableState, proposer: Proposer) -> None:
         self._me, self._stable_state, self._proposer = me, stable_state, proposer
-        self._unproposed: dict[ArrayId, RaiseBlockSize] = {}
+        self._changes_to_propose: dict[ArrayId, RaiseBlockSize] = {}
 
     def on_applied(self, key: str, block_bytes: int) -> None:
         """Propose `block_bytes` (0 for a stopped array) if it exceeds the committed block size."""
-        self._unproposed.pop(ArrayId(key), None)
+        self._changes_to_propose.pop(ArrayId(key), None)
         state = self._stable_state.array(key)
         if state is not None and self._me in state.running and block_bytes > state.block_bytes:
-            self._unproposed[state.uuid] = RaiseBlockSize(state.uuid, block_bytes)
+            self._changes_to_propose[state.uuid] = RaiseBlockSize(state.uuid, block_bytes)
         self.propose()
 
     def propose(self) -> None:
-        for change in list(self._unproposed.values()):
+        for change in list(self._changes_to_propose.values()):
             if required_level(change) <= self._stable_state.cluster.level:
-                del self._unproposed[change.array]
+                del self._changes_to_propose[change.array]
                 # If the writer refuses, `on_applied` proposes again after the array's next commit.
                 self._proposer.propose_internal(change, lambda *_: None)

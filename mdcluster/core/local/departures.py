@@ -70,9 +70,9 @@ STOPPED_BEFORE = "the previous daemon stopped the array"
 UNCLEAN_STOP = "a write may have reached only some members, so a resync is needed"
 LAST_COPY_LOST = "a member failed on this node just as it became the last good member"
 
-IO_ERROR_REPORT_MS = 60_000
+IO_ERROR_SHOWN_FOR_MS = 60_000
 
-SHUTDOWN_MS = 3_000
+SHUTDOWN_TIMEOUT_MS = 3_000
 """How long a clean shutdown may take before the process exits anyway."""
 
 
@@ -86,7 +86,9 @@ class Rejoin(Enum):
 
     ON_REQUEST = auto()
     AT_ONCE = auto()
-    IF_NOBODY_RUNS = auto()  # if other nodes still run the array, this node is likely at fault
+    IF_STOPPED_EVERYWHERE = (
+        auto()
+    )  # if other nodes still run the array, this node is likely at fault
 
 
 class Departures:
@@ -100,22 +102,22 @@ class Departures:
         quiesce: Callable[[], bool],
         join_epoch_in: Callable[[ArrayId], int],
         arrays_outlive_daemon: bool,
-        behind: bool = False,
+        may_lack_commits: bool = False,
     ) -> None:
         """`quiesce` stops all resync I/O and returns whether it has ended. `join_epoch_in` returns
-        the number of this node's current join of an array, or 0. `behind` means that a commit
+        the number of this node's current join of an array, or 0. `may_lack_commits` means that a commit
         unknown to this daemon may list this incarnation as running an array."""
         self._env = env
         self._quiesce = quiesce
         self._join_epoch_in = join_epoch_in
         self._arrays_outlive_daemon = arrays_outlive_daemon
-        self.behind = behind
+        self.may_lack_commits = may_lack_commits
         self.kept_running: dict[ArrayId, str] = {}  # arrays that keep running at shutdown, and why
         self._replica = replica
         self._suspensions = suspensions
         self._proposer = proposer
         self.left: dict[ArrayId, str] = {}  # arrays that this node stays out of, and why
-        self._rejoin: dict[ArrayId, Rejoin] = {}
+        self._rejoin_policies: dict[ArrayId, Rejoin] = {}
         self._leaving: set[ArrayId] = set()  # arrays that md is stopping
         # Arrays for which a commit has confirmed that this node no longer runs them.
         self._departure_committed: set[ArrayId] = set()
@@ -179,11 +181,11 @@ class Departures:
 
         def outcome(state: str, text: str) -> None:
             if state == "refused":
-                self._on_refused(change, kind, text)
+                self._on_fail_member_refused(change, kind, text)
 
         self._proposer.propose_internal(change, outcome)
 
-    def _on_refused(self, change: FailMember, kind: FailureKind, refusal: str) -> None:
+    def _on_fail_member_refused(self, change: FailMember, kind: FailureKind, refusal: str) -> None:
         array, device = change.array, change.device
         retry_timer = (FAILURE_RETRY_TIMER, array, device, change.why, kind.value)
         # md cannot apply a state that needs a member which it has dropped for missing writes.
@@ -192,12 +194,12 @@ class Departures:
             self._replica.newest_state(array) if missed_writes else self._replica.states.get(array)
         )
         member = state.member(device) if state else None
-        if array in self._replica.catching_up and not missed_writes:
+        if array in self._replica.arrays_catching_up and not missed_writes:
             self._env.set_timer_in(retry_timer, self._env.timing.retry_max_ms)
             return
         if state is None or member is None or member.state is MemberState.FAULTY:
             return
-        if array in self.left and self._rejoin.get(array) is Rejoin.IF_NOBODY_RUNS:
+        if array in self.left and self._rejoin_policies.get(array) is Rejoin.IF_STOPPED_EVERYWHERE:
             return  # the node is already leaving the array because of this failure
         newest = self._replica.newest_state(array) or state
         # A refusal may also mean that this is the last good member, unknown to this node so far.
@@ -212,11 +214,11 @@ class Departures:
         else:
             self._replica.fail_blocked_writes(array, device)
 
-    def member_lost(self, array: ArrayId) -> None:
+    def leave_if_last_copy_lost(self, array: ArrayId) -> None:
         """Leave the array if a commit needs data that is only on members that md dropped here."""
         if array not in self.left and self._replica.lacks_last_copy(array):
             self._env.timers.cancel_all(FAILURE_RETRY_TIMER, array)  # a retry could undo a rejoin
-            self.leave(array, LAST_COPY_LOST, rejoin=Rejoin.IF_NOBODY_RUNS)
+            self.leave(array, LAST_COPY_LOST, rejoin=Rejoin.IF_STOPPED_EVERYWHERE)
 
     # --- leaving an array -------------------------------------------------------------------
 
@@ -224,7 +226,7 @@ class Departures:
         if ev.array not in self.left:
             self.leave(ev.array, UNCLEAN_STOP, rejoin=Rejoin.AT_ONCE)
 
-    def array_adopted(self, ev: AdoptedElsewhere) -> None:
+    def on_adopted_elsewhere(self, ev: AdoptedElsewhere) -> None:
         state = self._replica.newest_state(ev.array)
         listed = state is not None and self._env.me in state.running
         if ev.array in self._replica.running or (listed and ev.array not in self.left):
@@ -235,13 +237,13 @@ class Departures:
         self, array: ArrayId, why: str, *, force: bool = True, rejoin: Rejoin = Rejoin.ON_REQUEST
     ) -> None:
         """Stop the array on this node, even if half started. `rejoin` says when to run it again."""
-        self.left[array], self._rejoin[array] = why, rejoin
+        self.left[array], self._rejoin_policies[array] = why, rejoin
         self._departure_committed.discard(array)
         if array not in self._leaving:
             self._env.notify("array_left", array=array, why=why)
-            self._stop(array, force=force)
+            self._stop_array(array, force=force)
 
-    def _stop(self, array: ArrayId, *, force: bool) -> None:
+    def _stop_array(self, array: ArrayId, *, force: bool) -> None:
         self._leaving.add(array)
         self._replica.on_stopping(array)
         self._env.emit(LeaveArray(array, force))
@@ -256,18 +258,21 @@ class Departures:
         for array in self._replica.running:
             self.leave(array, why)
 
-    def not_running(self, array: ArrayId) -> None:
+    def report_crashed_array(self, array: ArrayId) -> None:
         """Propose an unclean departure from an array that lists this node but is not running."""
-        self.left[array], self._rejoin[array] = NOT_RUNNING, Rejoin.AT_ONCE
+        self.left[array], self._rejoin_policies[array] = NOT_RUNNING, Rejoin.AT_ONCE
         self._env.notify("array_not_running", array=array, why=NOT_RUNNING)
         self.propose_departure(array, self._join_epoch_in(array), clean=False)
 
-    def before_apply(self, state: ArrayState) -> None:
+    def honour_leave_record(self, state: ArrayState) -> None:
         """Stay out of an array that an earlier daemon stopped, if `state` still lists this node.
         The check at start-up misses such an array if its stored entry is newer and uncommitted."""
         record = self.leave_records.get(state.uuid)
         if record is not None and record.applies_to(state) and state.uuid not in self.left:
-            self.left[state.uuid], self._rejoin[state.uuid] = STOPPED_BEFORE, Rejoin.AT_ONCE
+            self.left[state.uuid], self._rejoin_policies[state.uuid] = (
+                STOPPED_BEFORE,
+                Rejoin.AT_ONCE,
+            )
             self._departure_committed.discard(state.uuid)
             self.propose_departure(state.uuid, record.join_epoch, clean=record.clean)
 
@@ -313,9 +318,11 @@ class Departures:
             self._overwritten.pop(state.uuid, None)
             self._uncommitted_leaves.pop(state.uuid, None)
             self.kept_running.pop(state.uuid, None)
-            rejoin = self._rejoin.get(state.uuid)
-            if rejoin is Rejoin.AT_ONCE or (rejoin is Rejoin.IF_NOBODY_RUNS and not state.running):
-                del self._rejoin[state.uuid]
+            rejoin = self._rejoin_policies.get(state.uuid)
+            if rejoin is Rejoin.AT_ONCE or (
+                rejoin is Rejoin.IF_STOPPED_EVERYWHERE and not state.running
+            ):
+                del self._rejoin_policies[state.uuid]
                 self.left.pop(state.uuid, None)  # this node may now join the array again
 
     def on_vote_restored(self) -> None:
@@ -325,7 +332,7 @@ class Departures:
 
     def forget(self, array: ArrayId) -> None:
         self.left.pop(array, None)
-        self._rejoin.pop(array, None)
+        self._rejoin_policies.pop(array, None)
         self._departure_committed.discard(array)
         self._uncommitted_leaves.pop(array, None)
         self._last_io_errors.pop(array, None)
@@ -335,19 +342,21 @@ class Departures:
     def on_assemble_requested(self, array: ArrayId) -> None:
         if array in self._departure_committed:
             self.left.pop(array, None)
-            self._rejoin.pop(array, None)
+            self._rejoin_policies.pop(array, None)
 
     def waiting(self) -> list[Wait]:
         recent_errors = (
-            x for x in self._last_io_errors.values() if self._env.now_ms < x[1] + IO_ERROR_REPORT_MS
+            x
+            for x in self._last_io_errors.values()
+            if self._env.now_ms < x[1] + IO_ERROR_SHOWN_FOR_MS
         )
         return [
             *(self._departure_wait(array, why) for array, why in self.left.items()),
             *(self._io_error_wait(ev) for ev, _ in recent_errors),
-            *self._last_copies_overwritten(),
+            *self._overwritten_member_waits(),
         ]
 
-    def _last_copies_overwritten(self) -> Iterator[Wait]:
+    def _overwritten_member_waits(self) -> Iterator[Wait]:
         for array, found in self._overwritten.items():
             state = self._replica.newest_state(array)
             for device, why in found.items():
@@ -388,7 +397,7 @@ class Departures:
 
     # --- clean shutdown ---------------------------------------------------------------------
 
-    def note_prepared(self, array: ArrayId) -> None:
+    def note_join_prepared(self, array: ArrayId) -> None:
         """Note that this node has offered to run the array, so a commit may list it."""
         self._prepared.pop(array, None)
         self._prepared[array] = None
@@ -400,18 +409,20 @@ class Departures:
         for array in self._replica.inherited:
             self.kept_running[array] = "this daemon has not yet applied the array's latest state"
         running = self._replica.running
-        self._env.set_timer_in((SHUTDOWN_TIMER,), SHUTDOWN_MS + shutdown_extra_ms(len(running)))
+        self._env.set_timer_in(
+            (SHUTDOWN_TIMER,), SHUTDOWN_TIMEOUT_MS + shutdown_extra_ms(len(running))
+        )
         for array in self._prepared:
             if array not in running and array not in self.left:
                 self.left[array] = DAEMON_STOPPING
                 # Stop the array although it is not running yet: md may be starting it right now.
-                self._stop(array, force=not self._arrays_outlive_daemon)
+                self._stop_array(array, force=not self._arrays_outlive_daemon)
 
     def on_shutdown_timer(self) -> None:
         left = tuple(self._uncommitted_leaves.values()) if self.may_save_leave_records() else ()
-        self._env.emit(ShutdownComplete(self._surviving_arrays(), left))
+        self._env.emit(ShutdownComplete(self._arrays_left_running(), left))
 
-    def _surviving_arrays(self) -> tuple[ArrayId, ...]:
+    def _arrays_left_running(self) -> tuple[ArrayId, ...]:
         here = (
             (*self._replica.running, *self.kept_running, *self._leaving)
             if self._arrays_outlive_daemon
@@ -419,7 +430,7 @@ class Departures:
         )
         return tuple(sorted(self._replica.inherited.union(here)))
 
-    def try_stop(self) -> None:
+    def continue_shutdown(self) -> None:
         """Continue a shutdown. Call this only while the writer role is not being transferred."""
         if not self.shutting_down or self._env.timers.at_ms((SHUTDOWN_TIMER,)) is None:
             return
@@ -439,7 +450,7 @@ class Departures:
             or (self.kept_running and not self._quiesce())
         ):
             return
-        if self._arrays_outlive_daemon and self.behind:
+        if self._arrays_outlive_daemon and self.may_lack_commits:
             return
         self._env.timers.cancel((SHUTDOWN_TIMER,))
         self.on_shutdown_timer()

@@ -27,7 +27,7 @@ from mdcluster.core.model.reasons import Code, Reason
 
 TIMER = "ask"
 PROPOSALS_MAX = 256
-BACKLOG_DELAY_MS = 10
+DELAY_PER_QUEUED_PROPOSAL_MS = 10
 """The extra retry delay for each pending proposal beyond the first `ARRAYS_PER_MESSAGE_MAX`."""
 
 OnOutcome = Callable[[str, str], None]
@@ -38,12 +38,12 @@ OnOutcome = Callable[[str, str], None]
 class PendingProposal:
     changes: tuple[Change, ...]  # only a dry run can have more than one change
     force: bool
-    since_ms: int
+    submitted_ms: int
     # None for a client's proposal, whose outcome is emitted as a `ClientReply` instead.
     on_outcome: OnOutcome | None
     dry_run: bool = False
     sent: bool = False
-    wait_ms: int = 0
+    retry_delay_ms: int = 0
     last_status: str = ""
     first_term: int = 0  # the term in which the proposal was first sent
 
@@ -64,14 +64,14 @@ class Proposer:
         self._term = term
         self._why_no_writer = why_no_writer
         self.pending: dict[str, PendingProposal] = {}
-        self._serial = 0
+        self._proposal_count = 0
 
     def propose_internal(self, change: Change, outcome: OnOutcome) -> None:
         """Propose a change on the daemon's own behalf, unless that change is already pending."""
         if any(p.changes == (change,) and not p.dry_run for p in self.pending.values()):
             return
-        self._serial += 1
-        proposal = f"{self._env.me.boot_id}:{self._start_number}:{self._serial}"
+        self._proposal_count += 1
+        proposal = f"{self._env.me.boot_id}:{self._start_number}:{self._proposal_count}"
         self._add(proposal, PendingProposal((change,), False, self._env.now_ms, outcome))
 
     def propose_for_client(
@@ -87,7 +87,7 @@ class Proposer:
             return
         self._add(proposal, PendingProposal(changes, force, self._env.now_ms, None, dry_run))
 
-    def cancel_activations(self, stop: StopArray) -> None:
+    def cancel_exclusive_starts(self, stop: StopArray) -> None:
         """Cancel pending exclusive starts of the array, so that none takes effect after `stop`."""
         for proposal, pending in list(self.pending.items()):
             start = pending.changes[-1]
@@ -102,7 +102,9 @@ class Proposer:
     def _send(self, proposal: str) -> None:
         pending = self.pending[proposal]
         t = self._env.timing
-        pending.wait_ms = min(max(2 * pending.wait_ms, 2 * t.retry_min_ms), t.retry_max_ms)
+        pending.retry_delay_ms = min(
+            max(2 * pending.retry_delay_ms, 2 * t.retry_min_ms), t.retry_max_ms
+        )
         writer = self._writer()
         change = pending.changes[-1]
         if isinstance(change, TransferWriter) and change.target == writer and not pending.dry_run:
@@ -112,7 +114,7 @@ class Proposer:
         if writer is not None:
             pending.sent = not pending.dry_run
             pending.first_term = pending.first_term or self._term()
-            self._env.send(writer, self._message(proposal, pending))
+            self._env.send(writer, self._build_message(proposal, pending))
         elif self._has_timed_out(pending):
             text = f"no writer: {self._why_no_writer()}"
             self._finish(
@@ -121,16 +123,18 @@ class Proposer:
             return
         else:
             self._report_waiting(proposal, f"waiting for a writer: {self._why_no_writer()}")
-        backlog_ms = BACKLOG_DELAY_MS * max(len(self.pending) - ARRAYS_PER_MESSAGE_MAX, 0)
-        self._env.set_timer_in((TIMER, proposal), pending.wait_ms + backlog_ms)
+        backlog_ms = DELAY_PER_QUEUED_PROPOSAL_MS * max(
+            len(self.pending) - ARRAYS_PER_MESSAGE_MAX, 0
+        )
+        self._env.set_timer_in((TIMER, proposal), pending.retry_delay_ms + backlog_ms)
 
-    def _message(self, proposal: str, pending: PendingProposal) -> Propose | DryRun:
+    def _build_message(self, proposal: str, pending: PendingProposal) -> Propose | DryRun:
         if pending.dry_run:
             return DryRun(self._term(), proposal, pending.changes, pending.force)
         return Propose(self._term(), proposal, pending.changes[-1], pending.force)
 
     def _has_timed_out(self, pending: PendingProposal) -> bool:
-        waited_ms = self._env.now_ms - pending.since_ms
+        waited_ms = self._env.now_ms - pending.submitted_ms
         timeout_ms = 3 * self._env.timing.election_max_ms
         return pending.on_outcome is None and not pending.sent and waited_ms >= timeout_ms
 
@@ -140,7 +144,7 @@ class Proposer:
 
     def on_new_writer(self) -> None:
         for proposal, pending in list(self.pending.items()):
-            pending.wait_ms = 0
+            pending.retry_delay_ms = 0
             self._send(proposal)
 
     def on_reply(self, msg: ProposeReply) -> None:

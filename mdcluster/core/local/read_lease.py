@@ -32,19 +32,19 @@ from mdcluster.core.quorum.stable_state import StableState, tombstone_version
 from mdcluster.core.timing import Timing
 
 TIMER = "reads"
-QUERIES_MAX = 8
+QUERIES_PER_HEARTBEAT_MAX = 8
 """The most read lease queries that a spectator sends per heartbeat, to limit the writer's load."""
 
-Source = tuple[DeviceId, int]
+ReadSource = tuple[DeviceId, int]
 """An in-sync member and its role."""
 
 
 def read_lease_ms(timing: Timing, arrays: int) -> int:
     """Return how stale a read can be: time for one renewal, two elections and a query per array."""
-    return 4 * timing.election_max_ms + arrays // QUERIES_MAX * timing.heartbeat_ms
+    return 4 * timing.election_max_ms + arrays // QUERIES_PER_HEARTBEAT_MAX * timing.heartbeat_ms
 
 
-def sources_of(state: object) -> frozenset[Source]:
+def read_sources_of(state: object) -> frozenset[ReadSource]:
     """Return the members that a spectator reads in `state`; none if it does not run the array."""
     if not isinstance(state, ArrayState) or not state.running or state.exclusive:
         return frozenset()
@@ -54,13 +54,13 @@ def sources_of(state: object) -> frozenset[Source]:
 @dataclass(slots=True)
 class _Lease:
     entry: Entry | None = None  # the newest entry that was passed to `Replica.on_apply`
-    deferred: tuple[NodeId, ApplyEntry] | None = None
-    sources: frozenset[Source] = frozenset()  # the members that md may be reading
+    deferred_commit: tuple[NodeId, ApplyEntry] | None = None
+    sources: frozenset[ReadSource] = frozenset()  # the members that md may be reading
     revoked: bool = False  # an inherited or stopping array serves no reads until its next commit
-    confirmed_until_ms: dict[Source, int] = field(default_factory=dict)
+    confirmed_until_ms: dict[ReadSource, int] = field(default_factory=dict)
     queries: dict[str, int] = field(default_factory=dict)  # the requested lease end, by query ID
     queried_ms: int = -1
-    renew_ms: int = 0
+    renew_at_ms: int = 0
     until_ms: int | None = None  # the deadline in the latest `AllowReads`
     needs_reapply: bool = False  # reads were blocked, so the state must be applied again
     reapplying: bool = False
@@ -87,16 +87,16 @@ class ReadLeases:
         self._known_writer = known_writer
         self._spectator = env.config.spectator
         self._query_id_prefix = f"{env.me.boot_id}:{start_number}:read:"
-        self._serial = 0
-        self._queries_left = QUERIES_MAX
-        self._granted_term = 0
+        self._query_count = 0
+        self._queries_left = QUERIES_PER_HEARTBEAT_MAX
+        self._term_of_last_io_lease = 0
         self._leases: dict[ArrayId, _Lease] = {}
 
     def start(self) -> None:
         """Block reads from inherited arrays, since it is unknown which members they read."""
         for array in sorted(self._replica.inherited) if self._spectator else ():
             self._lease_of(array).revoked = True
-            self._update(array)
+            self._allow_or_block_reads(array)
 
     def _lease_of(self, array: ArrayId) -> _Lease:
         if not self._leases:
@@ -114,25 +114,25 @@ class ReadLeases:
         if lease.entry is not None and entry.version <= lease.entry.version:
             self._replica.on_apply(writer, msg)
             return
-        if lease.deferred is None or lease.deferred[1].entry.version <= entry.version:
-            lease.deferred, lease.renew_ms = (writer, msg), 0
-        self._apply_if_confirmed(array)
-        if lease.deferred is not None:
-            self._query(array)
+        if lease.deferred_commit is None or lease.deferred_commit[1].entry.version <= entry.version:
+            lease.deferred_commit, lease.renew_at_ms = (writer, msg), 0
+        self._try_apply_deferred(array)
+        if lease.deferred_commit is not None:
+            self._request_renewal(array)
 
-    def _apply_if_confirmed(self, array: ArrayId) -> None:
+    def _try_apply_deferred(self, array: ArrayId) -> None:
         lease = self._leases[array]
-        if lease.deferred is None:
+        if lease.deferred_commit is None:
             return
-        writer, msg = lease.deferred
-        wanted = sources_of(msg.entry.state)
+        writer, msg = lease.deferred_commit
+        wanted = read_sources_of(msg.entry.state)
         new = wanted - lease.sources
-        if new and not self._until_ms(lease, new):
+        if new and not self._readable_until_ms(lease, new):
             return
-        lease.deferred, lease.entry = None, msg.entry
+        lease.deferred_commit, lease.entry = None, msg.entry
         lease.revoked |= bool(lease.sources) and not wanted
         lease.sources |= wanted
-        self._update(array)
+        self._allow_or_block_reads(array)
         self._replica.on_apply(writer, msg)
 
     def on_applied(self, entry: Entry) -> None:
@@ -140,55 +140,55 @@ class ReadLeases:
         lease = self._leases.get(array)
         if lease is None or lease.entry is None or lease.entry.version != entry.version:
             return
-        lease.sources, lease.revoked, lease.reapplying = sources_of(entry.state), False, False
+        lease.sources, lease.revoked, lease.reapplying = read_sources_of(entry.state), False, False
         lease.needs_reapply &= bool(lease.sources)
-        self._update(array)
+        self._allow_or_block_reads(array)
 
-    def on_grant(self, term: int) -> None:
+    def on_io_lease_granted(self, term: int) -> None:
         """Note an I/O lease grant, which proves that the writer has held a lease in `term`."""
-        self._granted_term = term
+        self._term_of_last_io_lease = term
 
-    def _writer(self) -> NodeId | None:
+    def _writer_with_lease(self) -> NodeId | None:
         election = self._election
-        leased = election.has_lease or self._granted_term == self._stable_state.term
+        leased = election.has_lease or self._term_of_last_io_lease == self._stable_state.term
         return self._known_writer() if leased else None
 
     def on_timer(self, _: TimerKey) -> None:
-        self._queries_left = QUERIES_MAX
+        self._queries_left = QUERIES_PER_HEARTBEAT_MAX
         for array, lease in sorted(self._leases.items(), key=lambda item: item[1].queried_ms):
             if self._is_released(array, lease):
                 del self._leases[array]
                 continue
-            self._update(array)
-            if (lease.sources or lease.deferred) and self._env.now_ms >= lease.renew_ms:
-                self._query(array)
+            self._allow_or_block_reads(array)
+            if (lease.sources or lease.deferred_commit) and self._env.now_ms >= lease.renew_at_ms:
+                self._request_renewal(array)
         if self._leases:
             self._env.set_timer_in((TIMER,), self._env.timing.heartbeat_ms)
 
     def _is_released(self, array: ArrayId, lease: _Lease) -> bool:
-        newest = lease.deferred[1].entry if lease.deferred else lease.entry
+        newest = lease.deferred_commit[1].entry if lease.deferred_commit else lease.entry
         void = (newest.version if newest else ZERO_VERSION) <= tombstone_version(
             self._stable_state.cluster, array
         )
         return void and self._replica.is_released(array)
 
-    def _query(self, array: ArrayId) -> None:
-        lease, writer = self._leases[array], self._writer()
+    def _request_renewal(self, array: ArrayId) -> None:
+        lease, writer = self._leases[array], self._writer_with_lease()
         if writer is None or not self._queries_left:
             return
         self._queries_left -= 1
-        self._serial += 1
+        self._query_count += 1
         now_ms, timing = self._env.now_ms, self._env.timing
         # Reserve one heartbeat to notice the lease's end, and one for the driver to block reads.
-        usable_ms = timing.shorten_for_drift(self._bound_ms) - 2 * timing.heartbeat_ms
-        query = f"{self._query_id_prefix}{self._serial}:{array}"
+        usable_ms = timing.shorten_for_drift(self._lease_length_ms) - 2 * timing.heartbeat_ms
+        query = f"{self._query_id_prefix}{self._query_count}:{array}"
         lease.queries = {q: end_ms for q, end_ms in lease.queries.items() if end_ms > now_ms}
         lease.queries[query], lease.queried_ms = now_ms + usable_ms, now_ms
         run = DryRun(self._stable_state.term, query, (BumpEventCount(array),), False)
         self._env.send(writer, run, urgent=True)
 
     @property
-    def _bound_ms(self) -> int:
+    def _lease_length_ms(self) -> int:
         return read_lease_ms(self._env.timing, len(self._leases))
 
     def on_dry_run_reply(self, msg: DryRunReply) -> None:
@@ -199,22 +199,22 @@ class ReadLeases:
         end_ms, now_ms = lease.queries.pop(msg.proposal), self._env.now_ms
         confirmed = {s: at_ms for s, at_ms in lease.confirmed_until_ms.items() if at_ms > now_ms}
         for change in msg.plan.changes:
-            for source in sources_of(change.before):
+            for source in read_sources_of(change.before):
                 confirmed[source] = max(end_ms, confirmed.get(source, 0))
         lease.confirmed_until_ms = confirmed
-        self._apply_if_confirmed(array)
-        self._update(array)
-        if lease.deferred is None:
-            lease.renew_ms = lease.queried_ms + self._env.timing.election_max_ms // 2
+        self._try_apply_deferred(array)
+        self._allow_or_block_reads(array)
+        if lease.deferred_commit is None:
+            lease.renew_at_ms = lease.queried_ms + self._env.timing.election_max_ms // 2
 
-    def _until_ms(self, lease: _Lease, sources: frozenset[Source]) -> int:
+    def _readable_until_ms(self, lease: _Lease, sources: frozenset[ReadSource]) -> int:
         """Return the time until which all `sources` may be read, or 0 if any has expired."""
         until_ms = min((lease.confirmed_until_ms.get(source, 0) for source in sources), default=0)
         return until_ms if until_ms > self._env.now_ms else 0
 
-    def _update(self, array: ArrayId) -> None:
+    def _allow_or_block_reads(self, array: ArrayId) -> None:
         lease = self._leases[array]
-        until_ms = 0 if lease.revoked else self._until_ms(lease, lease.sources)
+        until_ms = 0 if lease.revoked else self._readable_until_ms(lease, lease.sources)
         if until_ms != lease.until_ms and (lease.sources or lease.revoked):
             self._env.emit(AllowReads(array, until_ms))
             if not until_ms:
@@ -230,23 +230,23 @@ class ReadLeases:
 
     def waiting(self) -> list[Wait]:
         return [
-            Wait(array, WaitCause.LEASE, *self._explain(array, lease))
+            Wait(array, WaitCause.LEASE, *self._why_reads_fail(array, lease))
             for array, lease in sorted(self._leases.items())
             if self._is_blocked(lease) and array not in self._departures.left
         ]
 
     def _is_blocked(self, lease: _Lease) -> bool:
         if not lease.sources and not lease.revoked:
-            return lease.deferred is not None
+            return lease.deferred_commit is not None
         return lease.needs_reapply or lease.reapplying or (lease.until_ms or 0) <= self._env.now_ms
 
-    def _explain(self, array: ArrayId, lease: _Lease) -> tuple[str, tuple[str, ...], str]:
+    def _why_reads_fail(self, array: ArrayId, lease: _Lease) -> tuple[str, tuple[str, ...], str]:
         """Return why the array's reads fail, the nodes responsible, and what would end the wait."""
-        me, writer = (self._env.name,), self._writer()
+        me, writer = (self._env.name,), self._writer_with_lease()
         text = f"reads fail on spectator {self._env.name}"
-        if problem := self._replica.problems.get(array):
+        if problem := self._replica.apply_errors.get(array):
             return f"{text}: it cannot apply a change: {problem}", me, "this problem is fixed"
-        if lease.revoked and lease.entry and not sources_of(lease.entry.state):
+        if lease.revoked and lease.entry and not read_sources_of(lease.entry.state):
             text += ": the array was stopped or made exclusive"
             return text, me, "the array is unmounted and closed on this node"
         if writer is None:

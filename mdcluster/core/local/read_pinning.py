@@ -19,7 +19,7 @@ from mdcluster.core.model.ids import DeviceId, NodeId
 class ReadPinning:
     def __init__(self, env: Env) -> None:
         self._env = env
-        self._pinned: dict[str, PinReads] = {}
+        self._last_emitted: dict[str, PinReads] = {}
         self._last_inputs: tuple[frozenset[NodeId], bool, str] | None = None
 
     def update(
@@ -35,21 +35,23 @@ class ReadPinning:
         site = self._env.sites.get(self._env.name, "")
         if changed is None or self._last_inputs != (suspects, without_writer, site):
             self._last_inputs = suspects, without_writer, site
-            changed = [*states, *(self._pinned.keys() - states.keys())]
+            changed = [*states, *(self._last_emitted.keys() - states.keys())]
         for key in changed:
             state = states.get(key)
             if state is None or self._env.me not in state.running:
-                self._pinned.pop(key, None)
+                self._last_emitted.pop(key, None)
                 continue
             wanted = PinReads(
-                state.uuid, without_writer or must_pin(state, suspects), _avoided(state, site)
+                state.uuid,
+                without_writer or must_pin(state, suspects),
+                _members_to_avoid(state, site),
             )
-            if self._pinned.get(key) != wanted:
-                self._pinned[key] = wanted
+            if self._last_emitted.get(key) != wanted:
+                self._last_emitted[key] = wanted
                 self._env.emit(wanted)
 
 
-def _avoided(state: ArrayState, site: str) -> tuple[DeviceId, ...]:
+def _members_to_avoid(state: ArrayState, site: str) -> tuple[DeviceId, ...]:
     """Return the members that reads avoid. A remote member is preferred to a write-mostly one."""
     wanted = [m for m in state.in_sync if not m.write_mostly]
     at_home = site and any(m.site in ("", site) for m in wanted)

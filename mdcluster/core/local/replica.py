@@ -11,7 +11,7 @@ node has stopped using that member:
   it does not write to a failed member that other nodes may still read.
 * md's `active` state unblocks all writes at once, including writes that wait for a second failure
   that the core has not seen. So `ResumeWrites` follows `UnblockMembers` only after two clean
-  samples (no member blocks writes), taken `SAMPLE_GAP_MS` apart.
+  samples (no member blocks writes), taken `MEMBER_SAMPLE_INTERVAL_MS` apart.
 * md may complete blocked writes earlier only if all other nodes have applied the failure
   (`FailEarly`). While md moves a suspended range, it can do nothing else until they complete.
 * An array from an earlier daemon is in an unknown state. Until the first `UnblockWrites`, it counts
@@ -53,7 +53,7 @@ from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.geometry import survives_without
 
 TIMER = "release"
-SAMPLE_GAP_MS = 100
+MEMBER_SAMPLE_INTERVAL_MS = 100
 """The time between two reads of md's member states. The first may miss a failure in progress."""
 
 
@@ -70,33 +70,33 @@ class Replica:
         stable_state: StableState,
         applied_hook: Callable[[Entry], None],
         unblocked_hook: Callable[[ArrayState], None],
-        stays_out: Callable[[str], bool],
+        has_left_array: Callable[[str], bool],
     ) -> None:
         self._env = env
         self._stable_state = stable_state
         self._applied_hook = applied_hook
         self._unblocked_hook = unblocked_hook
-        self._stays_out = stays_out
+        self._has_left_array = has_left_array
         self.applied: dict[str, CommitVersion] = {}
-        self.unblocked: dict[str, CommitVersion] = {}
+        self.unblocked_versions: dict[str, CommitVersion] = {}
         self.states: dict[str, ArrayState] = {}  # the states that the local driver has applied
-        self._changed: list[str] = []  # the keys of `states` that changed since `take_changed`
-        self.problems: dict[str, str] = {}
+        self._changed: list[str] = []  # the keys of `states` that changed since `take_changed_keys`
+        self.apply_errors: dict[str, str] = {}
         self._applying: dict[str, Entry] = {}  # the newest entry handed to the driver
         # Failed members that still block writes.
         self._blocking_members: dict[str, set[DeviceId]] = {}
-        self._unblock_up_to: dict[str, CommitVersion] = {}
+        self._may_unblock_up_to: dict[str, CommitVersion] = {}
         self._clean_samples: dict[str, int] = {}  # successive checks that found no blocked member
         # The number of unanswered `SampleMemberStates` effects.
         self._samples_in_flight: dict[str, int] = {}
         # Members that md may be using because of a commit that was superseded while being applied.
-        self._superseded_members: dict[str, set[DeviceId]] = {}
+        self._members_of_superseded: dict[str, set[DeviceId]] = {}
         self._leaving: set[str] = set()  # arrays that the driver is stopping
         # Newly started arrays, whose writes wait for `UnblockWrites`.
-        self._starting: set[str] = set()
+        self._newly_started_arrays: set[str] = set()
         self._inherited: set[str] = set()  # inherited arrays, until a commit is applied to them
         # Arrays from an earlier daemon, until the first `UnblockWrites`.
-        self._inherited_blocked: set[str] = set()
+        self._blocked_inherited_arrays: set[str] = set()
         self._blocked_since_ms: dict[str, int] = {}  # when each array's writes began to block
         self._digest: int | None = None
         # For each released array, the commit version up to which its entries are ignored.
@@ -104,7 +104,7 @@ class Replica:
 
     def inherit(self, arrays: Iterable[ArrayId]) -> None:
         self._inherited.update(arrays)
-        self._inherited_blocked.update(arrays)
+        self._blocked_inherited_arrays.update(arrays)
 
     @property
     def inherited(self) -> frozenset[ArrayId]:
@@ -112,7 +112,7 @@ class Replica:
         return frozenset(ArrayId(key) for key in self._inherited)
 
     @property
-    def catching_up(self) -> list[str]:
+    def arrays_catching_up(self) -> list[str]:
         """The inherited arrays that have a stored entry, but no commit applied by this daemon."""
         return sorted(key for key in self._inherited if key in self._stable_state.entries)
 
@@ -139,15 +139,15 @@ class Replica:
         if entry.version <= self._tombstones.get(entry.key, ZERO_VERSION):
             return  # a late message about an array that has been converted to plain md
         self._stable_state.store(entry)
-        self._stable_state.note_on_members(entry.key, msg.on_members)
+        self._stable_state.note_version_on_members(entry.key, msg.on_members)
         if entry.version <= self.applied.get(entry.key, ZERO_VERSION):
             self._ack_applied(sender, entry.key, msg.term)
             return
         under_way = self._applying.get(entry.key)
         if under_way is None or under_way.version < entry.version:
             if under_way is not None and isinstance(under_way.state, ArrayState):
-                self._superseded_members.setdefault(entry.key, set()).update(
-                    _non_faulty(under_way.state)
+                self._members_of_superseded.setdefault(entry.key, set()).update(
+                    _non_faulty_devices(under_way.state)
                 )
             if isinstance(entry.state, ArrayState) and entry.key in self.states:
                 self._note_blocked_since(entry.state.uuid)
@@ -157,16 +157,16 @@ class Replica:
                 self._ack_applied(sender, entry.key, msg.term)
         else:
             if under_way == entry:
-                self._fail_early(entry.state, msg.peer_progress)
-            if entry.key not in self.problems and entry.key not in self._leaving:
+                self._fail_members_early(entry.state, msg.peer_progress)
+            if entry.key not in self.apply_errors and entry.key not in self._leaving:
                 self.send_apply_ack(sender, entry.key, msg.term, "", under_way=under_way.version)
 
-    def _fail_early(self, state: ArrayState | ClusterState, progress: PeerProgress) -> None:
+    def _fail_members_early(self, state: ArrayState | ClusterState, progress: PeerProgress) -> None:
         """Let md complete writes that a failed member blocks, unless another node lags behind. That
         member may not be faulty in `state`: it may be removed, re-added or the last good one."""
         if not isinstance(state, ArrayState) or progress is PeerProgress.BEHIND:
             return
-        failed = (*_failed(state), *self._removed_devices(state))
+        failed = (*_faulty_devices(state), *self._removed_devices(state))
         if failed or self.failures_pending(state.uuid):
             self._env.emit(
                 FailEarly(state.uuid, failed, applied_everywhere=progress is PeerProgress.DONE)
@@ -177,14 +177,14 @@ class Replica:
         old = self.states.get(new.uuid)
         attached = {m.device for m in old.members} if old is not None else set()
         attached.update(
-            self._superseded_members.get(new.uuid, ()), self._blocking_members.get(new.uuid, ())
+            self._members_of_superseded.get(new.uuid, ()), self._blocking_members.get(new.uuid, ())
         )
         return sorted(device for device in attached if new.member(device) is None)
 
     def _begin_apply(self, entry: Entry) -> None:
         if entry.key in self._leaving:
             return  # `_resume_applying` applies the entry once the array has stopped
-        if entry.key == CLUSTER_KEY or self._stays_out(entry.key):
+        if entry.key == CLUSTER_KEY or self._has_left_array(entry.key):
             self.on_applied(Applied(entry.key, entry.version, ""))
         else:
             self._env.emit(Apply(entry))
@@ -207,10 +207,10 @@ class Replica:
         state = self.states.get(array)
         if state is not None and state.running:
             self._env.emit(LeaveArray(array))
-        for versions in (self.applied, self.unblocked, self._unblock_up_to):
+        for versions in (self.applied, self.unblocked_versions, self._may_unblock_up_to):
             versions.pop(array, None)
-        self.problems.pop(array, None)
-        self._superseded_members.pop(array, None)
+        self.apply_errors.pop(array, None)
+        self._members_of_superseded.pop(array, None)
         self._applying.pop(array, None)
         self.on_stopped(array)
         self._digest = None
@@ -220,10 +220,10 @@ class Replica:
         stored, applied = self._stable_state.version(array), self.applied.get(array, ZERO_VERSION)
         return max(stored, applied, under_way.version if under_way else ZERO_VERSION)
 
-    def retry(self, key: str) -> None:
+    def retry_apply(self, key: str) -> None:
         entry = self._applying.get(key)
-        if entry is not None and key in self.problems:
-            del self.problems[key]
+        if entry is not None and key in self.apply_errors:
+            del self.apply_errors[key]
             self._begin_apply(entry)
 
     def is_applying(self, key: str) -> bool:
@@ -238,15 +238,15 @@ class Replica:
         if entry is None or entry.version != ev.version:
             return  # a newer entry is being applied, and only its result matters
         if ev.problem:
-            self.problems[ev.key] = ev.problem
+            self.apply_errors[ev.key] = ev.problem
             return
-        self.problems.pop(ev.key, None)
+        self.apply_errors.pop(ev.key, None)
         del self._applying[ev.key]
         self._digest = None
         self.applied[ev.key] = ev.version
-        if isinstance(entry.state, ArrayState) and not self._stays_out(ev.key):
+        if isinstance(entry.state, ArrayState) and not self._has_left_array(ev.key):
             self._note_blocked_since(entry.state.uuid)
-            self._note_start(entry.state)
+            self._note_array_start(entry.state)
             self._note_failures(entry.state)
             self.states[ev.key] = entry.state
             self._changed.append(ev.key)
@@ -254,7 +254,7 @@ class Replica:
         self._applied_hook(entry)
         self._try_unblock(ev.key)
 
-    def take_changed(self) -> list[str]:
+    def take_changed_keys(self) -> list[str]:
         changed, self._changed = self._changed, []
         return changed
 
@@ -277,19 +277,19 @@ class Replica:
     def digest(self) -> int:
         """A hash of this node's commit versions, by which the writer detects missed commits."""
         if self._digest is None:
-            self._digest = digest(self.applied, self.unblocked)
+            self._digest = digest(self.applied, self.unblocked_versions)
         return self._digest
 
     # --- member failures and unblocking writes --------------------------------------------
 
-    def _note_start(self, new: ArrayState) -> None:
+    def _note_array_start(self, new: ArrayState) -> None:
         """Note if `new` starts the array here, since its writes then wait for `UnblockWrites`."""
         old = self.states.get(new.uuid)
         if self._env.me not in new.running:
-            self._starting.discard(new.uuid)
-            self._inherited_blocked.discard(new.uuid)
+            self._newly_started_arrays.discard(new.uuid)
+            self._blocked_inherited_arrays.discard(new.uuid)
         elif old is None or self._env.me not in old.running:
-            self._starting.add(new.uuid)
+            self._newly_started_arrays.add(new.uuid)
 
     def _note_failures(self, new: ArrayState) -> None:
         """Note the members that `new` drops. md blocks writes until those members are unblocked."""
@@ -297,12 +297,12 @@ class Replica:
         if self._env.me not in new.running:
             self._blocking_members.pop(new.uuid, None)
             return
-        was_good = self._superseded_members.pop(new.uuid, set()) | (
-            _non_faulty(old) if old is not None else set()
+        was_good = self._members_of_superseded.pop(new.uuid, set()) | (
+            _non_faulty_devices(old) if old is not None else set()
         )
         if new.uuid in self._inherited:
             was_good |= {m.device for m in new.members}
-        for device in was_good - _non_faulty(new):
+        for device in was_good - _non_faulty_devices(new):
             self._blocking_members.setdefault(new.uuid, set()).add(device)
 
     def newest_state(self, array: ArrayId) -> ArrayState | None:
@@ -315,7 +315,7 @@ class Replica:
         self._blocking_members.setdefault(array, set()).add(device)
         if array in self._clean_samples:
             self._clean_samples[array] = 0
-        if self.unblocked.get(array, ZERO_VERSION) == self.applied.get(array):
+        if self.unblocked_versions.get(array, ZERO_VERSION) == self.applied.get(array):
             self._unblock_members(array)  # the failure may have been committed before md noticed it
 
     def fail_blocked_writes(self, array: ArrayId, device: DeviceId) -> None:
@@ -337,9 +337,9 @@ class Replica:
         self._blocking_members.pop(array, None)
         self._clean_samples.pop(array, None)
         self._blocked_since_ms.pop(array, None)
-        self._starting.discard(array)
+        self._newly_started_arrays.discard(array)
         self._inherited.discard(array)
-        self._inherited_blocked.discard(array)
+        self._blocked_inherited_arrays.discard(array)
         self._resume_applying(array)
 
     def on_stop_cancelled(self, array: ArrayId) -> None:
@@ -352,7 +352,7 @@ class Replica:
             self._begin_apply(entry)
 
     @property
-    def busy(self) -> bool:
+    def has_pending_work(self) -> bool:
         """Whether a commit is being applied, an array is stopping, or a takeover is unfinished."""
         return bool(self._applying or self._leaving or self._inherited)
 
@@ -366,12 +366,12 @@ class Replica:
 
     def failures_pending(self, array: ArrayId) -> bool:
         """Return whether a member failure may be blocking the array's writes on this node."""
-        if array in self._clean_samples or array in self._inherited_blocked:
+        if array in self._clean_samples or array in self._blocked_inherited_arrays:
             return True
         return bool(self._blocking_members.get(array))
 
     def _has_blocked_writes(self, array: str) -> bool:
-        pending = array in self._starting or self.failures_pending(ArrayId(array))
+        pending = array in self._newly_started_arrays or self.failures_pending(ArrayId(array))
         return pending or self._drops_a_member(array)
 
     def _drops_a_member(self, array: str) -> bool:
@@ -379,7 +379,7 @@ class Replica:
         entry, before = self._applying.get(array), self.states.get(array)
         if entry is None or before is None or not isinstance(entry.state, ArrayState):
             return False
-        in_use = _non_faulty(entry.state)
+        in_use = _non_faulty_devices(entry.state)
         dropped = any(m.role >= 0 and m.device not in in_use for m in before.writable)
         return dropped and self.runs(before) and self.runs(entry.state)
 
@@ -404,7 +404,7 @@ class Replica:
 
     def in_use(self, array: ArrayId, device: DeviceId) -> bool:
         """Return whether the local md uses the member, or still blocks writes for its failure."""
-        if array in self._inherited_blocked and array in self._stable_state.entries:
+        if array in self._blocked_inherited_arrays and array in self._stable_state.entries:
             return True  # md may be using any member of an inherited array
         state = self.states.get(array)
         if state is None or self._env.me not in state.running:
@@ -413,39 +413,46 @@ class Replica:
         good = member is not None and member.state is not MemberState.FAULTY
         return good or device in self._blocking_members.get(array, set())
 
-    def possibly_in_use(self, state: ArrayState) -> set[DeviceId]:
+    def failed_but_maybe_in_use(self, state: ArrayState) -> set[DeviceId]:
         """Return the failed members that some node may still use, having missed their failure."""
         array = state.uuid
         blocking = set(self._blocking_members.get(array, ()))
         runs = array in self.states and self.runs(self.states[array])
-        witnessed = runs and array not in self._starting and array not in self._inherited_blocked
-        if witnessed or self.unblocked.get(array, ZERO_VERSION) >= self._stable_state.version(
-            array
-        ):
+        witnessed = (
+            runs
+            and array not in self._newly_started_arrays
+            and array not in self._blocked_inherited_arrays
+        )
+        if witnessed or self.unblocked_versions.get(
+            array, ZERO_VERSION
+        ) >= self._stable_state.version(array):
             return blocking
-        return blocking | set(_failed(state))
+        return blocking | set(_faulty_devices(state))
 
     def on_unblock_writes(self, msg: UnblockWrites) -> None:
         if msg.early:
             if msg.version >= self.applied.get(msg.key, ZERO_VERSION) > ZERO_VERSION:
                 self._unblock_members(msg.key)
             return
-        if msg.version > self._unblock_up_to.get(msg.key, ZERO_VERSION):
-            self._unblock_up_to[msg.key] = msg.version
+        if msg.version > self._may_unblock_up_to.get(msg.key, ZERO_VERSION):
+            self._may_unblock_up_to[msg.key] = msg.version
         self._try_unblock(msg.key)
 
     def may_unblock(self, key: str) -> bool:
         return (
-            self._unblock_up_to.get(key, ZERO_VERSION)
+            self._may_unblock_up_to.get(key, ZERO_VERSION)
             >= self.applied.get(key, ZERO_VERSION)
             > ZERO_VERSION
         )
 
     def _try_unblock(self, key: str) -> None:
-        if not self.may_unblock(key) or self.unblocked.get(key, ZERO_VERSION) >= self.applied[key]:
+        if (
+            not self.may_unblock(key)
+            or self.unblocked_versions.get(key, ZERO_VERSION) >= self.applied[key]
+        ):
             return
         self._digest = None
-        self.unblocked[key] = self.applied[key]
+        self.unblocked_versions[key] = self.applied[key]
         state = self.states.get(key)
         if state is not None:
             self._unblocked_hook(state)
@@ -462,10 +469,10 @@ class Replica:
             for device in blocking
             if (m := state.member(device)) is None or m.state is MemberState.FAULTY
         }
-        started = key in self._starting
-        unsure = key in self._inherited_blocked
-        self._starting.discard(key)
-        self._inherited_blocked.discard(key)
+        started = key in self._newly_started_arrays
+        unsure = key in self._blocked_inherited_arrays
+        self._newly_started_arrays.discard(key)
+        self._blocked_inherited_arrays.discard(key)
         if done or unsure or (started and blocking):
             blocking -= done
             self._begin_unblocking(state.uuid, done)
@@ -475,9 +482,9 @@ class Replica:
     def _begin_unblocking(self, array: ArrayId, devices: set[DeviceId]) -> None:
         self._clean_samples[array] = 0
         self._env.emit(UnblockMembers(array, tuple(sorted(devices))))
-        self._sample(array)
+        self._sample_member_states(array)
 
-    def _sample(self, array: ArrayId) -> None:
+    def _sample_member_states(self, array: ArrayId) -> None:
         self._env.timers.cancel((TIMER, array))
         self._samples_in_flight[array] = self._samples_in_flight.get(array, 0) + 1
         self._env.emit(SampleMemberStates(array))
@@ -489,23 +496,23 @@ class Replica:
         if ev.array not in self._clean_samples or left:
             return  # no unblocking is under way, or the sample predates the last `UnblockMembers`
         clean = self._clean_samples[ev.array] = self._clean_samples[ev.array] + 1 if ev.clean else 0
-        waits = self._blocking_members.get(ev.array) or ev.array in self._starting
+        waits = self._blocking_members.get(ev.array) or ev.array in self._newly_started_arrays
         if clean >= 2 and not waits:
             del self._clean_samples[ev.array]
             self._env.emit(ResumeWrites(ev.array))
             return
-        self._env.set_timer_in((TIMER, ev.array), SAMPLE_GAP_MS)
+        self._env.set_timer_in((TIMER, ev.array), MEMBER_SAMPLE_INTERVAL_MS)
 
     def on_timer(self, array: ArrayId) -> None:
         if array in self._clean_samples:
-            self._sample(array)
+            self._sample_member_states(array)
 
 
-def _non_faulty(state: ArrayState) -> set[DeviceId]:
+def _non_faulty_devices(state: ArrayState) -> set[DeviceId]:
     return {m.device for m in state.writable}
 
 
-def _failed(state: ArrayState) -> tuple[DeviceId, ...]:
+def _faulty_devices(state: ArrayState) -> tuple[DeviceId, ...]:
     return tuple(m.device for m in state.members if m.state is MemberState.FAULTY)
 
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from mdcluster.core.effects import ForgetPrepared, PrepareDevices, ProbeMember
 from mdcluster.core.env import Env
 from mdcluster.core.events import Prepared, Probed
-from mdcluster.core.leader.commit.rounds import ROUNDS_MAX
+from mdcluster.core.leader.commit.rounds import ENDED_ROUNDS_KEPT_MAX
 from mdcluster.core.local.departures import SHUTTING_DOWN, Departures
 from mdcluster.core.local.split_pause import SplitPauses
 from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
@@ -26,25 +26,25 @@ STILL_RUNS = "this node has not stopped the array since it was dropped from it; 
 SPECTATOR = "its daemon started as a spectator; restart it once clusterips lists it as a voter"
 
 
-class Responder:
+class RoundResponder:
     def __init__(
         self,
         env: Env,
         departures: Departures,
         watchdog_deadline: WatchdogDeadline,
         *,
-        in_use: Callable[[ArrayId, DeviceId], bool],
+        is_member_in_use: Callable[[ArrayId, DeviceId], bool],
         spectator: Callable[[], bool],
     ) -> None:
-        """`in_use` returns whether md still uses a member or blocks writes for it. `spectator`
+        """`is_member_in_use` returns whether md still uses a member or blocks writes for it. `spectator`
         returns whether clusterips lists this node as a spectator, even if it still has a vote."""
         self._env = env
-        self._in_use = in_use
+        self._is_member_in_use = is_member_in_use
         self._spectator = spectator
         self._departures = departures
         self._watchdog_deadline = watchdog_deadline
         self._requests: dict[int, tuple[NodeId, int, int]] = {}  # round ID: writer, term, pause_ms
-        self.pauses = SplitPauses(env)
+        self.split_pauses = SplitPauses(env)
         self._newest_prepare: dict[ArrayId, Prepare] = {}
 
     def on_prepare(self, sender: Incarnation, msg: Prepare) -> None:
@@ -58,17 +58,19 @@ class Responder:
         if problem:
             self._env.send(sender.node, PrepareReply(msg.term, msg.op, problem, (), ()))
             return
-        if any(claim.nonce and self._in_use(msg.array, claim.device) for claim in msg.claims):
+        if any(
+            claim.nonce and self._is_member_in_use(msg.array, claim.device) for claim in msg.claims
+        ):
             return  # the writer will retry, and a commit or `UnblockWrites` will free the member
-        pause_ms = self.pauses.length_ms(msg.array)
+        pause_ms = self.split_pauses.length_ms(msg.array)
         if pause_ms is None and not (msg.claims or msg.stopping or msg.readonly):
             return  # writes are still paused to split off a member; the writer will ask again
         self._note_request(msg.op, sender.node, msg.term, pause_ms or 0)
         if msg.stopping or msg.readonly:
             self._env.set_timer_in((TIMER, str(msg.op)), 2 * self._env.timing.prepare_deadline_ms)
         else:
-            self._departures.note_prepared(msg.array)
-            self._watchdog_deadline.note_prepared(msg.op, msg.array)
+            self._departures.note_join_prepared(msg.array)
+            self._watchdog_deadline.note_start_prepared(msg.op, msg.array)
         self._env.emit(
             PrepareDevices(
                 msg.op,
@@ -86,7 +88,7 @@ class Responder:
         A delayed round could otherwise stop a restarted array, or cancel a prepared stop."""
         known = self._newest_prepare.pop(msg.array, msg)
         newest = self._newest_prepare[msg.array] = known if known.op > msg.op else msg
-        if len(self._newest_prepare) > ROUNDS_MAX:
+        if len(self._newest_prepare) > ENDED_ROUNDS_KEPT_MAX:
             del self._newest_prepare[next(iter(self._newest_prepare))]
         return msg.op < newest.op and (msg.stopping or newest.stopping)
 
@@ -115,7 +117,7 @@ class Responder:
             self._env.send(request[0], reply)
 
     def on_abandon(self, _: Incarnation, msg: Abandon) -> None:
-        self._watchdog_deadline.abandoned(msg.op)
+        self._watchdog_deadline.on_round_abandoned(msg.op)
         if self._requests.pop(msg.op, None) is not None:
             self._env.timers.cancel((TIMER, str(msg.op)))
             self._env.emit(ForgetPrepared(msg.op))
@@ -131,7 +133,7 @@ class Responder:
 
     def _note_request(self, op: int, writer: NodeId, term: int, pause_ms: int = 0) -> None:
         self._requests[op] = (writer, term, pause_ms)
-        while len(self._requests) > ROUNDS_MAX:
+        while len(self._requests) > ENDED_ROUNDS_KEPT_MAX:
             del self._requests[next(iter(self._requests))]
 
     def on_timer(self, op: int) -> None:
@@ -141,7 +143,7 @@ class Responder:
             self._env.send(request[0], PrepareReply(request[1], op, "", (), ()))
             self._env.set_timer_in((TIMER, str(op)), 2 * self._env.timing.prepare_deadline_ms)
 
-    def forget_before(self, term: int) -> None:
+    def forget_rounds_before(self, term: int) -> None:
         """Drop the rounds of earlier terms, whose writers no longer wait for replies."""
         for op, (_, request_term, _) in list(self._requests.items()):
             if request_term < term:

@@ -19,7 +19,7 @@ class SplitPauses:
         self._env = env
         self._pauses: dict[ArrayId, _Pause] = {}
 
-    def note(self, effect: Effect) -> None:
+    def observe_effect(self, effect: Effect) -> None:
         if isinstance(effect, Apply) and isinstance(state := effect.entry.state, ArrayState):
             if state.is_splitting and self._env.me in state.running:
                 self._pauses.setdefault(state.uuid, _Pause(self._env.now_ms))

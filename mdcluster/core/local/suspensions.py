@@ -32,20 +32,20 @@ FAILURE_PENDING = "failure pending"
 
 ALL_SECTORS = 1 << 62
 
-_NUMBER_BITS = 42
+_REQUEST_NUMBER_BITS = 42
 """The low bits of `SuspendRange.serial`. They hold a request number, which starts at the clock in
 ms and so lasts 139 years. The remaining bits can number 2 million sync operations."""
 
 
-def request_serial(serial: int, number: int) -> int:
+def pack_request_serial(serial: int, number: int) -> int:
     """Pack the serial number of a sync operation and a request number into `SuspendRange.serial`.
     `number` orders requests, so that a late request to suspend nothing cannot lift a new range."""
-    assert 0 <= number < 1 << _NUMBER_BITS
-    return serial << _NUMBER_BITS | number
+    assert 0 <= number < 1 << _REQUEST_NUMBER_BITS
+    return serial << _REQUEST_NUMBER_BITS | number
 
 
 def sync_serial_of(announced: int) -> int:
-    return announced >> _NUMBER_BITS
+    return announced >> _REQUEST_NUMBER_BITS
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ class _Request:
     problem: str = ""  # why the range could not be suspended at the last attempt; '' if it was
 
     @property
-    def key(self) -> tuple[int, int]:
+    def term_and_serial(self) -> tuple[int, int]:
         return self.message.term, self.message.serial
 
 
@@ -67,20 +67,20 @@ class Suspensions:
         self,
         env: Env,
         *,
-        serial_suspend: bool = False,
-        numbered_turns: Callable[[], bool] = lambda: True,
+        one_node_at_a_time: bool = False,
+        has_unique_serials: Callable[[], bool] = lambda: True,
     ) -> None:
-        """`numbered_turns` returns whether writers give every request a new serial (level 3 on)."""
-        self._numbered_turns = numbered_turns
+        """`has_unique_serials` returns whether writers give every request a new serial (level 3 on)."""
+        self._has_unique_serials = has_unique_serials
         self._env = env
-        self._serial_suspend = serial_suspend
+        self._one_node_at_a_time = one_node_at_a_time
         self._requests: dict[ArrayId, _Request] = {}
         # For each array, the serial number of the last sync operation known to have ended.
         self._last_ended_sync: dict[ArrayId, int] = {}
         # The number of unanswered `SetSuspendedRange` effects.
-        self._moves_in_flight: dict[ArrayId, int] = {}
+        self._range_changes_in_flight: dict[ArrayId, int] = {}
         self._ranges: dict[ArrayId, tuple[int, int, int]] = {}  # start, end and time of suspension
-        self._activity: defaultdict[ArrayId, WriteActivity] = defaultdict(WriteActivity)
+        self._write_activity: defaultdict[ArrayId, WriteActivity] = defaultdict(WriteActivity)
 
     def inherit(self, array: ArrayId) -> None:
         whole = SuspendRange(0, array, 0, 0, ALL_SECTORS, 0)
@@ -95,12 +95,12 @@ class Suspensions:
         present = self._requests.get(msg.array)
         if present is None and over:
             # While the driver is changing the range, do not answer. The writer will ask again.
-            if not self._moves_in_flight.get(msg.array, 0):
+            if not self._range_changes_in_flight.get(msg.array, 0):
                 self._ack(_Request(sender, msg, msg.complete_sectors), "")
         elif present is None:
             if len(self._requests) < ARRAYS_MAX:
                 self._accept(_Request(sender, msg, msg.complete_sectors))
-        elif (msg.term, msg.serial) > present.key:
+        elif (msg.term, msg.serial) > present.term_and_serial:
             same_sync = sync_serial_of(msg.serial) == sync_serial_of(present.message.serial)
             known = present.complete_sectors if same_sync else 0
             self._accept(_Request(sender, msg, max(known, msg.complete_sectors)))
@@ -115,11 +115,11 @@ class Suspensions:
 
     def _on_duplicate(self, present: _Request) -> None:
         suspend_range = present.message
-        if self._moves_in_flight.get(suspend_range.array, 0):
+        if self._range_changes_in_flight.get(suspend_range.array, 0):
             return  # `on_range_suspended` will answer when the driver has finished
         if present.confirmed:
             self._ack(present, "")
-        elif present.problem and self._serial_suspend and self._numbered_turns():
+        elif present.problem and self._one_node_at_a_time and self._has_unique_serials():
             self._ack(present, present.problem)
         else:
             self._move_range(
@@ -127,12 +127,12 @@ class Suspensions:
             )
 
     def _move_range(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        self._moves_in_flight[array] = self._moves_in_flight.get(array, 0) + 1
+        self._range_changes_in_flight[array] = self._range_changes_in_flight.get(array, 0) + 1
         if self._ranges.get(array, ())[:2] != (lo_sectors, hi_sectors):
             self._ranges[array] = lo_sectors, hi_sectors, self._env.now_ms
         self._env.emit(SetSuspendedRange(array, lo_sectors, hi_sectors))
 
-    def suspended(self) -> Iterator[tuple[ArrayId, int, int, int]]:
+    def suspended_ranges(self) -> Iterator[tuple[ArrayId, int, int, int]]:
         """Yield the array, start, end and age in ms of each range that is suspended here."""
         for array, (lo, hi, since_ms) in sorted(self._ranges.items()):
             if lo < hi and array in self._requests:
@@ -140,9 +140,9 @@ class Suspensions:
 
     def on_range_suspended(self, event: RangeSuspended) -> None:
         """Answer the writer once the driver has finished all requested changes of the range."""
-        left = max(self._moves_in_flight.get(event.array, 0) - 1, 0)
-        self._moves_in_flight[event.array] = left
-        self._activity[event.array].sample(event.write_count, self._env.now_ms)
+        left = max(self._range_changes_in_flight.get(event.array, 0) - 1, 0)
+        self._range_changes_in_flight[event.array] = left
+        self._write_activity[event.array].sample(event.write_count, self._env.now_ms)
         present = self._requests.get(event.array)
         if present is None or left:
             return
@@ -159,7 +159,7 @@ class Suspensions:
 
     def _ack(self, present: _Request, problem: str) -> None:
         suspend_range = present.message
-        idle = self._activity[suspend_range.array].idle
+        idle = self._write_activity[suspend_range.array].idle
         ack = SuspendRangeAck(
             suspend_range.term,
             suspend_range.array,
@@ -171,11 +171,11 @@ class Suspensions:
         )
         self._env.send(present.writer.node, ack)
 
-    def note_own_progress(self, report: SuspendedRangeReport) -> None:
+    def note_own_sync_progress(self, report: SuspendedRangeReport) -> None:
         """Remember how far this node's sync got as the writer, to report it to the next writer."""
         present = self._requests.get(report.array)
         if present is None or sync_serial_of(present.message.serial) < report.serial:
-            serial = request_serial(report.serial, 0)
+            serial = pack_request_serial(report.serial, 0)
             previous = present.message if present else SuspendRange(0, report.array, 0, 0, 0, 0)
             suspend_range = replace(
                 previous, serial=serial, complete_sectors=report.complete_sectors
@@ -190,7 +190,7 @@ class Suspensions:
     @property
     def is_moving_range(self) -> bool:
         """Whether md is changing a suspended range here, and no other node may do so meanwhile."""
-        return self._serial_suspend and any(self._moves_in_flight.values())
+        return self._one_node_at_a_time and any(self._range_changes_in_flight.values())
 
     def reports(self) -> tuple[SuspendedRangeReport, ...]:
         return tuple(
@@ -206,9 +206,9 @@ class Suspensions:
 
     def on_array_stopped(self, array: ArrayId) -> None:
         self._requests.pop(array, None)
-        self._moves_in_flight.pop(array, None)
+        self._range_changes_in_flight.pop(array, None)
         self._ranges.pop(array, None)
-        self._activity.pop(array, None)
+        self._write_activity.pop(array, None)
 
     def lift_if_sync_ended(self, state: ArrayState) -> None:
         """Lift the suspended range if `state` ends its sync or stops the array here. All nodes must
@@ -226,7 +226,7 @@ class Suspensions:
         if present.inherited and running_serial is not None:
             return  # the running sync may need the range, so wait for the writer's `SuspendRange`
         is_suspended = runs_here and present.message.lo_sectors < present.message.hi_sectors
-        if is_suspended and self._serial_suspend:
+        if is_suspended and self._one_node_at_a_time:
             return
         del self._requests[state.uuid]
         if is_suspended:

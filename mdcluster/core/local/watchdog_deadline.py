@@ -25,7 +25,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ARRAYS_MAX, ZERO_VERSION, ArrayId, CommitVersion
 from mdcluster.core.quorum.stable_state import StableState
 
-PREPARED_MAX = 2 * ARRAYS_MAX
+PREPARED_STARTS_MAX = 2 * ARRAYS_MAX
 """The most pending array starts to track. After an overflow, feeding always needs an I/O lease."""
 
 
@@ -35,34 +35,34 @@ class WatchdogDeadline:
         self._stable_state = stable_state
         self._replica = replica
         # For each array, the last round that prepared its start, and its commit version back then.
-        self._prepared: dict[ArrayId, tuple[int, CommitVersion]] = {}
-        self._overflowed = False
+        self._prepared_starts: dict[ArrayId, tuple[int, CommitVersion]] = {}
+        self._lost_track_of_starts = False
         self._leased_until_ms = 0
-        self._allowed_until_ms: int | None = None
+        self._feed_until_ms: int | None = None
 
-    def note_prepared(self, op: int, array: ArrayId) -> None:
+    def note_start_prepared(self, op: int, array: ArrayId) -> None:
         """Note that this node has offered to run the array, so a commit may list it."""
-        if len(self._prepared) >= PREPARED_MAX:
-            self._prepared = {
-                a: p for a, p in self._prepared.items() if self._known_version(a) <= p[1]
+        if len(self._prepared_starts) >= PREPARED_STARTS_MAX:
+            self._prepared_starts = {
+                a: p for a, p in self._prepared_starts.items() if self._known_version(a) <= p[1]
             }
-        if len(self._prepared) >= PREPARED_MAX:
-            self._overflowed = True
+        if len(self._prepared_starts) >= PREPARED_STARTS_MAX:
+            self._lost_track_of_starts = True
             return
-        latest, version = self._prepared.get(array, (0, ZERO_VERSION))
+        latest, version = self._prepared_starts.get(array, (0, ZERO_VERSION))
         if op > latest or self._known_version(array) > version:
-            self._prepared[array] = op, self._known_version(array)
+            self._prepared_starts[array] = op, self._known_version(array)
 
-    def abandoned(self, op: int) -> None:
+    def on_round_abandoned(self, op: int) -> None:
         """Forget the array start that round `op` prepared, unless a later round prepared it too."""
-        for array, (latest, _) in list(self._prepared.items()):
+        for array, (latest, _) in list(self._prepared_starts.items()):
             if latest == op:
-                del self._prepared[array]
+                del self._prepared_starts[array]
 
     @property
     def has_fed(self) -> bool:
         """Whether feeding is already allowed at this time, so that the watchdog counts as fed."""
-        return not self._env.timing.watchdog_ms or self._env.now_ms < (self._allowed_until_ms or 0)
+        return not self._env.timing.watchdog_ms or self._env.now_ms < (self._feed_until_ms or 0)
 
     def update(self, io_lease_until_ms: int, *, writing: bool = False) -> None:
         """Emit the feeding deadline if it changed. Call this before a step's messages are sent.
@@ -72,20 +72,26 @@ class WatchdogDeadline:
             return
         self._leased_until_ms = max(self._leased_until_ms, io_lease_until_ms)
         until_ms = self._leased_until_ms + timing.grace_ms if self._leased_until_ms else 0
-        if self._is_harmless() and not writing:
+        if self._cannot_access_arrays() and not writing:
             until_ms = ALWAYS
-        if until_ms != self._allowed_until_ms:
-            self._allowed_until_ms = until_ms
+        if until_ms != self._feed_until_ms:
+            self._feed_until_ms = until_ms
             self._env.emit(AllowFeeding(until_ms))
 
-    def _is_harmless(self) -> bool:
-        for array, (_, version) in list(self._prepared.items()):
+    def _cannot_access_arrays(self) -> bool:
+        for array, (_, version) in list(self._prepared_starts.items()):
             if self._known_version(array) <= version:
                 return False
-            del self._prepared[array]  # a newer commit shows whether this node runs the array
-        return not self._overflowed and not self._replica.busy and not self._is_listed()
+            del self._prepared_starts[
+                array
+            ]  # a newer commit shows whether this node runs the array
+        return (
+            not self._lost_track_of_starts
+            and not self._replica.has_pending_work
+            and not self._is_listed_as_running()
+        )
 
-    def _is_listed(self) -> bool:
+    def _is_listed_as_running(self) -> bool:
         if any(self._env.me in state.running for state in self._replica.states.values()):
             return True
         states: list[ArrayState] = []

@@ -189,7 +189,7 @@ class ArrayState:
     sync_only: bool = added(False, since=5)  # the writer runs the array only to sync it
     kept_stopped: bool = added(False, since=5)  # --stop also forbids starting it just to sync
 
-    def is_split(self, device: DeviceId) -> bool:
+    def is_snapshot_member(self, device: DeviceId) -> bool:
         return self.snapshot is not None and self.snapshot.device == device
 
     @property

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.features import FIRST_LEVEL, added
+from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, added
 from mdcluster.core.model.ids import ArrayId, CommitVersion, Incarnation, NodeId, TimingValues
 
 
@@ -63,7 +63,7 @@ class ClusterState:
     name: str
     voters: tuple[Voter, ...]
     tombstones: tuple["Tombstone", ...] = ()  # oldest first
-    level: int = added(FIRST_LEVEL)  # the feature level, which never decreases
+    level: int = added(FIRST_FEATURE_LEVEL)  # the feature level, which never decreases
     timing: TimingValues = added(())  # the timings in force on every node, from level 3 on
     next_timing: TimingValues = added(())  # the new timings while a change is in progress
     witness: Witness | None = added(None)

@@ -9,9 +9,9 @@ is encoded under its class name, so a renamed class declares `TAG` to keep its r
 from dataclasses import field, fields, is_dataclass
 from typing import TypeVar
 
-FIRST_LEVEL = 2
+FIRST_FEATURE_LEVEL = 2
 """The feature level of the first release, whose records every later release can read."""
-LEVEL = 6
+MAX_FEATURE_LEVEL = 6
 """The highest feature level that this program supports."""
 
 T = TypeVar("T")
@@ -34,12 +34,12 @@ def tag_of(cls: type) -> str:
 def required_level(value: object) -> int:
     """Return the lowest feature level that can express a record or a tuple of records."""
     if isinstance(value, tuple):
-        return max(map(required_level, value), default=FIRST_LEVEL)
+        return max(map(required_level, value), default=FIRST_FEATURE_LEVEL)
     if not is_dataclass(value):
-        return FIRST_LEVEL
-    level: int = getattr(value, "SINCE", FIRST_LEVEL)
+        return FIRST_FEATURE_LEVEL
+    level: int = getattr(value, "SINCE", FIRST_FEATURE_LEVEL)
     for one in fields(value):
         item = getattr(value, one.name)
         if item != one.default and not one.metadata.get("optional"):
-            level = max(level, one.metadata.get("since", FIRST_LEVEL), required_level(item))
+            level = max(level, one.metadata.get("since", FIRST_FEATURE_LEVEL), required_level(item))
     return level

@@ -41,7 +41,7 @@ class CommitVersion:
         return self.term << 32 | self.seq
 
     @classmethod
-    def of_events(cls, events: int) -> "CommitVersion":
+    def from_event_count(cls, events: int) -> "CommitVersion":
         return cls(events >> 32, events & 0xFFFFFFFF)
 
     def next(self, term: int) -> "CommitVersion":

@@ -34,7 +34,7 @@ def overlaps(ranges: Ranges, lo: int, hi: int) -> bool:
     return any(start < hi and lo < end for start, end in ranges)
 
 
-def total(ranges: Ranges) -> int:
+def total_sectors(ranges: Ranges) -> int:
     return sum(hi - lo for lo, hi in ranges)
 
 

@@ -7,10 +7,10 @@ from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.liveness.failure_detector import FailureDetector
 
 
-class Term(Protocol):
+class WriterState(Protocol):
     commits: Commits
     detector: FailureDetector
 
 
-CurrentTerm = Callable[[], Term | None]
+CurrentTerm = Callable[[], WriterState | None]
 """Returns the state that this node keeps while it is the writer, or None on a follower."""

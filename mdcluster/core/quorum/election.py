@@ -39,7 +39,7 @@ from mdcluster.core.quorum import vote_parts
 from mdcluster.core.quorum.stable_state import StableState, is_quorum, may_vote
 from mdcluster.core.timing import vote_delay_ms
 
-ROUNDS_MAX = 64
+HEARTBEAT_ROUNDS_MAX = 64
 """How many heartbeat rounds are remembered. Acknowledgements of older rounds are ignored."""
 
 SEND_VOTERS_AFTER_ATTEMPTS = 3
@@ -84,10 +84,10 @@ class Election:
         self.transferred_from: tuple[Incarnation, int] | None = None
         self._attempts = 0  # campaigns since a writer was last heard
         self.ineligible_reason = ""  # why this node must not campaign, vote or win; '' if it may
-        self.withhold_until_ms = 0
+        self.withhold_vote_until_ms = 0
         self._was_voter = False
         self._votes: dict[NodeId, Vote] = {}
-        self._partial_votes: dict[NodeId, Vote] = {}
+        self._partly_received_votes: dict[NodeId, Vote] = {}
         self._pre_votes: set[NodeId] = set()
         # The newest cluster entry that another candidate has sent to prove that it is a voter.
         self._newest_voter_set: Entry | None = None
@@ -96,11 +96,13 @@ class Election:
         # The remaining fields are used only while this node is the writer.
         self._round_sent_ms: dict[int, int] = {}  # the send time of each heartbeat round
         self._acked_ms: dict[NodeId, int] = {}  # the send time of each node's last acked round
-        self._quorum_sent: tuple[ClusterState, int] | None = None  # cache of `_quorum_sent_ms`
-        self.round = 0
+        self._quorum_heartbeat_cache: tuple[ClusterState, int] | None = (
+            None  # cache of `_quorum_heartbeat_sent_ms`
+        )
+        self.heartbeat_round = 0
         self.ready = False
         self.transfer_target: NodeId | None = None
-        self._opened_until_ms = 0
+        self._gate_open_until_ms = 0
         self.lease_floor_ms = 0  # the end of a lease that was granted under earlier timings
 
     # --- start-up and the election timer --------------------------------------------------
@@ -108,7 +110,7 @@ class Election:
     def start(self, lease_before_ms: int) -> None:
         """Withhold the vote for a while, as earlier daemons may have acknowledged a lease."""
         wait_ms = vote_delay_ms(self._env.timing, lease_before_ms)
-        self.withhold_until_ms = self._env.now_ms + wait_ms
+        self.withhold_vote_until_ms = self._env.now_ms + wait_ms
         self._was_voter = self.is_voter
         self._reset_election_timer()
 
@@ -126,17 +128,17 @@ class Election:
 
     @property
     def is_withholding_vote(self) -> bool:
-        return self._env.now_ms < self.withhold_until_ms
+        return self._env.now_ms < self.withhold_vote_until_ms
 
     def voters_changed(self) -> None:
         """Adjust to a new voter set. A newly admitted voter withholds its vote at first."""
         if self.is_voter and not self._was_voter:
-            self._withhold()
+            self._withhold_vote()
         self._was_voter = self.is_voter
         self._reset_election_timer()
 
-    def _withhold(self) -> None:
-        self.withhold_until_ms = self._env.now_ms + self._env.timing.withhold_ms
+    def _withhold_vote(self) -> None:
+        self.withhold_vote_until_ms = self._env.now_ms + self._env.timing.withhold_ms
 
     def _reset_election_timer(self) -> None:
         if not self.is_voter or self.is_writer:
@@ -144,7 +146,7 @@ class Election:
             return
         self._env.set_timer_in((TIMER,), self._timeout_ms())
 
-    def _retry_ms(self) -> int:
+    def _campaign_retry_ms(self) -> int:
         """Return the delay before the next campaign, which doubles with each attempt.
 
         The first delay is short. A refusal usually means that a voter honoured the old lease for
@@ -173,7 +175,7 @@ class Election:
             self._reset_election_timer()
             return
         self._attempts += 1
-        self._env.set_timer_in((TIMER,), self._retry_ms())
+        self._env.set_timer_in((TIMER,), self._campaign_retry_ms())
         self._forget_writer()
         self.role = Role.PRE_CANDIDATE
         self._pre_votes = {self._env.me.node}
@@ -213,7 +215,7 @@ class Election:
         self.writer = None
 
     @property
-    def sticky(self) -> bool:
+    def must_refuse_candidates(self) -> bool:
         if self.is_writer:
             return self.has_lease
         if self.writer_heard_ms is None:
@@ -316,7 +318,7 @@ class Election:
         # The node's own vote counts only once durable. A message to itself waits for the fsync.
         self._env.send(self._env.me.node, self._build_vote(True, ""))
         self._send_to_voters(request)
-        self._env.set_timer_in((TIMER,), self._retry_ms())
+        self._env.set_timer_in((TIMER,), self._campaign_retry_ms())
 
     def _vote_refusal(self, candidate: NodeId, clusterips_digest: str, transfer: int) -> str:
         # This node votes even if it believes that it is no voter. A commit that it has not seen may
@@ -328,10 +330,10 @@ class Election:
         if not self._stable_state.is_bootstrapped and clusterips_digest != self.clusterips_digest:
             return "clusterips differs between the two nodes, and no cluster is formed yet"
         if self.is_withholding_vote:
-            left_ms = self.withhold_until_ms - self._env.now_ms
+            left_ms = self.withhold_vote_until_ms - self._env.now_ms
             return f"withholds its vote for {left_ms} ms after its start"
         named = transfer != 0 and transfer == self._stable_state.term
-        if self.sticky and not named:
+        if self.must_refuse_candidates and not named:
             return f"follows {self._env.name_of(self.writer or self._env.me.node)}"
         return ""
 
@@ -368,14 +370,14 @@ class Election:
             took_ms = min(self._env.now_ms - storing[1], self._env.timing.write_deadline_ms)
             self._env.timers.set((TIMER,), at_ms + took_ms)
 
-    def counts_votes(self) -> bool:
+    def is_counting_votes(self) -> bool:
         campaigning = self.role in (Role.CANDIDATE, Role.PRE_CANDIDATE)
         return campaigning and self._campaign_term == self._stable_state.term
 
     def _build_vote(self, granted: bool, why: str) -> Vote:
         stable_state = self._stable_state
         vector = tuple(stable_state.entries[k] for k in sorted(stable_state.entries))
-        on_members = tuple(sorted(stable_state.on_members.items()))
+        on_members = tuple(sorted(stable_state.versions_on_members.items()))
         return Vote(stable_state.term, granted, why, vector, on_members)
 
     def on_vote(self, sender: Incarnation, msg: Vote) -> None:
@@ -383,13 +385,13 @@ class Election:
             self._on_vote_stored()
         if not msg.granted:
             self._note_voter_set(msg.entries)
-        if not self.counts_votes() or msg.term != self._stable_state.term or not msg.granted:
+        if not self.is_counting_votes() or msg.term != self._stable_state.term or not msg.granted:
             return
         if self.ineligible_reason:  # the node became ineligible during its campaign
             return
-        vote = vote_parts.merge(self._partial_votes.pop(sender.node, None), msg)
+        vote = vote_parts.merge(self._partly_received_votes.pop(sender.node, None), msg)
         if not vote_parts.is_complete(vote):
-            self._partial_votes[sender.node] = vote
+            self._partly_received_votes[sender.node] = vote
             return
         self._votes[sender.node] = vote
         newest = self._newest_entries()
@@ -425,12 +427,12 @@ class Election:
         self.writer = self._env.me.node
         self.ready = False
         self.transfer_target = None
-        self.round = 0
+        self.heartbeat_round = 0
         self._round_sent_ms = {}
         self._acked_ms = {}
-        self._quorum_sent = None
+        self._quorum_heartbeat_cache = None
         self.lease_floor_ms = 0
-        self._opened_until_ms = 0
+        self._gate_open_until_ms = 0
         self._env.timers.cancel((TIMER,))
         # The new writer steps down unless a quorum has granted it a lease by this deadline.
         self._env.set_timer_in(("lease",), self._env.timing.election_max_ms)
@@ -439,19 +441,19 @@ class Election:
 
     # --- lease ---------------------------------------------------------------------------
 
-    def new_round(self) -> int:
-        self.round += 1
-        self._round_sent_ms[self.round] = self._env.now_ms
-        self._round_sent_ms.pop(self.round - ROUNDS_MAX, None)
+    def new_heartbeat_round(self) -> int:
+        self.heartbeat_round += 1
+        self._round_sent_ms[self.heartbeat_round] = self._env.now_ms
+        self._round_sent_ms.pop(self.heartbeat_round - HEARTBEAT_ROUNDS_MAX, None)
         self._refresh_lease()
-        return self.round
+        return self.heartbeat_round
 
-    def on_round_ack(self, node: NodeId, round_: int) -> None:
+    def on_heartbeat_acked(self, node: NodeId, round_: int) -> None:
         sent_ms = self._round_sent_ms.get(round_)
         if not self.is_writer or sent_ms is None:
             return
         self._acked_ms[node] = max(sent_ms, self._acked_ms.get(node, sent_ms))
-        self._quorum_sent = None
+        self._quorum_heartbeat_cache = None
         self._refresh_lease()
 
     def acked_since(self, sent_ms: int) -> set[NodeId]:
@@ -462,16 +464,16 @@ class Election:
         """The end of the writer's lease; 0 if no quorum has answered the writer in this term."""
         if not self.is_writer:
             return 0
-        sent_ms = self._quorum_sent_ms()
+        sent_ms = self._quorum_heartbeat_sent_ms()
         if sent_ms is None:
             return 0
         return max(sent_ms + self._env.timing.lease_usable_ms, self.lease_floor_ms)
 
-    def _quorum_sent_ms(self) -> int | None:
+    def _quorum_heartbeat_sent_ms(self) -> int | None:
         """Return the send time of the latest heartbeat round that a quorum has acknowledged."""
         cluster, names = self._stable_state.cluster, self._env.names
-        if self._quorum_sent is not None and self._quorum_sent[0] is cluster:
-            return self._quorum_sent[1]
+        if self._quorum_heartbeat_cache is not None and self._quorum_heartbeat_cache[0] is cluster:
+            return self._quorum_heartbeat_cache[1]
         nodes = {self._env.me.node}
         if is_quorum(cluster, nodes, names):
             return self._env.now_ms
@@ -479,7 +481,7 @@ class Election:
         for node, at_ms in sorted(self._acked_ms.items(), key=lambda item: -item[1]):
             nodes.add(node)
             if (cluster.witness or 2 * len(nodes) > bound) and is_quorum(cluster, nodes, names):
-                self._quorum_sent = (cluster, at_ms) if cluster.uuid else None
+                self._quorum_heartbeat_cache = (cluster, at_ms) if cluster.uuid else None
                 return at_ms
         return None
 
@@ -492,8 +494,8 @@ class Election:
         if until_ms == 0:
             return
         self._env.timers.set(("lease",), until_ms)
-        if self.may_open_gate and until_ms > max(self._opened_until_ms, self._env.now_ms):
-            self._opened_until_ms = until_ms
+        if self.may_open_gate and until_ms > max(self._gate_open_until_ms, self._env.now_ms):
+            self._gate_open_until_ms = until_ms
             self._env.emit(OpenWriteGate(self._stable_state.term, until_ms))
 
     @property
@@ -501,7 +503,7 @@ class Election:
         """Whether this writer has recommitted every entry and is not transferring its role."""
         return self.ready and self.transfer_target is None
 
-    def become_ready(self) -> None:
+    def mark_writer_ready(self) -> None:
         """Allow the write gate to open, now that every entry is committed in this term."""
         self.ready = True
         self._refresh_lease()
@@ -539,7 +541,7 @@ class Election:
             and msg.target == self._env.me.node
             and sender.node == self.writer
             and self.is_voter
-            and self.sticky
+            and self.must_refuse_candidates
             and not self.is_withholding_vote
             and not self.ineligible_reason
         )

@@ -12,11 +12,11 @@ from mdcluster.core.quorum.witness import WitnessVoter
 
 
 class Shortfall(NamedTuple):
-    """How many more `hosts` a quorum needs, with text for `mdcadm --why` on cause and remedy."""
+    """How many more `missing_hosts` a quorum needs, with text for `mdcadm --why` on cause and remedy."""
 
-    hosts: int
+    missing_hosts: int
     cause: str = ""
-    ends: str = ""
+    remedy: str = ""
 
 
 def shortfall(

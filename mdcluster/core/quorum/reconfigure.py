@@ -20,9 +20,9 @@ from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
 from mdcluster.core.quorum.current_term import CurrentTerm
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState, is_quorum
-from mdcluster.core.quorum.waiver import Waiver
+from mdcluster.core.quorum.waiver import DeadPeerWaiver
 from mdcluster.core.quorum.witness import WitnessVoter
-from mdcluster.core.rules.cluster.capacity import witness_problem
+from mdcluster.core.rules.cluster.capacity import witness_limit_refusal
 from mdcluster.core.rules.cluster.witness_votes import next_step
 
 
@@ -35,7 +35,7 @@ class WitnessSetup:
         stable_state: StableState,
         election: Election,
         witness: WitnessVoter,
-        waiver: Waiver,
+        waiver: DeadPeerWaiver,
         term: CurrentTerm,
     ) -> None:
         self._env = env
@@ -64,7 +64,7 @@ class WitnessSetup:
             wanted = configured.witness
         if present is None and wanted is None:
             return None
-        verified = present.id if present and self._witness.shows_writer_heartbeats else None
+        verified = present.id if present and self._witness.sees_writer_heartbeats else None
         return WitnessReport(self._stable_state.term, wanted, verified)
 
     def report_to(self, writer: NodeId) -> None:
@@ -74,10 +74,10 @@ class WitnessSetup:
     # --- on the writer ---------------------------------------------------------------------
 
     def _is_alive(self, node: NodeId) -> bool:
-        term = self._term()
-        return term.detector.alive(node) if term else node == self._env.me.node
+        state = self._term()
+        return state.detector.alive(node) if state else node == self._env.me.node
 
-    def _live_reports(self, own: WitnessReport) -> dict[str, WitnessReport | None]:
+    def _reports_of_live_voters(self, own: WitnessReport) -> dict[str, WitnessReport | None]:
         reports = {n: r for n, r in self._reports.items() if r.term == own.term}
         reports[self._env.me.node] = own
         return {
@@ -86,19 +86,23 @@ class WitnessSetup:
             if voter.node is not None and self._is_alive(voter.node)
         }
 
-    def _dissenters(self, own: WitnessReport) -> list[str]:
-        reports = self._live_reports(own).items()
+    def _nodes_wanting_other_witness(self, own: WitnessReport) -> list[str]:
+        reports = self._reports_of_live_voters(own).items()
         return [name for name, r in reports if r is None or r.wanted != own.wanted]
 
-    def _unverified(self, own: WitnessReport, witness: Witness) -> list[str]:
-        reports = self._live_reports(own).items()
+    def _nodes_without_verification(self, own: WitnessReport, witness: Witness) -> list[str]:
+        reports = self._reports_of_live_voters(own).items()
         return [name for name, r in reports if r is None or r.verified != witness.id]
 
     @property
-    def is_verified(self) -> bool:
+    def all_see_writer_on_witness(self) -> bool:
         """Whether every live voter sees the writer's heartbeats on the witness."""
         own, witness = self._own_report(), self._stable_state.cluster.witness
-        return own is not None and witness is not None and not self._unverified(own, witness)
+        return (
+            own is not None
+            and witness is not None
+            and not self._nodes_without_verification(own, witness)
+        )
 
     def reconcile(self, commits: Commits) -> None:
         own, cluster = self._own_report(), self._stable_state.cluster
@@ -108,17 +112,24 @@ class WitnessSetup:
         if pipeline.stage is not Stage.IDLE or pipeline.queue or self._waiver.peer:
             return
         present = cluster.witness
-        step = next_step(cluster, present if self._dissenters(own) else own.wanted)
-        if step and present and step.votes > present.votes and self._unverified(own, present):
+        step = next_step(cluster, present if self._nodes_wanting_other_witness(own) else own.wanted)
+        if (
+            step
+            and present
+            and step.votes > present.votes
+            and self._nodes_without_verification(own, present)
+        ):
             return
-        if step != present and not self._capacity_problem:
+        if step != present and not self._why_too_many_arrays:
             commits.propose_internal(SetWitness(step))
 
     @property
-    def _capacity_problem(self) -> str:
+    def _why_too_many_arrays(self) -> str:
         stable_state = self._stable_state
         return (
-            "" if stable_state.cluster.witness else witness_problem(len(stable_state.entries) - 1)
+            ""
+            if stable_state.cluster.witness
+            else witness_limit_refusal(len(stable_state.entries) - 1)
         )
 
     def keeps_quorum(self, cluster: ClusterState) -> bool:
@@ -126,7 +137,7 @@ class WitnessSetup:
         if cluster.witness is None:
             return True
         live = {v.node for v in cluster.voters if v.node and self._is_alive(v.node)}
-        if self._witness.shows_writer_heartbeats:
+        if self._witness.sees_writer_heartbeats:
             live.add(cluster.witness.id)
         return is_quorum(cluster, live, self._env.names)
 
@@ -141,14 +152,14 @@ class WitnessSetup:
             return self._witness.problem
         if cluster.level < SetWitness.SINCE:
             return "a witness is used once all nodes are upgraded"
-        if self._capacity_problem:
-            return str(self._capacity_problem)
+        if self._why_too_many_arrays:
+            return str(self._why_too_many_arrays)
         if not self._election.is_writer:
             blind = cluster.witness and self._election.writer and own.verified is None
             return "the writer's heartbeats are not visible on it" if blind else ""
-        if names := self._dissenters(own):
+        if names := self._nodes_wanting_other_witness(own):
             return f"[quorum] leads to another witness, or to none, on {', '.join(names)}"
-        if cluster.witness and (names := self._unverified(own, cluster.witness)):
+        if cluster.witness and (names := self._nodes_without_verification(own, cluster.witness)):
             return f"the writer's heartbeats are not visible on it from {', '.join(names)}"
         if next_step(cluster, own.wanted) != cluster.witness:
             return "the change of the witness waits until enough nodes are up"

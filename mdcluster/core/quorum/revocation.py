@@ -21,13 +21,13 @@ def have_quorum(cluster: ClusterState, names: Container[str]) -> bool:
     return is_quorum(cluster, nodes, {})
 
 
-def revoked_with_quorum(cluster: ClusterState, revoked: Container[str]) -> list[Voter]:
+def revoked_voters_if_quorum(cluster: ClusterState, revoked: Container[str]) -> list[Voter]:
     if cluster.witness is None or not have_quorum(cluster, revoked):
         return []
     return [voter for voter in cluster.voters if voter.node and voter.name in revoked]
 
 
-def next_unbinding(cluster: ClusterState, revoked: Container[str]) -> BindVoter | None:
-    voters = revoked_with_quorum(cluster, revoked)
+def next_vote_revocation(cluster: ClusterState, revoked: Container[str]) -> BindVoter | None:
+    voters = revoked_voters_if_quorum(cluster, revoked)
     # An empty node ID with `replace=True` clears the voter's recorded UUID and sets no new one.
     return BindVoter(voters[0].name, NodeId(""), replace=True) if voters else None

@@ -23,22 +23,22 @@ class StableState:
         env: Env,
         hard_state: HardState,
         entries: Iterable[Entry],
-        on_members: dict[str, CommitVersion],
+        versions_on_members: dict[str, CommitVersion],
         cluster_name: str,
         node_specs: tuple[NodeSpec, ...],
     ) -> None:
         self._env = env
         self.hard_state = hard_state
         self.entries = {e.key: e for e in entries}
-        self.on_members = dict(on_members)
+        self.versions_on_members = dict(versions_on_members)
         self._initial_cluster = initial_cluster(cluster_name, node_specs)
         self._cluster_name = cluster_name
         self.entries = without_released(self.entries, self.cluster)
         self._running_incarnations: frozenset[Incarnation] | None = None
         # How many arrays each incarnation runs; valid while `_running_incarnations` is cached.
-        self._array_counts: Counter[Incarnation] = Counter()
+        self._arrays_per_incarnation: Counter[Incarnation] = Counter()
         self._with_deferred_fence: frozenset[Incarnation] | None = None
-        self.on_cluster: Callable[[], None] = lambda: None
+        self.on_cluster_stored: Callable[[], None] = lambda: None
 
     @property
     def term(self) -> int:
@@ -70,8 +70,8 @@ class StableState:
         """Every incarnation that may write to some array. It is cached, as every step needs it."""
         if self._running_incarnations is None:
             states = (e.state for e in self.entries.values() if isinstance(e.state, ArrayState))
-            self._array_counts = Counter(x for state in states for x in state.running)
-            self._running_incarnations = frozenset(self._array_counts)
+            self._arrays_per_incarnation = Counter(x for state in states for x in state.running)
+            self._running_incarnations = frozenset(self._arrays_per_incarnation)
         return self._running_incarnations
 
     @property
@@ -95,9 +95,9 @@ class StableState:
         if old.deferred_fences != new.deferred_fences:
             self._with_deferred_fence = None
         if self._running_incarnations is not None and old.running != new.running:
-            self._array_counts.subtract(old.running)
-            self._array_counts.update(new.running)
-            self._running_incarnations = frozenset(+self._array_counts)
+            self._arrays_per_incarnation.subtract(old.running)
+            self._arrays_per_incarnation.update(new.running)
+            self._running_incarnations = frozenset(+self._arrays_per_incarnation)
 
     def store(self, entry: Entry) -> bool:
         """Persist `entry` if it is newer than the stored entry. Return False if it is outdated."""
@@ -107,10 +107,12 @@ class StableState:
         if entry.version > have:
             self._update_caches(entry)
             self.entries[entry.key] = entry
-            self._env.emit(PersistEntry(entry, self.on_members.get(entry.key, ZERO_VERSION)))
+            self._env.emit(
+                PersistEntry(entry, self.versions_on_members.get(entry.key, ZERO_VERSION))
+            )
             self._drop_released(entry)
             if entry.key == CLUSTER_KEY:
-                self.on_cluster()
+                self.on_cluster_stored()
         return entry.key in self.entries  # False for a late entry of a released array
 
     def _drop_released(self, entry: Entry) -> None:
@@ -119,15 +121,15 @@ class StableState:
             self.entries = without_released(self.entries, entry.state)
             for tombstone in entry.state.tombstones:
                 if tombstone.array not in self.entries:
-                    self.on_members.pop(tombstone.array, None)
+                    self.versions_on_members.pop(tombstone.array, None)
 
     def version_on_members(self, key: str) -> CommitVersion:
-        return self.on_members.get(key, ZERO_VERSION)
+        return self.versions_on_members.get(key, ZERO_VERSION)
 
-    def note_on_members(self, key: str, version: CommitVersion) -> None:
+    def note_version_on_members(self, key: str, version: CommitVersion) -> None:
         """Note that all non-faulty members store this commit. The next entry persists the note."""
-        if version > self.on_members.get(key, ZERO_VERSION):
-            self.on_members[key] = version
+        if version > self.versions_on_members.get(key, ZERO_VERSION):
+            self.versions_on_members[key] = version
 
     @property
     def is_bootstrapped(self) -> bool:
@@ -149,7 +151,7 @@ def tombstone_version(cluster: ClusterState, key: str) -> CommitVersion:
     return next((g.version for g in cluster.tombstones if g.array == key), ZERO_VERSION)
 
 
-def released_sync_serial(cluster: ClusterState, key: str) -> int:
+def last_sync_serial_of_released(cluster: ClusterState, key: str) -> int:
     """Return the serial number of a released array's last sync operation; 0 for other arrays."""
     return next((g.serial for g in cluster.tombstones if g.array == key), 0)
 

@@ -9,22 +9,22 @@ from dataclasses import replace
 from mdcluster.core.messages import Vote
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX
 
-PART_ENTRIES = ARRAYS_PER_MESSAGE_MAX + 8
+ENTRIES_PER_PART = ARRAYS_PER_MESSAGE_MAX + 8
 """The most entries in one `Vote`. Clusters below feature level 4 never have more entries."""
 
 
 def split(vote: Vote) -> list[Vote]:
     total = len(vote.entries)
-    if total <= PART_ENTRIES:
+    if total <= ENTRIES_PER_PART:
         return [vote]
     return [
         replace(
             vote,
-            entries=vote.entries[at : at + PART_ENTRIES],
+            entries=vote.entries[at : at + ENTRIES_PER_PART],
             on_members=() if at else vote.on_members,
             total_entries=total,
         )
-        for at in range(0, total, PART_ENTRIES)
+        for at in range(0, total, ENTRIES_PER_PART)
     ]
 
 

@@ -30,7 +30,7 @@ def sole_peer(cluster: ClusterState, me: NodeId) -> NodeId | None:
     return (bound - {me}).pop()
 
 
-class Waiver:
+class DeadPeerWaiver:
     def __init__(
         self,
         env: Env,
@@ -62,9 +62,9 @@ class Waiver:
         return term % 2 == (self._env.me.node > self.peer)
 
     def _is_over(self) -> bool:
-        voters, term = self._stable_state.cluster, self._term()
-        if term and (pipeline := term.commits.pipelines.get(CLUSTER_KEY)):
-            voters = term.commits.previous_voters(pipeline)
+        voters, state = self._stable_state.cluster, self._term()
+        if state and (pipeline := state.commits.pipelines.get(CLUSTER_KEY)):
+            voters = state.commits.previous_voters(pipeline)
         return self.peer in self._connections.up or not self._applies_to(voters)
 
     def answer_for_peer(self) -> None:
@@ -84,14 +84,14 @@ class Waiver:
                 election.on_pre_vote_reply(proxy, PreVoteReply(self._stable_state.term, True, ""))
             if election.role is Role.CANDIDATE and self._may_win_term(self._stable_state.term):
                 election.on_vote(proxy, Vote(self._stable_state.term, True, "", (), ()))
-            election.on_round_ack(peer, election.round)
-        if term := self._term():
+            election.on_heartbeat_acked(peer, election.heartbeat_round)
+        if state := self._term():
             for incarnation in sorted(
                 self._stable_state.running_incarnations.union(self._stable_state.cluster.writers)
             ):
                 if incarnation.node == peer:
-                    term.detector.confirm_fence(incarnation)
-            self._acknowledge(term.commits, peer)
+                    state.detector.confirm_fence(incarnation)
+            self._acknowledge(state.commits, peer)
 
     def _acknowledge(self, commits: Commits, peer: NodeId) -> None:
         """Acknowledge stored entries in the dead peer's name, without listing it as a holder."""

@@ -35,12 +35,12 @@ from mdcluster.core.quorum.election import Election, Role
 from mdcluster.core.quorum.stable_state import StableState, is_quorum
 
 TIMER = "witness"
-IDLE_HEARTBEATS = 4
+HEARTBEATS_PER_IDLE_ACCESS = 4
 """Heartbeats between two accesses to a witness whose vote this node does not need."""
 LONG_LEASE_AFTER_MS = 6000
-IDLE_ETCD_HEARTBEATS = 40
+HEARTBEATS_PER_IDLE_ETCD_ACCESS = 40
 """Heartbeats between two lease renewals on an etcd witness whose vote the writer does not need."""
-SKIP_RENEWALS_LEVEL = 5
+SKIP_RENEWALS_FEATURE_LEVEL = 5
 """The feature level from which the writer may skip lease renewals on an unneeded witness."""
 
 
@@ -50,23 +50,25 @@ class AccessContext:
 
     role: Role
     term: int
-    round: int = 0
+    heartbeat_round: int = 0
     entries: tuple[Entry, ...] = ()
 
 
 @dataclass(slots=True)
 class WitnessLink:
     context: AccessContext | None = None  # the node's state at the latest access
-    began_ms: int = 0
-    busy: bool = False
+    access_began_ms: int = 0
+    access_in_flight: bool = False
     reads_snapshot: bool = False  # the latest access also reads the entries stored on the witness
     error: str = ""
     slow: bool = False  # the last access took too long to sustain a lease
     lease_until_ms: int = 0  # the end of this node's lease on the witness; 0 once it is given up
     acked_term: int = 0
     # Each other node's record on the witness, and when its present contents were first read.
-    seen: dict[NodeId, tuple[WitnessRecord, int]] = field(default_factory=dict)
-    renewed: set[NodeId] = field(default_factory=set)  # nodes seen to rewrite their witness record
+    peer_records: dict[NodeId, tuple[WitnessRecord, int]] = field(default_factory=dict)
+    renewing_nodes: set[NodeId] = field(
+        default_factory=set
+    )  # nodes seen to rewrite their witness record
     long_lease: bool = False  # the latest access claims a lease that outlasts a path failover
     long_lease_until_ms: int = 0  # the end of the `witness_lease_ms` lease won in `acked_term`
 
@@ -80,16 +82,18 @@ class WitnessVoter:
         stable_state: StableState,
         election: Election,
         term: CurrentTerm,
-        is_verified: Callable[[], bool],
+        all_see_writer_on_witness: Callable[[], bool],
     ) -> None:
         self._env = env
         self._stable_state = stable_state
         self._election = election
         self._term = term
-        self._is_verified = is_verified
+        self._all_see_writer_on_witness = all_see_writer_on_witness
         self._links: dict[NodeId, WitnessLink] = {}
-        self._failing = False
-        self._last_unneeded_ms = 0  # the last time at which this node did not need the witness
+        self._witness_is_failing = False
+        self._witness_last_unneeded_ms = (
+            0  # the last time at which this node did not need the witness
+        )
         self._no_skip_until_ms = 0  # no heartbeat on the witness is skipped before this time
 
     @property
@@ -104,88 +108,108 @@ class WitnessVoter:
             return
         link = self._link
         if link is None:
-            self._links = {key: old for key, old in self._links.items() if old.busy}
+            self._links = {key: old for key, old in self._links.items() if old.access_in_flight}
             link = self._links[witness.id] = WitnessLink()
         if self._env.timers.at_ms((TIMER,)) is None:
             self._env.set_timer_in((TIMER,), self._env.timing.heartbeat_ms)
-        self._ack_by_long_lease(link, witness.id)
-        if link.busy or not self._is_due(link, context := self._current_context()):
+        self._ack_if_lease_covers_round(link, witness.id)
+        if link.access_in_flight or not self._is_access_due(
+            link, context := self._current_context()
+        ):
             return
-        if self._may_skip(link, context):
-            link.context, self._last_unneeded_ms = context, self._env.now_ms
+        if self._may_skip_access(link, context):
+            link.context, self._witness_last_unneeded_ms = context, self._env.now_ms
         else:
-            link.context, link.began_ms, link.busy = context, self._env.now_ms, True
+            link.context, link.access_began_ms, link.access_in_flight = (
+                context,
+                self._env.now_ms,
+                True,
+            )
             link.long_lease = self._needs_long_lease(context)
             link.long_lease_until_ms *= link.long_lease  # claiming a normal lease ends a long one
             free = context.role is Role.PRE_CANDIDATE and self._lease_holder(link) is None
             record, link.reads_snapshot = (
-                self._record(link, context),
+                self._record_to_write(link, context),
                 free or context.role is Role.CANDIDATE,
             )
             self._env.emit(
-                AccessWitness(witness.id, record, self._snapshot(context), link.reads_snapshot)
+                AccessWitness(
+                    witness.id, record, self._snapshot_to_write(context), link.reads_snapshot
+                )
             )
 
     @property
-    def _idle_renewal_ms(self) -> int:
+    def _idle_renewal_interval_ms(self) -> int:
         """How often the writer renews its lease on an unneeded witness; 0 means each heartbeat."""
         cluster = self._stable_state.cluster
         assert cluster.witness is not None
-        heartbeats = IDLE_ETCD_HEARTBEATS if cluster.witness.kind == "etcd" else IDLE_HEARTBEATS
-        return heartbeats * self._env.timing.heartbeat_ms * (cluster.level >= SKIP_RENEWALS_LEVEL)
+        heartbeats = (
+            HEARTBEATS_PER_IDLE_ETCD_ACCESS
+            if cluster.witness.kind == "etcd"
+            else HEARTBEATS_PER_IDLE_ACCESS
+        )
+        return (
+            heartbeats
+            * self._env.timing.heartbeat_ms
+            * (cluster.level >= SKIP_RENEWALS_FEATURE_LEVEL)
+        )
 
-    def _may_skip(self, link: WitnessLink, context: AccessContext) -> bool:
+    def _may_skip_access(self, link: WitnessLink, context: AccessContext) -> bool:
         """Return whether to skip the witness: no entry changed, and hosts alone form a quorum."""
-        now_ms, interval_ms = self._env.now_ms, self._idle_renewal_ms
+        now_ms, interval_ms = self._env.now_ms, self._idle_renewal_interval_ms
         if context.role is not Role.WRITER or not interval_ms:
             return False
-        if link.error or link.slow or not self._hosts_suffice():
+        if link.error or link.slow or not self._has_quorum_without_witness():
             self._no_skip_until_ms = now_ms + interval_ms
         is_stored = (
-            link.context is not None and replace(link.context, round=context.round) == context
+            link.context is not None
+            and replace(link.context, heartbeat_round=context.heartbeat_round) == context
         )
-        return is_stored and self._no_skip_until_ms <= now_ms < link.began_ms + interval_ms
+        return is_stored and self._no_skip_until_ms <= now_ms < link.access_began_ms + interval_ms
 
-    def _hosts_suffice(self) -> bool:
+    def _has_quorum_without_witness(self) -> bool:
         """Return whether a quorum of hosts just answered, and all see the writer on the witness."""
         env = self._env
         cluster = self._stable_state.cluster
         assert cluster.witness is not None
         answered = self._election.acked_since(env.now_ms - 3 * env.timing.heartbeat_ms // 2)
         hosts = answered - {cluster.witness.id} | {env.me.node}
-        return is_quorum(cluster, hosts, env.names) and self._is_verified()
+        return is_quorum(cluster, hosts, env.names) and self._all_see_writer_on_witness()
 
     def _needs_long_lease(self, context: AccessContext) -> bool:
         """Return whether to claim a witness lease that outlasts a path failover. Such a lease
         delays the next writer, so it is claimed only once the other hosts have long been too few
         for a quorum, with either this node or the witness."""
         env = self._env
-        cluster, term = self._stable_state.cluster, self._term()
-        others = {*filter(term.detector.alive, term.detector.peers)} if term else set()
+        cluster, state = self._stable_state.cluster, self._term()
+        others = {*filter(state.detector.alive, state.detector.peers)} if state else set()
         assert cluster.witness is not None
         if context.role is not Role.WRITER or any(
             is_quorum(cluster, {*others, voter}, env.names)
             for voter in (env.me.node, cluster.witness.id)
         ):
-            self._last_unneeded_ms = env.now_ms
+            self._witness_last_unneeded_ms = env.now_ms
             return False
-        return env.now_ms - self._last_unneeded_ms > LONG_LEASE_AFTER_MS
+        return env.now_ms - self._witness_last_unneeded_ms > LONG_LEASE_AFTER_MS
 
-    def _ack_by_long_lease(self, link: WitnessLink, witness: NodeId) -> None:
+    def _ack_if_lease_covers_round(self, link: WitnessLink, witness: NodeId) -> None:
         election = self._election
         covered = self._env.now_ms + self._env.timing.lease_usable_ms <= link.long_lease_until_ms
         if covered and election.has_lease and link.acked_term == self._stable_state.term:
-            election.on_round_ack(witness, election.round)
+            election.on_heartbeat_acked(witness, election.heartbeat_round)
 
     def _current_context(self) -> AccessContext:
         election, stable_state = self._election, self._stable_state
         if election.is_writer:
             return AccessContext(
-                Role.WRITER, stable_state.term, election.round, (*stable_state.entries.values(),)
+                Role.WRITER,
+                stable_state.term,
+                election.heartbeat_round,
+                (*stable_state.entries.values(),),
             )
         return AccessContext(election.role, stable_state.term)
 
-    def _is_due(self, link: WitnessLink, context: AccessContext) -> bool:
+    def _is_access_due(self, link: WitnessLink, context: AccessContext) -> bool:
         if not link.error and context != link.context:
             return True
         now_ms, pause_ms = self._env.now_ms, self._env.timing.heartbeat_ms
@@ -193,10 +217,10 @@ class WitnessVoter:
         if context.role is Role.WRITER and not link.error:
             return False  # the next heartbeat round will trigger an access
         if context.role is Role.FOLLOWER and heard_ms is not None and now_ms - heard_ms <= pause_ms:
-            pause_ms *= IDLE_HEARTBEATS
-        return now_ms - link.began_ms >= pause_ms
+            pause_ms *= HEARTBEATS_PER_IDLE_ACCESS
+        return now_ms - link.access_began_ms >= pause_ms
 
-    def _record(self, link: WitnessLink, context: AccessContext) -> WitnessRecord | None:
+    def _record_to_write(self, link: WitnessLink, context: AccessContext) -> WitnessRecord | None:
         env, lease_ms = self._env, 0
         if context.role in (Role.WRITER, Role.CANDIDATE):
             # Never shorten the lease, which may have been claimed under longer timings.
@@ -208,28 +232,28 @@ class WitnessVoter:
             return None
         return WitnessRecord(env.me.node, env.name, context.term, lease_ms, env.now_ms)
 
-    def _snapshot(self, context: AccessContext) -> WitnessSnapshot | None:
+    def _snapshot_to_write(self, context: AccessContext) -> WitnessSnapshot | None:
         if context.role is not Role.WRITER:
             return None
-        on_members = tuple(sorted(self._stable_state.on_members.items()))
+        on_members = tuple(sorted(self._stable_state.versions_on_members.items()))
         return WitnessSnapshot(context.term, context.entries, on_members)
 
     def on_accessed(self, ev: WitnessAccessed) -> None:
         link = self._links[ev.witness]
         context, now_ms = link.context, self._env.now_ms
         assert context is not None
-        link.busy, link.error = False, ev.problem
-        link.slow = self._overdue(link)
+        link.access_in_flight, link.error = False, ev.problem
+        link.slow = self._is_access_overdue(link)
         if ev.problem:
             return
         if context.role not in (Role.WRITER, Role.CANDIDATE):
             link.lease_until_ms = 0
         for record in ev.records:
-            known = link.seen.get(record.node)
+            known = link.peer_records.get(record.node)
             if record.node != self._env.me.node and (known is None or known[0] != record):
-                link.seen[record.node] = record, now_ms
+                link.peer_records[record.node] = record, now_ms
                 if known is not None:
-                    link.renewed.add(record.node)
+                    link.renewing_nodes.add(record.node)
         role = self._election.role
         if link is not self._link or context.term != self._stable_state.term:
             return
@@ -243,8 +267,8 @@ class WitnessVoter:
     @staticmethod
     def _lease_holder(link: WitnessLink) -> WitnessRecord | None:
         """Return the record of another node that may have held a lease when this access began."""
-        for record, since_ms in link.seen.values():
-            if record.lease_ms and link.began_ms < since_ms + record.lease_ms:
+        for record, since_ms in link.peer_records.values():
+            if record.lease_ms and link.access_began_ms < since_ms + record.lease_ms:
                 return record
         return None
 
@@ -254,9 +278,9 @@ class WitnessVoter:
 
     @staticmethod
     def _has_rival(link: WitnessLink, term: int) -> bool:
-        return any(record.term >= term for record, _ in link.seen.values())
+        return any(record.term >= term for record, _ in link.peer_records.values())
 
-    def _is_outvoted(self, ev: WitnessAccessed) -> bool:
+    def _cannot_win_newer_voter_set(self, ev: WitnessAccessed) -> bool:
         """Return whether the witness stores a newer voter set in which this node cannot win.
         Without this check, a removed node would raise its term without end."""
         return any(
@@ -268,7 +292,11 @@ class WitnessVoter:
 
     def _pre_vote(self, link: WitnessLink, ev: WitnessAccessed) -> None:
         stable_state = self._stable_state
-        if not link.reads_snapshot or self._lease_holder(link) is not None or self._is_outvoted(ev):
+        if (
+            not link.reads_snapshot
+            or self._lease_holder(link) is not None
+            or self._cannot_win_newer_voter_set(ev)
+        ):
             return
         if self._highest_term(ev) > stable_state.term:
             stable_state.enter_term(self._highest_term(ev), None)
@@ -291,11 +319,11 @@ class WitnessVoter:
         link.acked_term = context.term
         if link.long_lease:
             timing = self._env.timing
-            link.long_lease_until_ms = link.began_ms + timing.shorten_for_drift(
+            link.long_lease_until_ms = link.access_began_ms + timing.shorten_for_drift(
                 timing.witness_lease_ms
             )
         had_lease = election.has_lease
-        election.on_round_ack(ev.witness, context.round)
+        election.on_heartbeat_acked(ev.witness, context.heartbeat_round)
         if election.has_lease and not had_lease:
             writer.commits.on_gate_opened()
         for entry in context.entries:
@@ -303,9 +331,9 @@ class WitnessVoter:
                 ev.witness, ReplicateAck(context.term, entry.key, entry.version)
             )
 
-    def _overdue(self, link: WitnessLink) -> bool:
+    def _is_access_overdue(self, link: WitnessLink) -> bool:
         """Return whether a witness access took over half a lease, too long to renew it in time."""
-        return self._env.now_ms - link.began_ms > self._env.timing.lease_usable_ms // 2
+        return self._env.now_ms - link.access_began_ms > self._env.timing.lease_usable_ms // 2
 
     @property
     def problem(self) -> str:
@@ -313,7 +341,9 @@ class WitnessVoter:
         link = self._link
         if link is None:
             return ""
-        if not link.error and (link.slow or (link.busy and self._overdue(link))):
+        if not link.error and (
+            link.slow or (link.access_in_flight and self._is_access_overdue(link))
+        ):
             return f"no answer within {self._env.timing.lease_usable_ms // 2} ms"
         return link.error
 
@@ -324,23 +354,25 @@ class WitnessVoter:
         return record.name if record else ""
 
     @property
-    def shows_writer_heartbeats(self) -> bool:
+    def sees_writer_heartbeats(self) -> bool:
         """Whether this node sees the writer's heartbeats on the witness. A cloned disk has none."""
         link, election, term = self._link, self._election, self._stable_state.term
         if link is None or self.problem or election.writer is None:
             return False
         if election.is_writer:
             return link.acked_term == term
-        record, since_ms = link.seen.get(election.writer, (None, 0))
+        record, since_ms = link.peer_records.get(election.writer, (None, 0))
         if record is None or record.term != term:
             return False
-        gap_ms = self._idle_renewal_ms * (election.writer in link.renewed and record.lease_ms > 0)
-        return link.began_ms < since_ms + record.lease_ms + gap_ms
+        gap_ms = self._idle_renewal_interval_ms * (
+            election.writer in link.renewing_nodes and record.lease_ms > 0
+        )
+        return link.access_began_ms < since_ms + record.lease_ms + gap_ms
 
     def on_timer(self) -> None:
         problem = self.problem
-        if problem and not self._failing:
+        if problem and not self._witness_is_failing:
             self._env.notify("witness_lost", why=problem)
-        elif self._failing and not problem and self._link is not None:
+        elif self._witness_is_failing and not problem and self._link is not None:
             self._env.notify("witness_recovered")
-        self._failing = bool(problem)
+        self._witness_is_failing = bool(problem)

@@ -14,15 +14,15 @@ from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.ids import ARRAYS_MAX, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.data_loss import loss_warning
-from mdcluster.core.rules.geometry import needs_sync, redundant
+from mdcluster.core.rules.geometry import has_redundancy, needs_sync
 from mdcluster.core.rules.hints import restore_mirror_hint, wait_for_sync_hint
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.statecheck import validate
 
-EVENTS_MAX = 1 << 63
+EVENT_COUNT_MAX = 1 << 63
 """Limit on an adopted array's event count, which leaves enough terms for future elections."""
 
-MD_CLUSTER_BITS_SLOT = BitmapSlot(0, Incarnation(NodeId("md-cluster"), "adopted"), dirty=True)
+ADOPTED_BITMAP_SLOT = BitmapSlot(0, Incarnation(NodeId("md-cluster"), "adopted"), dirty=True)
 """The slot that receives the dirty bits of an adopted md-cluster array, until their resync."""
 
 
@@ -35,11 +35,11 @@ def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
             f"cannot adopt the array: {'; '.join(problems) or 'the request is inconsistent'}",
         )
     name = f"cannot adopt {state.name!r}"
-    slots = set(state.slots) - ({MD_CLUSTER_BITS_SLOT} if change.clustered else set())
+    slots = set(state.slots) - ({ADOPTED_BITMAP_SLOT} if change.clustered else set())
     was_in_cluster = state.running or slots or state.sync or state.released or not state.active
     if was_in_cluster or state.old_size_sectors is not None:
         return Reason(Code.INVALID, f"{name}: the request does not describe a plain md array")
-    if not 0 <= change.events < EVENTS_MAX:
+    if not 0 <= change.events < EVENT_COUNT_MAX:
         return Reason(Code.INVALID, f"{name}: its event count {change.events} is implausible")
     if len(known) >= ARRAYS_MAX:
         return Reason(
@@ -69,7 +69,7 @@ def release_array(state: ArrayState, force: bool) -> ArrayState | str:
         return state
     refused = f"cannot release {state.name}"
     due = needs_sync(state)
-    if due is SyncKind.BITMAP and not redundant(state):
+    if due is SyncKind.BITMAP and not has_redundancy(state):
         # A single copy needs no bitmap resync, so check whether a recovery is pending instead.
         due = needs_sync(replace(state, slots=()))
     syncing = state.sync is not None and state.sync.kind not in SCRUB_KINDS

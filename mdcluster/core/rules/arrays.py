@@ -69,7 +69,7 @@ from mdcluster.core.model.cures import (
     start_arguments,
     stop_arguments,
 )
-from mdcluster.core.model.features import LEVEL
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import (
     MEMBERS_MAX,
     NODES_MAX,
@@ -82,13 +82,13 @@ from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.rules import re_add, site_loss, site_placement, snapshots
 from mdcluster.core.rules.adoption import adoption_problem, release_array, release_refusal
 from mdcluster.core.rules.bitmaps import set_bitmap, trust_bitmap
-from mdcluster.core.rules.creation import create, creation_problem, device_problem, member_of
-from mdcluster.core.rules.exclusive import nodes_to_stop, restrict_to_owners
-from mdcluster.core.rules.forks import resolves_fork, switch_half
+from mdcluster.core.rules.creation import create, creation_problem, device_problem, to_member
+from mdcluster.core.rules.exclusive import keep_started_only_on_owners, nodes_to_stop
+from mdcluster.core.rules.forks import keep_other_half, resolves_fork
 from mdcluster.core.rules.geometry import (
     awaits_re_add,
+    has_redundancy,
     mirror_sets,
-    redundant,
     shares_last_copy,
     survives_without,
 )
@@ -122,12 +122,12 @@ INVALID_STATE_MESSAGE = (
 
 
 @dataclass(frozen=True, slots=True)
-class _Context:
+class _ChangeContext:
     others: tuple[ArrayState, ...]  # the cluster's other arrays
     prepared: tuple[Incarnation, ...]  # the incarnations that are ready to run the array
     force: bool
     on_members: CommitVersion  # the version known to be on all members
-    level: int = LEVEL
+    level: int = MAX_FEATURE_LEVEL
 
 
 def apply_change(
@@ -139,7 +139,7 @@ def apply_change(
     force: bool = False,
     on_members: CommitVersion = ZERO_VERSION,
     now_s: int = 0,
-    level: int = LEVEL,
+    level: int = MAX_FEATURE_LEVEL,
 ) -> ArrayState | Refused:
     """Return the new state, the same object if nothing changes, or a refusal.
 
@@ -148,7 +148,7 @@ def apply_change(
     member's superblock has at least version `on_members`. `now_s` is the Unix time for
     `updated_s`. `level` is the cluster's feature level, which the new state must not exceed.
     """
-    context = _Context(tuple(others), prepared, force, on_members, level)
+    context = _ChangeContext(tuple(others), prepared, force, on_members, level)
     result: ArrayState | str
     if isinstance(change, CreateArray):
         result = _create(state, change, context)
@@ -158,21 +158,21 @@ def apply_change(
         result = Reason(
             Code.NOT_FOUND, f"there is no array with UUID {change.array} in this cluster"
         )
-    elif why := release_refusal(state, change) or _sync_blocked_refusal(state, change):
+    elif why := release_refusal(state, change) or _paused_or_readonly_refusal(state, change):
         result = why
     elif state.sync_only and unowned.needs_stopped_array(change):
         result = Reason(Code.BUSY, f"{state.name} is being synced without an owner; try again")
     else:
         refusal = snapshots.snapshot_refusal(state, change, force)
         # Some changes interrupt an automatic repair. Outside a dry run, it has already stopped.
-        interrupts = Policy.NEEDS_NO_SYNC in policy_of(change)
+        interrupts = Policy.REFUSED_DURING_SYNC in policy_of(change)
         idle = crash_repair.interrupt_repair(state) if interrupts else state
         result = refusal or _HANDLERS[type(change)](idle, change, context)
     if isinstance(result, str):
         return Refused(result)
     if result is state:
         return state
-    result = _normalize(result, level)
+    result = _apply_consequences(result, level)
     if problems := validate(result):
         return Refused(f"{result.name}: {INVALID_STATE_MESSAGE}: {'; '.join(problems)}")
     return replace(result, updated_s=now_s) if now_s else result
@@ -181,22 +181,26 @@ def apply_change(
 # --- creating, starting and stopping ---------------------------------------------------------
 
 
-def _create(state: ArrayState | None, change: CreateArray, context: _Context) -> ArrayState | str:
+def _create(
+    state: ArrayState | None, change: CreateArray, context: _ChangeContext
+) -> ArrayState | str:
     if state is not None:
         return f"cannot create {change.name!r}: UUID {change.array} belongs to array {state.name}"
     problem = creation_problem(change, context.others, context.force)
     return problem or _with_running_nodes(create(change), context.prepared)
 
 
-def _adopt(state: ArrayState | None, change: AdoptArray, context: _Context) -> ArrayState | str:
+def _adopt(
+    state: ArrayState | None, change: AdoptArray, context: _ChangeContext
+) -> ArrayState | str:
     if state is not None and resolves_fork(change):
-        return switch_half(state, change, context.others)
+        return keep_other_half(state, change, context.others)
     known = context.others if state is None else (*context.others, state)
     problem = adoption_problem(change, known)
     return problem or _with_running_nodes(change.state, context.prepared)
 
 
-def _start(state: ArrayState, change: StartArray, context: _Context) -> ArrayState | str:
+def _start(state: ArrayState, change: StartArray, context: _ChangeContext) -> ArrayState | str:
     if change.readonly and state.running and not state.readonly:
         return Hint(f"{state.name} is already running; run ", mdcadm("--readonly", state.name))
     if change.sync_only and (state.active or not unowned.is_unowned(state, context.level)):
@@ -214,8 +218,8 @@ def _start(state: ArrayState, change: StartArray, context: _Context) -> ArraySta
     return _with_running_nodes(started, context.prepared)
 
 
-def _stop(state: ArrayState, change: StopArray, context: _Context) -> ArrayState | str:
-    everywhere = change.node is None and context.level >= unowned.UNOWNED_FEATURE_LEVEL
+def _stop(state: ArrayState, change: StopArray, context: _ChangeContext) -> ArrayState | str:
+    everywhere = change.node is None and context.level >= unowned.UNOWNED_SYNC_FEATURE_LEVEL
     if everywhere and state.exclusive and not state.kept_stopped:
         state = replace(state, kept_stopped=True)
     if not state.active:
@@ -226,14 +230,14 @@ def _stop(state: ArrayState, change: StopArray, context: _Context) -> ArrayState
     return mark_stopped_on(state, change.node)
 
 
-def _set_exclusive(state: ArrayState, change: SetExclusive, context: _Context) -> ArrayState:
+def _set_exclusive(state: ArrayState, change: SetExclusive, context: _ChangeContext) -> ArrayState:
     for incarnation in nodes_to_stop(state, change):
         state = _without_running_node(state, incarnation)
     return state if change.on == state.exclusive else replace(state, exclusive=change.on)
 
 
 def _restore_superblocks(
-    state: ArrayState, change: RestoreSuperblocks, context: _Context
+    state: ArrayState, change: RestoreSuperblocks, context: _ChangeContext
 ) -> ArrayState | str:
     if state.running:
         return Reason(
@@ -245,19 +249,21 @@ def _restore_superblocks(
     return state
 
 
-def _raise_block_size(state: ArrayState, change: RaiseBlockSize, context: _Context) -> ArrayState:
+def _raise_block_size(
+    state: ArrayState, change: RaiseBlockSize, context: _ChangeContext
+) -> ArrayState:
     larger = change.block_bytes > state.block_bytes
     return replace(state, block_bytes=change.block_bytes) if larger else state
 
 
 # --- read-only and paused arrays -----------------------------------------------------------------
 
-_BITMAP_RESYNC_RUNNING = (
+_BITMAP_RESYNC_REFUSAL = (
     "a bitmap resync is running after a node failure; try again when it is done"
 )
 
 
-def _sync_blocked_refusal(state: ArrayState, change: ArrayChange) -> str:
+def _paused_or_readonly_refusal(state: ArrayState, change: ArrayChange) -> str:
     if not (state.sync_blocked and Policy.CAUSES_SYNC in policy_of(change)):
         return ""
     if state.readonly:
@@ -265,7 +271,9 @@ def _sync_blocked_refusal(state: ArrayState, change: ArrayChange) -> str:
     return Hint(f"{state.name} is paused; ", run_first("--resume", state.name))
 
 
-def _set_readonly(state: ArrayState, change: SetReadonly, context: _Context) -> ArrayState | str:
+def _set_readonly(
+    state: ArrayState, change: SetReadonly, context: _ChangeContext
+) -> ArrayState | str:
     if change.on == state.readonly:
         return state
     if not state.active or state.sync_only:
@@ -279,16 +287,16 @@ def _set_readonly(state: ArrayState, change: SetReadonly, context: _Context) -> 
         )
     if change.on and is_resyncing_dead_nodes(state):
         return Reason(
-            Code.BUSY, f"{state.name}: cannot be made read-only now: {_BITMAP_RESYNC_RUNNING}"
+            Code.BUSY, f"{state.name}: cannot be made read-only now: {_BITMAP_RESYNC_REFUSAL}"
         )
     return replace(state, readonly=change.on)
 
 
-def _set_paused(state: ArrayState, change: SetPaused, context: _Context) -> ArrayState | str:
+def _set_paused(state: ArrayState, change: SetPaused, context: _ChangeContext) -> ArrayState | str:
     if change.on == (state.paused_since_s > 0):
         return state
     if change.on and is_resyncing_dead_nodes(state):
-        return Reason(Code.BUSY, f"{state.name}: cannot be paused now: {_BITMAP_RESYNC_RUNNING}")
+        return Reason(Code.BUSY, f"{state.name}: cannot be paused now: {_BITMAP_RESYNC_REFUSAL}")
     return replace(state, paused_since_s=max(change.now_s, 1) if change.on else 0)
 
 
@@ -298,10 +306,10 @@ def _set_paused(state: ArrayState, change: SetPaused, context: _Context) -> Arra
 def _with_running_nodes(state: ArrayState, incarnations: Iterable[Incarnation]) -> ArrayState | str:
     """Add `incarnations` to `running` until bitmap slots run out. Refuse only if none is added."""
     new = [incarnation for incarnation in incarnations if incarnation not in state.running]
-    if new and state.active and not free_slots(state):
+    if new and state.active and not unused_slot_indexes(state):
         state = _without_reserved_slots(state)
-    if new and state.active and not state.running and not free_slots(state):
-        state = _trade_slots_for_resync(state)
+    if new and state.active and not state.running and not unused_slot_indexes(state):
+        state = _free_slots_by_full_resync(state)
     refusals = []
     for incarnation in new:
         joined = _with_running_node(state, incarnation)
@@ -324,10 +332,10 @@ def _with_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayStat
     state = replace(
         state,
         slots=tuple(
-            _with_placeholder_owner(s) if s.incarnation == incarnation else s for s in state.slots
+            _as_orphaned_slot(s) if s.incarnation == incarnation else s for s in state.slots
         ),
     )
-    free = free_slots(state)
+    free = unused_slot_indexes(state)
     if not free or len(state.running) >= NODES_MAX:
         return Reason(
             Code.LIMIT,
@@ -348,7 +356,7 @@ def _slots_max(state: ArrayState) -> int:
     return min(SLOTS_MAX, state.slot_count)
 
 
-def free_slots(state: ArrayState) -> list[int]:
+def unused_slot_indexes(state: ArrayState) -> list[int]:
     used = {*state.reserved_slots, *(slot.index for slot in state.slots)}
     return [index for index in range(_slots_max(state)) if index not in used]
 
@@ -359,14 +367,14 @@ def _without_reserved_slots(state: ArrayState) -> ArrayState:
     return state if recovering or not state.reserved_slots else _require_full_recovery(state)
 
 
-def _trade_slots_for_resync(state: ArrayState) -> ArrayState:
+def _free_slots_by_full_resync(state: ArrayState) -> ArrayState:
     """Free all bitmap slots for new nodes, and schedule a full resync in place of their bits."""
     return _resync_all(replace(state, slots=()))
 
 
 def _resync_all(state: ArrayState) -> ArrayState:
     """Schedule a full resync and restart all recoveries, because members may differ anywhere."""
-    resync = 0 if redundant(state) else None
+    resync = 0 if has_redundancy(state) else None
     return _require_full_recovery(
         replace(_restart_recoveries(state), sync=None, resync_sectors=resync)
     )
@@ -384,7 +392,7 @@ def _restart_recoveries(state: ArrayState) -> ArrayState:
 
 
 def _remove_running_node(
-    state: ArrayState, change: RemoveRunningNode, context: _Context
+    state: ArrayState, change: RemoveRunningNode, context: _ChangeContext
 ) -> ArrayState | str:
     return (
         _without_running_node(state, change.incarnation)
@@ -414,7 +422,7 @@ def _without_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayS
         if slot.incarnation != incarnation or slot.dirty:
             slots.append(slot)
         elif keep:
-            slots.append(_with_placeholder_owner(slot))
+            slots.append(_as_orphaned_slot(slot))
     stopped = replace(
         state, slots=tuple(slots), running=_without_incarnation(state.running, incarnation)
     )
@@ -423,14 +431,14 @@ def _without_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayS
     return _reserve_dirty_slots(stopped) if lost else stopped
 
 
-def _with_placeholder_owner(slot: BitmapSlot) -> BitmapSlot:
+def _as_orphaned_slot(slot: BitmapSlot) -> BitmapSlot:
     """Mark the slot dirty and give it a placeholder owner, so the node can get a new slot."""
     former = Incarnation(slot.incarnation.node, f"{slot.incarnation.boot_id}~{slot.index}")
     return replace(slot, incarnation=former, dirty=True)
 
 
 def _end_incarnation(
-    state: ArrayState, change: EndIncarnation, context: _Context
+    state: ArrayState, change: EndIncarnation, context: _ChangeContext
 ) -> ArrayState | str:
     if not _matches_join_epoch(state, change):
         return state
@@ -482,11 +490,15 @@ def last_copy_lost_hint(name: str) -> Hint:
 LAST_COPY_LOST_HINT = last_copy_lost_hint("ARRAY")
 
 
-def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayState | str:
+def _fail_member(
+    state: ArrayState, change: FailMember, context: _ChangeContext
+) -> ArrayState | str:
     member = state.member(change.device)
     if member is None:
         return _no_such_device(state, change.device, "set faulty")
-    if state.is_splitting and state.is_split(change.device):  # the snapshot may be incomplete
+    if state.is_splitting and state.is_snapshot_member(
+        change.device
+    ):  # the snapshot may be incomplete
         return snapshots.without_snapshot(state, by_bitmap=not change.rewritten)
     if member.state is MemberState.FAULTY:
         overrules = member.io_error and not change.io_error  # `--fail` disables automatic re-adds
@@ -522,23 +534,27 @@ def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayStat
     return without_scrub(state).with_member(failed)
 
 
-def _defer_fence(state: ArrayState, change: DeferFence, context: _Context) -> ArrayState | str:
+def _defer_fence(
+    state: ArrayState, change: DeferFence, context: _ChangeContext
+) -> ArrayState | str:
     if change.incarnation not in state.running:
         return state
     for member in (m for m in state.writable if m.device in change.devices):
         failure = FailMember(state.uuid, member.device, "", io_error=True, site_loss=True)
-        failed = _fail(state, failure, context)
+        failed = _fail_member(state, failure, context)
         if isinstance(failed, str):
             return failed
         state = failed
     return site_loss.defer_fence(state, change)
 
 
-def _split(state: ArrayState, change: SplitMember, context: _Context) -> ArrayState | str:
+def _split_member(
+    state: ArrayState, change: SplitMember, context: _ChangeContext
+) -> ArrayState | str:
     snapshot = snapshots.new_snapshot(state, change, context.others, context.force)
     if isinstance(snapshot, str):
         return snapshot
-    failed = _fail(state, FailMember(state.uuid, change.device, "split"), context)
+    failed = _fail_member(state, FailMember(state.uuid, change.device, "split"), context)
     return failed if isinstance(failed, str) else replace(failed, snapshot=snapshot)
 
 
@@ -547,7 +563,7 @@ def _reserve_dirty_slots(state: ArrayState) -> ArrayState:
     return replace(state, reserved_slots=tuple(sorted(dirty | {*state.reserved_slots})))
 
 
-def _remove(state: ArrayState, change: RemoveMember, context: _Context) -> ArrayState | str:
+def _remove(state: ArrayState, change: RemoveMember, context: _ChangeContext) -> ArrayState | str:
     member = state.member(change.device)
     if member is None:
         return _no_such_device(state, change.device, "remove")
@@ -558,7 +574,7 @@ def _remove(state: ArrayState, change: RemoveMember, context: _Context) -> Array
                 f"(it is {member.state.label}); ",
                 run_first(state.name, "--fail", change.device),
             )
-        failed = _fail(state, FailMember(state.uuid, change.device, "removed"), context)
+        failed = _fail_member(state, FailMember(state.uuid, change.device, "removed"), context)
         if isinstance(failed, str):
             return failed
         state, member = failed, replace(member, bitmap_covered=False)
@@ -567,7 +583,7 @@ def _remove(state: ArrayState, change: RemoveMember, context: _Context) -> Array
     return replace(state, members=left, removed=removed[-state.raid_disks :])
 
 
-def _add(state: ArrayState, change: AddMember, context: _Context) -> ArrayState | str:
+def _add(state: ArrayState, change: AddMember, context: _ChangeContext) -> ArrayState | str:
     new = change.member
     present = state.member(new.device)
     if present is not None:
@@ -582,8 +598,8 @@ def _add(state: ArrayState, change: AddMember, context: _Context) -> ArrayState 
         )
     if problem := device_problem(new, state.used_sectors, context.others):
         return prefixed(f"{state.name}: cannot add the device", problem)
-    number = _free_device_number(state)
-    spare = member_of(new, number, -1, MemberState.SPARE)
+    number = _unused_device_number(state)
+    spare = to_member(new, number, -1, MemberState.SPARE)
     return replace(
         state,
         members=(*state.members, spare),
@@ -592,7 +608,7 @@ def _add(state: ArrayState, change: AddMember, context: _Context) -> ArrayState 
     )
 
 
-def _free_device_number(state: ArrayState) -> int:
+def _unused_device_number(state: ArrayState) -> int:
     """Return a device number that was never used, or the lowest free number once those run out."""
     if state.next_dev_number < DEVICE_NUMBERS_MAX:
         return state.next_dev_number
@@ -600,7 +616,7 @@ def _free_device_number(state: ArrayState) -> int:
     return next(number for number in range(DEVICE_NUMBERS_MAX) if number not in used)
 
 
-def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayState | str:
+def _re_add(state: ArrayState, change: ReAddMember, context: _ChangeContext) -> ArrayState | str:
     former = state.removed_member(change.device)
     member = state.member(change.device) or former
     refused = f"{state.name}: --re-add of {change.path or change.device} is not possible"
@@ -612,13 +628,13 @@ def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayS
         return Reason(Code.LIMIT, cause, run_first(state.name, "--remove", DEVICE))
     if member.state is not MemberState.FAULTY:
         return f"{refused}: it is already {member.state.label}"
-    if change.automatic and not _failed_by_error(state, change.device):
+    if change.automatic and not _is_failed_by_io_error(state, change.device):
         return Reason(Code.CONFLICT, f"{refused} automatically: an administrator took it out")
     if _in_bitmap_resync(state):
-        return Reason(Code.BUSY, f"{refused} now: {_BITMAP_RESYNC_RUNNING}")
-    if state.snapshot is not None and state.is_split(change.device):
-        return _with_recovering(replace(state, snapshot=None), member, state.snapshot.role)
-    role = re_add.role_for(state, member, refused)
+        return Reason(Code.BUSY, f"{refused} now: {_BITMAP_RESYNC_REFUSAL}")
+    if state.snapshot is not None and state.is_snapshot_member(change.device):
+        return _start_recovery(replace(state, snapshot=None), member, state.snapshot.role)
+    role = re_add.role_for_re_add(state, member, refused)
     if isinstance(role, str):
         return role
     if former is not None:
@@ -629,15 +645,15 @@ def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayS
         member = replace(member, write_mostly=change.write_mostly)
     if context.level >= re_add.SITES_FEATURE_LEVEL:
         member = replace(member, version_at_re_add=context.on_members)
-    return _with_recovering(state, member, role)
+    return _start_recovery(state, member, role)
 
 
-def _failed_by_error(state: ArrayState, device: DeviceId) -> bool:
+def _is_failed_by_io_error(state: ArrayState, device: DeviceId) -> bool:
     member = state.member(device)
     return member is not None and member.io_error
 
 
-def _replace(state: ArrayState, change: ReplaceMember, context: _Context) -> ArrayState | str:
+def _replace(state: ArrayState, change: ReplaceMember, context: _ChangeContext) -> ArrayState | str:
     new = replacement_for(state, change)
     if isinstance(new, str):
         return new
@@ -649,15 +665,15 @@ def _replace(state: ArrayState, change: ReplaceMember, context: _Context) -> Arr
         return Reason(Code.NEEDS_FORCE, f"{state.name}: {why}", "use --force to replace it anyway")
     if _in_bitmap_resync(state):
         return Reason(
-            Code.BUSY, f"{state.name}: cannot replace {change.device} now: {_BITMAP_RESYNC_RUNNING}"
+            Code.BUSY, f"{state.name}: cannot replace {change.device} now: {_BITMAP_RESYNC_REFUSAL}"
         )
-    return state if new in state.members else _with_recovering(state, new, new.role)
+    return state if new in state.members else _start_recovery(state, new, new.role)
 
 
-def _with_recovering(state: ArrayState, member: Member, role: int) -> ArrayState:
+def _start_recovery(state: ArrayState, member: Member, role: int) -> ArrayState:
     """Start the member's recovery in `role`, and end any sync that began without the member."""
     joined = replace(member, role=role, state=MemberState.RECOVERING, io_error=False)
-    return re_add.on_return(replace(state, sync=None), joined)
+    return re_add.begin_member_recovery(replace(state, sync=None), joined)
 
 
 def _in_bitmap_resync(state: ArrayState) -> bool:
@@ -678,26 +694,26 @@ def _no_such_device(state: ArrayState, device: DeviceId, verb: str) -> str:
 # --- automatic consequences of every change ------------------------------------------------------
 
 
-def _normalize(state: ArrayState, level: int) -> ArrayState:
-    state = restrict_to_owners(state)
+def _apply_consequences(state: ArrayState, level: int) -> ArrayState:
+    state = keep_started_only_on_owners(state)
     if not state.running:
         state = trust_bitmap(complete_resize(state))  # no node can still use the old size or bitmap
-    state = bad_sectors.within_array(state, level)
+    state = bad_sectors.clip_to_array(state, level)
     state = end_obsolete_sync(_free_unneeded_slots(_expire_bitmap_re_adds(_activate_spares(state))))
-    return crash_repair.settle_repair(re_add.clear_re_add_fields(state))
+    return crash_repair.clear_finished_repair(re_add.clear_re_add_fields(state))
 
 
 def _activate_spares(state: ArrayState) -> ArrayState:
     """Give vacant roles to spares, in order, unless that leaves a data centre without a copy."""
     if state.released or state.sync_blocked or _in_bitmap_resync(state):
         return state
-    for role in bad_sectors.roles_for_spares(state, snapshots.free_roles(state)):
+    for role in bad_sectors.roles_for_spares(state, snapshots.assignable_roles(state)):
         spares = (m for m in state.members if m.state is MemberState.SPARE)
         fitting = (
             m for m in spares if not site_placement.site_conflict(state, replace(m, role=role))
         )
         if spare := min(fitting, key=lambda m: m.number, default=None):
-            state = _with_recovering(state, spare, role)
+            state = _start_recovery(state, spare, role)
     return state
 
 
@@ -724,21 +740,21 @@ def _free_unneeded_slots(state: ArrayState) -> ArrayState:
     return state if needed or not state.reserved_slots else replace(state, reserved_slots=())
 
 
-_HANDLERS: dict[type, Callable[[ArrayState, Any, _Context], ArrayState | str]] = {
+_HANDLERS: dict[type, Callable[[ArrayState, Any, _ChangeContext], ArrayState | str]] = {
     StartArray: _start,
     StopArray: _stop,
     SetExclusive: _set_exclusive,
     SetReadonly: _set_readonly,
     SetPaused: _set_paused,
     ReleaseArray: lambda state, _, context: release_array(state, context.force),
-    FailMember: _fail,
+    FailMember: _fail_member,
     RemoveMember: _remove,
     AddMember: _add,
     ReAddMember: _re_add,
     ReplaceMember: _replace,
-    SplitMember: _split,
+    SplitMember: _split_member,
     CompleteSplit: lambda state, change, _: snapshots.complete_split(state, change),
-    SetSnapshotReader: lambda state, change, _: snapshots.set_reader(state, change),
+    SetSnapshotReader: lambda state, change, _: snapshots.set_snapshot_reader(state, change),
     ForgetSnapshot: lambda state, *_: snapshots.without_snapshot(state),
     AddRunningNode: lambda state, change, _: _with_running_nodes(state, (change.incarnation,)),
     RemoveRunningNode: _remove_running_node,

@@ -24,7 +24,7 @@ CHUNK_MAX_SECTORS = 1 << 22
 def set_bitmap(state: ArrayState, change: SetBitmap) -> ArrayState | str:
     if change.chunk_sectors not in (0, state.bitmap_chunk_sectors):
         state = replace(state, bitmap_chunk_sectors=change.chunk_sectors)
-        if problem := _in_use(state, change) or _chunk_problem(state):
+        if problem := _why_chunk_cannot_change(state, change) or _chunk_problem(state):
             return problem
     if change.on == state.writes_bitmap:
         return state
@@ -34,7 +34,7 @@ def set_bitmap(state: ArrayState, change: SetBitmap) -> ArrayState | str:
     return replace(state, bitmap=BitmapMode.PENDING if change.on else BitmapMode.NONE)
 
 
-def _in_use(state: ArrayState, change: SetBitmap) -> str:
+def _why_chunk_cannot_change(state: ArrayState, change: SetBitmap) -> str:
     if change.on and not state.writes_bitmap:
         return ""
     cause = f"the bitmap chunk of {state.name} can change only as its bitmap is added"

@@ -8,8 +8,8 @@ from mdcluster.core.model.changes import CreateArray, NewMember
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ARRAYS_MAX, MEMBERS_MAX, DeviceId
 from mdcluster.core.model.reasons import Code, Reason, prefixed
-from mdcluster.core.rules.geometry import bitmap_pages_needed, mirror_sets, redundant
-from mdcluster.core.rules.hints import destroy_hint, end_snapshot_hint, free_member_hint
+from mdcluster.core.rules.geometry import bitmap_pages_needed, has_redundancy, mirror_sets
+from mdcluster.core.rules.hints import destroy_hint, end_snapshot_hint, remove_member_hint
 from mdcluster.core.rules.site_loss import unfenced_problem
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
 from mdcluster.core.rules.sync.bad_sectors import retry_unreadable
@@ -18,7 +18,7 @@ from mdcluster.core.rules.sync.bad_sectors import retry_unreadable
 def create(change: CreateArray) -> ArrayState:
     """Return the initial state of an array. The change must have passed `creation_problem`."""
     members = tuple(
-        member_of(
+        to_member(
             new, number, new.role, MemberState.IN_SYNC if new.role >= 0 else MemberState.SPARE
         )
         for number, new in enumerate(change.members)
@@ -50,12 +50,12 @@ def create(change: CreateArray) -> ArrayState:
         unreadable=change.unreadable,
     )
     state = retry_unreadable(replace(state, slot_pages=bitmap_pages_needed(state)))
-    if change.assume_clean or not redundant(state):
+    if change.assume_clean or not has_redundancy(state):
         return state
     return replace(state, resync_sectors=0)
 
 
-def member_of(new: NewMember, number: int, role: int, state: MemberState) -> Member:
+def to_member(new: NewMember, number: int, role: int, state: MemberState) -> Member:
     return Member(
         device=new.device,
         number=number,
@@ -69,10 +69,12 @@ def member_of(new: NewMember, number: int, role: int, state: MemberState) -> Mem
 
 
 def creation_problem(change: CreateArray, others: Iterable[ArrayState], force: bool) -> str:
-    return next(_problems(change, tuple(others), force), "")
+    return next(_creation_problems(change, tuple(others), force), "")
 
 
-def _problems(change: CreateArray, others: tuple[ArrayState, ...], force: bool) -> Iterator[str]:
+def _creation_problems(
+    change: CreateArray, others: tuple[ArrayState, ...], force: bool
+) -> Iterator[str]:
     name = f"cannot create {change.name!r}"
     problem = name_problem(change.name) or name_problem(change.set_name or change.name)
     if problem := problem or _geometry_problem(change, force):
@@ -160,15 +162,15 @@ def _member_problems(change: CreateArray, others: tuple[ArrayState, ...]) -> Ite
             )
 
 
-def erase_problem(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> str:
+def why_not_erase(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> str:
     """Return why the device must not be erased, or ''. Faulty members and spares are protected."""
     for state in arrays:
-        if state.snapshot is not None and state.is_split(device):
+        if state.snapshot is not None and state.is_snapshot_member(device):
             cause = f"{path} holds snapshot {state.snapshot.name} of array {state.name}"
             return Reason(Code.CONFLICT, cause, end_snapshot_hint(state.snapshot))
         if (member := state.member(device)) is not None:
             cause = f"{path} is a member of array {state.name} ({member.state.label})"
-            return Reason(Code.CONFLICT, cause, free_member_hint(state, member))
+            return Reason(Code.CONFLICT, cause, remove_member_hint(state, member))
         if why := unfenced_problem(state, device):
             return Reason(Code.BUSY, f"{path} was a member of array {state.name}: {why}")
     return ""

@@ -17,7 +17,7 @@ from mdcluster.core.model.changes import Change, ForgetArray, ReleaseArray, SetS
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules.geometry import array_size_sectors, mirror_sets
-from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_in
+from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
 
 
 def is_dispensable(state: ArrayState, device: DeviceId, damaged: Container[DeviceId]) -> bool:
@@ -30,13 +30,13 @@ def is_dispensable(state: ArrayState, device: DeviceId, damaged: Container[Devic
 
 def sectors_to_salvage(state: ArrayState, member: Member) -> Ranges:
     """Return the sectors where a recovery would write poison over what may be the only copy."""
-    return unreadable_in(state) if member.state is MemberState.RECOVERING else ()
+    return unreadable_ranges(state) if member.state is MemberState.RECOVERING else ()
 
 
 def loss_warning(state: ArrayState, change: Change) -> str:
     if isinstance(change, ForgetArray) and not change.lost:
         return f"array {state.name} no longer exists: this was the last current copy of its data"
-    if isinstance(change, ReleaseArray) and (lost := unreadable_in(state)):
+    if isinstance(change, ReleaseArray) and (lost := unreadable_ranges(state)):
         return f"plain md returns wrong data for the unreadable sectors {format_ranges(lost)}"
     if isinstance(change, SetSize) and 0 < change.size_sectors < state.size_sectors:
         end_sectors = array_size_sectors(replace(state, size_sectors=change.size_sectors))

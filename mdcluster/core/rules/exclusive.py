@@ -55,7 +55,7 @@ def nodes_to_stop(state: object, change: Change) -> tuple[Incarnation, ...]:
     return tuple(incarnation for incarnation in state.running if incarnation.node != change.node)
 
 
-def restrict_to_owners(state: ArrayState) -> ArrayState:
+def keep_started_only_on_owners(state: ArrayState) -> ArrayState:
     """Keep a single-node array started only where it runs, so that no other node starts it."""
     if not state.exclusive:
         marked = state.sync_only or state.kept_stopped

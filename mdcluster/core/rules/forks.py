@@ -25,12 +25,12 @@ def is_forked(other: Entry, current: Entry) -> bool:
         return False
     if (theirs.uuid, theirs.created_s) != (ours.uuid, ours.created_s):
         return False
-    if not _diverged(other, current):
+    if not _has_dropped_member_of(other, current):
         return False
-    return other.version <= current.version or _diverged(current, other)
+    return other.version <= current.version or _has_dropped_member_of(current, other)
 
 
-def _diverged(one: Entry, other: Entry) -> bool:
+def _has_dropped_member_of(one: Entry, other: Entry) -> bool:
     """Return whether `one` has dropped a member, while `other` still lists it as in sync."""
     assert isinstance(one.state, ArrayState) and isinstance(other.state, ArrayState)
     for member in other.state.in_sync:
@@ -67,7 +67,7 @@ def _member_or_removed(state: ArrayState, member: Member) -> Member | None:
     return state.member(member.device) or state.removed_member(member.device)
 
 
-def fork_half(state: ArrayState, members: Iterable[Member]) -> ArrayState:
+def state_of_half(state: ArrayState, members: Iterable[Member]) -> ArrayState:
     """Return one side of a split brain: a stopped array of only `members`, with no bitmap slots."""
     may_differ = bool(state.slots) or state.resync_sectors is not None
     return replace(
@@ -94,7 +94,7 @@ def resolves_fork(change: AdoptArray) -> bool:
     return not change.state.active
 
 
-def switch_half(
+def keep_other_half(
     state: ArrayState, change: AdoptArray, others: Iterable[ArrayState]
 ) -> ArrayState | str:
     """Resolve a split brain by replacing the array with the half in `change`, or refuse."""
@@ -105,7 +105,7 @@ def switch_half(
     if state.snapshot is not None:
         return snapshot_conflict(state.snapshot)
     fits = half.uuid == state.uuid and len(change.paths) == len(half.members)
-    if state.released or not fits or validate(half) or half != fork_half(half, half.in_sync):
+    if state.released or not fits or validate(half) or half != state_of_half(half, half.in_sync):
         return Reason(Code.INVALID, f"{refused}: the request does not describe one")
     if all(half.member(member.device) for member in state.in_sync):
         return Reason(Code.CONFLICT, f"{refused}: the array already consists of those members")

@@ -14,7 +14,7 @@ from mdcluster.core.model.ids import DeviceId
 NEAR_LAYOUT_BASE = 0x100
 """Base of the near layouts. md encodes a raid10 layout as `near | far << 8 | offset << 16`."""
 
-SLOT_PAGE_BITS = 8 * 4096
+BITS_PER_BITMAP_PAGE = 8 * 4096
 """Bits in a 4 KiB page. Bitmap slots consist of whole pages (`metadata.bitmap.slot_bytes`)."""
 SLOT_HEADER_BITS = 8 * 256
 """The bits at the start of each bitmap slot that md takes for a header since Linux 6.18."""
@@ -39,7 +39,7 @@ def visible_array_sectors(state: ArrayState) -> int:
 
 def bitmap_pages_needed(state: ArrayState) -> int:
     bits = SLOT_HEADER_BITS - (-array_size_sectors(state) // state.bitmap_chunk_sectors)
-    return -(-bits // SLOT_PAGE_BITS)
+    return -(-bits // BITS_PER_BITMAP_PAGE)
 
 
 def size_limit_sectors(state: ArrayState, *, header_bits: int = 0) -> int:
@@ -47,7 +47,7 @@ def size_limit_sectors(state: ArrayState, *, header_bits: int = 0) -> int:
 
     The slots are adjacent on disk, so they cannot grow. `header_bits` of each slot are left unused.
     """
-    bits = state.slot_pages * SLOT_PAGE_BITS - header_bits
+    bits = state.slot_pages * BITS_PER_BITMAP_PAGE - header_bits
     array_limit = bits * state.bitmap_chunk_sectors
     if state.level == 1:
         return array_limit
@@ -130,7 +130,7 @@ def survives_without(state: ArrayState, *devices: DeviceId) -> bool:
     return all(left & roles for roles in mirror_sets(state.level, state.layout, state.raid_disks))
 
 
-def redundant(state: ArrayState) -> bool:
+def has_redundancy(state: ArrayState) -> bool:
     """Return whether any data has two in-sync copies, so that copies can differ at all."""
     in_sync_roles = frozenset(m.role for m in state.in_sync)
     return any(
@@ -175,7 +175,7 @@ def bitmap_chunk_start(state: ArrayState, position_sectors: int) -> int:
     return copies * (first // chunk) // disks * chunk
 
 
-def bitmap_chunk_stride(state: ArrayState) -> int:
+def bitmap_chunk_period_sectors(state: ArrayState) -> int:
     """Return the distance between consecutive sync positions that lie on a bitmap chunk border."""
     if state.level == 1:
         return state.bitmap_chunk_sectors
@@ -204,11 +204,11 @@ def bitmap_resync_end(state: ArrayState) -> int:
 
     With one in-sync copy, this is the recovery's position, as the recovery copies the rest anyway.
     """
-    if redundant(state):
+    if has_redundancy(state):
         return sync_end_sectors(state)
     return max((m.recovery_sectors for m in state.members), default=0)
 
 
 def may_scrub(state: ArrayState) -> bool:
     due = state.sync_blocked or needs_sync(state) is not None
-    return bool(state.running) and redundant(state) and not due
+    return bool(state.running) and has_redundancy(state) and not due

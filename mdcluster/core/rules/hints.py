@@ -50,7 +50,7 @@ def forget_command(name: str) -> Cure:
     return mdcadm(*stop_arguments(name), risky=True).then("--forget", name)
 
 
-def free_member_hint(state: ArrayState, member: Member) -> Hint:
+def remove_member_hint(state: ArrayState, member: Member) -> Hint:
     if not (state.active or state.running):
         return destroy_hint(state.name)
     if survives_without(state, member.device):

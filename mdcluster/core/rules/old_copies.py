@@ -9,10 +9,12 @@ from dataclasses import replace
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId
 
-AcceptedCopies = tuple[tuple[DeviceId, CommitVersion], ...]
+AcceptedOldCopies = tuple[tuple[DeviceId, CommitVersion], ...]
 
 
-def min_version(state: ArrayState, member: Member, on_members: CommitVersion) -> CommitVersion:
+def min_current_version(
+    state: ArrayState, member: Member, on_members: CommitVersion
+) -> CommitVersion:
     """Return the lowest commit version that the member can have without being outdated.
 
     A member that has just begun to recover may still have the superblock from before its failure.
@@ -24,7 +26,7 @@ def min_version(state: ArrayState, member: Member, on_members: CommitVersion) ->
 
 
 def accept_old_copies(
-    state: ArrayState, accepted: AcceptedCopies, version: CommitVersion
+    state: ArrayState, accepted: AcceptedOldCopies, version: CommitVersion
 ) -> ArrayState:
     return replace(state, old_copies=accepted, forced_at=version)
 

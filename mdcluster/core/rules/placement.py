@@ -34,7 +34,7 @@ def mark_stopped_on(state: ArrayState, node: NodeId | None) -> ArrayState:
     return replace(state, stopped_on=(*state.stopped_on, node))
 
 
-def is_last_node(state: ArrayState, node: NodeId, data_nodes: Iterable[NodeId]) -> bool:
+def is_only_node_started(state: ArrayState, node: NodeId, data_nodes: Iterable[NodeId]) -> bool:
     """Return whether no other node runs the array, or would run it after booting."""
     others = {*data_nodes, *(incarnation.node for incarnation in state.running)} - {node}
     return not any(map(state.is_started_on, others))

@@ -13,7 +13,7 @@ from mdcluster.core.model import changes
 
 class Policy(Flag):
     NONE = 0
-    COMMIT_NOOP = auto()
+    COMMIT_EVEN_IF_NOOP = auto()
     """Even a no-op is committed, so that a late retry cannot undo a later command."""
     SAFE_TO_REPEAT = auto()
     """The change is safe to repeat, so its ID takes no room in `Entry.recent_proposals`."""
@@ -33,36 +33,39 @@ class Policy(Flag):
     """The change leads to a sync, so it is refused while the array is paused or read-only."""
     ALLOWED_IF_RELEASED = auto()
     """The change is accepted even while the array is being converted to plain md."""
-    NEEDS_NO_SYNC = auto()
+    REFUSED_DURING_SYNC = auto()
     """The change interrupts an automatic repair, and is refused during any other sync."""
 
 
 def _pause_policy(change: changes.SetPaused) -> Policy:
     on = Policy.STOPS_SYNC if change.on else Policy.NONE
-    return on | Policy.COMMIT_NOOP | Policy.SAVES_CHECKPOINT
+    return on | Policy.COMMIT_EVEN_IF_NOOP | Policy.SAVES_CHECKPOINT
 
 
 def _readonly_policy(change: changes.SetReadonly) -> Policy:
     on = Policy.STOPS_SYNC | Policy.WAITS_FOR_GROW if change.on else Policy.NONE
-    return on | Policy.COMMIT_NOOP | Policy.SAVES_CHECKPOINT
+    return on | Policy.COMMIT_EVEN_IF_NOOP | Policy.SAVES_CHECKPOINT
 
 
 def _fail_policy(change: changes.FailMember) -> Policy:
-    origin = Policy.COMMIT_NOOP if change.seen_by is None else Policy.PROBE_FIRST
+    origin = Policy.COMMIT_EVEN_IF_NOOP if change.seen_by is None else Policy.PROBE_FIRST
     return origin | Policy.ALLOWED_IF_RELEASED
 
 
-_RESHAPE: Final = (
-    Policy.COMMIT_NOOP | Policy.WAITS_FOR_APPLY | Policy.CAUSES_SYNC | Policy.NEEDS_NO_SYNC
+_RESHAPE_POLICY: Final = (
+    Policy.COMMIT_EVEN_IF_NOOP
+    | Policy.WAITS_FOR_APPLY
+    | Policy.CAUSES_SYNC
+    | Policy.REFUSED_DURING_SYNC
 )
 
 POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.CreateArray: Policy.NONE,
     changes.AdoptArray: Policy.WAITS_FOR_APPLY,
     changes.ReleaseArray: Policy.ALLOWED_IF_RELEASED,
-    changes.StartArray: Policy.COMMIT_NOOP,
-    changes.StopArray: Policy.COMMIT_NOOP | Policy.SAVES_CHECKPOINT,
-    changes.SetExclusive: Policy.COMMIT_NOOP | Policy.SAVES_CHECKPOINT,
+    changes.StartArray: Policy.COMMIT_EVEN_IF_NOOP,
+    changes.StopArray: Policy.COMMIT_EVEN_IF_NOOP | Policy.SAVES_CHECKPOINT,
+    changes.SetExclusive: Policy.COMMIT_EVEN_IF_NOOP | Policy.SAVES_CHECKPOINT,
     changes.SetReadonly: _readonly_policy,
     changes.SetPaused: _pause_policy,
     changes.FailMember: _fail_policy,
@@ -73,19 +76,21 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.AddRunningNode: Policy.NONE,
     changes.RemoveRunningNode: Policy.ALLOWED_IF_RELEASED,
     changes.EndIncarnation: Policy.ALLOWED_IF_RELEASED | Policy.SAVES_CHECKPOINT,
-    changes.BeginSync: Policy.CAUSES_SYNC | Policy.WAITS_FOR_GROW | Policy.NEEDS_NO_SYNC,
+    changes.BeginSync: Policy.CAUSES_SYNC | Policy.WAITS_FOR_GROW | Policy.REFUSED_DURING_SYNC,
     changes.Checkpoint: Policy.SAFE_TO_REPEAT,
     changes.EndSync: Policy.NONE,
-    changes.CancelScrub: Policy.COMMIT_NOOP,
-    changes.BumpEventCount: Policy.COMMIT_NOOP | Policy.SAFE_TO_REPEAT,
-    changes.SetRaidDisks: _RESHAPE,
-    changes.SetSize: _RESHAPE | Policy.WAITS_FOR_GROW,
+    changes.CancelScrub: Policy.COMMIT_EVEN_IF_NOOP,
+    changes.BumpEventCount: Policy.COMMIT_EVEN_IF_NOOP | Policy.SAFE_TO_REPEAT,
+    changes.SetRaidDisks: _RESHAPE_POLICY,
+    changes.SetSize: _RESHAPE_POLICY | Policy.WAITS_FOR_GROW,
     changes.CompleteResize: Policy.WAITS_FOR_APPLY,
-    changes.SetBitmap: _RESHAPE | Policy.WAITS_FOR_GROW,
+    changes.SetBitmap: _RESHAPE_POLICY | Policy.WAITS_FOR_GROW,
     changes.TrustBitmap: Policy.WAITS_FOR_APPLY,
-    changes.SplitMember: Policy.WAITS_FOR_APPLY | Policy.WAITS_FOR_GROW | Policy.NEEDS_NO_SYNC,
+    changes.SplitMember: Policy.WAITS_FOR_APPLY
+    | Policy.WAITS_FOR_GROW
+    | Policy.REFUSED_DURING_SYNC,
     changes.CompleteSplit: Policy.WAITS_FOR_APPLY,
-    changes.SetSnapshotReader: Policy.COMMIT_NOOP,
+    changes.SetSnapshotReader: Policy.COMMIT_EVEN_IF_NOOP,
     changes.ForgetSnapshot: Policy.NONE,
     changes.CancelRepair: Policy.SAFE_TO_REPEAT,
     changes.RaiseBlockSize: Policy.NONE,
@@ -93,14 +98,14 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.CompleteFence: Policy.SAFE_TO_REPEAT | Policy.ALLOWED_IF_RELEASED,
     changes.CompactRoles: Policy.SAFE_TO_REPEAT | Policy.WAITS_FOR_APPLY | Policy.CAUSES_SYNC,
     changes.SetSites: Policy.SAFE_TO_REPEAT,
-    changes.RestoreSuperblocks: Policy.COMMIT_NOOP,
+    changes.RestoreSuperblocks: Policy.COMMIT_EVEN_IF_NOOP,
     changes.NoteBadSectors: Policy.SAFE_TO_REPEAT,
     changes.BindVoter: Policy.CHANGES_VOTERS,
     changes.AddVoter: Policy.CHANGES_VOTERS,
     changes.RemoveVoter: Policy.CHANGES_VOTERS,
     changes.SetWitness: Policy.CHANGES_VOTERS | Policy.SAFE_TO_REPEAT,
     changes.ForgetArray: Policy.NONE,
-    changes.EraseDevice: Policy.COMMIT_NOOP,
+    changes.EraseDevice: Policy.COMMIT_EVEN_IF_NOOP,
     changes.Reconfigure: Policy.SAFE_TO_REPEAT,
     changes.ForgetWriter: Policy.SAFE_TO_REPEAT,
     changes.SetRestart: Policy.SAFE_TO_REPEAT,

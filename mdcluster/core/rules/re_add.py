@@ -20,7 +20,7 @@ from mdcluster.core.model.ids import CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.geometry import needs_sync, ordered_mirror_sets, vacant_roles
 from mdcluster.core.rules.site_loss import unfenced_problem
-from mdcluster.core.rules.snapshots import free_roles
+from mdcluster.core.rules.snapshots import assignable_roles
 from mdcluster.core.rules.sync import bad_sectors
 
 SITES_FEATURE_LEVEL = 5
@@ -79,8 +79,8 @@ def full_recovery_refusal(state: ArrayState, device: DeviceId, cause: str) -> Re
     return Reason(Code.CONFLICT, cause, Hint("for a full recovery, run ", cure))
 
 
-def role_for(state: ArrayState, member: Member, refused: str) -> int | str:
-    vacant = free_roles(state)
+def role_for_re_add(state: ArrayState, member: Member, refused: str) -> int | str:
+    vacant = assignable_roles(state)
     if not vacant:
         return full_recovery_refusal(state, member.device, f"{refused}: its role was taken over")
     if not state.writes_bitmap:
@@ -98,14 +98,14 @@ def role_for(state: ArrayState, member: Member, refused: str) -> int | str:
     return next(later_roles, vacant[0])
 
 
-def on_return(state: ArrayState, member: Member) -> ArrayState:
+def begin_member_recovery(state: ArrayState, member: Member) -> ArrayState:
     """Start a member's recovery, and decide between the bitmaps and a full recovery."""
     from_start = member.full_recovery and not member.resume_sectors
     if from_start or (member.unverified and not _has_earlier_copy(state, member.role)):
         member = replace(member, bitmap_covered=False)
     elif member.unverified:
         state = replace(state, repair_sectors=0)
-    return bad_sectors.on_return(state, replace(member, last_role=-1))
+    return bad_sectors.schedule_repair_after_re_add(state, replace(member, last_role=-1))
 
 
 def _has_earlier_copy(state: ArrayState, role: int) -> bool:

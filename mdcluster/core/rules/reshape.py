@@ -39,12 +39,12 @@ def set_raid_disks(state: ArrayState, change: SetRaidDisks, force: bool) -> Arra
 
 
 def compact_roles(state: ArrayState) -> ArrayState:
-    ranks = {m.device: rank for rank, m in enumerate(_in_use(state))}
+    ranks = {m.device: rank for rank, m in enumerate(_members_with_role(state))}
     members = tuple(replace(m, role=ranks.get(m.device, -1)) for m in state.members)
     return replace(state, members=members)
 
 
-def _in_use(state: ArrayState) -> list[Member]:
+def _members_with_role(state: ArrayState) -> list[Member]:
     return sorted((m for m in state.members if m.role >= 0), key=lambda m: m.role)
 
 
@@ -64,7 +64,7 @@ def _raid_disks_problem(state: ArrayState, wanted: int, force: bool) -> str:
     faulty = [m.device for m in state.members if m.state is MemberState.FAULTY]
     if faulty:
         return Hint(f"{', '.join(faulty)} is faulty; ", run_first(state.name, "--remove", "failed"))
-    surplus = len(_in_use(state)) - wanted
+    surplus = len(_members_with_role(state)) - wanted
     if surplus > 0:
         cure = mdcadm(state.name, "--fail", DEVICE, "--remove", DEVICE)
         cause = f"{wanted + surplus} members are in use"

@@ -44,7 +44,7 @@ def new_snapshot(
     member, context = state.member(change.device), f"cannot split {state.name}"
     if problem := name_problem(change.name):
         return prefixed(context, Reason(Code.INVALID, problem))
-    if problem := _array_problem(state) or name_conflict(change.name, (state, *others)):
+    if problem := _why_not_split(state) or name_conflict(change.name, (state, *others)):
         return prefixed(context, problem)
     if member is None or member.state is not MemberState.IN_SYNC:
         return f"{context}: {change.device} is not an active member; name one that is in sync"
@@ -55,7 +55,7 @@ def new_snapshot(
     return Snapshot(change.snapshot, change.name, member.device, member.role, change.now_s)
 
 
-def _array_problem(state: ArrayState) -> str:
+def _why_not_split(state: ArrayState) -> str:
     if state.level != 1:
         return Reason(Code.INVALID, "only a member of a raid1 holds a complete copy")
     if state.snapshot is not None:
@@ -83,7 +83,9 @@ def snapshot_conflict(snapshot: Snapshot) -> Reason:
 def snapshot_refusal(state: ArrayState, change: ArrayChange, force: bool) -> str:
     if isinstance(change, ReAddMember | ForgetSnapshot) and change.snapshot is not None:
         return _snapshot_end_problem(state, change.snapshot, force)
-    takes = isinstance(change, ReAddMember | RemoveMember) and state.is_split(change.device)
+    takes = isinstance(change, ReAddMember | RemoveMember) and state.is_snapshot_member(
+        change.device
+    )
     reshapes = isinstance(change, ReleaseArray | SetSize | SetRaidDisks | SetBitmap)
     if state.snapshot is not None and (takes or reshapes):
         return prefixed(state.name, snapshot_conflict(state.snapshot))
@@ -100,7 +102,7 @@ def _snapshot_end_problem(state: ArrayState, uuid: ArrayId, force: bool) -> str:
     return ""
 
 
-def free_roles(state: ArrayState) -> tuple[int, ...]:
+def assignable_roles(state: ArrayState) -> tuple[int, ...]:
     """Return the vacant roles except a snapshot's. If that were filled, md would clear bits."""
     reserved = state.snapshot.role if state.snapshot else None
     return tuple(role for role in vacant_roles(state) if role != reserved)
@@ -113,7 +115,7 @@ def complete_split(state: ArrayState, change: CompleteSplit) -> ArrayState:
     return replace(state, snapshot=replace(snapshot, ready=True, pause_ms=change.pause_ms))
 
 
-def set_reader(state: ArrayState, change: SetSnapshotReader) -> ArrayState | str:
+def set_snapshot_reader(state: ArrayState, change: SetSnapshotReader) -> ArrayState | str:
     snapshot = state.snapshot
     if snapshot is None or snapshot.uuid != change.snapshot:
         return _NO_SUCH_SNAPSHOT if change.on else state

@@ -31,7 +31,7 @@ NAME_MAX = 32
 """Size of `set_name` in a v1.2 superblock, in bytes."""
 
 SECTORS_MAX = 1 << 55
-MISMATCHED_MAX = SECTORS_MAX * MEMBERS_MAX
+MISMATCHED_SECTORS_MAX = SECTORS_MAX * MEMBERS_MAX
 _NAME_PUNCTUATION = frozenset("._-+:")
 
 _T = TypeVar("_T")
@@ -58,7 +58,7 @@ def level_problem(level: int, layout: int, chunk_sectors: int, raid_disks: int) 
         return "raid1 has neither layout nor chunk size" if layout or chunk_sectors else ""
     if layout - NEAR_LAYOUT_BASE not in range(2, raid_disks + 1):
         return _layout_problem(layout, raid_disks)
-    if not _power_of_two(chunk_sectors, CHUNK_MIN_SECTORS):
+    if not _is_power_of_two(chunk_sectors, CHUNK_MIN_SECTORS):
         return f"chunk size {chunk_sectors // 2}K: raid10 takes a power of two of 4K or more"
     return ""
 
@@ -72,12 +72,12 @@ def _layout_problem(layout: int, raid_disks: int) -> str:
     return f"raid10 layout near={layout & 0xFF}: {raid_disks} devices take 2 to {raid_disks} copies"
 
 
-def _power_of_two(value: int, least: int) -> bool:
+def _is_power_of_two(value: int, least: int) -> bool:
     return value >= least and value & (value - 1) == 0
 
 
 def bitmap_problem(bitmap_chunk_sectors: int) -> str:
-    if _power_of_two(bitmap_chunk_sectors, CHUNK_MIN_SECTORS):
+    if _is_power_of_two(bitmap_chunk_sectors, CHUNK_MIN_SECTORS):
         return ""
     return f"bitmap chunk of {bitmap_chunk_sectors} sectors: must be a power of two of 4K or more"
 
@@ -91,7 +91,7 @@ def validate(state: ArrayState) -> list[str]:
     found = [problem for problem in problems if problem]
     if found:
         return found  # the remaining checks need a valid geometry
-    return [*_size_problems(state), *_member_problems(state), *_run_problems(state)]
+    return [*_size_problems(state), *_member_problems(state), *_running_node_problems(state)]
 
 
 def _size_problems(state: ArrayState) -> Iterator[str]:
@@ -105,13 +105,15 @@ def _size_problems(state: ArrayState) -> Iterator[str]:
         yield f"resync position {state.resync_sectors} lies outside of the array"
     if state.repair_sectors is not None and not 0 <= state.repair_sectors < sync_end_sectors(state):
         yield f"repair position {state.repair_sectors} lies outside of the array"
-    if len(state.suspect_ranges) > bad_sectors.SUSPECT_RANGES_MAX or bad_sectors.overflow_problem(
+    if len(
+        state.suspect_ranges
+    ) > bad_sectors.SUSPECT_RANGES_MAX or bad_sectors.unreadable_limit_problem(state.unreadable):
+        yield "too many bad sectors"
+    elif not _is_sorted_and_disjoint(state.suspect_ranges) or not _is_sorted_and_disjoint(
         state.unreadable
     ):
-        yield "too many bad sectors"
-    elif not _is_normalized(state.suspect_ranges) or not _is_normalized(state.unreadable):
         yield "the ranges of bad sectors are invalid"
-    if not _power_of_two(state.block_bytes, 512):
+    if not _is_power_of_two(state.block_bytes, 512):
         yield f"a block size of {state.block_bytes} bytes"
     if state.old_size_sectors is not None and not (
         0 < state.old_size_sectors <= SECTORS_MAX and state.old_size_sectors != state.size_sectors
@@ -122,11 +124,11 @@ def _size_problems(state: ArrayState) -> Iterator[str]:
         )
     if state.used_sectors > size_limit_sectors(state):
         yield f"the bitmaps cover at most {size_limit_sectors(state)} sectors of each member"
-    if not 0 <= state.mismatched_sectors <= MISMATCHED_MAX:
+    if not 0 <= state.mismatched_sectors <= MISMATCHED_SECTORS_MAX:
         yield f"{state.mismatched_sectors} mismatched sectors are out of range"
 
 
-def _is_normalized(found: ranges.Ranges) -> bool:
+def _is_sorted_and_disjoint(found: ranges.Ranges) -> bool:
     return found == ranges.intersection(found, ((0, SECTORS_MAX),))
 
 
@@ -194,7 +196,7 @@ def _single_member_problems(state: ArrayState, member: Member) -> Iterator[str]:
         yield "its position or role before the failure is out of range"
 
 
-def _run_problems(state: ArrayState) -> Iterator[str]:
+def _running_node_problems(state: ArrayState) -> Iterator[str]:
     yield from _duplicates("running incarnation", state.running)
     if len(state.running) > NODES_MAX:
         yield f"{len(state.running)} nodes run it, more than {NODES_MAX}"
@@ -277,7 +279,9 @@ def _sync_problems(state: ArrayState) -> Iterator[str]:
     due = state.repair_sectors is not None or sync.span
     if sync.background and (sync.kind is not SyncKind.REPAIR or not due):
         yield f"a background sync of kind {sync.kind} that no crash has made due"
-    if sync.span and (not sync.background or len(sync.span) > 1 or not _is_normalized(sync.span)):
+    if sync.span and (
+        not sync.background or len(sync.span) > 1 or not _is_sorted_and_disjoint(sync.span)
+    ):
         yield f"sync {sync.serial} has an invalid range"
     if not has_work[sync.kind]:
         yield f"a sync of kind {sync.kind} that has nothing to do"

@@ -32,7 +32,7 @@ from mdcluster.md.embedded.bad_sectors import BadSectors
 from mdcluster.md.embedded.bitmap import PAGE_BYTES, SlotBitmap
 from mdcluster.md.embedded.members import AttachedMember, BadSectorError, MemberSet
 from mdcluster.md.embedded.writes import WriteTracker
-from mdcluster.md.faults import Purpose
+from mdcluster.md.faults import IoPurpose
 from mdcluster.md.io_queue import IoGroup, IoRequest
 from mdcluster.md.raid import Copy, Geometry, Piece, geometry_of
 from mdcluster.md.salvage import has_poison, salvage
@@ -42,9 +42,11 @@ from mdcluster.metadata.superblock import SECTOR
 from mdcluster.write_gate import boottime_ms
 
 _LOG = logging.getLogger(__name__)
-_PIECES_AT_ONCE = 32
+_PARALLEL_PIECES_MAX = 32
 _TRIM_STEP_SECTORS = 32768  # small, because suspending a range waits for any trim in flight
-_TRIM_CHUNKS = 16  # the number of bitmap chunks that a long trim marks dirty in one bitmap write
+_TRIM_CHUNKS_PER_BITMAP_WRITE = (
+    16  # the number of bitmap chunks that a long trim marks dirty in one bitmap write
+)
 _SubmitWrite = Callable[[AttachedMember, int, Piece], IoRequest]
 """A function that starts to write one piece to a member, at the given sector of that member."""
 
@@ -76,7 +78,7 @@ class EmbeddedArray:
             self.writes,
             report_failure=settings.report_failure,
             on_failure=self._block_writes,
-            report_refusal=settings.report_refusal,
+            report_rejected_io=settings.report_refusal,
         )
         self.bad_sectors = BadSectors(self.members, state.unreadable, settings.report_bad_sectors)
         self.reads_pinned = state.resync_sectors is not None or any(
@@ -90,8 +92,8 @@ class EmbeddedArray:
         self._is_spectator = settings.read_only or settings.slot_offset_sectors < 0
         self.admin_read_only = state.readonly  # set by the administrator
         self.has_bitmap = state.writes_bitmap
-        self._read_retries = 0
-        self._read_counter = itertools.count()
+        self._read_retries_in_flight = 0
+        self._round_robin_counter = itertools.count()
         self.align_bytes = max([state.block_bytes, *(one.io.align_bytes for one in self.members)])
         self.bitmap = SlotBitmap(
             self.geometry.array_sectors,
@@ -118,7 +120,7 @@ class EmbeddedArray:
 
     async def read(self, offset_bytes: int, length_bytes: int) -> memoryview:
         """Read a range whose offset and length are multiples of `align_bytes`."""
-        lo, hi = self._checked_sectors(offset_bytes, length_bytes)
+        lo, hi = self._to_sector_range(offset_bytes, length_bytes)
         self.writes.refuse_if_closed()
         pieces = list(self.geometry.pieces(lo, hi))
         if len(pieces) == 1:
@@ -143,7 +145,7 @@ class EmbeddedArray:
         wanted: Callable[[], bool] = lambda: True,
     ) -> None:
         """Write whole blocks, and return once the application may be told of success."""
-        lo, hi = self._checked_sectors(offset_bytes, len(data))
+        lo, hi = self._to_sector_range(offset_bytes, len(data))
         buffer = as_aligned(data)
 
         def submit(member: AttachedMember, at: int, piece: Piece) -> IoRequest:
@@ -167,18 +169,21 @@ class EmbeddedArray:
         self, offset_bytes: int, length_bytes: int, wanted: Callable[[], bool]
     ) -> None:
         """Trim the range in parts, stopping once `wanted()` says that the client is gone."""
-        lo, end = self._checked_sectors(offset_bytes, length_bytes)
+        lo, end = self._to_sector_range(offset_bytes, length_bytes)
 
         def submit(member: AttachedMember, at: int, piece: Piece) -> IoRequest:
             return member.io.start_punch(at, piece.length_sectors)
 
-        while lo < end and all(m.io.can_punch for m in self.members if not m.failed):
+        while lo < end and all(m.io.can_punch_holes for m in self.members if not m.failed):
             hi = min(end, _next_multiple(lo, _TRIM_STEP_SECTORS))
-            dirty_hi = min(end, _next_multiple(hi - 1, _TRIM_CHUNKS * self.bitmap.chunk_sectors))
+            dirty_hi = min(
+                end,
+                _next_multiple(hi - 1, _TRIM_CHUNKS_PER_BITMAP_WRITE * self.bitmap.chunk_sectors),
+            )
             await self._write(lo, hi, dirty_hi, submit, wanted)
             lo = hi
 
-    def _checked_sectors(self, offset_bytes: int, length_bytes: int) -> tuple[int, int]:
+    def _to_sector_range(self, offset_bytes: int, length_bytes: int) -> tuple[int, int]:
         if offset_bytes % self.align_bytes or length_bytes % self.align_bytes or length_bytes <= 0:
             raise OSError(errno.EINVAL, f"I/O must be aligned to {self.align_bytes} bytes")
         if offset_bytes < 0 or offset_bytes + length_bytes > self.size_bytes:
@@ -233,7 +238,9 @@ class EmbeddedArray:
         Raise OSError if no in-sync member took the write. Also raise if the write failed on a
         member that must stay in use as a last copy, since other nodes would read old data there.
         """
-        members = [(m, copy) for copy in piece.copies for m in self.members.in_role(copy.role)]
+        members = [
+            (m, copy) for copy in piece.copies for m in self.members.members_in_role(copy.role)
+        ]
         requests = [submit(m, m.sector_of(copy), piece) for m, copy in members]
         if requests and await IoGroup(requests).succeeded:
             for member, _ in members:
@@ -262,7 +269,7 @@ class EmbeddedArray:
 
     async def _write_succeeded(self, member: AttachedMember, write: IoRequest, what: str) -> bool:
         try:
-            await self.members.await_access(member, write.future, what)
+            await self.members.await_io_or_fail_member(member, write.future, what)
         except OSError:
             return False
         return True
@@ -274,13 +281,15 @@ class EmbeddedArray:
             if member.failed:
                 return False
             try:
-                await self.members.await_access(member, member.io.flush(), "flush")
+                await self.members.await_io_or_fail_member(member, member.io.flush(), "flush")
             except OSError:
                 return False
             return True
 
         members = [
-            m for role in range(self.geometry.raid_disks) for m in self.members.in_role(role)
+            m
+            for role in range(self.geometry.raid_disks)
+            for m in self.members.members_in_role(role)
         ]
         done = await asyncio.gather(*map(flush, members))
         self._require_good_copy("flush", members, done)
@@ -297,11 +306,11 @@ class EmbeddedArray:
         tried: set[DeviceId] = set()
         damaged = 0  # the number of copies with bad sectors or poison
         self._check_read_lease()
-        while (found := self.choose_source(piece, tried)) is not None:
+        while (found := self.choose_read_source(piece, tried)) is not None:
             member, copy = found
             # Allocate outside the `try`, so that lack of memory is not taken for a member error.
             buffer = pooled_buffer(piece.length_sectors * SECTOR)
-            self._read_retries += bool(tried)
+            self._read_retries_in_flight += bool(tried)
             listed = self.bad_sectors.unreadable
             listed = listed if listed and self.bad_sectors.may_have_poison(piece) else ()
             try:
@@ -317,12 +326,14 @@ class EmbeddedArray:
                     return buffer
                 damaged += 1
             finally:
-                self._read_retries -= bool(tried)
+                self._read_retries_in_flight -= bool(tried)
                 tried.add(member.entry.device)
         if damaged > 1:  # The copies may be damaged in different sectors, so try to merge them.
             unit = self.align_bytes // SECTOR
             listed = self.bad_sectors.unreadable
-            copies = [x for *_, x in await self.bad_sectors.read_copies(piece, unit, Purpose.DATA)]
+            copies = [
+                x for *_, x in await self.bad_sectors.read_copies(piece, unit, IoPurpose.DATA)
+            ]
             whole = salvage(piece.lo_sectors, copies, SyncKind.CHECK, unit, listed)
             self._check_read_lease()
             if copies and not whole.unreadable:
@@ -333,14 +344,14 @@ class EmbeddedArray:
         if self.read_lease_end_ms is not None and boottime_ms() >= self.read_lease_end_ms:
             raise OSError(errno.EIO, f"array {self.name}: this spectator's read lease has expired")
 
-    def choose_source(
+    def choose_read_source(
         self, piece: Piece, tried: set[DeviceId] | None = None, *, first: bool = False
     ) -> tuple[AttachedMember, Copy] | None:
         """Pick a mirror to read. With `first` or pinned reads, pick the first in-sync member."""
         good = [
             (m, copy)
             for copy in piece.copies
-            for m in self.members.in_role(copy.role)
+            for m in self.members.members_in_role(copy.role)
             if m.readable and m.entry.device not in (tried or ())
         ]
         if not good:
@@ -352,7 +363,7 @@ class EmbeddedArray:
         if first or unequal or self.reads_pinned or self.resyncing:
             return good[0]
         good = [one for one in good if one[0].entry.device not in self.avoided_members] or good
-        return good[next(self._read_counter) % len(good)]
+        return good[next(self._round_robin_counter) % len(good)]
 
     # --- member changes and reshaping --------------------------------------------------------
 
@@ -364,7 +375,7 @@ class EmbeddedArray:
     @property
     def thread_idle(self) -> bool:
         """Whether no failed read is being retried. The kernel's md retries them in its thread."""
-        return not self._read_retries
+        return not self._read_retries_in_flight
 
     async def attach(self, member: AttachedMember) -> None:
         """Attach a member. If it has a role, it gets this node's bitmap and all later writes."""
@@ -399,7 +410,7 @@ class EmbeddedArray:
         if self.geometry.level != 1 or raid_disks < 1:
             raise DriverError(f"array {self.name}: cannot change to {raid_disks} raid devices")
         shape = replace(self.geometry, raid_disks=raid_disks)
-        async with self.writes.locked(0, self.geometry.array_sectors):
+        async with self.writes.lock_range(0, self.geometry.array_sectors):
             self.members.compact_roles(shape)
             self.geometry = shape
 
@@ -416,7 +427,7 @@ class EmbeddedArray:
             )
         self.visible_sectors = min(self.visible_sectors, visible_sectors)
         end = self.geometry.array_sectors_of(self.visible_sectors)
-        async with self.writes.locked(end, self.geometry.array_sectors):
+        async with self.writes.lock_range(end, self.geometry.array_sectors):
             self.bitmap.resize(shape.array_sectors)
             self.geometry = self.members.geometry = shape
         self.visible_sectors = visible_sectors
@@ -455,13 +466,13 @@ class EmbeddedArray:
     def _block_writes(self) -> None:
         if not self._is_spectator:
             self.writes.failure_pending = True
-            self.bitmap.mark_dirty_for_sync()
+            self.bitmap.mark_all_dirty_chunks_for_sync()
 
     # --- bitmap slot I/O --------------------------------------------------------------------
 
     async def set_bitmap(self, slot_offset_sectors: int, chunk_sectors: int = 0) -> None:
         end = self.geometry.array_sectors
-        async with self.writes.locked(0, end):
+        async with self.writes.lock_range(0, end):
             if slot_offset_sectors >= 0:
                 self.slot_offset_sectors = slot_offset_sectors
                 try:
@@ -480,7 +491,7 @@ class EmbeddedArray:
         at = self.slot_offset_sectors + offset_bytes // SECTOR
         what = f"bitmap write of sector {at}"
         members = [m for m in self.members if m.role >= 0 and not m.failed]
-        writes = ((m, m.io.start_write(at, data, Purpose.BITMAP, durable=True)) for m in members)
+        writes = ((m, m.io.start_write(at, data, IoPurpose.BITMAP, durable=True)) for m in members)
         done = await asyncio.gather(*(self._write_succeeded(m, one, what) for m, one in writes))
         self._require_good_copy("bitmap write", members, done)
 
@@ -505,9 +516,11 @@ class EmbeddedArray:
             if member.role < 0 or member.failed:
                 continue
             buffer = aligned_buffer(self.bitmap.size_bytes)
-            reading = member.io.read(offset_sectors, buffer, Purpose.BITMAP)
+            reading = member.io.read(offset_sectors, buffer, IoPurpose.BITMAP)
             try:
-                data = await self.members.await_access(member, reading, "read of the bitmap")
+                data = await self.members.await_io_or_fail_member(
+                    member, reading, "read of the bitmap"
+                )
             except OSError:
                 if not member.failed:
                     _LOG.warning(UNREADABLE_SLOT_WARNING, self.name, member.io.path, offset_sectors)
@@ -544,5 +557,5 @@ def _raise_first_error(results: Iterable[bool | BaseException]) -> list[bool]:
 
 def _batches(pieces: Iterable[Piece]) -> Iterable[list[Piece]]:
     source = iter(pieces)
-    while batch := list(itertools.islice(source, _PIECES_AT_ONCE)):
+    while batch := list(itertools.islice(source, _PARALLEL_PIECES_MAX)):
         yield batch

@@ -6,13 +6,13 @@ from mdcluster.core.model import ranges
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.md.buffers import aligned_buffer
 from mdcluster.md.embedded.members import AttachedMember, BadSectorError, MemberSet
-from mdcluster.md.faults import Purpose
+from mdcluster.md.faults import IoPurpose
 from mdcluster.md.raid import Piece
 from mdcluster.md.salvage import PAGE_SECTORS, PartialRead
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.write_gate import boottime_ms
 
-REPORT_AGAIN_MS = 60_000
+REPORT_INTERVAL_MS = 60_000
 """The time between reports of one bad sector, so that repeated reads do not each start a repair."""
 
 
@@ -20,14 +20,14 @@ class BadSectors:
     """Reads around an array's bad sectors, and calls `report` to have the cluster repair them."""
 
     def __init__(
-        self, members: MemberSet, unreadable: Ranges, report: Callable[[Ranges], None]
+        self, members: MemberSet, unreadable: Ranges, request_repair: Callable[[Ranges], None]
     ) -> None:
         self._members = members
-        self._report = report
+        self._request_repair = request_repair
         self.unreadable = unreadable  # the ranges in which members may hold poison
         self._rewritten_ranges: Ranges = ()
         self._reported_ranges: Ranges = ()
-        self._reported_ms = 0
+        self._reported_since_ms = 0
 
     def set_unreadable(self, unreadable: Ranges) -> None:
         self.unreadable, self._rewritten_ranges = unreadable, ()
@@ -36,26 +36,26 @@ class BadSectors:
         return ranges.overlaps(self.unreadable, piece.lo_sectors, piece.hi_sectors)
 
     def note_read_error(self, piece: Piece) -> None:
-        if boottime_ms() >= self._reported_ms + REPORT_AGAIN_MS:
-            self._reported_ranges, self._reported_ms = (), boottime_ms()
+        if boottime_ms() >= self._reported_since_ms + REPORT_INTERVAL_MS:
+            self._reported_ranges, self._reported_since_ms = (), boottime_ms()
         span = [(piece.lo_sectors, piece.hi_sectors)]
         if not self.may_have_poison(piece) and ranges.difference(span, self._reported_ranges):
             self._reported_ranges = ranges.union(self._reported_ranges, span)
-            self._report(tuple(span))
+            self._request_repair(tuple(span))
 
     def note_write(self, lo_sectors: int, hi_sectors: int) -> None:
         hit = ranges.intersection([(lo_sectors, hi_sectors)], self.unreadable)
         if ranges.difference(hit, self._rewritten_ranges):
             self._rewritten_ranges = ranges.union(self._rewritten_ranges, hit)
-            self._report(hit)
+            self._request_repair(hit)
 
     async def read_copies(
-        self, piece: Piece, unit_sectors: int, purpose: Purpose
+        self, piece: Piece, unit_sectors: int, purpose: IoPurpose
     ) -> list[tuple[AttachedMember, int, bytes]]:  # Raises OSError if a whole member fails.
         """Return (member, sector, data) per in-sync copy. Bad sectors read as poison."""
         found = []
         for copy in piece.copies:
-            for member in self._members.in_role(copy.role):
+            for member in self._members.members_in_role(copy.role):
                 if member.readable:
                     at = member.sector_of(copy)
                     span = piece.lo_sectors, piece.hi_sectors
@@ -64,7 +64,7 @@ class BadSectors:
         return found
 
     async def _read(
-        self, member: AttachedMember, at: int, span: tuple[int, int], unit: int, purpose: Purpose
+        self, member: AttachedMember, at: int, span: tuple[int, int], unit: int, purpose: IoPurpose
     ) -> bytes:
         """Read `span`. Failed reads are slow, so locate bad sectors by page, then by block."""
         lo, hi = span

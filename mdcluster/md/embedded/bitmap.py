@@ -28,7 +28,7 @@ class SlotBitmap:
         chunk_sectors: int,
         size_bytes: int,
         write: SlotWriter,
-        prepare_clear: Callable[[], Awaitable[bool]],
+        flush_before_clear: Callable[[], Awaitable[bool]],
         clear_after_s: float,
     ) -> None:
         self.covered_sectors = covered_sectors
@@ -36,18 +36,20 @@ class SlotBitmap:
         self.size_bytes = size_bytes
         self._chunk_count = raw.chunk_count(covered_sectors, chunk_sectors)
         self._bits = bytearray(self.size_bytes)  # the bitmap as it should be on disk
-        self._durable = bytearray(self.size_bytes)  # the bits known to be set on all members
+        self._durable_bits = bytearray(self.size_bytes)  # the bits known to be set on all members
         self._needs_sync = bytearray(self.size_bytes)
         self._writes_by_chunk: Counter[int] = Counter()
         self._last_write_s: dict[int, float] = {}  # by chunk, for recently written chunks
-        self._idle = bytearray(self.size_bytes)  # dirty chunks without a current or recent write
+        self._idle_bits = bytearray(
+            self.size_bytes
+        )  # dirty chunks without a current or recent write
         self._dirty_pages: set[int] = set()
         self._change_count = 0
-        self._flushed_count = 0
+        self._flushed_change_count = 0
         self._lock = asyncio.Lock()
         self._clear_lock = asyncio.Lock()
         self._write = write
-        self._prepare_clear = prepare_clear
+        self._flush_before_clear = flush_before_clear
         self._clear_after_s = clear_after_s
         self._clear_task: asyncio.Task[None] | None = None
 
@@ -59,7 +61,7 @@ class SlotBitmap:
         for chunk in chunks:
             self._writes_by_chunk[chunk] += 1
             self._last_write_s.pop(chunk, None)
-        raw.clear_range(self._idle, chunks.start, chunks.stop)
+        raw.clear_range(self._idle_bits, chunks.start, chunks.stop)
         try:
             await self._set_durably(chunks)
         except BaseException:
@@ -93,7 +95,7 @@ class SlotBitmap:
             self._set_in_memory(range(first, end))
         await self._flush()
 
-    def mark_dirty_for_sync(self) -> None:
+    def mark_all_dirty_chunks_for_sync(self) -> None:
         """Mark all dirty chunks for a sync, since a failed member may have lost cached writes."""
         self._mark_bits_for_sync(bytes(self._bits))
 
@@ -109,7 +111,7 @@ class SlotBitmap:
             chunk_sectors,
             self.size_bytes,
             self._write,
-            self._prepare_clear,
+            self._flush_before_clear,
             self._clear_after_s,
         )
 
@@ -129,7 +131,9 @@ class SlotBitmap:
         """Load the bits found on disk at assembly, and mark their chunks for the next sync."""
         self._mark_bits_for_sync(bits)
         self._bits[:] = self._needs_sync
-        self._durable[:] = bytes(self.size_bytes)  # A loaded bit may be set on only some members.
+        self._durable_bits[:] = bytes(
+            self.size_bytes
+        )  # A loaded bit may be set on only some members.
 
     def mark_synced(self, lo_sectors: int, hi_sectors: int) -> None:
         """Record that all members are equal in [lo, hi), so the chunks that end there are synced.
@@ -143,10 +147,10 @@ class SlotBitmap:
         if first >= end:
             return
         for one, after in raw.extents(self._needs_sync, end, start=first):
-            raw.set_range(self._idle, one, after)
+            raw.set_range(self._idle_bits, one, after)
         for chunk in (*self._writes_by_chunk, *self._last_write_s):
             if first <= chunk < end:
-                raw.clear_range(self._idle, chunk, chunk + 1)
+                raw.clear_range(self._idle_bits, chunk, chunk + 1)
         raw.clear_range(self._needs_sync, first, end)
         self._schedule_clear()
 
@@ -158,26 +162,30 @@ class SlotBitmap:
 
     async def clear_idle(self, *, all_idle: bool = False) -> None:
         """Clear the bits of idle, synced chunks. `all_idle` includes recently written chunks."""
-        async with self._clear_lock:  # No other call may add chunks to `_idle` while this flushes.
-            self._update_idle(all_idle)
+        async with (
+            self._clear_lock
+        ):  # No other call may add chunks to `_idle_bits` while this flushes.
+            self._mark_idle_chunks(all_idle)
             due = self._clearable_bits()
-            if not raw.count(due) or not await self._prepare_clear():
+            if not raw.count_set_bits(due) or not await self._flush_before_clear():
                 return
-            # Chunks written while `_prepare_clear` flushed stay dirty, as they may not be durable.
+            # Chunks written while `_flush_before_clear` flushed stay dirty, as they may not be durable.
             for first, end in raw.extents(_bitwise_and(due, self._clearable_bits())):
-                raw.clear_range(self._idle, first, end)
+                raw.clear_range(self._idle_bits, first, end)
                 raw.clear_range(self._bits, first, end)
                 self._mark_pages_dirty(first, end)
             await self._flush()
 
-    def _update_idle(self, all_idle: bool) -> None:
+    def _mark_idle_chunks(self, all_idle: bool) -> None:
         latest_s = asyncio.get_running_loop().time() - (0 if all_idle else self._clear_after_s)
         for chunk in [chunk for chunk, at_s in self._last_write_s.items() if at_s <= latest_s]:
             del self._last_write_s[chunk]
-            raw.set_range(self._idle, chunk, chunk + 1)
+            raw.set_range(self._idle_bits, chunk, chunk + 1)
 
     def _clearable_bits(self) -> bytes:
-        word = int.from_bytes(self._idle, "little") & ~int.from_bytes(self._needs_sync, "little")
+        word = int.from_bytes(self._idle_bits, "little") & ~int.from_bytes(
+            self._needs_sync, "little"
+        )
         return word.to_bytes(self.size_bytes, "little")
 
     def _schedule_clear(self) -> None:
@@ -185,7 +193,7 @@ class SlotBitmap:
             self._clear_task = asyncio.create_task(self._clear_periodically())
 
     async def _clear_periodically(self) -> None:
-        while self._last_write_s or raw.count(self._clearable_bits()):
+        while self._last_write_s or raw.count_set_bits(self._clearable_bits()):
             await asyncio.sleep(self._clear_after_s)
             try:
                 await self.clear_idle()
@@ -205,7 +213,7 @@ class SlotBitmap:
 
     async def _set_durably(self, chunks: range) -> None:
         first, end = chunks.start, chunks.stop
-        if raw.all_set(self._durable, first, end) and raw.all_set(self._bits, first, end):
+        if raw.all_set(self._durable_bits, first, end) and raw.all_set(self._bits, first, end):
             return
         self._set_in_memory(chunks)
         await self._flush()
@@ -222,27 +230,27 @@ class SlotBitmap:
         """Write the changed bitmap pages durably. Concurrent callers share one write."""
         wanted = self._change_count
         async with self._lock:
-            if self._flushed_count >= wanted:
+            if self._flushed_change_count >= wanted:
                 return
             target, pages = self._change_count, self._dirty_pages
             self._dirty_pages = set()
             try:
-                for first, end in _runs(pages):
+                for first, end in _consecutive_runs(pages):
                     await self._flush_pages(first * PAGE_BYTES, end * PAGE_BYTES)
             except BaseException:
                 self._dirty_pages |= pages
                 raise
-            self._flushed_count = target
+            self._flushed_change_count = target
 
     async def _flush_pages(self, lo: int, hi: int) -> None:
         content = bytes(self._bits[lo:hi])
         # A bit that is being cleared on disk must stop counting as durable before the write starts.
-        self._durable[lo:hi] = _bitwise_and(self._durable[lo:hi], content)
+        self._durable_bits[lo:hi] = _bitwise_and(self._durable_bits[lo:hi], content)
         await self._write(lo, content)
-        self._durable[lo:hi] = content
+        self._durable_bits[lo:hi] = content
 
 
-def _runs(numbers: set[int]) -> Iterator[tuple[int, int]]:
+def _consecutive_runs(numbers: set[int]) -> Iterator[tuple[int, int]]:
     for first in sorted(n for n in numbers if n - 1 not in numbers):
         end = first + 1
         while end in numbers:

@@ -33,7 +33,7 @@ from mdcluster.md.driver import (
 )
 from mdcluster.md.embedded.array import ArraySettings, EmbeddedArray
 from mdcluster.md.embedded.members import AttachedMember
-from mdcluster.md.embedded.sync import BITMAP_KINDS, SyncCopier, next_dirty
+from mdcluster.md.embedded.sync import BITMAP_SYNC_KINDS, SyncCopier, next_dirty
 from mdcluster.md.faults import FaultInjector
 from mdcluster.md.io_counters import IoCounters
 from mdcluster.md.member_io import IoSettings, MemberIo, TimedOutWrites
@@ -42,7 +42,7 @@ from mdcluster.md.nbd.server import NbdServer
 from mdcluster.md.raid import GeometryError, geometry_of
 from mdcluster.write_gate import GateCheck
 
-STOP_DRAIN_S: Final = 1.0
+STOP_DRAIN_TIMEOUT_S: Final = 1.0
 """How long stopping an array waits for the reads and flushes in flight."""
 SLOW_STOP_WARNING_S: Final = 5.0
 _LOG = logging.getLogger(__name__)
@@ -87,7 +87,7 @@ class EmbeddedDriver:
         self._nbd_dir = nbd_dir
         self._gate_check = gate_check
         self._find_foreign_write: SourceCheck | None = None
-        self._clear_after_s = bitmap_clear_ms / 1000
+        self._bitmap_clear_delay_s = bitmap_clear_ms / 1000
         self._io_settings = IoSettings(
             write_deadline_ms, TimedOutWrites(), injector, is_only_daemon, before_write
         )
@@ -117,7 +117,7 @@ class EmbeddedDriver:
             )
 
     def activity(self, array: ArrayId) -> ActivitySample:
-        assembled_array = self._assembled(array)
+        assembled_array = self._get_assembled_array(array)
         return ActivitySample(
             assembled_array.server.counts.copy() if assembled_array.server else RequestCounts(),
             {m.entry.device: copy(m.io.counters) for m in assembled_array.array.members},
@@ -147,12 +147,14 @@ class EmbeddedDriver:
             geometry_of(state)
             for entry in state.writable:
                 if entry.device in paths:
-                    members.append(await self._open(entry, paths[entry.device], read_only, members))
+                    members.append(
+                        await self._open_member(entry, paths[entry.device], read_only, members)
+                    )
             array = self._build_array(state, members, slot_offset_sectors, read_only)
             if slot_offset_sectors >= 0 and array.has_bitmap:
                 await array.load_bits()
         except (DriverError, GeometryError, OSError) as error:
-            await _close(members)
+            await _close_members(members)
             raise DriverError(f"array {state.name} cannot be assembled: {error}") from error
         self._arrays[state.uuid] = _AssembledArray(array, socket)
 
@@ -164,7 +166,7 @@ class EmbeddedDriver:
             raise DriverError(f"another array with the name {state.name} is assembled here")
         return socket
 
-    async def _open(
+    async def _open_member(
         self, entry: Member, path: str, read_only: bool, beside: Iterable[AttachedMember] = ()
     ) -> AttachedMember:
         io = await MemberIo.open(path, self._io_settings, read_only=read_only)
@@ -192,7 +194,7 @@ class EmbeddedDriver:
                 listener.member_failed(state.uuid, device, why, FailureKind.REFUSED)
 
         reports = report, report_bad_sectors, report_refusal
-        settings = ArraySettings(slot, read_only, self._clear_after_s, *reports)
+        settings = ArraySettings(slot, read_only, self._bitmap_clear_delay_s, *reports)
         array = EmbeddedArray(state, members, settings)
         array.read_lease_end_ms = self._read_leases.get(state.uuid)
         for member in members:
@@ -205,7 +207,7 @@ class EmbeddedDriver:
 
     async def run(self, array: ArrayId) -> None:
         """Start the array's NBD server, unless it is running or the array exposes no data."""
-        assembled_array = self._assembled(array)
+        assembled_array = self._get_assembled_array(array)
         if assembled_array.server is not None or not assembled_array.array.visible_sectors:
             return
         served = assembled_array.array
@@ -220,28 +222,30 @@ class EmbeddedDriver:
 
     async def set_read_only(self, array: ArrayId, on: bool) -> None:
         """Set or clear read-only mode. NBD clients see the new flag when they next connect."""
-        assembled_array = self._assembled(array)
+        assembled_array = self._get_assembled_array(array)
         if on and not assembled_array.array.admin_read_only:
-            _refuse_in_use(assembled_array)
+            _refuse_if_in_use(assembled_array)
         assembled_array.array.admin_read_only = on
         if on and assembled_array.sync is not None:
             await assembled_array.sync.stop()
             assembled_array.sync = None
 
     async def why_in_use(self, array: ArrayId) -> str:
-        assembled_array = self._assembled(array)
+        assembled_array = self._get_assembled_array(array)
         if assembled_array.array.members.failure_pending and not assembled_array.array.is_spectator:
-            await asyncio.sleep(STOP_DRAIN_S)  # Give the cluster time to unblock the writes.
+            await asyncio.sleep(
+                STOP_DRAIN_TIMEOUT_S
+            )  # Give the cluster time to unblock the writes.
         try:
-            _refuse_in_use(assembled_array)
+            _refuse_if_in_use(assembled_array)
         except ArrayBusyError as error:
             return str(error)
         return ""
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
-        assembled_array = self._assembled(array)
+        assembled_array = self._get_assembled_array(array)
         if not force:
-            _refuse_in_use(assembled_array)
+            _refuse_if_in_use(assembled_array)
         return await self._shut_down(array, assembled_array)
 
     async def _shut_down(self, array: ArrayId, assembled_array: _AssembledArray) -> bool:
@@ -258,7 +262,7 @@ class EmbeddedDriver:
             warning.cancel()
         if self._arrays.get(array) is assembled_array:
             del self._arrays[array]
-        await _close(assembled_array.array.members)
+        await _close_members(assembled_array.array.members)
         return assembled_array.array.all_writes_complete
 
     async def _quiesce(self, array: _AssembledArray) -> None:
@@ -267,7 +271,7 @@ class EmbeddedDriver:
         target.writes.close()
         await target.writes.wait_until_finished()
         if array.server is not None:
-            await array.server.stop(STOP_DRAIN_S)
+            await array.server.stop(STOP_DRAIN_TIMEOUT_S)
         if array.sync is not None:
             await array.sync.stop()
         await target.bitmap.close()
@@ -282,7 +286,7 @@ class EmbeddedDriver:
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
         """Set a member faulty and interrupt any sync. Only a spectator may fail its last copy."""
-        assembled_array = self._assembled(array)
+        assembled_array = self._get_assembled_array(array)
         failed = assembled_array.array.members.fail(
             device, even_last=assembled_array.array.is_spectator
         )
@@ -297,24 +301,24 @@ class EmbeddedDriver:
         """Do nothing, because `fail` never waits in this driver."""
 
     async def unblock(self, array: ArrayId, device: DeviceId) -> None:
-        self._assembled(array).array.members.unblock(device)
+        self._get_assembled_array(array).array.members.unblock(device)
 
     async def activate(self, array: ArrayId) -> None:
-        self._assembled(array).array.members.activate()
+        self._get_assembled_array(array).array.members.activate()
 
     async def remove(self, array: ArrayId, device: DeviceId) -> None:
-        await self._assembled(array).array.members.remove(device)
+        await self._get_assembled_array(array).array.members.remove(device)
 
     async def add(self, array: ArrayId, member: Member, path: str) -> None:
         """Attach a member. Raise DriverError if it is unsuitable or has a timed-out write."""
-        assembled_array = self._assembled(array)
+        assembled_array = self._get_assembled_array(array)
         target = assembled_array.array
         if assembled_array.sync is not None:
             assembled_array.sync.interrupt()
         here = {one.entry.device: one for one in target.members}
         if member.device in here and here[member.device].entry.role < 0 <= member.role:
             await self.remove(array, member.device)  # A spare is reattached to give it a role.
-        attached = await self._open(member, path, target.is_spectator)
+        attached = await self._open_member(member, path, target.is_spectator)
         try:
             await target.attach(attached)
         except DriverError:
@@ -322,7 +326,7 @@ class EmbeddedDriver:
             raise
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
-        members = self._assembled(array).array.members
+        members = self._get_assembled_array(array).array.members
         for member in members:
             if members.is_last_good(member) and member.io.is_gone:
                 return LAST_COPY_GONE_MESSAGE.format(member.io.path)
@@ -332,28 +336,28 @@ class EmbeddedDriver:
 
     async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:  # sets in_sync
         for device in devices:
-            self._assembled(array).array.members.mark_in_sync(device)
+            self._get_assembled_array(array).array.members.mark_in_sync(device)
 
     # --- reshaping ----------------------------------------------------------------------------
 
     async def set_raid_disks(self, array: ArrayId, raid_disks: int) -> None:
         self._refuse_during_sync(array, "its number of members")
-        await self._assembled(array).array.set_raid_disks(raid_disks)
+        await self._get_assembled_array(array).array.set_raid_disks(raid_disks)
 
     async def set_size(self, array: ArrayId, size_sectors: int, visible_sectors: int) -> None:
         """Resize the array. NBD clients see the new size only when they reconnect."""
-        if size_sectors != self._assembled(array).array.geometry.size_sectors:
+        if size_sectors != self._get_assembled_array(array).array.geometry.size_sectors:
             self._refuse_during_sync(array, "its size")
-        await self._assembled(array).array.set_size(size_sectors, visible_sectors)
+        await self._get_assembled_array(array).array.set_size(size_sectors, visible_sectors)
 
     async def set_bitmap(
         self, array: ArrayId, slot_offset_sectors: int, chunk_sectors: int = 0
     ) -> None:
         self._refuse_during_sync(array, "its bitmap")
-        await self._assembled(array).array.set_bitmap(slot_offset_sectors, chunk_sectors)
+        await self._get_assembled_array(array).array.set_bitmap(slot_offset_sectors, chunk_sectors)
 
     def _refuse_during_sync(self, array: ArrayId, what: str) -> None:
-        assembled_array = self._assembled(array)
+        assembled_array = self._get_assembled_array(array)
         if assembled_array.sync is not None:
             raise DriverError(
                 f"array {assembled_array.array.name}: {what} cannot change during a "
@@ -363,30 +367,30 @@ class EmbeddedDriver:
     # --- suspended ranges, read selection and bitmaps -----------------------------------------
 
     async def set_unreadable(self, array: ArrayId, unreadable: Ranges) -> None:
-        self._assembled(array).array.bad_sectors.set_unreadable(unreadable)
+        self._get_assembled_array(array).array.bad_sectors.set_unreadable(unreadable)
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         """Suspend writes to [lo, hi), and wait for those in flight unless a failure blocks them."""
-        tracker = self._assembled(array).array.writes
+        tracker = self._get_assembled_array(array).array.writes
         tracker.suspend(lo_sectors, hi_sectors)
         if lo_sectors < hi_sectors:
             await tracker.drain()
 
     def write_count(self, array: ArrayId) -> int | None:
-        return self._assembled(array).array.writes.admitted_count
+        return self._get_assembled_array(array).array.writes.admitted_count
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:  # suspends all writes
-        tracker = self._assembled(array).array.writes
+        tracker = self._get_assembled_array(array).array.writes
         tracker.all_suspended = on
         tracker.wake_waiters()
         if on:
             await tracker.drain()
 
     def avoid_reads(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
-        self._assembled(array).array.avoided_members = frozenset(devices)
+        self._get_assembled_array(array).array.avoided_members = frozenset(devices)
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
-        self._assembled(array).array.reads_pinned = on
+        self._get_assembled_array(array).array.reads_pinned = on
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
         self._read_leases[array] = until_ms
@@ -419,7 +423,7 @@ class EmbeddedDriver:
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
         """Start a sync. Raise DriverError if read-only, already syncing or recovery is due."""
-        assembled_array, target = self._assembled(array), self._writable_array(array)
+        assembled_array, target = self._get_assembled_array(array), self._writable_array(array)
         if assembled_array.sync is not None:
             raise DriverError(
                 f"array {target.name}: a {assembled_array.sync.kind} was already started"
@@ -434,7 +438,7 @@ class EmbeddedDriver:
             raise DriverError(f"array {target.name}: invalid sync position {position_sectors}")
         below = target.geometry.range_to_suspend(position_sectors, target.geometry.size_sectors)[0]
         if (
-            kind in BITMAP_KINDS
+            kind in BITMAP_SYNC_KINDS
             and target.has_bitmap
             and any(target.bitmap.extents_to_sync(0, below))
         ):
@@ -446,13 +450,15 @@ class EmbeddedDriver:
         assembled_array.sync = SyncCopier(target, kind, position_sectors, self._gate_check, find)
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> SyncStep:
-        sync = self._assembled(array).sync
+        sync = self._get_assembled_array(array).sync
         if sync is None:
-            raise DriverError(f"array {self._assembled(array).array.name}: no sync was started")
+            raise DriverError(
+                f"array {self._get_assembled_array(array).array.name}: no sync was started"
+            )
         return await sync.copy_up_to(hi_sectors)
 
     async def stop_sync(self, array: ArrayId) -> None:
-        assembled_array = self._assembled(array)
+        assembled_array = self._get_assembled_array(array)
         sync = assembled_array.sync
         if sync is not None:
             await sync.stop()
@@ -460,7 +466,7 @@ class EmbeddedDriver:
                 assembled_array.sync = None
 
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
-        assembled_array = self._assembled(array)
+        assembled_array = self._get_assembled_array(array)
         if assembled_array.sync is not None:
             return assembled_array.sync.next_dirty(from_sectors)
         return next_dirty(assembled_array.array, from_sectors)
@@ -468,7 +474,7 @@ class EmbeddedDriver:
     # --- queries ------------------------------------------------------------------------------
 
     def status(self, array: ArrayId) -> ArrayStatus:
-        assembled_array = self._assembled(array)
+        assembled_array = self._get_assembled_array(array)
         target, sync = assembled_array.array, assembled_array.sync
         return ArrayStatus(
             array=array,
@@ -496,29 +502,29 @@ class EmbeddedDriver:
 
     def backend(self, array: ArrayId) -> EmbeddedArray:
         """Return the array as a `BlockBackend`, for I/O from this process without NBD."""
-        return self._assembled(array).array
+        return self._get_assembled_array(array).array
 
     def listen(self, events: DriverEvents) -> None:
         self._listeners.append(events)
 
-    def _assembled(self, array: ArrayId) -> _AssembledArray:
+    def _get_assembled_array(self, array: ArrayId) -> _AssembledArray:
         assembled_array = self._arrays.get(array)
         if assembled_array is None:
             raise DriverError(f"array {array} is not assembled on this node")
         return assembled_array
 
     def _writable_array(self, array: ArrayId) -> EmbeddedArray:
-        target = self._assembled(array).array
+        target = self._get_assembled_array(array).array
         if target.read_only:
             raise DriverError(f"array {target.name} is read-only on this node")
         return target
 
 
-async def _close(members: Iterable[AttachedMember]) -> None:
+async def _close_members(members: Iterable[AttachedMember]) -> None:
     await asyncio.gather(*(member.io.close() for member in members))
 
 
-def _refuse_in_use(array: _AssembledArray) -> None:
+def _refuse_if_in_use(array: _AssembledArray) -> None:
     target = array.array
     if array.openers or target.writes.in_flight:
         raise ArrayBusyError(

@@ -14,7 +14,7 @@ from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.md.buffers import aligned_buffer
 from mdcluster.md.driver import DriverError, MemberLostError, MemberStatus
 from mdcluster.md.embedded.writes import WriteTracker
-from mdcluster.md.faults import Purpose
+from mdcluster.md.faults import IoPurpose
 from mdcluster.md.io_queue import RequestTimeoutError
 from mdcluster.md.member_io import ALIGN_MAX_BYTES, MemberIo
 from mdcluster.md.raid import Copy, Geometry
@@ -26,9 +26,9 @@ _LOG = logging.getLogger(__name__)
 _T = TypeVar("_T")
 BAD_RANGES_MAX: Final = 20
 """A member with more bad ranges than this in an hour is failed, like md's max_read_errors."""
-REFUSAL_REPORT_MS: Final = 10_000
+REJECTED_IO_REPORT_INTERVAL_MS: Final = 10_000
 _HOUR_MS: Final = 3_600_000
-_REQUEST_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENODATA, errno.EILSEQ)
+_PER_REQUEST_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENODATA, errno.EILSEQ)
 """Errors that concern one request, not the whole disk, and that every node would get."""
 
 
@@ -46,8 +46,8 @@ class AttachedMember:
     blocked: bool = False
     unacknowledged_errors: int = 0
     failure_reported: bool = False
-    bad_ranges: Ranges = ()  # the member sectors whose reads have failed since `bad_since_ms`
-    bad_since_ms: int = 0
+    bad_ranges: Ranges = ()  # the member sectors whose reads have failed since `bad_ranges_since_ms`
+    bad_ranges_since_ms: int = 0
 
     @property
     def role(self) -> int:
@@ -78,10 +78,10 @@ class MemberSet:
         *,
         report_failure: Callable[[DeviceId, str], None],
         on_failure: Callable[[], None],
-        report_refusal: Callable[[DeviceId, str], None] = lambda *_: None,
+        report_rejected_io: Callable[[DeviceId, str], None] = lambda *_: None,
     ) -> None:
-        self._report_refusal = report_refusal
-        self._next_refusal_report_ms = 0
+        self._report_rejected_io = report_rejected_io
+        self._next_rejection_report_ms = 0
         self.name = name
         self.geometry = geometry
         self._members = {member.entry.device: member for member in members}
@@ -112,22 +112,22 @@ class MemberSet:
             await io.wait_for_writes()
 
     async def read(
-        self, member: AttachedMember, at: int, into: memoryview, purpose: Purpose = Purpose.DATA
+        self, member: AttachedMember, at: int, into: memoryview, purpose: IoPurpose = IoPurpose.DATA
     ) -> None:
         """Read from a member. A bad sector raises BadSectorError. Other errors fail the member."""
         reading = member.io.start_read(at, into, purpose).future
         span = at, at + len(into) // SECTOR
-        await self.await_access(member, reading, f"read of sector {at}", (span, purpose))
+        await self.await_io_or_fail_member(member, reading, f"read of sector {at}", (span, purpose))
 
     async def _tolerate_bad_sector(
-        self, member: AttachedMember, span: Range, purpose: Purpose
+        self, member: AttachedMember, span: Range, purpose: IoPurpose
     ) -> bool:
         try:
             await member.io.read(0, aligned_buffer(ALIGN_MAX_BYTES), purpose)
         except OSError:
             return False
-        if boottime_ms() >= member.bad_since_ms + _HOUR_MS:
-            member.bad_ranges, member.bad_since_ms = (), boottime_ms()
+        if boottime_ms() >= member.bad_ranges_since_ms + _HOUR_MS:
+            member.bad_ranges, member.bad_ranges_since_ms = (), boottime_ms()
         if ranges.difference([span], member.bad_ranges):
             lo, hi = span
             _LOG.warning(
@@ -141,15 +141,15 @@ class MemberSet:
             ranges.union(member.bad_ranges, [span]), BAD_RANGES_MAX + 1
         )
         # Bad sectors that a sync finds never fail a member: the sync repairs or copies around them.
-        tolerated = len(member.bad_ranges) <= BAD_RANGES_MAX or purpose is Purpose.COPY
+        tolerated = len(member.bad_ranges) <= BAD_RANGES_MAX or purpose is IoPurpose.COPY
         return tolerated or self.is_last_good(member)
 
-    async def await_access(
+    async def await_io_or_fail_member(
         self,
         member: AttachedMember,
         access: Awaitable[_T],
         what: str,
-        reads: tuple[Range, Purpose] | None = None,
+        reads: tuple[Range, IoPurpose] | None = None,
     ) -> _T:
         """Await `access`, and fail the member if the access fails or times out.
 
@@ -172,15 +172,15 @@ class MemberSet:
                 and await self._tolerate_bad_sector(member, *reads)
             ):
                 raise BadSectorError(errno.EIO, why, member.io.path) from error
-            if error.errno in _REQUEST_ERRORS and self.is_last_good(member):
-                if boottime_ms() >= self._next_refusal_report_ms:
-                    self._next_refusal_report_ms = boottime_ms() + REFUSAL_REPORT_MS
-                    self._report_refusal(member.entry.device, why)
+            if error.errno in _PER_REQUEST_ERRNOS and self.is_last_good(member):
+                if boottime_ms() >= self._next_rejection_report_ms:
+                    self._next_rejection_report_ms = boottime_ms() + REJECTED_IO_REPORT_INTERVAL_MS
+                    self._report_rejected_io(member.entry.device, why)
             else:
                 self.note_error(member, why)
             raise
 
-    def in_role(self, role: int) -> list[AttachedMember]:
+    def members_in_role(self, role: int) -> list[AttachedMember]:
         """Return the working members in this role. There are two during a replacement."""
         return [m for m in self._members.values() if m.role == role and not m.failed]
 

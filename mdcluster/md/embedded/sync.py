@@ -21,7 +21,7 @@ from mdcluster.md.buffers import aligned_buffer, as_aligned
 from mdcluster.md.driver import DriverError, SyncStep
 from mdcluster.md.embedded.array import EmbeddedArray
 from mdcluster.md.embedded.members import AttachedMember, BadSectorError
-from mdcluster.md.faults import Purpose
+from mdcluster.md.faults import IoPurpose
 from mdcluster.md.member_io import MemberIo
 from mdcluster.md.raid import Piece, differing_sectors
 from mdcluster.md.salvage import ranges_for_recovering_member, salvage
@@ -30,7 +30,7 @@ from mdcluster.write_gate import GateCheck
 
 BATCH_SECTORS: Final = 2048
 PARALLEL_BATCHES: Final = 2
-BITMAP_KINDS: Final = (SyncKind.RESYNC, SyncKind.BITMAP)
+BITMAP_SYNC_KINDS: Final = (SyncKind.RESYNC, SyncKind.BITMAP)
 _RESYNCING_KINDS: Final = (SyncKind.RESYNC, SyncKind.BITMAP, SyncKind.REPAIR)
 
 
@@ -47,19 +47,19 @@ class SyncCopier:
     ) -> None:
         self._find_foreign_write = find_foreign_write
         self._sources: set[DeviceId] = set()
-        self._check_lock = asyncio.Lock()
-        self._checks_begun = self._last_clean_check = 0
+        self._source_check_lock = asyncio.Lock()
+        self._source_checks_started = self._last_passed_source_check = 0
         self.kind = kind
         self.position_sectors = position_sectors
         self._array = array
         self._gate_check = gate_check
         self._stopping = False
-        self._step_failed = False
+        self._window_failed = False
         self._copy_task: asyncio.Task[SyncStep] | None = None
         self._written_members: set[MemberIo] = set()
         self._copied_sectors = 0
         self._mismatched_sectors = 0
-        self._unreadable: Ranges = ()
+        self._unreadable_ranges: Ranges = ()
         array.resyncing = kind in _RESYNCING_KINDS
 
     async def copy_up_to(self, hi_sectors: int) -> SyncStep:
@@ -80,7 +80,7 @@ class SyncCopier:
         if self._copy_task is not None:
             await asyncio.gather(self._copy_task, return_exceptions=True)
         for io in self._written_members:
-            await io.wait_for_sync_writes()
+            await io.wait_for_resync_writes()
         self._array.resyncing = False
 
     def next_dirty(self, from_sectors: int) -> int:
@@ -95,7 +95,7 @@ class SyncCopier:
         if self.kind is SyncKind.RECOVER:
             targets = self._array.members.recovering
             return bool(targets) and all(m.entry.bitmap_covered for m in targets)
-        return self.kind in BITMAP_KINDS and self._array.has_bitmap
+        return self.kind in BITMAP_SYNC_KINDS and self._array.has_bitmap
 
     @property
     def _writes_poison(self) -> bool:
@@ -105,19 +105,19 @@ class SyncCopier:
 
     async def _copy_to(self, hi_sectors: int) -> SyncStep:
         lo, hi = self._array.geometry.range_to_copy(self.position_sectors, hi_sectors)
-        plan = list(self._extents(lo, hi))
+        plan = list(self._extents_to_copy(lo, hi))
         planned = sum(_batch_sectors(stretch) for stretch in self._batches(plan))
-        self._step_failed, self._copied_sectors, self._mismatched_sectors = False, 0, 0
-        self._unreadable = ()
+        self._window_failed, self._copied_sectors, self._mismatched_sectors = False, 0, 0
+        self._unreadable_ranges = ()
         # Read the unreadable ranges first: ranges added during the copy may not get their poison.
         listed = self._array.bad_sectors.unreadable
         self._refuse_if_failure_pending()
         batches = self._batches(plan)
         await _gather_all(self._copy_batches(batches) for _ in range(PARALLEL_BATCHES))
         self._refuse_if_stopped()
-        if self._writes_poison and difference(self._unreadable, listed):
+        if self._writes_poison and difference(self._unreadable_ranges, listed):
             at = self.position_sectors
-            return SyncStep(at, planned, 0, at, unreadable=self._unreadable)
+            return SyncStep(at, planned, 0, at, unreadable=self._unreadable_ranges)
         if self.kind is not SyncKind.CHECK:
             await self._flush()
             reaches_all = self.kind not in SCRUB_KINDS or not self._array.members.recovering
@@ -138,10 +138,10 @@ class SyncCopier:
             self._copied_sectors,
             dirty,
             self._mismatched_sectors,
-            self._unreadable,
+            self._unreadable_ranges,
         )
 
-    def _extents(self, lo: int, hi: int) -> Iterator[tuple[int, int]]:
+    def _extents_to_copy(self, lo: int, hi: int) -> Iterator[tuple[int, int]]:
         if self.uses_bitmap:
             yield from self._array.bitmap.extents_to_sync(lo, hi)
         elif lo < hi:
@@ -160,18 +160,18 @@ class SyncCopier:
         """Copy batches until none is left. Stop at an error, as a late read may hit the buffer."""
         buffer = aligned_buffer(BATCH_SECTORS * SECTOR)
         for batch in batches:
-            if self._stopping or self._step_failed:
+            if self._stopping or self._window_failed:
                 return
             lo, hi = batch[0].lo_sectors, batch[-1].hi_sectors
             try:
-                async with self._array.writes.locked(lo, hi):
+                async with self._array.writes.lock_range(lo, hi):
                     self._refuse_if_failure_pending()
                     await _gather_all(
                         self._sync_piece(piece, buffer[(piece.lo_sectors - lo) * SECTOR :])
                         for piece in batch
                     )
             except BaseException:
-                self._step_failed = True
+                self._window_failed = True
                 raise
             self._copied_sectors += _batch_sectors(batch)
 
@@ -182,15 +182,15 @@ class SyncCopier:
                     self._compare(piece) if self.kind in SCRUB_KINDS else self._copy(piece, buffer)
                 )
                 return
-        await self._salvage(piece)
+        await self._sync_around_bad_sectors(piece)
 
-    async def _salvage(self, piece: Piece) -> None:
+    async def _sync_around_bad_sectors(self, piece: Piece) -> None:
         """Sync a range with bad sectors, taking each sector from a mirror that can supply it."""
         array, lo = self._array, piece.lo_sectors
         unit = array.align_bytes // SECTOR
         self._source(piece)  # raises DriverError if no member is in sync
         try:
-            copies = await array.bad_sectors.read_copies(piece, unit, Purpose.COPY)
+            copies = await array.bad_sectors.read_copies(piece, unit, IoPurpose.COPY)
         except OSError as error:
             raise DriverError(f"array {array.name}: read near sector {lo}: {error}") from error
         self._sources.update(member.entry.device for member, *_ in copies)
@@ -198,10 +198,13 @@ class SyncCopier:
         listed = array.bad_sectors.unreadable
         found = salvage(lo, [data for *_, data in copies], self.kind, unit, listed)
         self._mismatched_sectors += found.mismatched_sectors
-        self._unreadable = union(self._unreadable, found.unreadable)
+        self._unreadable_ranges = union(self._unreadable_ranges, found.unreadable)
         if self._writes_poison and difference(found.unreadable, listed):
             return
-        writes = [(m, at, spans) for (m, at, _), spans in zip(copies, found.writes, strict=True)]
+        writes = [
+            (m, at, spans)
+            for (m, at, _), spans in zip(copies, found.rewrites_per_copy, strict=True)
+        ]
         writes += [
             (
                 member,
@@ -209,7 +212,7 @@ class SyncCopier:
                 ranges_for_recovering_member(lo, found, self.kind, unit),
             )
             for copy in piece.copies
-            for member in array.members.in_role(copy.role)
+            for member in array.members.members_in_role(copy.role)
             if not member.in_sync
         ]
         await self._check_sources()
@@ -239,16 +242,16 @@ class SyncCopier:
 
     async def _check_sources(self) -> None:
         """Raise DriverError if a source member was overwritten. Concurrent calls share a check."""
-        needed = self._checks_begun + 1
-        async with self._check_lock:
-            if self._find_foreign_write is not None and self._last_clean_check < needed:
-                self._checks_begun += 1
+        needed = self._source_checks_started + 1
+        async with self._source_check_lock:
+            if self._find_foreign_write is not None and self._last_passed_source_check < needed:
+                self._source_checks_started += 1
                 if why := await self._find_foreign_write(self._sources):
                     raise DriverError(f"array {self._array.name}: {why}")
-                self._last_clean_check = self._checks_begun
+                self._last_passed_source_check = self._source_checks_started
 
     def _source(self, piece: Piece) -> tuple[AttachedMember, int]:
-        found = self._array.choose_source(piece, first=True)
+        found = self._array.choose_read_source(piece, first=True)
         if found is None:
             raise DriverError(
                 f"array {self._array.name}: no member in sync to copy sector"
@@ -259,10 +262,10 @@ class SyncCopier:
 
     def _targets(self, piece: Piece) -> list[tuple[AttachedMember, int]]:
         """Return (member, member sector) for each copy to write, or to compare with the source."""
-        source = self._array.choose_source(piece, first=True)
+        source = self._array.choose_read_source(piece, first=True)
         targets = []
         for copy in piece.copies:
-            for member in self._array.members.in_role(copy.role):
+            for member in self._array.members.members_in_role(copy.role):
                 if source and member is source[0]:
                     continue
                 if self.kind is SyncKind.RECOVER and member.in_sync:
@@ -278,7 +281,7 @@ class SyncCopier:
         length_bytes = piece.length_sectors * SECTOR
         buffer = aligned_buffer(length_bytes) if into is None else into[:length_bytes]
         try:
-            await self._array.members.read(member, at, buffer, Purpose.COPY)
+            await self._array.members.read(member, at, buffer, IoPurpose.COPY)
         except BadSectorError:
             raise
         except OSError as error:
@@ -288,7 +291,7 @@ class SyncCopier:
     async def _write(self, member: AttachedMember, at: int, data: memoryview) -> None:
         self._written_members.add(member.io)
         try:
-            await member.io.write(at, data, Purpose.COPY, check=self._gate_check)
+            await member.io.write(at, data, IoPurpose.COPY, check=self._gate_check)
         except OSError as error:
             raise self._fail_member(member, f"write of sector {at}", error) from error
 
@@ -297,7 +300,7 @@ class SyncCopier:
 
         async def flush(member: AttachedMember) -> None:
             try:
-                await member.io.flush(Purpose.COPY)
+                await member.io.flush(IoPurpose.COPY)
             except OSError as error:
                 raise self._fail_member(member, "flush", error) from error
 

@@ -56,7 +56,7 @@ class WriteTracker:
         self._closed = False
         self._locked_ranges: set[tuple[int, int]] = set()
         self._in_flight: set[AdmittedWrite] = set()
-        self._admission_changed = _Signal()
+        self._wake_waiting_writes = _Signal()
         self._write_drained = _Signal()  # notified when a write finishes or becomes blocked
 
     @property
@@ -72,7 +72,7 @@ class WriteTracker:
         while (must_wait := self._must_wait(lo_sectors, hi_sectors)) or self.overlaps_in_flight(
             lo_sectors, hi_sectors
         ):
-            await (self._admission_changed if must_wait else self._write_drained).wait()
+            await (self._wake_waiting_writes if must_wait else self._write_drained).wait()
         write = AdmittedWrite(lo_sectors, hi_sectors)
         self._in_flight.add(write)
         self.admitted_count += 1
@@ -89,10 +89,10 @@ class WriteTracker:
             self._write_drained.notify()
         while self.failure_pending:
             self.refuse_if_closed()
-            await self._admission_changed.wait()
+            await self._wake_waiting_writes.wait()
 
     def wake_waiters(self) -> None:
-        self._admission_changed.notify()
+        self._wake_waiting_writes.notify()
 
     def suspend(self, lo_sectors: int, hi_sectors: int) -> None:
         """Suspend new writes to [lo, hi), replacing the previous suspended range."""
@@ -116,7 +116,7 @@ class WriteTracker:
             await self._write_drained.wait()
 
     @asynccontextmanager
-    async def locked(self, lo_sectors: int, hi_sectors: int) -> AsyncIterator[None]:
+    async def lock_range(self, lo_sectors: int, hi_sectors: int) -> AsyncIterator[None]:
         """Drain [lo, hi), and keep new writes out of the range until the context exits."""
         span = (lo_sectors, hi_sectors)
         self._locked_ranges.add(span)

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from mdcluster.blockdev import ERROR_GATE_PREFIX, attribute, is_error_gate
+from mdcluster.blockdev import ERROR_GATE_PREFIX, is_error_gate, read_attribute
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.error_gates.device import GateDevice
 from mdcluster.md.kernel.linux.sysfs import ArrayDir, MemberDir
@@ -19,12 +19,14 @@ from mdcluster.md.kernel.linux.sysfs import ArrayDir, MemberDir
 
 def gates_of(array: ArrayDir) -> list[GateDevice]:
     return [
-        _gate(member.block_dir) for member in array.members() if is_error_gate(member.block_dir)
+        _existing_gate_device(member.block_dir)
+        for member in array.members()
+        if is_error_gate(member.block_dir)
     ]
 
 
-def _gate(device: Path) -> GateDevice:
-    major, minor = attribute(device, "dm/name").removeprefix(ERROR_GATE_PREFIX).split("_")
+def _existing_gate_device(device: Path) -> GateDevice:
+    major, minor = read_attribute(device, "dm/name").removeprefix(ERROR_GATE_PREFIX).split("_")
     gate = GateDevice((int(major), int(minor)))
     gate.load_device_numbers()
     return gate
@@ -41,7 +43,7 @@ def blocks_io(array: ArrayDir) -> bool:
     if any("blocked" in member.flags for member in members):
         return True
     gated = (m.block_dir for m in members if is_error_gate(m.block_dir) and "faulty" not in m.flags)
-    return any(_gate(device).failed_paths()[0] for device in gated)
+    return any(_existing_gate_device(device).failed_paths()[0] for device in gated)
 
 
 class ForcedIoFailure:
@@ -65,22 +67,28 @@ class ForcedIoFailure:
         done = True
         for array in self._arrays:
             with suppress(DriverError):  # The array has just been stopped.
-                done &= self._advance(array)
+                done &= self._advance_array(array)
         return done
 
-    def _advance(self, array: ArrayDir) -> bool:
+    def _advance_array(self, array: ArrayDir) -> bool:
         members = [member for member in array.members() if member.slot >= 0]
         for member in members:
             if "faulty" not in member.flags or "blocked" in member.flags:
-                self._start(member.path, "state", partial(_fail, array, member))
+                self._start_write_thread(
+                    member.path, "state", partial(_fail_and_unblock, array, member)
+                )
         is_cut_off = all(is_error_gate(m.block_dir) or "faulty" in m.flags for m in members)
         if is_cut_off and array.state == "write-pending":
-            self._start(array.path, "array_state", partial(array.write, "array_state", "active"))
+            self._start_write_thread(
+                array.path, "array_state", partial(array.write, "array_state", "active")
+            )
         if is_cut_off and array.suspended_sectors[1]:
-            self._start(array.path, "suspend_hi", partial(array.write, "suspend_hi", 0))
+            self._start_write_thread(
+                array.path, "suspend_hi", partial(array.write, "suspend_hi", 0)
+            )
         return is_cut_off and not any(member.writes_in_flight for member in members)
 
-    def _start(self, directory: Path, name: str, step: Callable[[], None]) -> None:
+    def _start_write_thread(self, directory: Path, name: str, step: Callable[[], None]) -> None:
         def attempt() -> None:
             with suppress(DriverError):
                 step()
@@ -91,7 +99,7 @@ class ForcedIoFailure:
             self._write_threads[directory, name].start()
 
 
-def _fail(array: ArrayDir, member: MemberDir) -> None:
+def _fail_and_unblock(array: ArrayDir, member: MemberDir) -> None:
     array.write("fail_last_dev", 1)
     with suppress(DriverError):  # md returns EBUSY for the last member, but still fails it.
         member.write("state", "faulty")

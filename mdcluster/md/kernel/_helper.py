@@ -38,7 +38,7 @@ class HelperLostError(RuntimeError):
 
 class _Helper:
     def __init__(self) -> None:
-        self._control, theirs = _socket_pair()
+        self._control_socket, theirs = _socket_pair()
         command = [sys.executable, "-I", "-S", _syscalls.__file__, str(os.getpid())]
         with theirs:
             self.process = subprocess.Popen(
@@ -46,22 +46,22 @@ class _Helper:
             )
         self._idle_channels: list[socket.socket] = []
         self._stopping = False
-        if not self._control.recv(_syscalls.MESSAGE_BYTES):
+        if not self._control_socket.recv(_syscalls.MESSAGE_BYTES_MAX):
             raise HelperLostError
-        threading.Thread(target=self._watch, name="md helper", daemon=True).start()
+        threading.Thread(target=self._raise_on_exit, name="md helper", daemon=True).start()
 
-    def _watch(self) -> None:
+    def _raise_on_exit(self) -> None:
         """Raise if the helper process dies. The uncaught exception ends the daemon."""
-        with self._control:
-            self._control.recv(1)
+        with self._control_socket:
+            self._control_socket.recv(1)
         if not self._stopping:
             raise HelperLostError
 
     def call(self, name: str, *arguments: Any) -> object:
         try:
-            channel = self._channel()
+            channel = self._take_channel()
             channel.send(marshal.dumps((name, *arguments)))
-            reply = channel.recv(_syscalls.MESSAGE_BYTES)
+            reply = channel.recv(_syscalls.MESSAGE_BYTES_MAX)
         except OSError:
             reply = b""
         if not reply and self._stopping:
@@ -77,12 +77,12 @@ class _Helper:
             raise OSError(number, os.strerror(number))
         return result
 
-    def _channel(self) -> socket.socket:
+    def _take_channel(self) -> socket.socket:
         with suppress(IndexError):
             return self._idle_channels.pop()
         ours, theirs = _socket_pair()
         with theirs:
-            socket.send_fds(self._control, [b"."], [theirs.fileno()])
+            socket.send_fds(self._control_socket, [b"."], [theirs.fileno()])
         return ours
 
     def stop(self) -> None:
@@ -119,5 +119,5 @@ def call(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
     return cast("T", _helpers[0].call(function.__name__, *arguments))
 
 
-def own_pids() -> set[int]:
+def daemon_and_helper_pids() -> set[int]:
     return {os.getpid(), *(helper.process.pid for helper in _helpers)}

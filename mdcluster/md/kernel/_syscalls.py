@@ -16,7 +16,7 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final
 
-MESSAGE_BYTES: Final = 16_384
+MESSAGE_BYTES_MAX: Final = 16_384
 _PR_SET_PDEATHSIG: Final = 1
 _MCL_ALL: Final = 1 | 2 | 4  # MCL_CURRENT, MCL_FUTURE, MCL_ONFAULT
 _STACK_BYTES: Final = 256 * 1024
@@ -34,7 +34,7 @@ class _File:
 
 # Open devices by handle. Unlike descriptors, handles are never reused for another array.
 _files: dict[int, _File] = {}
-_handles = itertools.count(1)
+_handle_counter = itertools.count(1)
 
 
 def write(path: str, data: bytes) -> None:
@@ -51,7 +51,7 @@ def probe_exclusive(path: str) -> None:
 
 
 def open_device(path: str) -> int:
-    handle = next(_handles)
+    handle = next(_handle_counter)
     _files[handle] = _File(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
     return handle
 
@@ -61,17 +61,17 @@ def close_device(handle: int) -> None:
 
 
 def ioctl(handle: int, request: int, argument: bytes | int) -> bytes:
-    file = _file(handle)
+    file = _file_of_handle(handle)
     result = fcntl.ioctl(file.fd, request, argument)
     return result if isinstance(result, bytes) else b""
 
 
 def drop_page_cache(handle: int) -> None:
-    file = _file(handle)
+    file = _file_of_handle(handle)
     os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def _file(handle: int) -> _File:
+def _file_of_handle(handle: int) -> _File:
     if (file := _files.get(handle)) is None:
         raise OSError(errno.EBADF, os.strerror(errno.EBADF))
     return file
@@ -85,7 +85,7 @@ _CALLS: Final[dict[str, Callable[..., Any]]] = {
 
 def _serve(channel: socket.socket) -> None:
     with channel:
-        while request := channel.recv(MESSAGE_BYTES):
+        while request := channel.recv(MESSAGE_BYTES_MAX):
             name, *arguments = marshal.loads(request)
             try:
                 reply = 0, _CALLS[name](*arguments)

@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
-from mdcluster.blockdev import attribute
+from mdcluster.blockdev import read_attribute
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.devnames import kernel_names
@@ -65,7 +65,7 @@ CLOSE_WAIT_S: Final = 3.0
 """How long stopping an array waits for a program, such as udev, that has opened it briefly."""
 CLOSE_RETRY_S: Final = 0.2
 """The pause between attempts to stop an open array. The kernel logs each attempt."""
-STOP_STALL_S: Final = 1.0
+STOP_STALLED_AFTER_S: Final = 1.0
 """A stop that takes this long has passed md's check for openers, and is waiting for a disk."""
 
 
@@ -139,7 +139,7 @@ class KernelArray:
                     self.md.dir.write("bitmap/location", f"+{slot_offset_sectors}")
             self.md.dir.write("resync_start", "none" if self._adds_bitmap_after_start else 0)
         except DriverError:
-            self._clear()
+            self._clear_md_device()
             self._remove_gates()
             raise
 
@@ -154,7 +154,7 @@ class KernelArray:
         """Create the md device under the first free name of `kernel_names`. Raise DriverError if a
         running cluster array has one of these names, because it could be this same array."""
         array_dirs = [ArrayDir(name, self.md.root) for name in kernel_names(self.md.name)]
-        taken = [place for place in array_dirs if not _is_free(place)]
+        taken = [place for place in array_dirs if not _is_name_free(place)]
         free = [place for place in array_dirs if place not in taken]
         for array_dir in taken:
             if not free or array_dir.read("metadata_version") == f"external:{METADATA_TYPE}":
@@ -168,11 +168,11 @@ class KernelArray:
                 *(self.md.name, array_dir.name, self.md.dev / free[0].name),
             )
         self.md.dir = free[0]
-        self._clear()
+        self._clear_md_device()
         try:
             write_attribute(self._module_parameters / "new_array", self.md.dir.name)
         except SysfsError as error:  # Newer kernels keep a stopped array under its name.
-            if error.errno != errno.EEXIST or not _is_free(self.md.dir):
+            if error.errno != errno.EEXIST or not _is_name_free(self.md.dir):
                 raise
 
     @property
@@ -222,7 +222,7 @@ class KernelArray:
                 self.unthrottle_syncs()
                 if not self.md.rejects_writes and self.md.dir.state == "readonly":
                     self.md.dir.write("array_state", "active")
-        self.md.raid_thread = self.md.find_thread()
+        self.md.raid_thread = self.md.find_raid_thread()
         if not self.md.read_only and self.md.dir.state == "broken":
             log.error(
                 "array %s: md still refuses writes because of an earlier failure of its last "
@@ -332,10 +332,10 @@ class KernelArray:
                 member.gate.pause(on)
 
     @property
-    def stays_broken_until_reboot(self) -> bool:
+    def keeps_broken_flag_until_reboot(self) -> bool:
         """Whether md would refuse writes until a reboot after losing its last member. Newer kernels
         reuse a stopped array together with its MD_BROKEN flag (md.c, md_clean)."""
-        return attribute(self._module_parameters, "legacy_async_del_gendisk") == "Y"
+        return read_attribute(self._module_parameters, "legacy_async_del_gendisk") == "Y"
 
     def fail_all_io(self) -> bool:
         """Make all further I/O fail, so that programs can close the array. Return False until all
@@ -352,9 +352,9 @@ class KernelArray:
         for member in self.table.members.values():
             member.failed = True
             if member.entry.role >= 0:
-                set_faulty(self.md, member.dir, member.md_number)
+                set_faulty(self.md, member.dir, member.md_major_minor)
             if member.gate:
-                member.gate.release()
+                member.gate.fail_io_for_good()
         self.ranges.suspend_all_requested, self.ranges.requested_sectors = False, (0, 0)
         self.admission.activate()
         self.ranges.suspend()
@@ -369,7 +369,7 @@ class KernelArray:
             member.set_in_transition(True)
         try:
             with self._releasing_stalled_gates():
-                self._clear()
+                self._clear_md_device()
         except SysfsError:
             for member in members:
                 member.set_in_transition(False)
@@ -384,12 +384,12 @@ class KernelArray:
         ended = threading.Event()
 
         def release() -> None:
-            while not ended.wait(STOP_STALL_S):
+            while not ended.wait(STOP_STALLED_AFTER_S):
                 for gate in gates:
                     closed = gate.state.position is GatePosition.CLOSED
                     with suppress(DriverError):
                         if closed and not self.md.dir.has_io_in_flight:
-                            gate.release()
+                            gate.fail_io_for_good()
 
         if gates:
             threading.Thread(target=release, name=f"stop {self.md.dir.name}", daemon=True).start()
@@ -423,7 +423,7 @@ class KernelArray:
             return True
         return False
 
-    def _clear(self) -> None:
+    def _clear_md_device(self) -> None:
         """Remove the array. Newer kernels keep a removed array's device for reuse, and reset its
         state only if it was made inactive first (md.c, md_clean and mddev_unlock)."""
         if not self.md.dir.exists():
@@ -447,9 +447,9 @@ class KernelArray:
             number, device, path = notes.members[member_dir.name]
             member = self._inherited_member(device, path, number, member_dir)
             member.blocked_for_other = device in notes.blocked_for_other
-            if member_dir.name in notes.gated:
+            if member_dir.name in notes.gate_names:
                 self.table.gates = self.table.gates or ErrorGates(GatePolicy(), enabled=False)
-                member.gate = self.table.gates.adopt(
+                member.gate = self.table.gates.take_over(
                     member.disk, faulty="faulty" in member_dir.flags
                 )
             self.table.add(member)
@@ -510,7 +510,7 @@ class KernelArray:
         return AttachedMember(entry, path, number, member_dir, good, failed)
 
 
-def _is_free(array_dir: ArrayDir) -> bool:
+def _is_name_free(array_dir: ArrayDir) -> bool:
     """Return whether no array has this name, other than an inactive one left by a killed daemon."""
 
     if not array_dir.exists() or array_dir.state == "clear":

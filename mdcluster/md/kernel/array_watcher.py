@@ -6,7 +6,7 @@ time, so each of these jobs has its own thread while it has work:
 * `_failure_job` reads each member's `state`, `unacknowledged_bad_blocks` and `errors`, checks that
   the device exists, and reports each failure once.
 * `_write_pending_job` ends a write-pending state that md entered at the first write or after a
-  sync. The array must be activated, and two samples `SAMPLE_GAP_S` apart must show no failure,
+  sync. The array must be activated, and two samples `RECHECK_DELAY_S` apart must show no failure,
   retry or write in flight. Another thread may be waiting for this while it holds md's lock.
 * `_refreeze_job` freezes an array that another program has unfrozen. It may wait for a failed
   write, which only `_failure_job` can report.
@@ -24,14 +24,14 @@ from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.array import KernelArray
-from mdcluster.md.kernel.device.array_device import SAMPLE_GAP_S
+from mdcluster.md.kernel.device.array_device import RECHECK_DELAY_S
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
 from mdcluster.md.kernel.error_gates.state import GatePhase
 from mdcluster.md.kernel.linux.sysfs import READ_BYTES_MAX
 from mdcluster.md.kernel.parts.read_errors import failed_reads, kernel_log
 from mdcluster.md.kernel.poll_thread import POLL_MS, PollThread, Subscribe
 
-RETRY_MS: Final = 1
+FIRST_RETRY_MS: Final = 1
 """The first delay between attempts to end md's write-pending state. It doubles at each attempt."""
 _HEALTHY_PATTERNS: Final = {
     "state": re.compile(rb"(?!.*(faulty|blocked|write_error))"),
@@ -47,15 +47,15 @@ class ArrayWatcher:
     def __init__(
         self,
         array: KernelArray,
-        report: FailureCallback,
+        report_failure: FailureCallback,
         report_bad_sectors: Callable[[Ranges, DeviceId | None], None] = lambda *_: None,
         thread: PollThread | None = None,
     ) -> None:
         self._array = array
         self._report_bad_sectors = report_bad_sectors
         self._last_bad_blocks: list[tuple[tuple[int, int], ...]] = []
-        self._report = report
-        self._reported: dict[DeviceId, tuple[FailureKind, int]] = {}
+        self._report_failure = report_failure
+        self._reported_failures: dict[DeviceId, tuple[FailureKind, int]] = {}
         self._closing = threading.Event()
         self._had_first_write = False
         self._poll_thread = thread or PollThread()
@@ -85,9 +85,9 @@ class ArrayWatcher:
         members = array.table.members
         may_have_failed = (
             self._health_files.may_have_failed(members, subscribe)
-            or any(member.held_at_gate for member in members.values())
-            or bool(self._reported or array.bad_blocks.unreadable)
-            or array.link.has_conflict
+            or any(member.gate_holds_io for member in members.values())
+            or bool(self._reported_failures or array.bad_blocks.unreadable)
+            or array.link.is_name_taken
         )
         pending = unfrozen = False
         with contextlib.suppress(OSError, DriverError):  # The array is being stopped.
@@ -109,7 +109,7 @@ class ArrayWatcher:
         if not self._closing.is_set():
             self.report_failures()
             self._report_rewritten_sectors()
-            self._array.link.claim_if_free()
+            self._array.link.create_if_name_freed()
 
     def _report_rewritten_sectors(self) -> None:
         if not self._array.bad_blocks.unreadable:
@@ -117,7 +117,7 @@ class ArrayWatcher:
         with contextlib.suppress(DriverError):  # A member is being removed.
             marks = [member.dir.bad_blocks for member in self._array.table.members.values()]
             if marks != self._last_bad_blocks and (
-                rewritten := self._array.bad_blocks.overwritten_unreadable()
+                rewritten := self._array.bad_blocks.rewritten_bad_ranges()
             ):
                 self._report_bad_sectors(rewritten, None)
             self._last_bad_blocks = marks
@@ -128,21 +128,21 @@ class ArrayWatcher:
 
     def report_failures(self) -> None:
         members = self._array.table.members
-        self._reported = {
-            device: told for device, told in self._reported.items() if device in members
+        self._reported_failures = {
+            device: told for device, told in self._reported_failures.items() if device in members
         }
         for member in members.values():
-            count = member.unblock_count + (member.gate.report_count if member.gate else 0)
+            count = member.unblock_count + (member.gate.failure_report_count if member.gate else 0)
             why, kind = self._why_failed(member)
             report = (kind, count)
             if not why:
-                self._reported.pop(member.device, None)
-            elif self._reported.get(member.device) != report:
-                self._reported[member.device] = report
+                self._reported_failures.pop(member.device, None)
+            elif self._reported_failures.get(member.device) != report:
+                self._reported_failures[member.device] = report
                 # Behind an error gate, only a bad sector can make md fail a member by itself.
                 if kind is FailureKind.MISSED_WRITES and member.gate:
                     self._report_failed_reads(member)
-                self._report(member.device, why, kind)
+                self._report_failure(member.device, why, kind)
 
     def _report_failed_reads(self, member: AttachedMember) -> None:
         """Report the sectors of failed reads, or the sync window if `failfast` left no log."""
@@ -176,11 +176,13 @@ class ArrayWatcher:
             text = f"its I/O has failed for {member.gate.state.policy.retry_ms / 1000:g} s"
             return (
                 text,
-                FailureKind.UNREACHABLE if member.gate.state.policy.queue else FailureKind.NONE,
+                FailureKind.UNREACHABLE
+                if member.gate.state.policy.queue_if_no_path
+                else FailureKind.NONE,
             )
         if status.blocked or status.unacknowledged_errors:
             answers = member.gate is not None and member.gate_phase is not GatePhase.FAILING
-            refused = answers and self._array.table.is_last_good(member)
+            refused = answers and self._array.table.is_last_in_sync_copy(member)
             return (
                 "a write failed and is blocked",
                 FailureKind.REFUSED if refused else FailureKind.NONE,
@@ -190,7 +192,7 @@ class ArrayWatcher:
         return "", FailureKind.NONE
 
     def _handle_write_pending(self) -> None:
-        retry_ms = RETRY_MS
+        retry_ms = FIRST_RETRY_MS
         with contextlib.suppress(OSError, DriverError):  # The next `check` restarts this job.
             while (
                 self._array.admission.writes_allowed and self._array.md.dir.state == "write-pending"
@@ -202,14 +204,14 @@ class ArrayWatcher:
 
     def _end_write_pending(self) -> None:
         """End write-pending if no write is failing. After the first write, check that twice."""
-        if not self._is_quiet_for(SAMPLE_GAP_S if self._had_first_write else 0.0):
+        if not self._is_quiet_for(RECHECK_DELAY_S if self._had_first_write else 0.0):
             return
         self._array.admission.end_write_pending()
         self._had_first_write = True
 
     def _is_quiet_for(self, gap_s: float) -> bool:
         for wait_s in (gap_s, 0.0):
-            if not self._array.table.is_quiet:
+            if not self._array.table.is_idle_and_healthy:
                 self._closing.wait(0.005)
                 return False
             self._closing.wait(wait_s)
@@ -222,19 +224,21 @@ class _Job:
     def __init__(self, name: str, work: Callable[[], None]) -> None:
         self._name, self._work = name, work
         self._lock = threading.Lock()
-        self._requested = self._running = False
+        self._run_requested = self._running = False
 
     def run(self) -> None:
         with self._lock:
-            self._requested = True
+            self._run_requested = True
             if not self._running:
                 self._running = True
-                threading.Thread(target=self._serve, name=self._name, daemon=True).start()
+                threading.Thread(
+                    target=self._run_while_requested, name=self._name, daemon=True
+                ).start()
 
-    def _serve(self) -> None:
+    def _run_while_requested(self) -> None:
         while True:
             with self._lock:
-                self._running, self._requested = self._requested, False
+                self._running, self._run_requested = self._run_requested, False
                 if not self._running:
                     return
             self._work()
@@ -247,7 +251,7 @@ class _HealthFiles:
         self._array = array
         self._members: Mapping[DeviceId, AttachedMember] | None = None
         self._fds: list[int] = []
-        self._files: list[tuple[AttachedMember, int, re.Pattern[bytes]]] = []
+        self._member_files: list[tuple[AttachedMember, int, re.Pattern[bytes]]] = []
         self.has_notifications = False
 
     def may_have_failed(
@@ -256,7 +260,7 @@ class _HealthFiles:
         try:
             if members is not self._members:
                 self._open(members, subscribe)
-            for member, fd, healthy in self._files:
+            for member, fd, healthy in self._member_files:
                 if not (member.failed or healthy.match(os.pread(fd, READ_BYTES_MAX, 0))):
                     return True
         except OSError:  # A member is being removed.
@@ -279,14 +283,14 @@ class _HealthFiles:
         for member in members.values():
             for name, healthy in _HEALTHY_PATTERNS.items():
                 self._fds.append(os.open(member.dir.path / name, os.O_RDONLY | os.O_CLOEXEC))
-                self._files.append((member, self._fds[-1], healthy))
+                self._member_files.append((member, self._fds[-1], healthy))
         self.has_notifications = all(map(subscribe, self._fds))
         self._members = members
 
     def close(self) -> None:
         for fd in self._fds:
             os.close(fd)
-        self._members, self._fds, self._files = None, [], []
+        self._members, self._fds, self._member_files = None, [], []
 
 
 def _disk_sysfs_path(member: AttachedMember) -> str:

@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
-from mdcluster.blockdev import DiskIdentity, attribute
+from mdcluster.blockdev import DiskIdentity, read_attribute
 from mdcluster.core.model.array import ArrayState, Member, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId, DeviceId
@@ -65,14 +65,14 @@ THREADS_PER_ARRAY: Final = 8
 """The worker threads allowed per array. Sync steps, suspended ranges, error gates and member checks
 each need a thread. A hanging disk can block them all, and a further call must still find one."""
 POLL_S: Final = 0.02
-DRAIN_S: Final = 1.0
+WRITE_DRAIN_TIMEOUT_S: Final = 1.0
 """How long a node that has lost its I/O lease lets writes finish before it closes error gates."""
 REATTACH_DEADLINE_MS: Final = 60_000
 STOP_RETRY_S: Final = 0.5
 STOP_RETRY_MAX_S: Final = 16.0
 MODULES: Final = ("md_mod", "raid1", "raid10")
-_REFUSED_MESSAGE: Final = "the last copy has refused a write"
-_BROKEN_MESSAGE: Final = "md has given up on the last copy; restart the array on this node"
+_WRITE_REFUSED_MESSAGE: Final = "the last copy has refused a write"
+_ARRAY_BROKEN_MESSAGE: Final = "md has given up on the last copy; restart the array on this node"
 
 
 @dataclass(eq=False, slots=True)
@@ -81,7 +81,7 @@ class _RunningArray:
     watcher: ArrayWatcher
     sync: KernelSync | None = None
     paused: bool = False  # This node has no I/O lease, so the error gates must hold all I/O.
-    after_crash: bool = False  # The current sync operation is the repair after a node's crash.
+    is_crash_repair: bool = False  # The current sync operation is the repair after a node's crash.
     exclusive: bool | None = None  # whether only one node may use the array; None before a commit
 
     def drop_shared_cache(self) -> None:
@@ -99,19 +99,19 @@ class KernelDriver:
 
     def __init__(
         self,
-        gate_check: GateCheck,
+        check_write_gate: GateCheck,
         *,
         write_deadline_ms: int = 10_000,
         suspend_deadline_ms: int = 5_000,
         takeover_dir: Path = Path("/run/mdcluster"),
-        root: Path = SYS,
+        sysfs_root: Path = SYS,
         gates: ErrorGates | None = None,
     ) -> None:
         self._gates = gates or ErrorGates(GatePolicy(), enabled=False)
-        self._gate_check = gate_check
+        self._check_write_gate = check_write_gate
         self._deadline_ms = write_deadline_ms
         self._suspend_deadline_ms = suspend_deadline_ms
-        self._takeover_dir, self._root = takeover_dir, root
+        self._takeover_dir, self._sysfs_root = takeover_dir, sysfs_root
         self._workers = Workers(THREADS_PER_ARRAY * ARRAYS_MAX)
         self._arrays: dict[ArrayId, _RunningArray] = {}
         self._read_leases: dict[ArrayId, int] = {}
@@ -120,12 +120,12 @@ class KernelDriver:
         self._unstarted_watchers: list[ArrayWatcher] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._poll_thread = PollThread()
-        self._close_watch = CloseWatch()
+        self._device_close_watcher = CloseWatch()
         self._flush_monitor = FlushMonitor(
             lambda: (running.array for running in self._arrays.values()),
             lambda array, device, why: self._failure_callback(array)(device, why, FailureKind.NONE),
             write_deadline_ms,
-            lambda array: self._in_worker(array, array.shape.reload_gates),
+            lambda array: self._run_in_worker(array, array.shape.reload_gates),
         )
 
     @property
@@ -163,7 +163,7 @@ class KernelDriver:
         """Take over the running arrays in `states`, and only log the others. Raise DriverError if
         an array has no takeover file in /run, as its UUID is unknown and it would seem stopped."""
         known = {state.uuid: state for state in states}
-        for array_dir in external_arrays(METADATA_TYPE, self._root):
+        for array_dir in external_arrays(METADATA_TYPE, self._sysfs_root):
             if array_dir.state in ("clear", "inactive"):
                 continue
             notes = read_takeover_file(self._takeover_dir / f"{array_dir.name}.json")
@@ -186,13 +186,13 @@ class KernelDriver:
             needs_bitmap = state.trusts_bitmap and not notes.read_only
             if needs_bitmap and not (array_dir.path / "bitmap/metadata").exists():
                 # The previous daemon died before adding the bitmap, so the array had no writes.
-                await self._in_worker(array, array.stop)
+                await self._run_in_worker(array, array.stop)
                 continue
-            await self._in_worker(array, partial(array.inherit, notes))
+            await self._run_in_worker(array, partial(array.inherit, notes))
             running = _RunningArray(array, self._new_watcher(array))
             self._arrays[state.uuid] = running
             self._unstarted_watchers.append(running.watcher)
-            self._close_watch.watch(array.md.device_path, running.drop_shared_cache)
+            self._device_close_watcher.watch(array.md.device_path, running.drop_shared_cache)
             self._flush_monitor.start()
         if self._gates.enabled:
             await asyncio.to_thread(remove_unused_gates)
@@ -205,7 +205,9 @@ class KernelDriver:
         """Suspend an inherited array's writes and stop its sync. If a slow disk causes a timeout,
         leave the rest to `stop_sync`: a long wait at startup could get this node fenced."""
         try:
-            await self._workers.run(_quiesce_key(target), self._suspend_deadline_ms, target.quiesce)
+            await self._workers.run(
+                _quiesce_worker_key(target), self._suspend_deadline_ms, target.quiesce
+            )
         except IoTimeoutError:
             if not target.table.waits_for_disk_or_failure:
                 raise
@@ -216,11 +218,13 @@ class KernelDriver:
             )
 
     async def _ensure_quiesced(self, target: KernelArray) -> None:
-        while not await self._wait_for_late_call(_quiesce_key(target)):
+        while not await self._wait_for_timed_out_call(_quiesce_worker_key(target)):
             continue
         if not target.quiesced:
-            extend = _extend_for_slow_disks(target)
-            await self._workers.run(_quiesce_key(target), self._deadline_ms, target.quiesce, extend)
+            extend = _slow_disk_deadline_extender(target)
+            await self._workers.run(
+                _quiesce_worker_key(target), self._deadline_ms, target.quiesce, extend
+            )
 
     # --- start and stop ------------------------------------------------------------------------
 
@@ -239,8 +243,8 @@ class KernelDriver:
             array = self._new_array(state, read_only)
         except GeometryError as error:
             raise DriverError(f"array {state.name} cannot be assembled: {error}") from error
-        await self._in_worker(
-            array, lambda: _assemble(array, paths, slot_offset_sectors, self._root)
+        await self._run_in_worker(
+            array, lambda: _assemble(array, paths, slot_offset_sectors, self._sysfs_root)
         )
         running = _RunningArray(array, self._new_watcher(array))
         self._arrays[state.uuid] = running
@@ -253,7 +257,7 @@ class KernelDriver:
             read_only=read_only,
             kernel_name=kernel_name,
             notes_dir=self._takeover_dir,
-            root=self._root,
+            root=self._sysfs_root,
             gates=self._gates,
         )
 
@@ -268,7 +272,7 @@ class KernelDriver:
         return ArrayWatcher(
             target,
             self._failure_callback(array),
-            lambda *report: _in_loop(loop, partial(notify, *report)),
+            lambda *report: _call_in_loop(loop, partial(notify, *report)),
             self._poll_thread,
         )
 
@@ -279,13 +283,13 @@ class KernelDriver:
             for listener in list(self._listeners):
                 listener.member_failed(array, device, why, kind)
 
-        return lambda device, why, kind: _in_loop(loop, partial(notify, device, why, kind))
+        return lambda device, why, kind: _call_in_loop(loop, partial(notify, device, why, kind))
 
     async def run(self, array: ArrayId) -> None:
         running = self._running_array(array)
-        await self._in_worker(running.array, running.array.run)
+        await self._run_in_worker(running.array, running.array.run)
         self._flush_monitor.start()
-        self._close_watch.watch(running.array.md.device_path, running.drop_shared_cache)
+        self._device_close_watcher.watch(running.array.md.device_path, running.drop_shared_cache)
         running.watcher.start()
         await self._apply_gate_pause(running)
         if self._read_leases.get(array) == 0:
@@ -297,18 +301,18 @@ class KernelDriver:
         if target.md.read_only or target.md.rejects_writes == on:
             return
         if on and running.sync is not None:
-            await self._in_worker(target, running.sync.interrupt)
-        await self._in_worker(target, lambda: target.set_read_only(on, self._close_wait_s))
+            await self._run_in_worker(target, running.sync.interrupt)
+        await self._run_in_worker(target, lambda: target.set_read_only(on, self._close_wait_s))
 
     async def why_in_use(self, array: ArrayId) -> str:
         """Return why `stop` would be refused, or ''. Give udev time to close the array first."""
         target = self._running_array(array).array
         end_s = time.monotonic() + self._close_wait_s
         key = f"openers of {target.md.dir.name}"
-        find = partial(find_opener, target.md.device_path, self._root)
+        find = partial(find_opener, target.md.device_path, self._sysfs_root)
         while True:
             opener = await self._workers.run(key, self._deadline_ms, find)
-            why = opener.text if opener else target.table.pending_failure()
+            why = opener.description if opener else target.table.pending_failure()
             if not why or (opener and opener.is_persistent) or time.monotonic() >= end_s:
                 return why and f"array {target.md.name} is in use on this node ({why})"
             await asyncio.sleep(CLOSE_RETRY_S)
@@ -317,7 +321,7 @@ class KernelDriver:
         self, array: ArrayId, slot_offset_sectors: int, chunk_sectors: int = 0
     ) -> None:
         target = self._running_array(array).array
-        await self._in_worker(
+        await self._run_in_worker(
             target, lambda: target.shape.set_bitmap(slot_offset_sectors, chunk_sectors)
         )
 
@@ -337,11 +341,11 @@ class KernelDriver:
         retry_s = STOP_RETRY_S
         stop = partial(self._stop, running, 0 if force else self._close_wait_s)
         io_fails = (
-            target.md.read_only or target.md.rejects_writes or target.stays_broken_until_reboot
+            target.md.read_only or target.md.rejects_writes or target.keeps_broken_flag_until_reboot
         )
         while True:
             try:
-                clean = await self._in_worker(target, stop)
+                clean = await self._run_in_worker(target, stop)
                 break
             except ArrayBusyError as error:
                 if not force:
@@ -362,7 +366,7 @@ class KernelDriver:
     def _stop(self, running: _RunningArray, timeout_s: float) -> bool:
         """Stop the array. If unused, first unpause its error gates so md can write the bitmap."""
         target = running.array
-        if running.paused and find_opener(target.md.device_path, self._root) is None:
+        if running.paused and find_opener(target.md.device_path, self._sysfs_root) is None:
             target.pause_gates(False)
         try:
             return target.stop(timeout_s)
@@ -375,7 +379,7 @@ class KernelDriver:
         if not running.array.table.io_waits_at_gate:
             self._suspend_in_background(running.array)
         try:
-            return await self._in_worker(running.array, running.array.fail_all_io)
+            return await self._run_in_worker(running.array, running.array.fail_all_io)
         except DriverError as error:
             log.error("array %s: cannot make its I/O fail: %s", running.array.md.name, error)
             return False
@@ -405,7 +409,7 @@ class KernelDriver:
         arrays = [running.array for running in self._arrays.values()]
         self._arrays.clear()
         self._flush_monitor.stop()
-        self._close_watch.close()
+        self._device_close_watcher.close()
         self._gates.close()
         await asyncio.gather(*(asyncio.to_thread(array.close_device) for array in arrays))
 
@@ -417,23 +421,25 @@ class KernelDriver:
     def committed(self, state: ArrayState) -> None:
         if running := self._arrays.get(state.uuid):
             running.exclusive = state.exclusive
-            running.after_crash = is_repairing(state) and not range_in_repair(state)
+            running.is_crash_repair = is_repairing(state) and not range_in_repair(state)
             running.array.bad_blocks.repair_pending = bool(state.suspect_ranges)
-            running.array.failures.close_gates_of_dropped(state)
+            running.array.failures.close_dropped_members_gates(state)
 
     async def release_gates(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         target = self._running_array(array).array
         members = (target.table.members.get(device) for device in devices)
-        if waiting := [m.device for m in members if m and m.failed and m.held_at_gate]:
+        if waiting := [m.device for m in members if m and m.failed and m.gate_holds_io]:
             key = f"release of {target.md.dir.name}"  # a new thread, as `hasten` may be blocked
             release = partial(
-                target.failures.stop_waiting_for, frozenset(waiting), applied_everywhere=True
+                target.failures.stop_waiting_for_io, frozenset(waiting), applied_everywhere=True
             )
-            await self._workers.run(key, self._deadline_ms, release, _extend_for_range_move(target))
+            await self._workers.run(
+                key, self._deadline_ms, release, _range_move_deadline_extender(target)
+            )
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
         target = self._running_array(array).array
-        await self._in_worker(target, lambda: target.failures.fail(device, DISK_TIMEOUT_S))
+        await self._run_in_worker(target, lambda: target.failures.fail(device, DISK_TIMEOUT_S))
 
     async def split(self, array: ArrayId, device: DeviceId) -> None:
         """Drain all writes, then fail the member. Otherwise md would acknowledge a write that was
@@ -446,42 +452,42 @@ class KernelDriver:
                     suspended.enter_context(target.ranges.all_suspended())
                 target.failures.fail(device, DISK_TIMEOUT_S)
 
-        await self._in_worker(target, drain_and_fail)
+        await self._run_in_worker(target, drain_and_fail)
 
     async def hasten(self, array: ArrayId, failed: Iterable[DeviceId], *, free: bool) -> None:
         target, failed = self._running_array(array).array, frozenset(failed)
         if free:
-            target.blocked_writes.add_unblockable(failed)
-        hasten = partial(target.failures.stop_waiting_for, failed, applied_everywhere=free)
+            target.blocked_writes.allow_unblock_for(failed)
+        hasten = partial(target.failures.stop_waiting_for_io, failed, applied_everywhere=free)
         key = f"hasten {target.md.dir.name}"
         if self._workers.is_overdue(key):
             # The previous `hasten` is still blocked, and does not know of members failed since.
-            target.failures.release_awaited_gates(failed, applied_everywhere=free)
+            target.failures.fail_io_that_md_awaits(failed, applied_everywhere=free)
         else:
             await self._workers.run(key, self._suspend_deadline_ms, hasten)
 
     async def unblock(self, array: ArrayId, device: DeviceId) -> None:
         target = self._running_array(array).array
-        await self._in_worker(target, lambda: target.failures.unblock(device))
+        await self._run_in_worker(target, lambda: target.failures.unblock(device))
 
     async def activate(self, array: ArrayId) -> None:
         """Unblock writes. First start any suspension that a member failure has delayed."""
         target = self._running_array(array).array
         self._suspend_in_background(target)
-        await self._in_worker(target, target.admission.activate)
+        await self._run_in_worker(target, target.admission.activate)
         for member in target.roles.replaced_members():
             with suppress(WritesBlockedError):  # The next `activate` tries again.
-                await self._in_worker(target, partial(target.roles.vacate_role, member))
+                await self._run_in_worker(target, partial(target.roles.vacate_role, member))
         await self.add_gates(array)
 
     async def add_gates(self, array: ArrayId) -> None:
         running = self._running_array(array)
         target = running.array
-        due = target.table.ungated if self._gates.may_create() else []
+        due = target.table.ungated_members if self._gates.may_create() else []
         if not target.md.read_only:
             due += [m for m in target.bad_blocks.members_with_stale_entries() if m not in due]
         for member in due:
-            busy = running.sync or target.table.recovering or target.table.in_outage
+            busy = running.sync or target.table.recovering_members or target.table.has_path_outage
             if (
                 busy
                 or running.paused
@@ -490,7 +496,7 @@ class KernelDriver:
             ):
                 return
             try:
-                await self._in_worker(
+                await self._run_in_worker(
                     target, partial(target.roles.reattach, member), REATTACH_DEADLINE_MS
                 )
             except DriverError as error:
@@ -499,19 +505,19 @@ class KernelDriver:
 
     async def remove(self, array: ArrayId, device: DeviceId) -> None:
         target = self._running_array(array).array
-        await self._in_worker(target, lambda: target.roles.remove(device))
+        await self._run_in_worker(target, lambda: target.roles.remove(device))
 
     async def add(self, array: ArrayId, member: Member, path: str) -> None:
         running = self._running_array(array)
         target = running.array
         if running.sync is not None:
-            await self._in_worker(target, running.sync.interrupt)
-        await self._in_worker(target, lambda: target.roles.add(member, path))
+            await self._run_in_worker(target, running.sync.interrupt)
+        await self._run_in_worker(target, lambda: target.roles.add(member, path))
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
         target = self._running_array(array).array
         for member in [*target.table.members.values()]:
-            if target.table.is_last_good(member) and member.is_gone:
+            if target.table.is_last_in_sync_copy(member) and member.is_gone:
                 return LAST_COPY_GONE_MESSAGE.format(member.path)
         if target.md.is_linux_6_1 and not reshape:
             return ""
@@ -522,21 +528,23 @@ class KernelDriver:
 
     async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         target, devices = self._running_array(array).array, tuple(devices)
-        await self._in_worker(target, lambda: target.roles.mark_in_sync(devices))
+        await self._run_in_worker(target, lambda: target.roles.mark_in_sync(devices))
 
     async def set_raid_disks(self, array: ArrayId, raid_disks: int) -> None:
         target = self._running_array(array).array
-        await self._in_worker(target, lambda: target.shape.set_raid_disks(raid_disks))
+        await self._run_in_worker(target, lambda: target.shape.set_raid_disks(raid_disks))
 
     async def set_size(self, array: ArrayId, size_sectors: int, visible_sectors: int) -> None:
         target = self._running_array(array).array
-        await self._in_worker(target, lambda: target.shape.set_size(size_sectors, visible_sectors))
+        await self._run_in_worker(
+            target, lambda: target.shape.set_size(size_sectors, visible_sectors)
+        )
 
     # --- suspended ranges, reads and bitmaps -----------------------------------------------------
 
     async def set_unreadable(self, array: ArrayId, unreadable: Ranges) -> None:
         target = self._running_array(array).array
-        await self._in_worker(target, lambda: target.bad_blocks.set_unreadable(unreadable))
+        await self._run_in_worker(target, lambda: target.bad_blocks.set_unreadable(unreadable))
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         target = self._running_array(array).array
@@ -547,7 +555,7 @@ class KernelDriver:
         if why and not empty:
             raise DriverError(f"array {target.md.name}: {why}")
         if not why:  # While md blocks writes, the suspended range is left for `activate` to set.
-            await self._suspend(target)
+            await self._apply_suspended_range(target)
 
     def write_count(self, array: ArrayId) -> int | None:
         return self._running_array(array).array.md.dir.write_count
@@ -560,12 +568,12 @@ class KernelDriver:
             await self._apply_gate_pause(running)
         suspending = asyncio.create_task(self._suspend_all_writes(running.array, on))
         if on:
-            await asyncio.wait([suspending], timeout=DRAIN_S)
+            await asyncio.wait([suspending], timeout=WRITE_DRAIN_TIMEOUT_S)
             await self._apply_gate_pause(running)
         if suspending.done() or not running.array.table.io_waits_at_gate:
             await suspending
         else:  # Draining the writes ends only when a later call opens the error gates.
-            self._in_background(running.array, suspending)
+            self._finish_suspend_in_background(running.array, suspending)
 
     async def _apply_gate_pause(self, running: _RunningArray) -> None:
         """Pause or resume the error gates. Skip an inactive array, which must read its bitmap."""
@@ -579,9 +587,9 @@ class KernelDriver:
     async def _suspend_all_writes(self, target: KernelArray, on: bool) -> None:
         target.ranges.suspend_all_requested = on
         if not target.admission.why_writes_wait:  # If md blocks writes, `activate` suspends later.
-            await self._suspend(target)
+            await self._apply_suspended_range(target)
 
-    async def _suspend(self, target: KernelArray) -> None:
+    async def _apply_suspended_range(self, target: KernelArray) -> None:
         """Give md the requested suspended range. For an inactive array, `run` does so later."""
         if target.md.read_only or not target.md.dir.exists() or target.md.dir.state == "inactive":
             return
@@ -589,17 +597,19 @@ class KernelDriver:
         try:
             deadline_ms = self._suspend_deadline_ms
             suspend = partial(target.ranges.suspend, deadline_ms / 1000)
-            await self._workers.run(key, deadline_ms, suspend, _extend_for_range_move(target))
+            await self._workers.run(
+                key, deadline_ms, suspend, _range_move_deadline_extender(target)
+            )
         except IoTimeoutError as error:
             if why := target.table.pending_failure() or target.admission.why_writes_wait:
                 raise DriverError(f"array {target.md.name}: failure pending: {why}") from None
-            if not await self._wait_for_late_call(key):
+            if not await self._wait_for_timed_out_call(key):
                 raise HungError(
                     f"array {target.md.name}: md hung while moving a suspended range: {error}"
                 ) from None
-            await self._suspend(target)
+            await self._apply_suspended_range(target)
 
-    async def _wait_for_late_call(self, key: str) -> bool:
+    async def _wait_for_timed_out_call(self, key: str) -> bool:
         """Wait a little longer for the timed-out call under `key`. Return whether it has ended."""
         end_s = time.monotonic() + self._suspend_deadline_ms / 1000
         while self._workers.is_overdue(key):
@@ -610,11 +620,13 @@ class KernelDriver:
 
     def _suspend_in_background(self, target: KernelArray) -> None:
         """Update md's suspended range in a task: on Linux 6.12 it can block until `activate`."""
-        if target.md.read_only or target.ranges.is_as_requested:
+        if target.md.read_only or target.ranges.is_request_applied:
             return
-        self._in_background(target, self._suspend(target))
+        self._finish_suspend_in_background(target, self._apply_suspended_range(target))
 
-    def _in_background(self, target: KernelArray, suspending: Awaitable[None]) -> None:
+    def _finish_suspend_in_background(
+        self, target: KernelArray, suspending: Awaitable[None]
+    ) -> None:
         async def logged() -> None:
             try:
                 await suspending
@@ -629,7 +641,7 @@ class KernelDriver:
         target = self._running_array(array).array
         target.reads.pinned = on
         if target.md.dir.state != "inactive":
-            await self._in_worker(target, target.reads.apply)
+            await self._run_in_worker(target, target.reads.apply)
 
     def avoid_reads(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         self._running_array(array).array.reads.avoided_members = frozenset(devices)
@@ -662,11 +674,11 @@ class KernelDriver:
         assert slot is not None
 
         def mark() -> None:
-            with target.roles.setting_bits():
+            with target.roles.guard_bitmap_update():
                 slot.set(lo, hi)
                 target.bitmap.mark_chunks_md_will_copy()
 
-        await self._in_worker(target, mark)
+        await self._run_in_worker(target, mark)
 
     async def merge_bits(self, array: ArrayId, slot_offsets_sectors: tuple[int, ...]) -> None:
         """Copy these slots' bits into our slot. Also mark any other chunk that md will copy."""
@@ -675,11 +687,11 @@ class KernelDriver:
         assert slot is not None
 
         def merge() -> None:
-            with target.roles.setting_bits():
+            with target.roles.guard_bitmap_update():
                 slot.merge(slot_offsets_sectors)
                 target.bitmap.mark_chunks_md_will_copy()
 
-        await self._in_worker(target, merge)
+        await self._run_in_worker(target, merge)
 
     # --- syncs -----------------------------------------------------------------------------------
 
@@ -689,9 +701,9 @@ class KernelDriver:
             raise DriverError(f"array {target.md.name}: a {running.sync.kind} was already started")
         if not 0 <= position_sectors <= target.md.geometry.size_sectors:
             raise DriverError(f"array {target.md.name}: invalid sync position {position_sectors}")
-        sync = KernelSync(target, kind, position_sectors, self._gate_check)
-        sync.after_crash = running.after_crash
-        await self._in_worker(target, sync.start)
+        sync = KernelSync(target, kind, position_sectors, self._check_write_gate)
+        sync.is_crash_repair = running.is_crash_repair
+        await self._run_in_worker(target, sync.start)
         running.sync = sync
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> SyncStep:
@@ -720,12 +732,12 @@ class KernelDriver:
     async def _stop_copying(self, target: KernelArray, sync: KernelSync) -> None:
         """Stop the sync. Raise HungError if md hangs, because all other nodes are waiting."""
         try:
-            await self._in_worker(target, sync.stop)
+            await self._run_in_worker(target, sync.stop)
         except IoTimeoutError as error:
-            if not await self._wait_for_late_call(target.md.dir.name):
+            if not await self._wait_for_timed_out_call(target.md.dir.name):
                 text = f"array {target.md.name}: md hung while stopping a sync: {error}"
                 raise HungError(text) from None
-            await self._in_worker(target, sync.stop)
+            await self._run_in_worker(target, sync.stop)
 
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
         running = self._running_array(array)
@@ -743,8 +755,8 @@ class KernelDriver:
         return ArrayStatus(
             array=array,
             members=target.table.member_statuses(),
-            write_pending=target.md.write_pending or any(m.held_at_gate for m in members),
-            thread_idle=target.md.thread_idle,
+            write_pending=target.md.write_pending or any(m.gate_holds_io for m in members),
+            thread_idle=target.md.raid_thread_idle,
             writes_in_flight=target.table.writes_in_flight,
             suspend_lo_sectors=lo,
             suspend_hi_sectors=hi,
@@ -770,7 +782,11 @@ class KernelDriver:
         ]
 
     def ungated(self) -> list[tuple[ArrayId, DeviceId]]:
-        return [(a, m.device) for a, one in self._arrays.items() for m in one.array.table.ungated]
+        return [
+            (a, m.device)
+            for a, one in self._arrays.items()
+            for m in one.array.table.ungated_members
+        ]
 
     def io_counters(self) -> Iterator[tuple[ArrayId, DeviceId, IoCounters]]:
         for array, running in [*self._arrays.items()]:
@@ -783,11 +799,11 @@ class KernelDriver:
         target = self._running_array(array).array
         array_dir, members = target.md.dir, [*target.table.members.values()]
         counts = RequestCounts(
-            *array_dir.request_counts, target.failures.refused_writes, _REFUSED_MESSAGE
+            *array_dir.request_counts, target.failures.refused_writes, _WRITE_REFUSED_MESSAGE
         )
         is_broken = not target.md.read_only and array_dir.state == "broken"
         counters = {m.device: disk_counters(m.disk_number, 0) for m in members if not m.failed}
-        return ActivitySample(counts, counters, _BROKEN_MESSAGE * is_broken)
+        return ActivitySample(counts, counters, _ARRAY_BROKEN_MESSAGE * is_broken)
 
     def arrays(self) -> tuple[ArrayId, ...]:
         return tuple(self._arrays)
@@ -814,18 +830,18 @@ class KernelDriver:
             raise DriverError(f"array {target.md.name} is read-only on this node")
         return target
 
-    async def _in_worker(
+    async def _run_in_worker(
         self, target: KernelArray, call: Callable[[], T], deadline_ms: int | None = None
     ) -> T:
-        key, extend = target.md.dir.name, _extend_for_slow_disks(target)
+        key, extend = target.md.dir.name, _slow_disk_deadline_extender(target)
         return await self._workers.run(key, deadline_ms or self._deadline_ms, call, extend)
 
 
-def _quiesce_key(target: KernelArray) -> str:
+def _quiesce_worker_key(target: KernelArray) -> str:
     return f"taking over {target.md.dir.name}"
 
 
-def _extend_for_slow_disks(target: KernelArray) -> Callable[[], bool]:
+def _slow_disk_deadline_extender(target: KernelArray) -> Callable[[], bool]:
     """Return a predicate that extends a deadline while md waits for a disk. A dying disk can delay
     md for minutes on all hosts, and each host that reported md as hung would be fenced."""
     end_s = time.monotonic() + DISK_TIMEOUT_S
@@ -835,8 +851,8 @@ def _extend_for_slow_disks(target: KernelArray) -> Callable[[], bool]:
     )
 
 
-def _extend_for_range_move(target: KernelArray) -> Callable[[], bool]:
-    """Like `_extend_for_slow_disks`, but also extend while a failed write blocks a range move. On a
+def _range_move_deadline_extender(target: KernelArray) -> Callable[[], bool]:
+    """Like `_slow_disk_deadline_extender`, but also extend while a failed write blocks a range move. On a
     timeout the writer would have the next node move its range, and two blocked nodes deadlock."""
     end_s = time.monotonic() + DISK_TIMEOUT_S
     return lambda: (
@@ -845,7 +861,10 @@ def _extend_for_range_move(target: KernelArray) -> Callable[[], bool]:
             time.monotonic() < end_s
             and (
                 target.table.waits_for_devices
-                or (target.blocked_writes.md_waits and bool(target.table.pending_failure()))
+                or (
+                    target.blocked_writes.md_awaits_failed_writes
+                    and bool(target.table.pending_failure())
+                )
             )
         )
     )
@@ -864,7 +883,7 @@ def _md_is_loaded(module: Path) -> bool:
     kernel. Only a loadable module has `holders`, which appears before its parameters do."""
     if not (module / "parameters/new_array").exists():
         return False
-    return not (module / "holders").exists() or attribute(module, "initstate") == "live"
+    return not (module / "holders").exists() or read_attribute(module, "initstate") == "live"
 
 
 def _load_modules() -> None:
@@ -878,6 +897,6 @@ def _load_modules() -> None:
             ) from None
 
 
-def _in_loop(loop: asyncio.AbstractEventLoop, call: Callable[[], None]) -> None:
+def _call_in_loop(loop: asyncio.AbstractEventLoop, call: Callable[[], None]) -> None:
     if not loop.is_closed():
         loop.call_soon_threadsafe(call)

@@ -33,28 +33,28 @@ class FlushMonitor:
     def __init__(
         self,
         arrays: Callable[[], Iterable[KernelArray]],
-        report: Callable[[ArrayId, DeviceId, str], None],
+        report_failure: Callable[[ArrayId, DeviceId, str], None],
         deadline_ms: int,
         reload_gates: Callable[[KernelArray], Awaitable[None]] | None = None,
     ) -> None:
         self._reload_gates = reload_gates
         self._arrays = arrays
-        self._report = report
+        self._report_failure = report_failure
         self._deadline_ms = deadline_ms
         self._workers = Workers(2 * ARRAYS_MAX)
-        self._counters = _WriteCounters()
-        self._flushed_sectors: dict[AttachedMember, int] = {}
-        self._flushing: dict[AttachedMember, asyncio.Task[None]] = {}
+        self._write_counters = _WriteCounters()
+        self._sectors_written_at_flush: dict[AttachedMember, int] = {}
+        self._flush_tasks: dict[AttachedMember, asyncio.Task[None]] = {}
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
         self._task = self._task or asyncio.create_task(self._run())
 
     def stop(self) -> None:
-        for task in filter(None, (self._task, *self._flushing.values())):
+        for task in filter(None, (self._task, *self._flush_tasks.values())):
             task.cancel()
         self._task = None
-        self._counters.read(())
+        self._write_counters.read(())
 
     async def _run(self) -> None:
         while True:
@@ -63,13 +63,15 @@ class FlushMonitor:
             members = {
                 m: array for array in arrays for m in array.table.members.values() if _in_use(m)
             }
-            written = await asyncio.to_thread(self._counters.read, members)
-            self._flushed_sectors = {m: self._flushed_sectors.get(m, 0) for m in members}
+            written = await asyncio.to_thread(self._write_counters.read, members)
+            self._sectors_written_at_flush = {
+                m: self._sectors_written_at_flush.get(m, 0) for m in members
+            }
             for member, sectors in written.items():
-                is_due = sectors is None or sectors != self._flushed_sectors[member]
-                if is_due and member not in self._flushing:
+                is_due = sectors is None or sectors != self._sectors_written_at_flush[member]
+                if is_due and member not in self._flush_tasks:
                     check = self._flush_member(members[member], member, sectors or 0)
-                    self._flushing[member] = asyncio.create_task(check)
+                    self._flush_tasks[member] = asyncio.create_task(check)
 
     async def _flush_member(self, array: KernelArray, member: AttachedMember, sectors: int) -> None:
         try:
@@ -79,13 +81,13 @@ class FlushMonitor:
         except IoTimeoutError:
             return  # A timeout does not prove that the member has failed.
         finally:
-            del self._flushing[member]
-        self._flushed_sectors[member] = sectors
+            del self._flush_tasks[member]
+        self._sectors_written_at_flush[member] = sectors
         if not (why and _in_use(member) and member in array.table.members.values()):
             return
         status = status_of(member)  # `ArrayWatcher` reports the failures that md has noticed.
         if array in self._arrays() and not (status.faulty or status.blocked):
-            self._report(array.md.state.uuid, member.device, why)
+            self._report_failure(array.md.state.uuid, member.device, why)
 
     async def _reload_gate_if_stale(self, array: KernelArray, member: AttachedMember) -> None:
         gate, reload = member.gate, self._reload_gates
@@ -111,7 +113,7 @@ class _WriteCounters:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._fds: dict[AttachedMember, int] = {}
-        self._last: dict[AttachedMember, tuple[bytes, int | None]] = {}
+        self._last_readings: dict[AttachedMember, tuple[bytes, int | None]] = {}
 
     def read(self, members: Collection[AttachedMember]) -> dict[AttachedMember, int | None]:
         """Return the sectors written to each member, or None if the kernel does not count them."""
@@ -119,13 +121,13 @@ class _WriteCounters:
         with self._lock:
             for member in members:
                 with suppress(OSError, DriverError):  # The member is being removed.
-                    written[member] = self._sectors(member)
+                    written[member] = self._sectors_written(member)
             for member in self._fds.keys() - written:
                 os.close(self._fds.pop(member))
-                self._last.pop(member, None)
+                self._last_readings.pop(member, None)
         return written
 
-    def _sectors(self, member: AttachedMember) -> int | None:
+    def _sectors_written(self, member: AttachedMember) -> int | None:
         if member not in self._fds:
             try:
                 self._fds[member] = os.open(
@@ -134,12 +136,12 @@ class _WriteCounters:
             except FileNotFoundError:
                 return None
         text = os.pread(self._fds[member], READ_BYTES_MAX, 0)
-        if member not in self._last or self._last[member][0] != text:
-            self._last[member] = (
+        if member not in self._last_readings or self._last_readings[member][0] != text:
+            self._last_readings[member] = (
                 text,
                 member.dir.sectors_written if member.dir.has_iostats else None,
             )
-        return self._last[member][1]
+        return self._last_readings[member][1]
 
 
 def _flush(member: AttachedMember) -> str:

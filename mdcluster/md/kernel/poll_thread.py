@@ -19,18 +19,18 @@ from mdcluster.workers import monotonic_ms
 
 POLL_MS: Final = 200
 """The time between two checks of an array whose changes md may not signal."""
-ROUND_MS: Final = 1000
-ARRAYS_PER_ROUND: Final = 4
+ROUND_ROBIN_INTERVAL_MS: Final = 1000
+ROUND_ROBIN_BATCH_SIZE: Final = 4
 MD_LOG_PREFIX: Final = b";md/raid"
 _NETLINK_KOBJECT_UEVENT: Final = 15  # linux/netlink.h
-_KERNEL_GROUP: Final = 1
-_RECORD_BYTES: Final = 8192
+_KERNEL_UEVENT_GROUP: Final = 1
+_EVENT_BYTES_MAX: Final = 8192
 
 Subscribe = Callable[[int], bool]
 """Registers an open sysfs file for change notifications, and returns whether that succeeded."""
 
 
-class Watched(Protocol):
+class WatchedArray(Protocol):
     """An array that `PollThread` watches. Both methods run in that thread, and must not block."""
 
     def check(self, subscribe: Subscribe) -> bool:
@@ -44,49 +44,49 @@ class PollThread:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._watched: deque[Watched] = deque()
-        self._due: set[Watched] = set()
-        self._removed: list[Watched] = []
+        self._arrays: deque[WatchedArray] = deque()
+        self._arrays_to_check: set[WatchedArray] = set()
+        self._arrays_to_close: list[WatchedArray] = []
         self._wake_fd: int | None = None  # an eventfd; None while the thread is not running
 
-    def add(self, one: Watched) -> None:
+    def add(self, one: WatchedArray) -> None:
         with self._lock:
-            if one not in self._watched:
-                self._watched.append(one)
+            if one not in self._arrays:
+                self._arrays.append(one)
             if self._wake_fd is None:
                 self._wake_fd = fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
                 threading.Thread(target=self._run, args=(fd,), name="sentinel", daemon=True).start()
         self.wake(one)
 
-    def remove(self, one: Watched) -> None:
+    def remove(self, one: WatchedArray) -> None:
         with self._lock:
-            if self._wake_fd is not None and one in self._watched:
-                self._watched.remove(one)
-                self._removed.append(one)
+            if self._wake_fd is not None and one in self._arrays:
+                self._arrays.remove(one)
+                self._arrays_to_close.append(one)
                 os.eventfd_write(self._wake_fd, 1)
 
-    def wake(self, one: Watched) -> None:
+    def wake(self, one: WatchedArray) -> None:
         with self._lock:
             if self._wake_fd is not None:
-                self._due.add(one)
+                self._arrays_to_check.add(one)
                 os.eventfd_write(self._wake_fd, 1)
 
     def _run(self, wake_fd: int) -> None:
         with ExitStack() as stack:
             stack.callback(os.close, wake_fd)
             poller = _Poller(stack, wake_fd)
-            notified: set[Watched] = set()
-            polled: set[Watched] = set()
+            notified: set[WatchedArray] = set()
+            polled: set[WatchedArray] = set()
             poll_at_ms = round_ms = 0
             sweeps = 0
-            while (watched := self._collect_woken(notified)) is not None:
+            while (watched := self._collect_woken_arrays(notified)) is not None:
                 now_ms = monotonic_ms()
                 if now_ms >= poll_at_ms and (polled or sweeps):
                     notified |= watched if sweeps else polled
                     poll_at_ms, sweeps = now_ms + POLL_MS, max(sweeps - 1, 0)
                 if now_ms >= round_ms:
                     notified.update(self._next_round_robin())
-                    round_ms = now_ms + ROUND_MS
+                    round_ms = now_ms + ROUND_ROBIN_INTERVAL_MS
                 polled = (polled - notified) & watched
                 polled |= {one for one in notified & watched if poller.check(one)}
                 if not poller.has_kernel_events:
@@ -96,21 +96,21 @@ class PollThread:
                 if had_event:
                     sweeps = 2  # Check all arrays twice: raid10 logs a rewrite before counting it.
 
-    def _collect_woken(self, due: set[Watched]) -> set[Watched] | None:
+    def _collect_woken_arrays(self, due: set[WatchedArray]) -> set[WatchedArray] | None:
         """Add the woken arrays to `due`. Return all watched arrays, or None if there are none."""
         with self._lock:
-            while self._removed:
-                self._removed.pop().close()
-            due |= self._due
-            self._due.clear()
-            if not self._watched:
+            while self._arrays_to_close:
+                self._arrays_to_close.pop().close()
+            due |= self._arrays_to_check
+            self._arrays_to_check.clear()
+            if not self._arrays:
                 self._wake_fd = None
-            return set(self._watched) or None
+            return set(self._arrays) or None
 
-    def _next_round_robin(self) -> list[Watched]:
+    def _next_round_robin(self) -> list[WatchedArray]:
         with self._lock:
-            self._watched.rotate(ARRAYS_PER_ROUND)
-            return list(self._watched)[:ARRAYS_PER_ROUND]
+            self._arrays.rotate(ROUND_ROBIN_BATCH_SIZE)
+            return list(self._arrays)[:ROUND_ROBIN_BATCH_SIZE]
 
 
 class _Poller:
@@ -118,7 +118,7 @@ class _Poller:
         self._epoll = stack.enter_context(select.epoll())
         self._wake_fd = wake_fd
         self._epoll.register(wake_fd, select.EPOLLIN)
-        self._arrays_by_fd: dict[int, Watched] = {}
+        self._arrays_by_fd: dict[int, WatchedArray] = {}
         self._event_streams: dict[int, bytes] = {}  # kmsg or uevent fd -> the text to look for
         self.has_kernel_events = False
         with suppress(OSError):
@@ -128,7 +128,7 @@ class _Poller:
             self._listen(log_fd, MD_LOG_PREFIX)
             kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
             events = socket.socket(socket.AF_NETLINK, kind, _NETLINK_KOBJECT_UEVENT)
-            stack.enter_context(events).bind((0, _KERNEL_GROUP))
+            stack.enter_context(events).bind((0, _KERNEL_UEVENT_GROUP))
             self._listen(events.fileno(), b"ACTION=remove")
             self.has_kernel_events = True
 
@@ -136,7 +136,7 @@ class _Poller:
         self._epoll.register(fd, select.EPOLLIN)
         self._event_streams[fd] = text
 
-    def check(self, one: Watched) -> bool:
+    def check(self, one: WatchedArray) -> bool:
         def subscribe(fd: int) -> bool:
             try:  # Use edge triggering, because a removed sysfs file stays ready for ever.
                 self._epoll.register(fd, select.EPOLLPRI | select.EPOLLET)
@@ -147,7 +147,7 @@ class _Poller:
 
         return one.check(subscribe)
 
-    def wait(self, limit_ms: int) -> tuple[set[Watched], bool]:
+    def wait(self, limit_ms: int) -> tuple[set[WatchedArray], bool]:
         """Return the arrays that md has signalled, and whether kmsg or a uevent had a match."""
         notified, had_event = set(), False
         for fd, _ in self._epoll.poll(max(limit_ms, 0) / 1000):
@@ -162,7 +162,7 @@ class _Poller:
 
 def _has_matching_event(fd: int, text: bytes) -> bool:
     try:
-        return text in os.read(fd, _RECORD_BYTES)
+        return text in os.read(fd, _EVENT_BYTES_MAX)
     except BlockingIOError:
         return False
     except OSError:  # The kernel's buffer overflowed, and a lost message may have matched.

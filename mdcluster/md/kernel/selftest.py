@@ -41,15 +41,15 @@ from mdcluster.metadata.bitmap_slot import strip_header
 from mdcluster.metadata.superblock import SECTOR
 
 SIZE_SECTORS: Final = 8192
-DISKS: Final = 2
-WRITES: Final = 16
-OBSERVE_S: Final = 0.5
+DISK_COUNT: Final = 2
+FAILING_WRITE_COUNT: Final = 16
+OBSERVATION_TIME_S: Final = 0.5
 """How long a check waits before it concludes that something does not happen."""
 TIMEOUT_S: Final = 10.0
 CHECK_LIMIT_S: Final = 60.0
 STOP_LIMIT_S: Final = 10.0
 CHUNK_BYTES: Final = BITMAP_CHUNK_SECTORS * SECTOR
-FAILING_OFFSETS: Final = range(0, WRITES * CHUNK_BYTES, CHUNK_BYTES)
+FAILING_OFFSETS: Final = range(0, FAILING_WRITE_COUNT * CHUNK_BYTES, CHUNK_BYTES)
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +123,7 @@ def _run_with_timeout(name: str, check: Check, *, breakable: bool) -> Outcome:
 
     def work() -> None:
         try:
-            with _bench(breakable=breakable, gated=check is gate_holds_errors) as array:
+            with _trial_array(breakable=breakable, gated=check is gate_holds_errors) as array:
                 found[0] = Outcome(name, True, check(array))
         except (DriverError, OSError) as error:
             found[0] = Outcome(name, False, str(error))
@@ -164,11 +164,11 @@ class TrialArray:
 
 
 @contextmanager
-def _bench(*, breakable: bool, gated: bool = False) -> Iterator[TrialArray]:
+def _trial_array(*, breakable: bool, gated: bool = False) -> Iterator[TrialArray]:
     with tempfile.TemporaryDirectory(prefix="mdcluster-selftest-") as name:
         folder = Path(name)
         sectors = DATA_OFFSET_SECTORS + SIZE_SECTORS
-        disks = TrialDisks(folder, DISKS, sectors, breakable=breakable)
+        disks = TrialDisks(folder, DISK_COUNT, sectors, can_inject_faults=breakable)
         gates = ErrorGates(GatePolicy(retry_ms=0), enabled=gated)
         try:
             array = TrialArray(disks, start(disks, folder, gates=gates))
@@ -200,7 +200,7 @@ def start(
     array.md.wait_until(
         lambda: array.md.write_pending, "the first write was not held in write-pending"
     )
-    if first.acknowledged:
+    if first.acknowledged_offsets:
         raise UnexpectedBehaviourError("a write was acknowledged while the array was write-pending")
     array.admission.end_write_pending()
     if not first.join(TIMEOUT_S):
@@ -210,7 +210,7 @@ def start(
 
 def stop(array: KernelArray, disks: TrialDisks) -> None:
     """Remove all faults, unblock all writes and stop the array, whatever state a check has left."""
-    if disks.breakable:
+    if disks.can_inject_faults:
         for number in range(disks.count):
             disks.set_faults(number)
     resolve_failures(array)
@@ -233,8 +233,8 @@ def resolve_failures(array: KernelArray) -> None:
     for member in array.table.members.values():
         status = member.dir.flags
         refused = member.dir.unacknowledged_bad_blocks and "faulty" not in status
-        if "blocked" in status or refused or member.held_at_gate:
-            if not array.table.is_last_good(member):
+        if "blocked" in status or refused or member.gate_holds_io:
+            if not array.table.is_last_in_sync_copy(member):
                 array.failures.fail(member.device, TIMEOUT_S)
             array.failures.unblock(member.device)
     array.admission.activate()
@@ -251,10 +251,10 @@ def writes_no_superblock(array: TrialArray) -> str:
 def frozen_stays_frozen(array: TrialArray) -> str:
     array.set_all_bits()
     array.write_data(1, 2 * CHUNK_BYTES, b"d" * BLOCK)
-    time.sleep(OBSERVE_S)
+    time.sleep(OBSERVATION_TIME_S)
     if array.read_data(1, 2 * CHUNK_BYTES, BLOCK) != b"d" * BLOCK:
         raise UnexpectedBehaviourError("md started a resync of a frozen array by itself")
-    return f"nothing copied within {OBSERVE_S:g} s although every chunk is dirty"
+    return f"nothing copied within {OBSERVATION_TIME_S:g} s although every chunk is dirty"
 
 
 def suspended_range_blocks_writes(trial_array: TrialArray) -> str:
@@ -264,11 +264,12 @@ def suspended_range_blocks_writes(trial_array: TrialArray) -> str:
     took_ms = (time.monotonic() - began_s) * 1000
     writes = trial_array.start_writes([inside, outside], b"h")
     array.md.wait_until(
-        lambda: outside in writes.acknowledged, "a write outside the suspended range was blocked"
+        lambda: outside in writes.acknowledged_offsets,
+        "a write outside the suspended range was blocked",
     )
     read(array.md.device_path, inside, BLOCK)
-    time.sleep(OBSERVE_S)
-    if inside in writes.acknowledged or trial_array.read_data(0, inside, 1) == b"h":
+    time.sleep(OBSERVATION_TIME_S)
+    if inside in writes.acknowledged_offsets or trial_array.read_data(0, inside, 1) == b"h":
         raise UnexpectedBehaviourError("a write entered the suspended range")
     trial_array.suspend(0, 0)
     if not writes.join(TIMEOUT_S):
@@ -317,19 +318,20 @@ def failed_writes_wait(array: TrialArray) -> str:
     with disks.errors_postponed():
         late = array.start_writes(FAILING_OFFSETS[1:], b"f")
         until(
-            lambda: array.second_member.dir.writes_in_flight >= WRITES - 1, "writes were not sent"
+            lambda: array.second_member.dir.writes_in_flight >= FAILING_WRITE_COUNT - 1,
+            "writes were not sent",
         )
         first = array.start_writes(FAILING_OFFSETS[:1], b"f")
         _await_failure(array)
     _expect_blocked(array, first, late)
-    return f"{WRITES} of {WRITES} failing writes waited until the member was unblocked"
+    return f"{FAILING_WRITE_COUNT} of {FAILING_WRITE_COUNT} failing writes waited until the member was unblocked"
 
 
 def gate_holds_errors(array: TrialArray) -> str:
     """Check that an error gate holds failed writes even if the bitmap write fails first."""
     array.disks.set_faults(1, Fault(0, array.disks.sectors, writes_fail=True))
     _expect_blocked(array, array.start_writes(FAILING_OFFSETS, b"f"))
-    return f"{WRITES} of {WRITES} writes waited behind a failing bitmap write"
+    return f"{FAILING_WRITE_COUNT} of {FAILING_WRITE_COUNT} writes waited behind a failing bitmap write"
 
 
 def _await_failure(array: TrialArray) -> None:
@@ -342,18 +344,18 @@ def _await_failure(array: TrialArray) -> None:
 def _expect_blocked(trial_array: TrialArray, *batches: ParallelWrites) -> None:
     array = trial_array.array
     _await_failure(trial_array)
-    time.sleep(OBSERVE_S)
-    if early := WRITES - sum(writes.waiting for writes in batches):
+    time.sleep(OBSERVATION_TIME_S)
+    if early := FAILING_WRITE_COUNT - sum(writes.pending_count for writes in batches):
         raise UnexpectedBehaviourError(
-            f"{early} of {WRITES} writes that failed on one member returned before the member was "
+            f"{early} of {FAILING_WRITE_COUNT} writes that failed on one member returned before the member was "
             "unblocked"
         )
     resolve_failures(array)
     end_s = time.monotonic() + TIMEOUT_S
-    while any(writes.waiting for writes in batches) and time.monotonic() < end_s:
+    while any(writes.pending_count for writes in batches) and time.monotonic() < end_s:
         array.admission.end_write_pending()
         time.sleep(0.005)
-    if left := WRITES - sum(len(writes.acknowledged) for writes in batches):
+    if left := FAILING_WRITE_COUNT - sum(len(writes.acknowledged_offsets) for writes in batches):
         raise UnexpectedBehaviourError(
             f"{left} writes did not succeed after the member was unblocked"
         )

@@ -65,44 +65,53 @@ class Fault:
 
 
 class TrialDisks:
-    """A set of empty test disks. If they are `breakable`, `set_faults` can inject faults."""
+    """A set of empty test disks. If they are `can_inject_faults`, `set_faults` can inject faults."""
 
-    def __init__(self, folder: Path, count: int, sectors: int, *, breakable: bool = True) -> None:
+    def __init__(
+        self, folder: Path, count: int, sectors: int, *, can_inject_faults: bool = True
+    ) -> None:
         self.count = count
         self.sectors = sectors
-        self.breakable = breakable
+        self.can_inject_faults = can_inject_faults
         self._folder = folder
-        self._prefix = f"mdcluster-trial-{os.getpid()}"
+        self._dm_name_prefix = f"mdcluster-trial-{os.getpid()}"
         self._loops: list[str] = []
-        self._mapped: dict[str, str] = {}
+        self._dm_tables: dict[str, str] = {}
         try:
-            self._make(count)
+            self._create_disks(count)
         except DriverError:
             self.close()
             raise
 
-    def _make(self, count: int) -> None:
+    def _create_disks(self, count: int) -> None:
         if is_installed("modprobe"):
-            run_tool("modprobe", "-a", "loop", *(["dm_mod", "dm_delay"] if self.breakable else []))
-        if self.breakable:
-            self._map(f"{self._prefix}-bad", f"0 {self.sectors} error")
+            run_tool(
+                "modprobe",
+                "-a",
+                "loop",
+                *(["dm_mod", "dm_delay"] if self.can_inject_faults else []),
+            )
+        if self.can_inject_faults:
+            self._create_dm_device(f"{self._dm_name_prefix}-bad", f"0 {self.sectors} error")
         for number in range(count):
             with self.image(number).open("wb") as file:
                 file.truncate(self.sectors * SECTOR)
             self._loops.append(run_tool("losetup", "--find", "--show", str(self.image(number))))
-            if self.breakable:
-                self._map(self._name(number), self._table(number, ()))
+            if self.can_inject_faults:
+                self._create_dm_device(self._name(number), self._table(number, ()))
 
-    def _map(self, name: str, table: str) -> None:
+    def _create_dm_device(self, name: str, table: str) -> None:
         run_tool("dmsetup", "create", name, stdin=table)
-        self._mapped[name] = table
+        self._dm_tables[name] = table
         run_tool("dmsetup", "mknodes", name)
 
     def _name(self, number: int) -> str:
-        return f"{self._prefix}-{number}"
+        return f"{self._dm_name_prefix}-{number}"
 
     def path(self, number: int) -> str:
-        return f"/dev/mapper/{self._name(number)}" if self.breakable else self._loops[number]
+        return (
+            f"/dev/mapper/{self._name(number)}" if self.can_inject_faults else self._loops[number]
+        )
 
     def image(self, number: int) -> Path:
         return self._folder / f"trial{number}"
@@ -114,24 +123,24 @@ class TrialDisks:
     @contextmanager
     def errors_postponed(self) -> Iterator[None]:
         """Make failing requests hang until this context exits, and then fail together."""
-        run_tool("dmsetup", "suspend", "--noflush", "--nolockfs", f"{self._prefix}-bad")
+        run_tool("dmsetup", "suspend", "--noflush", "--nolockfs", f"{self._dm_name_prefix}-bad")
         try:
             yield
         finally:
-            run_tool("dmsetup", "resume", f"{self._prefix}-bad")
+            run_tool("dmsetup", "resume", f"{self._dm_name_prefix}-bad")
 
     def set_table(self, number: int, table: str) -> None:
         name = self._name(number)
-        if self._mapped[name] == table:
+        if self._dm_tables[name] == table:
             return
-        self._mapped[name] = table
+        self._dm_tables[name] = table
         run_tool("dmsetup", "suspend", "--noflush", "--nolockfs", name)
         run_tool("dmsetup", "load", name, stdin=table)
         run_tool("dmsetup", "resume", name)
 
     def _table(self, number: int, faults: Iterable[Fault]) -> str:
         """Build the disk's dm table. dm-delay can fail or delay reads and writes separately."""
-        loop, bad = self._loops[number], f"/dev/mapper/{self._prefix}-bad"
+        loop, bad = self._loops[number], f"/dev/mapper/{self._dm_name_prefix}-bad"
         lines, at = [], 0
         for fault in faults:
             lo, hi = fault.lo_sectors, fault.hi_sectors
@@ -146,7 +155,7 @@ class TrialDisks:
             lines.append(f"{at} {self.sectors - at} linear {loop} {at}")
         return "\n".join(lines)
 
-    def loop(self, number: int) -> str:
+    def loop_device(self, number: int) -> str:
         return self._loops[number]
 
     def read_image(self, number: int, lo_sectors: int, length_bytes: int) -> bytes:
@@ -161,13 +170,13 @@ class TrialDisks:
             file.write(data)
 
     def close(self) -> None:
-        for name in reversed(list(self._mapped)):
+        for name in reversed(list(self._dm_tables)):
             with suppress(DriverError):
                 run_tool("dmsetup", "remove", "--retry", name)
         for loop in self._loops:
             with suppress(DriverError):
                 run_tool("losetup", "--detach", loop)
-        self._mapped, self._loops = {}, []
+        self._dm_tables, self._loops = {}, []
         for image in self._folder.glob("trial*"):
             image.unlink()
 
@@ -226,8 +235,8 @@ class ParallelWrites:
     """Simultaneous writes, one at each offset. Each has a thread, since it may block for ever."""
 
     def __init__(self, path: str, offsets_bytes: Iterable[int], data: bytes) -> None:
-        self.acknowledged: list[int] = []
-        self.failed: list[int] = []
+        self.acknowledged_offsets: list[int] = []
+        self.failed_offsets: list[int] = []
         offsets = list(offsets_bytes)
         self._count = len(offsets)
         barrier = threading.Barrier(len(offsets) + 1)
@@ -246,19 +255,19 @@ class ParallelWrites:
             try:
                 barrier.wait(TOOL_TIMEOUT_S)
                 os.pwrite(fd, buffer, offset)
-                self.acknowledged.append(offset)
+                self.acknowledged_offsets.append(offset)
             except OSError:
-                self.failed.append(offset)
+                self.failed_offsets.append(offset)
             finally:
                 os.close(fd)
 
     @property
-    def waiting(self) -> int:
-        return self._count - len(self.acknowledged) - len(self.failed)
+    def pending_count(self) -> int:
+        return self._count - len(self.acknowledged_offsets) - len(self.failed_offsets)
 
     def join(self, limit_s: float) -> bool:
         """Wait up to `limit_s`, and return whether all writes have ended."""
         end_s = time.monotonic() + limit_s
         for thread in self.threads:
             thread.join(max(0.0, end_s - time.monotonic()))
-        return not self.waiting
+        return not self.pending_count

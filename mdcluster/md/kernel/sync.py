@@ -48,8 +48,8 @@ from mdcluster.write_gate import GateCheck
 
 POLL_MIN_MS: Final = 20
 """The first polling interval, in case md does not signal `sync_completed`. Later intervals grow to
-`FAILURE_CHECK_S`, because each poll takes CPU time from the sync."""
-FAILURE_CHECK_S: Final = 0.2
+`FAILURE_CHECK_INTERVAL_S`, because each poll takes CPU time from the sync."""
+FAILURE_CHECK_INTERVAL_S: Final = 0.2
 REPLACE_TAIL_SECTORS: Final = 128
 """For `--replace`, the driver copies at least this much at the end, so that md never finishes."""
 _ACTIONS: Final = {
@@ -66,13 +66,13 @@ class KernelSync:
     """One running sync operation. Its positions are sectors of a member, not of the array."""
 
     def __init__(
-        self, array: KernelArray, kind: SyncKind, position_sectors: int, gate_check: GateCheck
+        self, array: KernelArray, kind: SyncKind, position_sectors: int, check_write_gate: GateCheck
     ) -> None:
         self.kind = kind
         self.position_sectors = position_sectors
-        self.after_crash = False
+        self.is_crash_repair = False
         self._array = array
-        self._gate_check = gate_check
+        self._check_write_gate = check_write_gate
         self._end_sectors = array.md.geometry.size_sectors
         # This is md's position in array sectors. Everything below it is complete.
         self._position_array_sectors = array.md.geometry.range_to_suspend(
@@ -90,24 +90,24 @@ class KernelSync:
         self._copy_lock = threading.Lock()  # This is locked while the driver copies in user space.
 
     @property
-    def by_bitmap(self) -> bool:
+    def uses_bitmap(self) -> bool:
         if self.kind is SyncKind.RECOVER:
-            recovering = self._array.table.recovering
+            recovering = self._array.table.recovering_members
             return bool(recovering) and all(m.entry.bitmap_covered for m in recovering)
         return self.kind in _RESYNC_KINDS and self._array.bitmap.slot is not None
 
     def start(self) -> None:
         """Start the sync. md's thread advances to the start position and sleeps there."""
         array = self._array
-        recovering = array.table.recovering
+        recovering = array.table.recovering_members
         if recovering and self.kind not in (SyncKind.RECOVER, SyncKind.BITMAP, SyncKind.REPAIR):
             raise DriverError(
                 f"array {array.md.name}: {recovering[0].path} has to recover before any {self.kind}"
             )
         self._set_recovery_start()
-        if self.kind is SyncKind.RECOVER and array.bitmap.slot is not None and self.by_bitmap:
-            with array.roles.setting_bits():
-                array.bitmap.slot.resync_own_bits()  # Make md copy what the members missed.
+        if self.kind is SyncKind.RECOVER and array.bitmap.slot is not None and self.uses_bitmap:
+            with array.roles.guard_bitmap_update():
+                array.bitmap.slot.mark_dirty_for_resync()  # Make md copy what the members missed.
         in_userspace = self._needs_userspace_copy()
         if self._would_copy_below_start(by_md=not in_userspace):
             raise DriverError(
@@ -127,15 +127,15 @@ class KernelSync:
     def _needs_userspace_copy(self) -> bool:
         """Return whether the driver must copy instead of md. The file's header lists the cases."""
         array = self._array
-        replaces = any(m.entry.replacement for m in array.table.recovering)
+        replaces = any(m.entry.replacement for m in array.table.recovering_members)
         if array.bad_blocks.has_bad_blocks or (replaces and array.md.geometry.level == 10):
             return True
         # Copying in user space suspends all local writes. That is too costly for the repair after a
         # crash, which runs in the background for hours.
-        repairs = self.kind is SyncKind.REPAIR and not self.after_crash
+        repairs = self.kind is SyncKind.REPAIR and not self.is_crash_repair
         if array.reads.uses_failfast and (replaces or repairs):
             return True
-        if repairs and array.table.has_single_copy:
+        if repairs and array.table.lacks_redundancy:
             return True
         has_spare = any(m.entry.role < 0 and not m.failed for m in array.table.members.values())
         if self.kind is SyncKind.RECOVER:
@@ -143,17 +143,17 @@ class KernelSync:
             careful = array.md.geometry.level == 10 or array.bad_blocks.repair_pending
             return (
                 takes_spare
-                or (self.by_bitmap and careful)
+                or (self.uses_bitmap and careful)
                 or array.bad_blocks.recovery_source_failed
             )
         short = bool(array.table.vacant_roles) and (array.md.geometry.level == 10 or has_spare)
-        return short or bool(array.table.recovering)
+        return short or bool(array.table.recovering_members)
 
     def _active_devices(self) -> frozenset[DeviceId]:
-        return frozenset(member.device for member in self._array.table.with_role)
+        return frozenset(member.device for member in self._array.table.members_with_role)
 
     def _start_in_md(self) -> None:
-        self._array.freezer.suspend_refreeze()
+        self._array.freezer.disable_refreeze()
         self._array.roles.prevent_auto_recovery()
         put = self._array.md.dir.write
         at = (
@@ -161,7 +161,7 @@ class KernelSync:
         )
         if self.kind in _RESYNC_KINDS:
             # A resync without a bitmap begins at `resync_start`.
-            put("resync_start", 0 if self.by_bitmap else at)
+            put("resync_start", 0 if self.uses_bitmap else at)
         else:
             self._array.reads.clear_resync_start()
         if self.kind in SCRUB_KINDS:
@@ -174,7 +174,7 @@ class KernelSync:
             self._array.table.retry_while_busy(partial(put, "sync_min", at))
         # Unless writes are suspended, md waits for I/O before it reports that the sync has begun.
         with self._array.ranges.all_suspended():
-            self._array.freezer.start_action(_ACTIONS[self.kind])
+            self._array.freezer.start_sync_action(_ACTIONS[self.kind])
             self._array.md.wait_until(self._has_begun, f"md did not start the {self.kind}")
 
     def _cancel_scheduled_recovery(self) -> None:
@@ -195,8 +195,12 @@ class KernelSync:
     def _set_recovery_start(self) -> None:
         """Make md resume a recovery at the cluster's position instead of its own. Below that
         position, a raid10 also reads from the recovering members."""
-        wanted = 0 if self.by_bitmap or self.kind in SCRUB_KINDS else self.position_sectors
-        moved = [m for m in self._array.table.recovering if m.dir.recovery_start_sectors != wanted]
+        wanted = 0 if self.uses_bitmap or self.kind in SCRUB_KINDS else self.position_sectors
+        moved = [
+            m
+            for m in self._array.table.recovering_members
+            if m.dir.recovery_start_sectors != wanted
+        ]
         if moved:
             with self._array.ranges.all_suspended():
                 self._array.roles.set_recovery_start(moved, wanted)
@@ -205,7 +209,7 @@ class KernelSync:
         """Return whether the sync would copy below its start, where no writes are suspended. md may
         also copy unmarked chunks there, if a member has failed since the bits were set."""
         array, at = self._array, self._position_array_sectors
-        if array.bitmap.slot is None or not self.by_bitmap:
+        if array.bitmap.slot is None or not self.uses_bitmap:
             return False
         return array.bitmap.slot.sectors_to_copy(0, at) > 0 or (
             by_md and array.takeover.full_sync and at > 0
@@ -223,25 +227,27 @@ class KernelSync:
         end_sectors = self._array_range(lo, hi)[1]
         if self._userspace_copy_members:
             return self._userspace_step(hi, end_sectors)
-        planned = self._planned_sectors(lo, hi, end_sectors)
+        planned = self._sectors_to_copy(lo, hi, end_sectors)
         before = (
-            self._io_sectors() if self._io_baseline_sectors is None else self._io_baseline_sectors
+            self._member_io_sectors()
+            if self._io_baseline_sectors is None
+            else self._io_baseline_sectors
         )
         slides = hi < lead_sectors and self.next_dirty(lead_sectors) < self._end_sectors
         allowed, uncounted = lead_sectors if slides else hi, 0
         allowed_sectors = self._array_range(lo, allowed)[1]
         self._verify_source_readable(allowed_sectors)
-        self._gate_check()
+        self._check_write_gate()
         array.bad_blocks.sync_window = self._position_array_sectors, allowed_sectors
         if hi < self._end_sectors:
             self._let_md_copy(hi, allowed)
-        elif any(m.entry.replacement for m in self._array.table.recovering):
+        elif any(m.entry.replacement for m in self._array.table.recovering_members):
             uncounted = self._finish_replacement(lo)
         else:
             self._run_to_end()
         # Leave out I/O for the next window, or it could hide sectors that md skipped in this one.
         in_lead = self._sectors_copied_ahead(hi, allowed) if slides else 0
-        after, copies = self._io_sectors(), self._copies()
+        after, copies = self._member_io_sectors(), self._min_members_per_sector()
         self._flush()
         self._raise_if_failure_pending()
         if array.bad_blocks.has_bad_blocks:
@@ -253,7 +259,7 @@ class KernelSync:
         self._io_baseline_sectors = (
             max(before + copies * planned, after - lead_max) if slides else None
         )
-        if not all(m.dir.has_iostats for m in self._measured_members()):
+        if not all(m.dir.has_iostats for m in self._members_for_io_count()):
             moved = planned  # Without I/O counters, reaching the limit is the only evidence.
         if array.bitmap.slot is not None and self.kind is not SyncKind.CHECK:
             array.bitmap.slot.mark_copied(self._position_array_sectors, end_sectors)
@@ -263,7 +269,7 @@ class KernelSync:
     def _verify_source_readable(self, end_sectors: int) -> None:
         """Before md overwrites a re-added member, raise DriverError if the source is unreadable."""
         array, slot = self._array, self._array.bitmap.slot
-        returns = any(m.entry.bitmap_covered for m in array.table.recovering)
+        returns = any(m.entry.bitmap_covered for m in array.table.recovering_members)
         if not returns or end_sectors <= self._readable_up_to_sectors:
             return
         window, self._readable_up_to_sectors = (
@@ -271,7 +277,7 @@ class KernelSync:
             end_sectors,
         )
         spans: Ranges = (window,)
-        if slot is not None and self.by_bitmap:
+        if slot is not None and self.uses_bitmap:
             spans = union(slot.ranges_to_copy(*window), slot.dirty_ranges(*window))
         if not all(is_readable(array.table, span) for span in spans):
             array.bad_blocks.recovery_source_failed = True
@@ -284,7 +290,7 @@ class KernelSync:
         if (
             needed == position
             or array.bitmap.slot is None
-            or not (array.table.recovering or array.table.vacant_roles)
+            or not (array.table.recovering_members or array.table.vacant_roles)
         ):
             return needed
         found = array.bitmap.slot.next_dirty_sector(self._position_array_sectors)
@@ -299,7 +305,7 @@ class KernelSync:
                 f"array {self._array.md.name}: the members changed during the {self.kind}"
             )
         extents = [(self._position_array_sectors, end_sectors)]
-        if slot is not None and self.by_bitmap:
+        if slot is not None and self.uses_bitmap:
             extents = list(slot.ranges_to_copy(*extents[0]))
         known_unreadable = (
             self._array.bad_blocks.unreadable
@@ -307,7 +313,7 @@ class KernelSync:
         copied, found, unreadable = self._copy_in_userspace(extents)
         self._raise_if_stopped()
         self._raise_if_failure_pending()
-        recovering = bool(self._array.table.recovering)
+        recovering = bool(self._array.table.recovering_members)
         if recovering and self.kind not in SCRUB_KINDS and difference(unreadable, known_unreadable):
             at = self.position_sectors
             return SyncStep(at, copied, 0, at, unreadable=unreadable)
@@ -340,12 +346,12 @@ class KernelSync:
 
     def _check_may_copy(self) -> None:
         self._raise_if_stopped()
-        self._gate_check()
+        self._check_write_gate()
 
     def _let_md_copy(self, hi: int, allowed: int) -> None:
         limit, end = self._md_position(hi), self._md_position(self._end_sectors)
         self._array.md.dir.write("sync_max", self._md_position(allowed))
-        self._wait(limit)
+        self._wait_for_md(limit)
         done = self._array.md.dir.sync_completed_sectors
         if done is not None and limit <= done < end:
             return
@@ -373,7 +379,7 @@ class KernelSync:
         self._finished = True
         return (
             self._end_sectors - max(lo, last)
-            if any(m.gate for m in self._measured_members())
+            if any(m.gate for m in self._members_for_io_count())
             else 0
         )
 
@@ -383,7 +389,7 @@ class KernelSync:
         self._finish()
 
     def _finish(self) -> None:
-        self._wait(None)
+        self._wait_for_md(None)
         self._array.freezer.freeze()
         self._finished = True
         self._check_complete()
@@ -393,7 +399,7 @@ class KernelSync:
         if self.kind in _RESYNC_KINDS:
             complete = array.md.dir.resync_start_sectors is None
         elif self.kind is SyncKind.RECOVER:
-            complete = all("in_sync" in m.dir.flags for m in self._array.table.recovering)
+            complete = all("in_sync" in m.dir.flags for m in self._array.table.recovering_members)
         else:
             complete = True
         if not complete:
@@ -422,13 +428,13 @@ class KernelSync:
         self._array.reads.apply()
 
     def next_dirty(self, from_sectors: int) -> int:
-        if self._array.bitmap.slot is None or not self.by_bitmap:
+        if self._array.bitmap.slot is None or not self.uses_bitmap:
             return min(from_sectors, self._end_sectors)
         return next_dirty(self._array, from_sectors)
 
     # --- waiting for md -----------------------------------------------------------------------
 
-    def _wait(self, md_sectors: int | None) -> None:
+    def _wait_for_md(self, md_sectors: int | None) -> None:
         """Wait until md's sync has ended, or has reached `md_sectors` if that is not None."""
         path = self._array.md.dir.path / "sync_completed"
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -436,7 +442,7 @@ class KernelSync:
             poller = select.poll()
             poller.register(fd, select.POLLPRI | select.POLLERR)
             began_s = time.monotonic()
-            check_s = began_s + FAILURE_CHECK_S
+            check_s = began_s + FAILURE_CHECK_INTERVAL_S
             while True:
                 done = os.pread(fd, 64, 0).split()[0]  # The read also rearms the poll.
                 on_the_way = done.isdigit() and (md_sectors is None or int(done) < md_sectors)
@@ -445,9 +451,12 @@ class KernelSync:
                         return
                     self._raise_if_stopped()
                     self._raise_if_failure_pending()
-                    check_s = time.monotonic() + FAILURE_CHECK_S
+                    check_s = time.monotonic() + FAILURE_CHECK_INTERVAL_S
                 poller.poll(
-                    max(POLL_MIN_MS, 1000 * min(time.monotonic() - began_s, FAILURE_CHECK_S))
+                    max(
+                        POLL_MIN_MS,
+                        1000 * min(time.monotonic() - began_s, FAILURE_CHECK_INTERVAL_S),
+                    )
                 )
         finally:
             os.close(fd)
@@ -473,17 +482,17 @@ class KernelSync:
             )
 
     def _flush(self) -> None:
-        if problem := flush_all([member.path for member in self._array.table.with_role]):
+        if problem := flush_all([member.path for member in self._array.table.members_with_role]):
             raise DriverError(f"array {self._array.md.name}: {problem}")
 
     # --- measuring progress -------------------------------------------------------------------
 
-    def _copies(self) -> int:
+    def _min_members_per_sector(self) -> int:
         """Return the minimum number of members that read or write each synced sector."""
         if self.kind is SyncKind.RECOVER:
-            return max(1, len(self._array.table.recovering))
+            return max(1, len(self._array.table.recovering_members))
         geometry = self._array.md.geometry
-        return len(self._array.table.with_role) if geometry.level == 1 else geometry.copies
+        return len(self._array.table.members_with_role) if geometry.level == 1 else geometry.copies
 
     def _new_mismatched_sectors(self) -> int:
         if self.kind not in SCRUB_KINDS:
@@ -492,17 +501,19 @@ class KernelSync:
         self._mismatched_sectors = self._array.md.mismatched_sectors
         return self._mismatched_sectors - before
 
-    def _io_sectors(self) -> int:
-        return sum(m.dir.sectors_transferred for m in self._measured_members())
+    def _member_io_sectors(self) -> int:
+        return sum(m.dir.sectors_transferred for m in self._members_for_io_count())
 
-    def _measured_members(self) -> Iterable[AttachedMember]:
+    def _members_for_io_count(self) -> Iterable[AttachedMember]:
         table = self._array.table
-        return table.recovering if self.kind is SyncKind.RECOVER else table.with_role
+        return (
+            table.recovering_members if self.kind is SyncKind.RECOVER else table.members_with_role
+        )
 
-    def _planned_sectors(self, lo: int, hi: int, end_sectors: int) -> int:
+    def _sectors_to_copy(self, lo: int, hi: int, end_sectors: int) -> int:
         """Return the amount to copy: member sectors in a full recovery, else array sectors."""
         slot = self._array.bitmap.slot
-        if slot is not None and self.by_bitmap:
+        if slot is not None and self.uses_bitmap:
             return slot.sectors_to_copy(self._position_array_sectors, end_sectors)
         return (
             hi - lo if self.kind is SyncKind.RECOVER else end_sectors - self._position_array_sectors
@@ -513,7 +524,9 @@ class KernelSync:
         done = min(self._array.md.dir.sync_completed_sectors or 0, self._md_position(allowed))
         if done <= lo:
             return 0
-        return slot.sectors_to_copy(lo, done) if slot is not None and self.by_bitmap else done - lo
+        return (
+            slot.sectors_to_copy(lo, done) if slot is not None and self.uses_bitmap else done - lo
+        )
 
     def _array_range(self, lo: int, hi: int) -> tuple[int, int]:
         return self._array.md.geometry.range_to_copy(lo, hi)
@@ -529,5 +542,5 @@ def next_dirty(array: KernelArray, from_sectors: int) -> int:
     """Return the next sync position that the bitmap marks, or the member size if there is none."""
     size = array.md.geometry.size_sectors
     lo, _ = array.md.geometry.range_to_copy(from_sectors, size)
-    found = array.bitmap.slot.next_to_copy(lo) if array.bitmap.slot is not None else None
+    found = array.bitmap.slot.next_sector_to_copy(lo) if array.bitmap.slot is not None else None
     return size if found is None else max(from_sectors, array.md.geometry.sync_position(found))

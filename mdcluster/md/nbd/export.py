@@ -28,8 +28,8 @@ from mdcluster.md.nbd.protocol import (
 from mdcluster.md.nbd.socket import StreamSocket
 
 _ZEROES: Final = aligned_buffer(1 << 20).toreadonly()  # O_DIRECT writes can use it without a copy
-_PREFERRED_BYTES: Final = 4096
-_OPTIONS_MAX: Final = 256
+_PREFERRED_BLOCK_BYTES: Final = 4096
+_HANDSHAKE_OPTIONS_MAX: Final = 256
 
 
 class BlockBackend(Protocol):
@@ -159,7 +159,7 @@ class Negotiation:
         stream = self._stream
         await stream.send(proto.encode_greeting())
         flags = proto.decode_client_flags(await stream.receive(proto.CLIENT_FLAGS_BYTES))
-        for _ in range(_OPTIONS_MAX):
+        for _ in range(_HANDSHAKE_OPTIONS_MAX):
             option = proto.decode_option(await stream.receive(proto.OPTION_HEADER_BYTES))
             if option.length_bytes > proto.OPTION_MAX_BYTES:
                 raise NbdProtocolError(
@@ -175,7 +175,7 @@ class Negotiation:
                 return False
             if await self._answer(option, data):
                 return True
-        raise NbdProtocolError(f"more than {_OPTIONS_MAX} options")
+        raise NbdProtocolError(f"more than {_HANDSHAKE_OPTIONS_MAX} options")
 
     async def _answer_export_name(self, name: str, flags: HandshakeFlag) -> None:
         if not self._serves_export(name):
@@ -211,12 +211,12 @@ class Negotiation:
             return False
         export = proto.encode_info(Info.EXPORT, self._export.describe().pack())
         await self._reply(option, OptionReply.INFO, export)
-        if Info.NAME in wanted.infos:
+        if Info.NAME in wanted.info_types:
             name = proto.encode_info(Info.NAME, self._export.name.encode())
             await self._reply(option, OptionReply.INFO, name)
-        if Info.BLOCK_SIZE in wanted.infos:
+        if Info.BLOCK_SIZE in wanted.info_types:
             sizes = BlockSizes(
-                self._export.align_bytes, max(_PREFERRED_BYTES, self._export.align_bytes)
+                self._export.align_bytes, max(_PREFERRED_BLOCK_BYTES, self._export.align_bytes)
             )
             await self._reply(option, OptionReply.INFO, sizes.pack())
         await self._reply(option, OptionReply.ACK)

@@ -172,12 +172,16 @@ class InfoRequest:
     """The payload of NBD_OPT_INFO or NBD_OPT_GO."""
 
     name: str
-    infos: tuple[int, ...] = ()
+    info_types: tuple[int, ...] = ()
 
     def pack(self) -> bytes:
         name = self.name.encode()
         return struct.pack(
-            f">I{len(name)}sH{len(self.infos)}H", len(name), name, len(self.infos), *self.infos
+            f">I{len(name)}sH{len(self.info_types)}H",
+            len(name),
+            name,
+            len(self.info_types),
+            *self.info_types,
         )
 
 
@@ -247,7 +251,7 @@ def encode_server_name(name: str) -> bytes:
     return len(raw).to_bytes(4, "big") + raw
 
 
-_ERRORS: Final = {
+_NBD_ERROR_BY_ERRNO: Final = {
     errno.EPERM: errno.EPERM,
     errno.EACCES: errno.EPERM,
     errno.EROFS: errno.EPERM,
@@ -265,7 +269,7 @@ _ERRORS: Final = {
 
 def nbd_error_of(error: OSError) -> int:
     """Map an OSError to an NBD error. The protocol requires ENOSPC for EDQUOT and EFBIG."""
-    return _ERRORS.get(error.errno or errno.EIO, errno.EIO)
+    return _NBD_ERROR_BY_ERRNO.get(error.errno or errno.EIO, errno.EIO)
 
 
 def check_request(request: Request, *, size_bytes: int, read_only: bool, align_bytes: int) -> int:

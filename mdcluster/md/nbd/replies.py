@@ -24,8 +24,8 @@ class ReplyQueue:
         self._on_error = on_error
         self._loop = asyncio.get_running_loop()
         self._unsent_buffers: deque[bytes | memoryview] = deque()  # header, body, header, body, ...
-        self._costs_bytes: deque[int] = deque()
-        self._blocked = False
+        self._memory_bytes_per_reply: deque[int] = deque()
+        self._socket_full = False
         self.empty = asyncio.Event()
         self.empty.set()
 
@@ -33,7 +33,7 @@ class ReplyQueue:
         """Queue a reply. `more` delays sending by one event loop iteration, to batch replies."""
         first = not self._unsent_buffers
         self._unsent_buffers += (header, body)
-        self._costs_bytes.append(cost)
+        self._memory_bytes_per_reply.append(cost)
         if first:
             self.empty.clear()
             if more:
@@ -55,8 +55,8 @@ class ReplyQueue:
         except OSError as error:
             self._on_error(error)
             self.drop()
-        if self._unsent_buffers and not self._blocked:
-            self._blocked = True
+        if self._unsent_buffers and not self._socket_full:
+            self._socket_full = True
             self._loop.add_writer(self._sock.fileno(), self._send)
 
     def _consume_sent(self, sent_bytes: int) -> None:
@@ -64,11 +64,11 @@ class ReplyQueue:
         while parts and len(parts[0]) <= sent_bytes:
             sent_bytes -= len(parts.popleft())
             if not len(parts) % 2:
-                self._on_done(self._costs_bytes.popleft())
+                self._on_done(self._memory_bytes_per_reply.popleft())
         if parts:
             parts[0] = memoryview(parts[0])[sent_bytes:]
             return
         self.empty.set()
-        if self._blocked:
-            self._blocked = False
+        if self._socket_full:
+            self._socket_full = False
             self._loop.remove_writer(self._sock.fileno())

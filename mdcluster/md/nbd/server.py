@@ -37,7 +37,7 @@ from mdcluster.md.nbd.replies import ReplyQueue
 from mdcluster.md.nbd.socket import StreamSocket, accept
 
 _LOG = logging.getLogger(__name__)
-_ACCEPT_PAUSE_S: Final = 0.5
+_ACCEPT_RETRY_DELAY_S: Final = 0.5
 _CANCEL_WAIT_S: Final = 1.0
 _NO_PAYLOAD: Final = memoryview(b"")
 
@@ -63,14 +63,14 @@ class NbdLimits:
             raise ValueError("connections_max, requests_max and handshake_ms must be positive")
 
 
-class _Budget:
+class _InFlightBudget:
     """The requests and payload bytes that a connection has in flight, counted against limits."""
 
     def __init__(self, limits: NbdLimits) -> None:
         self._limits = limits
         self._requests = 0
         self._payload_bytes = 0
-        self._freed = asyncio.Event()
+        self._capacity_freed = asyncio.Event()
 
     def try_reserve(self, payload_bytes: int) -> bool:
         if (
@@ -83,13 +83,13 @@ class _Budget:
         return True
 
     async def wait_for_room(self) -> None:
-        self._freed.clear()
-        await self._freed.wait()
+        self._capacity_freed.clear()
+        await self._capacity_freed.wait()
 
     def release(self, payload_bytes: int) -> None:
         self._requests -= 1
         self._payload_bytes -= payload_bytes
-        self._freed.set()
+        self._capacity_freed.set()
 
 
 class _Connection:
@@ -101,8 +101,8 @@ class _Connection:
         self._limits = limits
         self._stream = StreamSocket(sock)
         self._peer = _peer_of(sock)
-        self._budget = _Budget(limits)
-        self._replies = ReplyQueue(sock, self._budget.release, self._send_failed)
+        self._budget = _InFlightBudget(limits)
+        self._replies = ReplyQueue(sock, self._budget.release, self._on_send_error)
         self._requests: dict[int, asyncio.Task[None]] = {}
         self._reader: asyncio.Task[None] | None = None
         self._reading_stopped = False
@@ -142,16 +142,16 @@ class _Connection:
             if agreed:
                 await self._read_requests()
         except NbdProtocolError as error:
-            self._drop(logging.WARNING, str(error))
+            self._drop_connection(logging.WARNING, str(error))
         except TimeoutError:
-            self._drop(logging.WARNING, "it did not finish negotiating in time")
+            self._drop_connection(logging.WARNING, "it did not finish negotiating in time")
         except asyncio.IncompleteReadError as error:
             if error.partial:
-                self._drop(logging.INFO, "it disconnected in the middle of a message")
+                self._drop_connection(logging.INFO, "it disconnected in the middle of a message")
         except OSError as error:
-            self._drop(logging.INFO, str(error))
+            self._drop_connection(logging.INFO, str(error))
 
-    def _drop(self, level: int, why: str) -> None:
+    def _drop_connection(self, level: int, why: str) -> None:
         _LOG.log(level, "NBD %s: connection of %s dropped: %s",
                  self._export.name, self._peer, why)  # fmt: skip
         self._stream.shutdown()
@@ -218,7 +218,7 @@ class _Connection:
         header = proto.encode_reply(request.cookie, error)
         self._replies.put(header, data, cost_bytes, more=bool(self._requests))
 
-    def _send_failed(self, failure: OSError) -> None:
+    def _on_send_error(self, failure: OSError) -> None:
         _LOG.debug("NBD %s: %s disconnected: %s", self._export.name, self._peer, failure)
         self._stream.shutdown()
 
@@ -245,7 +245,7 @@ class NbdServer:
         self._export = NbdExport(export, backend, align_bytes)
         self._limits = limits or NbdLimits()
         self._listener: socket.socket | None = None
-        self._inode: tuple[int, int] | None = None
+        self._socket_inode: tuple[int, int] | None = None
         self._accept_task: asyncio.Task[None] | None = None
         self._connections: dict[asyncio.Task[None], _Connection] = {}
 
@@ -269,7 +269,7 @@ class NbdServer:
         except OSError as error:
             listener.close()
             raise NbdServerError(f"cannot serve NBD on {self.path}: {error}") from error
-        self._listener, self._inode = listener, (status.st_dev, status.st_ino)
+        self._listener, self._socket_inode = listener, (status.st_dev, status.st_ino)
         self._accept_task = asyncio.create_task(self._accept(listener))
         _LOG.info("NBD %s: serving on %s", self._export.name, self.path)
 
@@ -304,7 +304,10 @@ class NbdServer:
     def _unlink(self) -> None:
         with suppress(FileNotFoundError):
             status = self.path.lstat()
-            if (status.st_dev, status.st_ino) == self._inode:  # Keep a newer server's socket.
+            if (
+                status.st_dev,
+                status.st_ino,
+            ) == self._socket_inode:  # Keep a newer server's socket.
                 self.path.unlink()
 
     async def _accept(self, listener: socket.socket) -> None:
@@ -314,7 +317,7 @@ class NbdServer:
             except OSError as error:
                 _LOG.warning("NBD %s: cannot accept on %s: %s",
                              self._export.name, self.path, error)  # fmt: skip
-                await asyncio.sleep(_ACCEPT_PAUSE_S)
+                await asyncio.sleep(_ACCEPT_RETRY_DELAY_S)
                 continue
             if len(self._connections) >= self._limits.connections_max:
                 _LOG.warning("NBD %s: %s refused: the limit is %d connections",

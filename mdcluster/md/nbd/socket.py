@@ -43,8 +43,8 @@ class StreamSocket:
         self._buffered_lo = self._buffered_hi = 0
         self._bytes_since_yield = 0
         self._send_lock = asyncio.Lock()
-        self._drained = False
-        self._reader_registered = self._skip_next_event = False
+        self._no_input_pending = False
+        self._reader_registered = self._ignore_next_readable_event = False
         self._readable: asyncio.Future[None] | None = None
         self._hangup_poll = select.poll()
         self._hangup_poll.register(sock, 0)  # poll() always reports POLLHUP and POLLERR.
@@ -88,22 +88,22 @@ class StreamSocket:
     async def _receive_some(self, free: memoryview, have: memoryview, wanted_bytes: int) -> int:
         while True:
             # Yield every `_YIELD_AFTER_BYTES`, or a busy client would starve other tasks.
-            if self._drained or self._bytes_since_yield >= _YIELD_AFTER_BYTES:
+            if self._no_input_pending or self._bytes_since_yield >= _YIELD_AFTER_BYTES:
                 self._bytes_since_yield = 0
                 await self._until_readable()
             try:
                 count = self._sock.recv_into(free)
                 break
             except BlockingIOError:
-                self._drained = True
+                self._no_input_pending = True
         if count == 0:
             raise asyncio.IncompleteReadError(bytes(have[:_READ_AHEAD_BYTES]), wanted_bytes)
-        self._drained = count < len(free)
+        self._no_input_pending = count < len(free)
         self._bytes_since_yield += count
         return count
 
     def _until_readable(self) -> "asyncio.Future[None]":
-        """Wait for input. Unlike `loop.sock_recv_into`, leave the socket in the loop's selector."""
+        """Wait for input. Unlike `loop_device.sock_recv_into`, leave the socket in the loop's selector."""
         if not self._reader_registered:
             self._reader_registered = True
             self._loop.add_reader(self._sock.fileno(), self._on_readable)
@@ -113,15 +113,17 @@ class StreamSocket:
     def _on_readable(self) -> None:
         if self._readable is None or self._readable.done():
             self._unregister_reader()  # No reader is waiting, so stop polling until one does.
-        elif self._skip_next_event:
-            self._skip_next_event = False  # The event may be stale; it recurs if data is left.
+        elif self._ignore_next_readable_event:
+            self._ignore_next_readable_event = (
+                False  # The event may be stale; it recurs if data is left.
+            )
         else:
-            self._skip_next_event = True
+            self._ignore_next_readable_event = True
             self._readable.set_result(None)
 
     def _unregister_reader(self) -> None:
         if self._reader_registered:
-            self._reader_registered = self._skip_next_event = False
+            self._reader_registered = self._ignore_next_readable_event = False
             self._loop.remove_reader(self._sock.fileno())
 
     async def send(self, head: bytes, body: bytes | bytearray | memoryview = b"") -> None:

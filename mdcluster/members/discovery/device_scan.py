@@ -23,15 +23,20 @@ from mdcluster.members.discovery.signatures import (
     witness_id,
 )
 from mdcluster.members.errors import MembersError
-from mdcluster.members.nonce_format import Nonce, changed_since_nonce, plain_md_problem, read_nonce
-from mdcluster.members.verification import is_late_release
+from mdcluster.members.nonce_format import (
+    Nonce,
+    changed_since_nonce,
+    read_nonce,
+    why_plain_member_unusable,
+)
+from mdcluster.members.verification import is_delayed_release
 from mdcluster.metadata import errors
-from mdcluster.metadata.cluster_area import AreaHeader, may_have_header_of
+from mdcluster.metadata.cluster_area import AreaHeader, may_belong_to_member
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.scan import MAX_DEVICES, read_header_copies, read_member
 from mdcluster.metadata.superblock import Superblock
 
-_GLOB = re.compile(r"[*?\[]")
+_GLOB_CHARACTERS = re.compile(r"[*?\[]")
 _DAMAGED_METADATA = "damaged md metadata"
 
 
@@ -53,7 +58,9 @@ class DeviceScan:
     block_bytes: int = 512  # the smallest possible write
     other_cluster: str = ""  # the cluster that owns the device, if that is not this cluster
     witness_id: str = ""  # set if the device is a shared disk that serves as a witness
-    late_release: bool = False  # whether a deposed writer's delayed --release cleared the guard bit
+    has_delayed_release: bool = (
+        False  # whether a deposed writer's delayed --release cleared the guard bit
+    )
     tail_signature_offset: int | None = None  # of a foreign signature in the disk's last MiB
     lost_header: bool = False  # whether the cluster area's header is gone, but not the superblock
     last_commit: Entry | None = None  # from the commit rings; set by `MemberDisks.with_history`
@@ -65,20 +72,20 @@ class DeviceScan:
             object.__setattr__(self, "device", str(self.superblock.device_uuid))
 
     @property
-    def torn_superblock_device(self) -> DeviceId | None:
+    def device_id_if_superblock_torn(self) -> DeviceId | None:
         """The unverified device UUID from the cluster area, if the superblock is damaged."""
         if self.header is None or self.md_problem != _DAMAGED_METADATA:
             return None
         return DeviceId(str(self.header.device_uuid))
 
     @property
-    def overwritten_member(self) -> tuple[ArrayId, DeviceId] | None:
+    def ids_if_overwritten(self) -> tuple[ArrayId, DeviceId] | None:
         """The (array, device) IDs of a member whose superblock or cluster area was overwritten."""
         if self.superblock is not None and self.lost_header:
-            return _ids(self.superblock.set_uuid, self.superblock.device_uuid)
+            return _array_and_device_ids(self.superblock.set_uuid, self.superblock.device_uuid)
         if self.superblock is not None or self.header is None or self.other_cluster:
             return None
-        return _ids(self.header.array_uuid, self.header.device_uuid)
+        return _array_and_device_ids(self.header.array_uuid, self.header.device_uuid)
 
     @property
     def unreadable(self) -> Ranges:
@@ -87,7 +94,7 @@ class DeviceScan:
         return state.unreadable if isinstance(state, ArrayState) else ()
 
     @property
-    def claimed_device(self) -> DeviceId | None:
+    def device_id_in_nonce(self) -> DeviceId | None:
         """The device UUID in a valid nonce, which identifies a member without a superblock yet."""
         if self.nonce is None or self.changed_since_nonce:
             return None
@@ -103,9 +110,9 @@ class DeviceScan:
     @property
     def plain_md_problem(self) -> str:
         """Why the cluster must not use this disk, if its superblock lacks the guard bit, or ''."""
-        if self.superblock is None or self.superblock.has_guard_bit or self.late_release:
+        if self.superblock is None or self.superblock.has_guard_bit or self.has_delayed_release:
             return ""
-        return plain_md_problem(
+        return why_plain_member_unusable(
             self.nonce if self._nonce_matches_superblock else None, self.changed_since_nonce
         )
 
@@ -130,17 +137,29 @@ class DeviceScan:
         found: AreaHeader | Nonce | None = self.header or self.nonce
         if self.superblock is not None:
             ids = self.superblock.set_uuid, self.superblock.device_uuid
-            return _ids(*ids) if self.superblock.has_guard_bit or self.late_release else None
+            return (
+                _array_and_device_ids(*ids)
+                if self.superblock.has_guard_bit or self.has_delayed_release
+                else None
+            )
         if isinstance(found, Nonce):
-            return _ids(found.array, found.device)
-        return _ids(found.array_uuid, found.device_uuid) if found is not None else None
+            return _array_and_device_ids(found.array, found.device)
+        return (
+            _array_and_device_ids(found.array_uuid, found.device_uuid)
+            if found is not None
+            else None
+        )
 
     @property
     def version(self) -> CommitVersion | None:
-        return None if self.superblock is None else CommitVersion.of_events(self.superblock.events)
+        return (
+            None
+            if self.superblock is None
+            else CommitVersion.from_event_count(self.superblock.events)
+        )
 
 
-def _ids(array: UUID, device: UUID) -> tuple[ArrayId, DeviceId]:
+def _array_and_device_ids(array: UUID, device: UUID) -> tuple[ArrayId, DeviceId]:
     return ArrayId(str(array)), DeviceId(str(device))
 
 
@@ -196,7 +215,7 @@ def scan_device(path: str, *, probe: bool = True) -> DeviceScan:
         foreign,
         block_bytes=block_bytes,
         witness_id=witness,
-        late_release=is_late_release(
+        has_delayed_release=is_delayed_release(
             path, scanned_device.superblock, scanned_device.header, used_since
         ),
         tail_signature_offset=tail_bytes,
@@ -208,7 +227,7 @@ def _lacks_header(device: DeviceReader, superblock: Superblock | None) -> bool:
     if superblock is None or not superblock.has_guard_bit:
         return False
     copies = device.read_stable(lambda: read_header_copies(device, []))
-    return not may_have_header_of(copies, superblock.set_uuid, superblock.device_uuid)
+    return not may_belong_to_member(copies, superblock.set_uuid, superblock.device_uuid)
 
 
 def _md_problem(problems: Sequence[errors.MetadataError]) -> str:
@@ -268,7 +287,7 @@ def candidate_paths(
     found: dict[DiskIdentity, str] = {}
     names, wwids = [*hints], disks.multipath_wwids()
     for pattern in patterns:
-        names += islice(_expand(pattern), MAX_DEVICES)
+        names += islice(_expand_pattern(pattern), MAX_DEVICES)
     for name in dict.fromkeys(names):
         if len(found) >= MAX_DEVICES:
             break
@@ -286,10 +305,10 @@ def candidate_paths(
     return tuple(found.values())
 
 
-def _expand(pattern: str) -> list[str]:
+def _expand_pattern(pattern: str) -> list[str]:
     if pattern == PARTITIONS:
         return list(disks.list_partitions())
-    if _GLOB.search(pattern):
+    if _GLOB_CHARACTERS.search(pattern):
         return sorted(islice(iglob(pattern), MAX_DEVICES))
     if os.path.isdir(pattern):
         try:

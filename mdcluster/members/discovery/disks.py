@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import attribute, is_error_gate, names_above
+from mdcluster.blockdev import is_error_gate, partitions_and_holders, read_attribute
 
 DEV: Final = Path("/dev")
 PROC: Final = Path("/proc")
@@ -45,10 +45,12 @@ def list_partitions(proc: Path = PROC, dev: Path = DEV, sys: Path = SYS) -> Iter
 def _devices_on_cluster_arrays(proc: Path, sys: Path) -> set[str]:
     found: set[str] = set()
     every = sys.glob("block/md*")
-    new = [x for x in every if attribute(x, "md/metadata_version") == _CLUSTER_METADATA_VERSION]
+    new = [
+        x for x in every if read_attribute(x, "md/metadata_version") == _CLUSTER_METADATA_VERSION
+    ]
     loops = _loop_backing_devices(proc, sys) if new else {}
     while new:
-        found |= {name for device in new for name in (device.name, *names_above(device))}
+        found |= {name for device in new for name in (device.name, *partitions_and_holders(device))}
         new = [loop for loop, below in loops.items() if below in found and loop.name not in found]
     return found
 
@@ -56,12 +58,12 @@ def _devices_on_cluster_arrays(proc: Path, sys: Path) -> set[str]:
 def _loop_backing_devices(proc: Path, sys: Path) -> dict[Path, str]:
     """Map each loop device to the block device that holds its file. Avoid stat, which may hang."""
     sources = {}
-    for line in attribute(proc, "self/mounts").splitlines():
+    for line in read_attribute(proc, "self/mounts").splitlines():
         source, mount_point = (word.replace("\\040", " ") for word in line.split(" ")[:2])
         sources[Path(mount_point)] = source
     below = {}
     for loop in sys.glob("block/loop*"):
-        file = attribute(loop, "loop/backing_file")
+        file = read_attribute(loop, "loop/backing_file")
         source = next((sources[place] for place in Path(file).parents if place in sources), "")
         for device in (source, file):
             if device.startswith("/dev/"):
@@ -92,7 +94,7 @@ def is_hidden_by_device_mapper(number: int, sys: Path = SYS, udev: Path = UDEV) 
 
 def multipath_wwids(sys: Path = SYS) -> frozenset[str]:
     """Return the WWIDs of this host's multipath maps, including maps without any path."""
-    uuids = (attribute(device, "dm/uuid") for device in sys.glob("block/dm-*"))
+    uuids = (read_attribute(device, "dm/uuid") for device in sys.glob("block/dm-*"))
     return frozenset(one.removeprefix("mpath-") for one in uuids if one.startswith("mpath-"))
 
 
@@ -101,10 +103,10 @@ def is_multipath_path(wwids: frozenset[str], number: int, sys: Path = SYS) -> bo
     if not wwids:
         return False
     device = (sys / f"dev/block/{os.major(number)}:{os.minor(number)}").resolve()
-    disk = device.parent if attribute(device, "partition") else device
+    disk = device.parent if read_attribute(device, "partition") else device
     # multipath writes a SCSI WWID's type as a digit (naa. is 3, eui. is 2), but not an NVMe one's.
-    scsi = attribute(disk, "device/wwid").replace("naa.", "3", 1).replace("eui.", "2", 1)
-    return (scsi or attribute(disk, "wwid")) in wwids
+    scsi = read_attribute(disk, "device/wwid").replace("naa.", "3", 1).replace("eui.", "2", 1)
+    return (scsi or read_attribute(disk, "wwid")) in wwids
 
 
 def stable_name(path: str, dev: Path = DEV) -> str:

@@ -15,12 +15,12 @@ from mdcluster.files import read_bounded, write_synced
 log = logging.getLogger(__name__)
 
 PATH_CACHE_FILE: Final = "members.json"
-BYTES_MAX: Final = 1 << 20
+FILE_MAX_BYTES: Final = 1 << 20
 
 
 def load_path_cache(path: Path) -> dict[DeviceId, str]:
     try:
-        data = json.loads(read_bounded(path, BYTES_MAX))
+        data = json.loads(read_bounded(path, FILE_MAX_BYTES))
         if not isinstance(data, dict) or not all(isinstance(x, str) for x in data.values()):
             raise ValueError("expected a JSON object of paths")
     except FileNotFoundError:

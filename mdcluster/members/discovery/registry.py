@@ -35,9 +35,9 @@ class ClusterMember:
 
 
 PARALLEL_SCANS = 16
-RESCAN_MIN_MS = 1000
-REMEMBERED_MAX = 4096
-_LISTING_WORKER_KEY = "scan of the member directories"
+RESCAN_MIN_INTERVAL_MS = 1000
+KNOWN_PATHS_MAX = 4096
+_DEVICE_LISTING_TASK_NAME = "scan of the member directories"
 log = logging.getLogger(__name__)
 
 
@@ -54,14 +54,14 @@ class DeviceRegistry:
         patterns: Iterable[str],
         workers: Workers,
         scan_deadline_ms: int,
-        in_use: Callable[[], Mapping[DeviceId, DiskIdentity]] = dict,
+        disks_in_use: Callable[[], Mapping[DeviceId, DiskIdentity]] = dict,
         path_cache: Path | None = None,
     ) -> None:
         self._path_cache = path_cache
         self._patterns = tuple(patterns)
         self._workers = workers
         self._deadline_ms = scan_deadline_ms
-        self._in_use = in_use
+        self._disks_in_use = disks_in_use
         self._paths: dict[DeviceId, str] = {}
         self._identities: dict[DeviceId, DiskIdentity] = {}
         self._cluster_members: tuple[ClusterMember, ...] = ()
@@ -69,8 +69,8 @@ class DeviceRegistry:
         """Members that md has open, but whose disk has returned under a new device number."""
         self.absent: set[DeviceId] = set()
         """Devices that once had a path, but that the latest scan did not find."""
-        self._hints = {} if path_cache is None else load_path_cache(path_cache)
-        self._cached_paths = dict(self._hints)
+        self._path_hints = {} if path_cache is None else load_path_cache(path_cache)
+        self._cached_paths = dict(self._path_hints)
         self._scanned_at_ms: float | None = None
         self.after_scan: Callable[[DeviceScan], Awaitable[DeviceScan | None]] | None = None
         """A hook that may amend a scan result, or return None to have the device read again."""
@@ -114,7 +114,7 @@ class DeviceRegistry:
 
     def remember(self, device: DeviceId, path: str, identity: DiskIdentity | None = None) -> None:
         """Record a path that has been verified to lead to the device."""
-        if len(self._paths) >= REMEMBERED_MAX and device not in self._paths:
+        if len(self._paths) >= KNOWN_PATHS_MAX and device not in self._paths:
             self._evict_paths()
         self._paths[device] = path
         self.absent.discard(device)
@@ -123,15 +123,15 @@ class DeviceRegistry:
 
     def add_path_hint(self, device: DeviceId, path: str) -> None:
         """Record an unverified path, which later scans try first."""
-        if len(self._hints) >= REMEMBERED_MAX and device not in self._hints:
-            del self._hints[next(iter(self._hints))]
-        self._hints[device] = path
+        if len(self._path_hints) >= KNOWN_PATHS_MAX and device not in self._path_hints:
+            del self._path_hints[next(iter(self._path_hints))]
+        self._path_hints[device] = path
 
     def _evict_paths(self) -> None:
         """Forget up to half of the paths, sparing members in use. A scan finds them again."""
-        in_use = self._in_use()
+        in_use = self._disks_in_use()
         idle = (device for device in self._paths if device not in in_use)
-        for device in tuple(islice(idle, REMEMBERED_MAX // 2)):
+        for device in tuple(islice(idle, KNOWN_PATHS_MAX // 2)):
             self.forget(device)
 
     def forget(self, device: DeviceId) -> None:
@@ -148,7 +148,7 @@ class DeviceRegistry:
         gone = {
             device: path for device, path in self._cached_paths.items() if device not in self._paths
         }
-        known = dict(islice((self._paths | gone).items(), REMEMBERED_MAX))
+        known = dict(islice((self._paths | gone).items(), KNOWN_PATHS_MAX))
         if self._path_cache is None or known == self._cached_paths:
             return
         save = partial(save_path_cache, self._path_cache, known)
@@ -199,13 +199,15 @@ class DeviceRegistry:
             if number > begun_before and covers and {one.path for one in scans}.issuperset(hints):
                 return scans
             wanted, self._wanted_devices = self._wanted_devices, set()
-            skipped = {} if only is None else self._other_open_members({*wanted, *only}, hints)
+            skipped = {} if only is None else self._open_members_to_skip({*wanted, *only}, hints)
             skip = set(skipped.values())
             self._scans_begun += 1
-            named = (*hints, *self._hints.values(), *self._paths.values())
+            named = (*hints, *self._path_hints.values(), *self._paths.values())
             try:
                 search = partial(candidate_paths, self._patterns, named, skip)
-                paths = await self._workers.run(_LISTING_WORKER_KEY, self._deadline_ms, search)
+                paths = await self._workers.run(
+                    _DEVICE_LISTING_TASK_NAME, self._deadline_ms, search
+                )
             except IoTimeoutError:
                 paths = tuple(dict.fromkeys(named))  # Listing devices hung, so use the known paths.
             scans = await self.scan_devices(paths, probe=False)
@@ -214,13 +216,13 @@ class DeviceRegistry:
             self._last_scan, self._skipped_members = (self._scans_begun, scans), skipped
             return scans
 
-    def _other_open_members(
+    def _open_members_to_skip(
         self, devices: Collection[DeviceId], paths: Collection[str]
     ) -> dict[DeviceId, DiskIdentity]:
         """Return the members that md has open at a known path, except `devices` and `paths`."""
         return {
             device: identity
-            for device, identity in self._in_use().items()
+            for device, identity in self._disks_in_use().items()
             if device not in devices
             and self._identities.get(device) == identity
             and self._paths.get(device) not in paths
@@ -233,10 +235,12 @@ class DeviceRegistry:
         seen: dict[DeviceId, list[DeviceScan]] = {}
         whole = {one.device for one in scans}
         for one in scans:
-            for device in {one.torn_superblock_device, one.claimed_device} - whole | {one.device}:
+            for device in {one.device_id_if_superblock_torn, one.device_id_in_nonce} - whole | {
+                one.device
+            }:
                 if device is not None:
                     seen.setdefault(device, []).append(one)
-        in_use = self._in_use()
+        in_use = self._disks_in_use()
         self.absent = {*self._paths, *self._cached_paths} - seen.keys() - in_use.keys()
         self.reappeared_members = frozenset(
             device
@@ -248,13 +252,17 @@ class DeviceRegistry:
             if device in in_use:
                 right = [one for one in same if one.identity == in_use[device]]
             else:
-                right = [one for one in same if len(same) == 1 or self._is_known_disk(device, one)]
+                right = [
+                    one
+                    for one in same
+                    if len(same) == 1 or self._is_same_disk_as_before(device, one)
+                ]
             if right:
                 self.remember(device, right[0].path, right[0].identity)
             elif device not in in_use or self._paths.get(device) in {one.path for one in same}:
                 self.forget(device)
 
-    def _is_known_disk(self, device: DeviceId, one: DeviceScan) -> bool:
+    def _is_same_disk_as_before(self, device: DeviceId, one: DeviceScan) -> bool:
         known = self._identities.get(device)
         return one.path == self._paths.get(device) if known is None else one.identity == known
 
@@ -272,7 +280,7 @@ class DeviceRegistry:
 
     async def refresh(self) -> None:
         last = self._scanned_at_ms
-        if last is None or _now_ms() - last >= RESCAN_MIN_MS:
+        if last is None or _now_ms() - last >= RESCAN_MIN_INTERVAL_MS:
             await self.scan()
 
 

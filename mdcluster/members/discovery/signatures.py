@@ -19,7 +19,7 @@ _PARTS_FORCE_GPT, _PARTS_MAGIC = 1 << 1, 1 << 3
 _SIGNATURES_MAX: Final = 256  # ZFS alone has up to 128 signatures in each of its labels.
 _TAIL_BYTES: Final = 1 << 20
 
-_QUORUM_MAGIC: Final = b"MDCLQDSK"
+_WITNESS_DISK_MAGIC: Final = b"MDCLQDSK"
 _WITNESS_ID_SLICE: Final = slice(
     48, 64
 )  # where a witness disk has its UUID (docs/internals/FORMAT.md)
@@ -41,7 +41,7 @@ _DESCRIPTIONS: Final = {
 _MAGICS: Final = (
     # libblkid does not know these two formats.
     ("an SBD header", 0, b"SBD_SBD_"),
-    ("an mdcluster quorum disk", 0, _QUORUM_MAGIC),
+    ("an mdcluster quorum disk", 0, _WITNESS_DISK_MAGIC),
     # libblkid ignores the following formats if they are damaged, although they may be repairable.
     ("an xfs file system", 0, b"XFSB"),
     ("an LVM physical volume", 512, b"LABELONE"),
@@ -96,7 +96,7 @@ def witness_id(device: DeviceReader) -> str:
         if device.size_bytes >= _WITNESS_ID_SLICE.stop
         else b""
     )
-    return str(UUID(bytes=head[_WITNESS_ID_SLICE])) if head.startswith(_QUORUM_MAGIC) else ""
+    return str(UUID(bytes=head[_WITNESS_ID_SLICE])) if head.startswith(_WITNESS_DISK_MAGIC) else ""
 
 
 def probe(path: str) -> dict[str, str]:
@@ -106,7 +106,7 @@ def probe(path: str) -> dict[str, str]:
 
 def find_signatures(path: str) -> list[Signature]:
     """Return all signatures on the disk, including backup copies, or raise OSError."""
-    blkid = _load(LIBRARY)
+    blkid = _load_libblkid(LIBRARY)
     with ExitStack() as stack:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         stack.callback(os.close, fd)
@@ -115,7 +115,9 @@ def find_signatures(path: str) -> list[Signature]:
         handle = ctypes.c_void_p(blkid.blkid_new_probe())
         stack.callback(blkid.blkid_free_probe, handle)
         whole = ctypes.c_int64(0)
-        _check(blkid.blkid_probe_set_device(handle, fd, whole, whole) if handle else -1)
+        _raise_on_blkid_error(
+            blkid.blkid_probe_set_device(handle, fd, whole, whole) if handle else -1
+        )
         flags = _SUBLKS_TYPE | _SUBLKS_USAGE | _SUBLKS_MAGIC | _SUBLKS_BADCSUM
         blkid.blkid_probe_set_superblocks_flags(handle, flags)
         blkid.blkid_probe_enable_partitions(handle, 1)
@@ -129,7 +131,7 @@ def find_signatures(path: str) -> list[Signature]:
 
         found = []
         for _ in range(_SIGNATURES_MAX):
-            if _check(blkid.blkid_do_probe(handle)):
+            if _raise_on_blkid_error(blkid.blkid_do_probe(handle)):
                 break
             table = value("PTTYPE")[0]
             if not (kind := table or value("TYPE")[0]):
@@ -148,7 +150,7 @@ def find_signatures(path: str) -> list[Signature]:
         return found
 
 
-def _check(result: int) -> int:
+def _raise_on_blkid_error(result: int) -> int:
     if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number) if number else "libblkid gave no reason")
@@ -156,7 +158,7 @@ def _check(result: int) -> int:
 
 
 @cache
-def _load(name: str) -> ctypes.CDLL:
+def _load_libblkid(name: str) -> ctypes.CDLL:
     blkid = ctypes.CDLL(name, use_errno=True)
     blkid.blkid_new_probe.restype = ctypes.c_void_p
     return blkid

@@ -100,7 +100,7 @@ class ArrayRecords:
     def is_running(self, array: ArrayId) -> bool:
         return array in self._driver.arrays()
 
-    def stop_detector(self, array: ArrayId) -> Callable[[], bool]:
+    def make_has_stopped_check(self, array: ArrayId) -> Callable[[], bool]:
         """Return a function that tells whether the array has since been stopped for good here."""
         one = self._records.get(array)
         return lambda: one is not None and self._records.get(array) is not one
@@ -140,9 +140,9 @@ class ArrayRecords:
             _term_of(op) >= entry.version.term for op in one.read_only_rounds
         ):
             self._forget_rounds(one.read_only_rounds)
-        await self._apply_recorded(one)
+        await self._apply_recorded_state(one)
 
-    async def _apply_recorded(self, one: _ArrayRecord) -> None:
+    async def _apply_recorded_state(self, one: _ArrayRecord) -> None:
         """Apply the latest state. A restart unblocks writes only if they were unblocked before."""
         state = one.target_state
         assert state is not None
@@ -150,14 +150,14 @@ class ArrayRecords:
         if ran and not one.takeover_done:
             await self._driver.stop_sync(array)
             one.takeover_done = True
-        await self._applier.apply(state, self._before_run)
+        await self._applier.apply(state, self._restore_io_settings)
         if not self.is_running(array):
             self._drop(array)
         elif one.writes_unblocked and not ran:
             await self._driver.activate(array)
         one.restart_tries = 0
 
-    async def _before_run(self, array: ArrayId) -> None:
+    async def _restore_io_settings(self, array: ArrayId) -> None:
         """Restore suspended writes and read settings before applications can use the array.
         The driver already lists the array, so a concurrent `SuspendAllWrites` cannot miss it."""
         one = self._records[array]
@@ -186,7 +186,7 @@ class ArrayRecords:
 
     # --- stopping an array, or making it read-only, ahead of the commit ----------------------
 
-    def register_stop(self, op: int, array: ArrayId) -> bool:
+    def register_stop_round(self, op: int, array: ArrayId) -> bool:
         """Note that round `op` stops the array. Return False if too many such rounds are open."""
         if op not in self._prepared_stops and len(self._prepared_stops) >= PREPARED_STOPS_MAX:
             return False
@@ -227,9 +227,9 @@ class ArrayRecords:
         if one := self._records.get(array):
             one.stop_rounds.discard(op)
             one.read_only_rounds.discard(op)
-            await self._restore(array)
+            await self._restore_committed_state(array)
 
-    async def discard_stops(self, array: ArrayId) -> None:
+    async def discard_stop_rounds(self, array: ArrayId) -> None:
         """Forget the rounds that stopped the array, once a newer round shows that they ended."""
         if one := self._records.get(array):
             self._forget_rounds(one.stop_rounds)
@@ -239,14 +239,14 @@ class ArrayRecords:
             self._prepared_stops.pop(op, None)
         ops.clear()
 
-    async def _restore(self, array: ArrayId) -> None:
+    async def _restore_committed_state(self, array: ArrayId) -> None:
         """Bring the array back to its last committed state, and retry later if that fails."""
         one = self._records.get(array)
         if one is None or one.target_state is None or one.stop_rounds or not one.clean:
             return
         try:
             if not self.is_running(array):
-                await self._apply_recorded(one)
+                await self._apply_recorded_state(one)
             elif self._driver.status(array).read_only and not one.target_state.readonly:
                 await self._driver.set_read_only(array, False)
         except EXPECTED_ERRORS as error:
@@ -264,7 +264,7 @@ class ArrayRecords:
             return
         delay_s = min(RETRY_MIN_S * 2 ** min(one.restart_tries - 1, 20), RETRY_MAX_S)
         log.error("array %s: cannot restart it, retrying in %g s: %s", array, delay_s, why)
-        restore = partial(self._restore, array)
+        restore = partial(self._restore_committed_state, array)
         loop = asyncio.get_running_loop()
         one.retry_timer = loop.call_later(delay_s, self._enqueue, array, restore)
 

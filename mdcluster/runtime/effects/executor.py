@@ -40,15 +40,15 @@ from mdcluster.workers import IoTimeoutError
 
 log = logging.getLogger(__name__)
 
-Feed = Callable[[events.Event], None]
-E = TypeVar("E")
+EventCallback = Callable[[events.Event], None]
+EffectT = TypeVar("EffectT")
 
 STOP_RETRY_MIN_S = 0.1
 STOP_RETRY_MAX_S = 5.0
 RETRY_MIN_S = 0.05
 RETRY_MAX_S = 2.0
-MD_THREAD_POLLS = 8
-MD_THREAD_POLL_S = 0.002
+MD_IDLE_POLLS_MAX = 8
+MD_IDLE_POLL_INTERVAL_S = 0.002
 
 
 class Executor:
@@ -60,33 +60,35 @@ class Executor:
         disks: MemberDisks,
         applier: Applier,
         fencing: Fencing,
-        feed: Feed,
+        feed: EventCallback,
         on_fatal_error: Callable[[BaseException], None],
         *,
         inherited: Iterable[ArrayId] = (),
         reservations: MemberReservations | None = None,
-        ownership: HeaderPoller | None = None,
+        header_poller: HeaderPoller | None = None,
     ) -> None:
         self._driver = driver
-        self._gated_driver = driver if isinstance(driver, ErrorGateDriver) else None
+        self._error_gate_driver = driver if isinstance(driver, ErrorGateDriver) else None
         self._disks = disks
         self._fencing = fencing
         self._reservations = reservations
         self._feed = feed
         self._queues = WorkQueues(on_fatal_error)
         self._arrays = ArrayRecords(driver, applier, self._queues.put)
-        self._ownership = ownership
-        self._ownership_unchecked = set(inherited)  # arrays not yet checked for foreign adoption
+        self._header_poller = header_poller
+        self._arrays_to_check_for_adoption = set(
+            inherited
+        )  # arrays not yet checked for foreign adoption
         # Writes to arrays that another cluster has adopted stay suspended until the arrays stop.
         self._adopted_elsewhere: set[ArrayId] = set()
-        if ownership is not None:
-            ownership.on_adopted = self._on_adopted
-            ownership.on_overwritten = self._on_overwritten
-            ownership.expected_metadata = disks.expected_metadata
-            self._queues.put(("ownership",), ownership.poll)
+        if header_poller is not None:
+            header_poller.on_adopted = self._on_adopted
+            header_poller.on_overwritten = self._on_overwritten
+            header_poller.expected_metadata = disks.expected_metadata
+            self._queues.put(("ownership",), header_poller.poll)
             if isinstance(driver, md.CheckedSync):
-                driver.check_sources_with(ownership.find_foreign_write)
-        for array in self._ownership_unchecked:
+                driver.check_sources_with(header_poller.find_foreign_write)
+        for array in self._arrays_to_check_for_adoption:
             self._arrays.inherit(array)
         self._sync_start_errors: dict[ArrayId, str] = {}  # why the last `StartSync` failed
         self._sync_stop_counts: dict[ArrayId, int] = {}  # each stop cancels queued `LimitSync`s
@@ -95,9 +97,9 @@ class Executor:
         driver.listen(self)
 
     async def close(self) -> None:
-        if self._ownership is not None:
-            self._ownership.on_adopted = lambda _array, _why: None
-            self._ownership.on_overwritten = lambda _array, _found: None
+        if self._header_poller is not None:
+            self._header_poller.on_adopted = lambda _array, _why: None
+            self._header_poller.on_overwritten = lambda _array, _found: None
         self._arrays.close()
         await self._queues.close()
 
@@ -121,14 +123,14 @@ class Executor:
 
     async def _is_preempted(self) -> bool:
         """Return whether this node's reservation key was preempted, and notify the core if so."""
-        path = await self._reservations.preempted_path() if self._reservations else ""
+        path = await self._reservations.find_preempted_member() if self._reservations else ""
         if path:
             self._feed(events.Preempted(path))
         return bool(path)
 
-    async def _check_ownership(self, array: ArrayId) -> None:
-        if self._ownership is not None:
-            await self._ownership.check(array)
+    async def _check_for_adoption(self, array: ArrayId) -> None:
+        if self._header_poller is not None:
+            await self._header_poller.check_for_adoption(array)
 
     def _on_adopted(self, array: ArrayId, why: str) -> None:
         if self._is_running(array) and array not in self._adopted_elsewhere:
@@ -155,9 +157,9 @@ class Executor:
             effects.SampleMemberStates: self._in_array_queue(self._sample_member_states),
             effects.ResumeWrites: self._in_array_queue(self._activate),
             effects.PinReads: self._in_array_queue(self._pin_reads),
-            effects.SetBits: self._in_array_queue(self._set_bits),
-            effects.MergeBits: self._in_array_queue(self._set_bits),
-            effects.ZeroSlot: lambda e: self._queue_for_error_text(
+            effects.SetBits: self._in_array_queue(self._set_bitmap_bits),
+            effects.MergeBits: self._in_array_queue(self._set_bitmap_bits),
+            effects.ZeroSlot: lambda e: self._queue_with_error_reply(
                 e.array,
                 lambda e: disks.zero_slot(disks.state(e.array), e.index),
                 e,
@@ -165,9 +167,9 @@ class Executor:
             ),
             effects.StartSync: self._in_array_queue(self._start_sync),
             effects.StopSync: self._begin_stop_sync,
-            effects.LimitSync: self._begin_limit_sync,
+            effects.LimitSync: self._queue_sync_up_to_limit,
             effects.SetSuspendedRange: self._begin_suspend_range,
-            effects.FailEarly: self._begin_fail_early,
+            effects.FailEarly: self._queue_early_member_failure,
             effects.SuspendAllWrites: self._suspend_all,
             effects.AllowReads: self._begin_allow_reads,
             effects.WriteSuperblocks: lambda e: self._queue_with_result(
@@ -187,12 +189,12 @@ class Executor:
             effects.DropNonces: lambda e: self._queues.put(
                 ("nonces", e.op), partial(self._drop_nonces, e)
             ),
-            effects.EraseSuperblock: lambda e: self._queue_for_error_text(
-                ("erase", e.op), self._erase, e, lambda why: events.Erased(e.op, why)
+            effects.EraseSuperblock: lambda e: self._queue_with_error_reply(
+                ("erase", e.op), self._erase_superblock, e, lambda why: events.Erased(e.op, why)
             ),
             effects.PrepareDevices: self._begin_prepare,
             effects.ForgetPrepared: lambda e: self._arrays.abandon_stop(e.op),
-            effects.ProbeMember: lambda e: self._queue_for_error_text(
+            effects.ProbeMember: lambda e: self._queue_with_error_reply(
                 ("probe", e.array, e.device),
                 lambda e: disks.probe(disks.state(e.array), e.device),
                 e,
@@ -202,7 +204,7 @@ class Executor:
             effects.ReadLeaveRecords: self._begin_read_leave_records,
         }
 
-    def _in_array_queue(self, work: Callable[[E], Awaitable[None]]) -> Callable[[Any], None]:
+    def _in_array_queue(self, work: Callable[[EffectT], Awaitable[None]]) -> Callable[[Any], None]:
         def put(effect: Any) -> None:
             self._queues.put(effect.array, partial(work, effect))
 
@@ -211,8 +213,8 @@ class Executor:
     def _queue_with_result(
         self,
         key: Hashable,
-        call: Callable[[E], Awaitable[events.Event]],
-        effect: E,
+        call: Callable[[EffectT], Awaitable[events.Event]],
+        effect: EffectT,
         failed: Callable[[str], events.Event],
     ) -> None:
         """Queue `call` and feed its result to the core. On error, feed `failed(message)`."""
@@ -227,16 +229,16 @@ class Executor:
 
         self._queues.put(key, work)
 
-    def _queue_for_error_text(
+    def _queue_with_error_reply(
         self,
         key: Hashable,
-        call: Callable[[E], Awaitable[str]],
-        effect: E,
+        call: Callable[[EffectT], Awaitable[str]],
+        effect: EffectT,
         answer: Callable[[str], events.Event],
     ) -> None:
         """Queue `call`, and feed the core `answer(text)`, where `text` is its error or ''."""
 
-        async def work(effect: E) -> events.Event:
+        async def work(effect: EffectT) -> events.Event:
             return answer(await call(effect))
 
         self._queue_with_result(key, work, effect, answer)
@@ -260,18 +262,18 @@ class Executor:
 
     def _begin_apply(self, effect: effects.Apply) -> None:
         state = effect.entry.state
-        if self._gated_driver and isinstance(state, ArrayState):
+        if self._error_gate_driver and isinstance(state, ArrayState):
             with self._logging_errors("close an error gate", state.uuid):
-                self._gated_driver.committed(state)
+                self._error_gate_driver.committed(state)
         self._queues.put(effect.entry.key, partial(self._apply, effect))
 
     async def _apply(self, effect: effects.Apply) -> None:
         entry, problem, lost, block_bytes = effect.entry, "", False, 0
         await self._queues.wait_idle((entry.key, "reads"))
         array = ArrayId(entry.key)
-        if array in self._ownership_unchecked:
-            await self._check_ownership(array)
-            self._ownership_unchecked.discard(array)
+        if array in self._arrays_to_check_for_adoption:
+            await self._check_for_adoption(array)
+            self._arrays_to_check_for_adoption.discard(array)
         try:
             if not self._is_running(array):
                 self._adopted_elsewhere.discard(array)
@@ -288,9 +290,9 @@ class Executor:
         if self.on_applied is not None and isinstance(entry.state, ArrayState) and not problem:
             await self.on_applied(entry.state)
         self._feed(events.Applied(entry.key, entry.version, problem, lost, block_bytes))
-        if self._gated_driver and not problem and self._is_running(array):
+        if self._error_gate_driver and not problem and self._is_running(array):
             with self._logging_errors("add error gates", array):
-                await self._gated_driver.add_gates(array)
+                await self._error_gate_driver.add_gates(array)
 
     async def _leave(self, effect: effects.LeaveArray) -> None:
         """Stop the array. A failed forced stop is fatal, since peers assume that it has stopped."""
@@ -308,22 +310,25 @@ class Executor:
         if effect.check_unused:
             key = ("prepare", op)
             if not self._queues.busy(key):  # The writer may repeat a request that is still running.
-                self._queue_for_error_text(
+                self._queue_with_error_reply(
                     key, self._why_in_use, array, lambda why: events.Prepared(op, why, (), ())
                 )
         elif not effect.stopping and not effect.readonly:
-            self._queues.put(array, partial(self._arrays.discard_stops, array))
+            self._queues.put(array, partial(self._arrays.discard_stop_rounds, array))
             if self._queues.busy(("prepare", op)):
                 return  # The writer has repeated its request, and the first scan is still running.
             self._queue_with_result(
-                ("prepare", op), self._prepare, effect, lambda why: events.Prepared(op, why, (), ())
+                ("prepare", op),
+                self._prepare_devices,
+                effect,
+                lambda why: events.Prepared(op, why, (), ()),
             )
-        elif self._arrays.register_stop(op, array):
+        elif self._arrays.register_stop_round(op, array):
             self._queues.put(array, partial(self._prepare_stop, effect))
         else:
             self._feed(events.Prepared(op, "too many stops are being prepared", (), ()))
 
-    async def _prepare(self, effect: effects.PrepareDevices) -> events.Prepared:
+    async def _prepare_devices(self, effect: effects.PrepareDevices) -> events.Prepared:
         """Check that this node can use the disks in `claims`, or can reshape if there are none."""
         array, reshape = effect.array, not effect.claims
         changes = reshape or any(claim.nonce for claim in effect.claims)
@@ -361,7 +366,7 @@ class Executor:
         )
         if any(reason_of(why).code == Code.INVALID for _, why in failed):
             # A member may have been overwritten. The periodic check may be many seconds away.
-            await self._check_ownership(ArrayId(entry.key))
+            await self._check_for_adoption(ArrayId(entry.key))
         if adopted := [why for _, why in failed if reason_of(why).code == Code.CONFLICT]:
             self._on_adopted(ArrayId(entry.key), adopted[0])
         if failed and await self._is_preempted():
@@ -372,7 +377,7 @@ class Executor:
             await self._reservations.clear(self._reservations.paths_of(done))
         return events.SuperblocksWritten(ArrayId(entry.key), entry.version, written, failed)
 
-    async def _erase(self, effect: effects.EraseSuperblock) -> str:
+    async def _erase_superblock(self, effect: effects.EraseSuperblock) -> str:
         paths = self._reservations.paths_of([effect.device]) if self._reservations else []
         why = await self._disks.erase(effect.array, effect.device, effect.path, effect.force)
         if self._reservations and not why:
@@ -403,8 +408,10 @@ class Executor:
                 if self._is_running(effect.array):
                     await driver.release_gates(effect.array, effect.devices)
 
-        if self._gated_driver:
-            self._queues.put((effect.array, "gates"), partial(release_gates, self._gated_driver))
+        if self._error_gate_driver:
+            self._queues.put(
+                (effect.array, "gates"), partial(release_gates, self._error_gate_driver)
+            )
         self._queues.put(effect.array, partial(self._unblock, effect))
 
     async def _unblock(self, effect: effects.UnblockMembers) -> None:
@@ -428,11 +435,11 @@ class Executor:
         activate = partial(self._arrays.activate, effect.array)
         await self._retry_on_timeout("activate", effect.array, activate)
 
-    def _begin_fail_early(self, effect: effects.FailEarly) -> None:
+    def _queue_early_member_failure(self, effect: effects.FailEarly) -> None:
         """Start `FailEarly` in its own queue, since the array's queue may be stuck in `Apply`."""
-        self._queue_unless_busy((effect.array, "hasten"), partial(self._fail_early, effect))
+        self._queue_unless_busy((effect.array, "hasten"), partial(self._fail_members_early, effect))
 
-    async def _fail_early(self, effect: effects.FailEarly) -> None:
+    async def _fail_members_early(self, effect: effects.FailEarly) -> None:
         with self._logging_errors("hasten", effect.array):
             if self._is_running(effect.array):
                 await self._driver.hasten(
@@ -445,14 +452,14 @@ class Executor:
         """Suspend or resume the writes of every array, without waiting for the arrays' queues."""
         self._arrays.all_suspended = effect.on
         for array in self._driver.arrays():
-            if effect.on or self._ownership is None:
+            if effect.on or self._header_poller is None:
                 self._queue_suspend_array(array)
             else:
                 self._queues.put((array, "resume"), partial(self._resume_writes, array))
 
     async def _resume_writes(self, array: ArrayId) -> None:
         """Resume writes, unless another cluster adopted the members while they were suspended."""
-        await self._check_ownership(array)
+        await self._check_for_adoption(array)
         self._queue_suspend_array(array)
 
     def _queue_suspend_array(self, array: ArrayId) -> None:
@@ -476,7 +483,7 @@ class Executor:
 
         async def start() -> None:
             self._arrays.record_suspended_range(array, effect.lo_sectors, effect.hi_sectors)
-            has_ended = self._arrays.stop_detector(array)
+            has_ended = self._arrays.make_has_stopped_check(array)
             self._queues.put((array, "hold"), partial(self._suspend_range, effect, has_ended))
 
         self._queues.put(array, start)
@@ -502,17 +509,17 @@ class Executor:
     async def _is_clean(self, array: ArrayId) -> bool:
         """Return whether md is idle and clean. Moving a suspended range briefly wakes md's thread,
         which may need this CPU, so sleep between polls."""
-        for _ in range(MD_THREAD_POLLS):
+        for _ in range(MD_IDLE_POLLS_MAX):
             if (status := self._driver.status(array)).thread_idle:
                 return status.clean
-            await asyncio.sleep(MD_THREAD_POLL_S)
+            await asyncio.sleep(MD_IDLE_POLL_INTERVAL_S)
         return False
 
     async def _pin_reads(self, effect: effects.PinReads) -> None:
         pin_reads = partial(self._arrays.pin_reads, effect.array, effect.on, effect.avoid)
         await self._retry_on_timeout("pin reads", effect.array, pin_reads)
 
-    async def _set_bits(self, effect: effects.SetBits | effects.MergeBits) -> None:
+    async def _set_bitmap_bits(self, effect: effects.SetBits | effects.MergeBits) -> None:
         array, problem, dirty = effect.array, "", 0
         try:
             if isinstance(effect, effects.SetBits):
@@ -536,13 +543,15 @@ class Executor:
             log.error("array %s: cannot start the resync: %s", effect.array, error_text(error))
             self._sync_start_errors[effect.array] = error_text(error)
 
-    def _begin_limit_sync(self, effect: effects.LimitSync) -> None:
-        copy = partial(self._limit_sync, effect, self._sync_stop_counts.get(effect.array, 0))
+    def _queue_sync_up_to_limit(self, effect: effects.LimitSync) -> None:
+        copy = partial(self._sync_up_to_limit, effect, self._sync_stop_counts.get(effect.array, 0))
         self._queue_after_array_work(effect.array, (effect.array, "sync"), copy)
 
-    async def _limit_sync(self, effect: effects.LimitSync, stops: int) -> None:
+    async def _sync_up_to_limit(self, effect: effects.LimitSync, stops: int) -> None:
         array, serial = effect.array, effect.serial
-        overwritten = await self._ownership.find_foreign_write(array) if self._ownership else ""
+        overwritten = (
+            await self._header_poller.find_foreign_write(array) if self._header_poller else ""
+        )
         if self._sync_stop_counts.get(array, 0) != stops:
             return  # A later `StopSync` has cancelled this `LimitSync`.
         if why := self._sync_start_errors.get(array, overwritten):

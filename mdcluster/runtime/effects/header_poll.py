@@ -28,16 +28,16 @@ from mdcluster.members.ownership import Ownership
 from mdcluster.metadata.errors import MetadataError
 from mdcluster.runtime._poll_budget import PollBudget
 from mdcluster.runtime.health_samples import HealthSampler
-from mdcluster.status.measurements import HeaderRead
+from mdcluster.status.measurements import SuperblockProbe
 from mdcluster.workers import IoTimeoutError, Workers
 
 POLL_S: Final = 1.0
-_POLL_STRETCH_MAX: Final = 10
+_POLL_PERIOD_FACTOR_MAX: Final = 10
 """To limit CPU use, the polling period may grow to this multiple of `POLL_S`."""
 ARRAYS_PER_POLL: Final = 16
 BATCH_TIMEOUT_MS: Final = 250
 _BATCH_KEY: Final = "ownership poll"
-_NO_ANSWER: Final = HeaderRead("it does not answer")
+_NO_ANSWER: Final = SuperblockProbe("it does not answer")
 _OverwriteReasons = dict[DeviceId, str]
 
 
@@ -45,7 +45,7 @@ class _PollResults(NamedTuple):
     """The results of reading one array's member headers, filled in by the reading threads."""
 
     overwritten: _OverwriteReasons
-    header_reads: dict[DeviceId, HeaderRead]
+    header_reads: dict[DeviceId, SuperblockProbe]
 
 
 class _PolledMember(NamedTuple):
@@ -68,10 +68,10 @@ class HeaderPoller:
         registry: DeviceRegistry,
         deadline_ms: int,
         health_sampler: HealthSampler | None = None,
-        writer_arrays: Callable[[], Iterable[ArrayId]] = tuple,
+        all_arrays_if_writer: Callable[[], Iterable[ArrayId]] = tuple,
     ) -> None:
         self._health_sampler = health_sampler
-        self._writer_arrays = writer_arrays
+        self._all_arrays_if_writer = all_arrays_if_writer
         self._ownership = ownership
         self._driver = driver
         self._registry = registry
@@ -86,19 +86,19 @@ class HeaderPoller:
             None
         )
         # Results are kept between polls, because a slow read may complete after its poll.
-        self._header_reads: dict[ArrayId, dict[DeviceId, HeaderRead]] = {}
+        self._header_reads: dict[ArrayId, dict[DeviceId, SuperblockProbe]] = {}
         self._overwritten_arrays: set[ArrayId] = set()  # as last reported to `on_overwritten`
         self._loop = asyncio.get_running_loop()
-        ownership.on_refused = self._report_adopted_soon
+        ownership.on_write_refused = self._report_adopted_soon
 
     async def poll(self) -> None:
         """Check a batch of arrays per period, forever. Every batch includes arrays with errors."""
         due: list[ArrayId] = []
         budget = PollBudget()
         while True:
-            await asyncio.sleep(budget.period_s(POLL_S, _POLL_STRETCH_MAX * POLL_S))
+            await asyncio.sleep(budget.period_s(POLL_S, _POLL_PERIOD_FACTOR_MAX * POLL_S))
             budget = PollBudget()
-            arrays = dict.fromkeys((*self._driver.arrays(), *self._writer_arrays()))
+            arrays = dict.fromkeys((*self._driver.arrays(), *self._all_arrays_if_writer()))
             due = due or list(arrays)
             batch, due = due[:ARRAYS_PER_POLL], due[ARRAYS_PER_POLL:]
             self._header_reads = {array: self._header_reads.get(array, {}) for array in arrays}
@@ -113,7 +113,7 @@ class HeaderPoller:
                 if self._health_sampler:
                     self._health_sampler.record_poll(array, probes)
 
-    async def check(self, array: ArrayId) -> None:
+    async def check_for_adoption(self, array: ArrayId) -> None:
         """Check now whether another cluster has adopted a member, and call `on_adopted` if so."""
         await self._check_open_members(array)
 
@@ -154,7 +154,7 @@ class HeaderPoller:
             if path is None and opened:
                 path = self._registry.former_paths.get(device)
             if path is None:
-                results.header_reads[device] = HeaderRead(
+                results.header_reads[device] = SuperblockProbe(
                     "it is not found; check its path and [driver] members"
                 )
             else:
@@ -184,15 +184,15 @@ class HeaderPoller:
         try:
             headers = read_superblock_and_headers(member.path)
             took_ms = (time.monotonic() - began_s) * 1000 / (1 + len(headers[1]))  # mean per read
-            read = HeaderRead(self._examine(member, headers), took_ms)
+            read = SuperblockProbe(self._why_wrong_device(member, headers), took_ms)
         except MembersError:
-            read = HeaderRead("it is gone")
+            read = SuperblockProbe("it is gone")
         except MetadataError as error:
-            read = HeaderRead(error.what)
+            read = SuperblockProbe(error.what)
             self._is_adopted(member)  # The cluster area may be readable despite the error.
         member.results.header_reads[member.device] = read
 
-    def _examine(self, member: _PolledMember, headers: tuple[bytes, list[bytes]]) -> str:
+    def _why_wrong_device(self, member: _PolledMember, headers: tuple[bytes, list[bytes]]) -> str:
         """Return why the device is not the expected member, or ''. If md has the member open, an
         adoption or overwritten headers are reported to the core instead of being returned."""
         if self._is_adopted(member, headers[1]):

@@ -8,7 +8,7 @@ from mdcluster.core.model.ranges import difference
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver
 from mdcluster.md.kernel.linux.page_cache import PageCaches
-from mdcluster.md.plan import BeforeRun, MissingMemberError, plan, run_steps
+from mdcluster.md.plan import BeforeRunHook, MissingMemberError, plan, run_steps
 from mdcluster.members import MemberDisks
 from mdcluster.members.sector_backups import SectorBackups
 from mdcluster.members.slots import slot_offset_sectors
@@ -44,7 +44,7 @@ class LocalArrays:
             return bool(state.running) and not state.exclusive
         return self._me in state.running
 
-    async def apply(self, state: ArrayState, before_run: BeforeRun) -> None:
+    async def apply(self, state: ArrayState, before_run: BeforeRunHook) -> None:
         """Bring the array to `state`. A repeated call continues where a failed call stopped."""
         try:
             await self._apply(state, before_run)
@@ -56,7 +56,7 @@ class LocalArrays:
             await self._driver.stop(state.uuid)
             await self._apply(state, before_run)
 
-    async def _apply(self, state: ArrayState, before_run: BeforeRun) -> None:
+    async def _apply(self, state: ArrayState, before_run: BeforeRunHook) -> None:
         here = state.uuid in self._driver.arrays()
         wanted = self.wants(state)
         paths = await self._disks.paths_of(state) if wanted else {}
@@ -73,7 +73,7 @@ class LocalArrays:
             slot_sectors = await self._prepare_own_slot(state, stale=adds_bitmap)
             status = self._driver.status(state.uuid) if here else None
         if wanted and state.unreadable and not self._spectator:
-            await self._back_up_last_copies(state, status, paths)
+            await self._back_up_irreplaceable_sectors(state, status, paths)
         steps = plan(
             status,
             state,
@@ -86,7 +86,7 @@ class LocalArrays:
         device = self._driver.status(state.uuid).device if wanted and state.exclusive else ""
         await self._page_caches.drop_if_due(state, device)
 
-    async def _back_up_last_copies(
+    async def _back_up_irreplaceable_sectors(
         self, state: ArrayState, status: ArrayStatus | None, paths: Mapping[DeviceId, str]
     ) -> None:
         """Save the sectors that a recovery would overwrite although no other member has them."""

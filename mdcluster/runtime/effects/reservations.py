@@ -18,7 +18,7 @@ from mdcluster.runtime._poll_budget import PollBudget
 log = logging.getLogger(__name__)
 
 POLL_S = 1.0
-POLL_PER_MEMBER_S = 0.05
+POLL_PERIOD_PER_MEMBER_S = 0.05
 """Each member adds this much to the polling period, to limit the load with many members."""
 _POLL_MAX_S = 30.0
 
@@ -29,7 +29,7 @@ class MemberReservations:
     def __init__(self, registrations: Registrations, registry: DeviceRegistry) -> None:
         self._registrations = registrations
         self._registry = registry
-        self.preempted_path = registrations.preempted_member
+        self.find_preempted_member = registrations.preempted_member
         self.problems: dict[DeviceId, str] = {}  # why fencing by reservation would fail on a member
         registry.after_scan = self._after_scan
 
@@ -72,7 +72,9 @@ class MemberReservations:
             began_s, budget = time.monotonic(), PollBudget()
             work = ((d, d in mine, users(d) if d in reserved else None) for d in devices)
             await asyncio.gather(*(self._refresh_member(*one) for one in work))
-            period_s = budget.period_s(max(POLL_S, POLL_PER_MEMBER_S * len(devices)), _POLL_MAX_S)
+            period_s = budget.period_s(
+                max(POLL_S, POLL_PERIOD_PER_MEMBER_S * len(devices)), _POLL_MAX_S
+            )
             await asyncio.sleep(began_s + period_s - time.monotonic())
 
     async def _refresh_member(

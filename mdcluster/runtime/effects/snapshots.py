@@ -89,13 +89,13 @@ class LocalSnapshots:
 
     def _assembled_here(self) -> set[ArrayId]:
         view = self._view()
-        snapshots = (state.snapshot for state in views.states_of(view))
+        snapshots = (state.snapshot for state in views.array_states(view))
         return {one.uuid for one in snapshots if one and view.me.node in one.readers}
 
     async def _wait_for_split(self, args: SplitArgs, applied: Callable[[], bool]) -> SnapshotInfo:
         def current() -> SnapshotInfo | None:
             view = self._view()
-            found = find_snapshot(views.states_of(view), args.name)
+            found = find_snapshot(views.array_states(view), args.name)
             return views.snapshot_info(view, found[0]) if found else None
 
         def decided() -> bool:
@@ -143,7 +143,7 @@ class LocalSnapshots:
                 self._running.add(array.uuid)
             view = self._view()
             self.stop_ended_snapshots()
-            result = views.start_reply(view, array, driver.status(array.uuid))
+            result = views.assemble_reply(view, array, driver.status(array.uuid))
             return result._replace(running=(view.name,))
 
     async def _stop(self, array: ArrayId) -> None:

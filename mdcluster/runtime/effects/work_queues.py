@@ -10,7 +10,7 @@ Work = Callable[[], Awaitable[None]]
 
 QUEUE_LENGTH_MAX = 1024
 QUEUE_COUNT_MAX = 16_384
-STARTS_AT_ONCE_MAX = 8
+UNTHROTTLED_QUEUES_MAX = 8
 """If more queues than this have work, only one queue's task starts per event loop iteration."""
 
 
@@ -52,7 +52,7 @@ class WorkQueues:
     async def _run(self, key: Hashable) -> None:
         waiting = self._work[key]
         try:
-            if self._waiting_to_start or len(self._work) > STARTS_AT_ONCE_MAX:
+            if self._waiting_to_start or len(self._work) > UNTHROTTLED_QUEUES_MAX:
                 await self._wait_for_turn()
             while waiting:
                 await waiting[0]()

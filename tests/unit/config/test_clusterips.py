@@ -12,7 +12,7 @@ from mdcluster.config.clusterips import (
     FILE_BYTES_MAX,
     ClusterFile,
     NodeLine,
-    find_self,
+    find_own_line,
     load_cluster_file,
     parse_cluster_file,
     render_line,
@@ -166,10 +166,10 @@ LOOPBACK_NODES = parse_cluster_file("127.0.0.1:1 a\n127.0.0.1:2 b\n")
 
 
 def test_a_node_finds_itself() -> None:
-    assert find_self(THREE_NODES, None, {"10.1.0.1", "10.0.0.9"}).name == "alpha"
-    assert find_self(THREE_NODES, None, {"fe80::3"}).name == "gamma"
-    assert find_self(THREE_NODES, "Beta", {"10.0.0.1"}).name == "beta"
-    assert find_self(LOOPBACK_NODES, "b", ()).line == 2
+    assert find_own_line(THREE_NODES, None, {"10.1.0.1", "10.0.0.9"}).name == "alpha"
+    assert find_own_line(THREE_NODES, None, {"fe80::3"}).name == "gamma"
+    assert find_own_line(THREE_NODES, "Beta", {"10.0.0.1"}).name == "beta"
+    assert find_own_line(LOOPBACK_NODES, "b", ()).line == 2
 
 
 @pytest.mark.parametrize(
@@ -186,7 +186,7 @@ def test_a_node_that_cannot_find_its_own_line(
     file: ClusterFile, name: str | None, local: set[str], part: str
 ) -> None:
     with pytest.raises(SelfNotFoundError) as caught:
-        find_self(file, name, local)
+        find_own_line(file, name, local)
     assert part in str(caught.value)
 
 

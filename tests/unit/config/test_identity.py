@@ -16,11 +16,11 @@ from hypothesis import strategies as st
 from mdcluster.config import identity
 from mdcluster.config.errors import IdentityError, StateInUseError
 from mdcluster.config.identity import (
+    IDENTITY_FILE,
     LOCK_FILE,
-    NODE_FILE,
     StateLock,
     finalize_identity,
-    load_or_create,
+    load_or_create_identity,
 )
 from mdcluster.daemon.exit_codes import EXIT_STATE_FULL, EXIT_STATE_UNUSABLE, exit_code
 
@@ -28,7 +28,7 @@ from mdcluster.daemon.exit_codes import EXIT_STATE_FULL, EXIT_STATE_UNUSABLE, ex
 def start(state_dir: Path) -> identity.Identity:
     """Load or create the identity as a starting daemon does, then release the lock."""
     with StateLock.acquire(state_dir) as lock:
-        found = load_or_create(lock)
+        found = load_or_create_identity(lock)
         if found.new:
             finalize_identity(lock)
         return found
@@ -42,14 +42,14 @@ def test_the_identity_is_created_once_and_kept(tmp_path: Path) -> None:
     assert first.node == second.node
     assert first.node.version == 4
     assert state_dir.stat().st_mode & 0o777 == 0o700
-    assert (state_dir / NODE_FILE).stat().st_mode & 0o777 == 0o600
-    assert sorted(os.listdir(state_dir)) == [LOCK_FILE, NODE_FILE]
+    assert (state_dir / IDENTITY_FILE).stat().st_mode & 0o777 == 0o600
+    assert sorted(os.listdir(state_dir)) == [LOCK_FILE, IDENTITY_FILE]
 
 
 def test_an_interrupted_first_start_is_resumed(tmp_path: Path) -> None:
     """The identity still counts as new, even if the interrupted start created a journal."""
     with StateLock.acquire(tmp_path) as lock:
-        begun = load_or_create(lock)
+        begun = load_or_create_identity(lock)
     (tmp_path / "journal").touch()
     assert start(tmp_path) == begun and begun.new
     assert start(tmp_path) == identity.Identity(begun.node, new=False)
@@ -57,7 +57,7 @@ def test_an_interrupted_first_start_is_resumed(tmp_path: Path) -> None:
 
 def test_every_changed_byte_is_noticed(tmp_path: Path) -> None:
     start(tmp_path)
-    path = tmp_path / NODE_FILE
+    path = tmp_path / IDENTITY_FILE
     good = path.read_bytes()
     for index in range(len(good)):
         bad = good[:index] + bytes([good[index] ^ 1]) + good[index + 1 :]
@@ -80,15 +80,15 @@ def test_a_rendered_identity_reads_back(node: uuid.UUID) -> None:
 
 def test_a_lost_identity_is_not_made_again(tmp_path: Path) -> None:
     start(tmp_path)
-    (tmp_path / NODE_FILE).unlink()
+    (tmp_path / IDENTITY_FILE).unlink()
     (tmp_path / "promise").write_bytes(b"term 7")
     with pytest.raises(IdentityError, match=r"holds state \('promise'\) but no identity"):
         start(tmp_path)
-    assert not (tmp_path / NODE_FILE).exists()
+    assert not (tmp_path / IDENTITY_FILE).exists()
 
 
 def test_a_link_is_not_followed(tmp_path: Path) -> None:
-    (tmp_path / NODE_FILE).symlink_to("/etc/hostname")
+    (tmp_path / IDENTITY_FILE).symlink_to("/etc/hostname")
     with pytest.raises(IdentityError, match="cannot be used"):
         start(tmp_path)
 

@@ -21,7 +21,7 @@ from mdcluster.config.settings import (
     load_settings,
     parse_settings,
 )
-from mdcluster.core.timing import Timing, limits
+from mdcluster.core.timing import Timing, allowed_range
 
 FULL = """
 [cluster]
@@ -311,7 +311,7 @@ def test_a_timing_of_any_size(name: str, value: int) -> None:
     except SettingsError as error:
         assert error.errors[0].line in (1, 2)
     else:
-        low, high = limits(name)
+        low, high = allowed_range(name)
         assert low <= getattr(settings.timing, name) <= high
 
 

@@ -21,7 +21,7 @@ from mdcluster.control.protocol import (
     decode_daemon_line,
     decode_request,
     encode,
-    id_of_line,
+    request_id_of_line,
 )
 from mdcluster.control.verbs import (
     ARGS,
@@ -82,8 +82,8 @@ def test_a_line_that_is_too_long_is_neither_sent_nor_read() -> None:
 
 
 def test_the_id_of_an_invalid_request_is_recovered() -> None:
-    assert id_of_line(line(id=5, verb=1)) == 5
-    assert id_of_line(b"rubbish") == NO_ID
+    assert request_id_of_line(line(id=5, verb=1)) == 5
+    assert request_id_of_line(b"rubbish") == NO_ID
 
 
 @pytest.mark.parametrize("bad", [line(id=-1, state="done"), line(id=1, state="maybe"), line(id=1)])

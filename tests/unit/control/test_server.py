@@ -29,9 +29,9 @@ from mdcluster.control.errors import (
 from mdcluster.control.json_records import from_json, to_json
 from mdcluster.control.protocol import (
     CLIENTS_MAX,
-    IN_FLIGHT_MAX,
     LINE_MAX_BYTES,
     NO_ID,
+    OPEN_REQUESTS_MAX,
     EventLine,
     Reply,
     ReplyState,
@@ -253,7 +253,7 @@ def test_a_daemon_that_dies_for_good_leaves_the_outcome_unknown(
 def test_a_wait_of_days_outlasts_any_number_of_restarts(path: Path, clock: list[float]) -> None:
     """Each reply resets the client's deadline for reconnecting."""
     waiting = encode(Reply(NO_ID, ReplyState.WAITING))
-    restarts = 2 * client_module.WAIT_RECONNECT_FACTOR
+    restarts = 2 * client_module.WAIT_VERB_TIMEOUT_FACTOR
     done = encode(Reply(NO_ID, ReplyState.DONE, "", {"waited": True}))
 
     def pass_time(reply: Reply) -> None:
@@ -383,19 +383,19 @@ async def test_requests_in_flight_are_bounded(path: Path) -> None:
 
     async with serving(path, slow):
         peer = await RawClient.connect(path)
-        for number in range(1, IN_FLIGHT_MAX + 2):
+        for number in range(1, OPEN_REQUESTS_MAX + 2):
             peer.send(number, "status")
         refusal = await peer.receive()
         assert isinstance(refusal, Reply)
-        assert (refusal.id, refusal.state) == (IN_FLIGHT_MAX + 1, ReplyState.REFUSED)
+        assert (refusal.id, refusal.state) == (OPEN_REQUESTS_MAX + 1, ReplyState.REFUSED)
         peer.send(1, "status")
         twice = await peer.receive()
         assert isinstance(twice, Reply)
         assert "id 1 is already in use" in twice.text
         go.set()
-        got = [await peer.receive() for _ in range(IN_FLIGHT_MAX)]
+        got = [await peer.receive() for _ in range(OPEN_REQUESTS_MAX)]
         assert {reply.id for reply in got if isinstance(reply, Reply)} == set(
-            range(1, IN_FLIGHT_MAX + 1)
+            range(1, OPEN_REQUESTS_MAX + 1)
         )
         peer.close()
 

@@ -19,7 +19,7 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import TOMBSTONES_MAX, ZERO_VERSION, ArrayId, CommitVersion
 from mdcluster.core.quorum.stable_state import tombstone_version, without_released
-from mdcluster.core.rules.adoption import EVENTS_MAX, adoption_problem
+from mdcluster.core.rules.adoption import EVENT_COUNT_MAX, adoption_problem
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.cluster.voters import forget_array
 from mdcluster.core.rules.statecheck import validate
@@ -70,7 +70,7 @@ def test_an_adopted_array_runs_on_all_nodes_that_verified_it() -> None:
             adopt_change(released=True, active=False),
             "the request does not describe a plain md array",
         ),
-        (replace(adopt_change(), events=EVENTS_MAX), "implausible"),
+        (replace(adopt_change(), events=EVENT_COUNT_MAX), "implausible"),
         (replace(adopt_change(), events=-1), "implausible"),
     ],
 )

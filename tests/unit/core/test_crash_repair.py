@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.leader.sync.writer_choice import better_writers
+from mdcluster.core.leader.sync.writer_choice import writers_for_urgent_sync
 from mdcluster.core.local.read_pinning import must_pin
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import MemberState, SyncKind
@@ -128,9 +128,13 @@ def test_a_member_that_fails_during_the_repair_returns_in_a_later_role():
 def test_the_repair_has_the_lowest_claim_to_the_writer_role():
     due = replace(crashed(running_array()), running=(N1,))
     checked = replace(begin_sync(running_array(), SyncKind.CHECK), running=(N2,))
-    assert better_writers([due], N2.node, {N1.node}, time_slice_over=False) == {N1.node}
-    assert better_writers([due, checked], N2.node, {N1.node}, time_slice_over=True) == set()
-    assert better_writers([due, checked], N1.node, {N2.node}, time_slice_over=False) == {N2.node}
+    assert writers_for_urgent_sync([due], N2.node, {N1.node}, time_slice_over=False) == {N1.node}
+    assert (
+        writers_for_urgent_sync([due, checked], N2.node, {N1.node}, time_slice_over=True) == set()
+    )
+    assert writers_for_urgent_sync([due, checked], N1.node, {N2.node}, time_slice_over=False) == {
+        N2.node
+    }
 
 
 def test_the_block_size_never_shrinks():

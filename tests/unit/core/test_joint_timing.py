@@ -3,7 +3,7 @@
 import random
 from itertools import product
 
-from mdcluster.core.joint_timing import joint
+from mdcluster.core.joint_timing import joint_timing_of
 from mdcluster.core.timing import Timing, violations
 
 
@@ -35,7 +35,7 @@ def test_every_derived_span_is_on_the_safe_side_of_both_timings():
     for _ in range(200):
         sides = valid_timing(rng), valid_timing(rng)
         for name, side in product(names, sides):
-            in_force, own = getattr(joint(*sides), name), getattr(side, name)
+            in_force, own = getattr(joint_timing_of(*sides), name), getattr(side, name)
             assert in_force <= own if name in DEADLINE_PROPERTIES else in_force >= own, name
 
 
@@ -44,7 +44,7 @@ def test_every_wait_outlasts_the_deadline_that_it_covers():
     for _ in range(200):
         sides = valid_timing(rng), valid_timing(rng)
         for side in sides:
-            for stops, waits in product((side, joint(*sides)), repeat=2):
+            for stops, waits in product((side, joint_timing_of(*sides)), repeat=2):
                 waited_ms = min(waits.sticky_ms, waits.withhold_ms, waits.election_min_ms)
                 assert side.max_true_ms(stops.lease_usable_ms) <= side.min_true_ms(waited_ms)
                 fed_ms = stops.io_lease_usable_ms + stops.grace_ms

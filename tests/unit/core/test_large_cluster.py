@@ -6,7 +6,7 @@ import pytest
 
 from mdcluster.core.events import ClusteripsChanged, NodeSpec, Received, Tick, WitnessConfigured
 from mdcluster.core.leader.reconciler import Reconciler
-from mdcluster.core.leader.term import REFRESH_INTERVAL_MS
+from mdcluster.core.leader.term import SUPERBLOCK_REFRESH_MS
 from mdcluster.core.messages import HeartbeatAck, RequestVote, UnblockWrites, Vote
 from mdcluster.core.model.changes import (
     AddVoter,
@@ -63,7 +63,7 @@ def test_an_idle_writer_reconciles_an_array_only_for_its_refresh(monkeypatch):
     world, tended, tend = elected(100), [], Reconciler._reconcile_array
     monkeypatch.setattr(Reconciler, "_reconcile_array", lambda *args: tended.append(tend(*args)))
     world.committed.clear()
-    world.run(ELECTED_MS + REFRESH_INTERVAL_MS + 4000)
+    world.run(ELECTED_MS + SUPERBLOCK_REFRESH_MS + 4000)
     assert {key for _, key in world.committed} == set(world.arrays)
     assert len(tended) < 2 * len(world.arrays)
 
@@ -96,9 +96,9 @@ def test_a_witness_and_array_65_exclude_each_other():
 
 
 def test_voters_and_arrays_limit_each_other(monkeypatch):
-    assert not capacity.voter_problem(4, ARRAYS_MAX)
-    assert "at most 409 arrays" in capacity.voter_problem(5, 410)
-    monkeypatch.setattr(capacity, "REPLICAS_MAX", 3 * 70)
+    assert not capacity.voter_limit_refusal(4, ARRAYS_MAX)
+    assert "at most 409 arrays" in capacity.voter_limit_refusal(5, 410)
+    monkeypatch.setattr(capacity, "ARRAYS_TIMES_VOTERS_MAX", 3 * 70)
     world = elected(70)
     assert "3 voters can have at most 70 arrays" in world.refusal(CREATE)
     assert "4 voters" in world.refusal(AddVoter("d", 100))

@@ -13,7 +13,7 @@ from mdcluster.core.messages import MESSAGES, PrepareReply
 from mdcluster.core.model import refusal_texts
 from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.requests.errors import RequestError
-from mdcluster.requests.names import with_paths
+from mdcluster.requests.names import replace_uuids_with_paths
 from mdcluster.wire.codec import Codec
 
 
@@ -68,13 +68,13 @@ def test_only_refusals_have_a_code():
 
 def test_the_code_survives_on_the_way_to_the_client():
     reason = prefixed("data", Reason(Code.BUSY, "resyncing", "try later"))
-    arrived = RequestError(with_paths(copy.deepcopy(reason), (), {}, {})).refusal
+    arrived = RequestError(replace_uuids_with_paths(copy.deepcopy(reason), (), {}, {})).refusal
     assert (arrived, arrived.code) == ("data: resyncing; try later", "busy")
     assert RequestError("no").refusal.code == "invalid"
 
 
 def test_a_request_omits_defaults_that_an_older_daemon_may_not_know(monkeypatch):
-    monkeypatch.setitem(verbs._FIRST_RELEASE_OPTIONAL_COUNTS, AssembleArgs, 1)
+    monkeypatch.setitem(verbs._OPTIONAL_ARG_COUNTS_IN_FIRST_RELEASE, AssembleArgs, 1)
     args = AssembleArgs("p", "data", run=True)
     request = build_request(1, Verb.ASSEMBLE, args)
     assert request.args == {"proposal": "p", "array": "data", "devices": [], "run": True}

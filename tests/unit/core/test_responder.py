@@ -7,7 +7,7 @@ import pytest
 from mdcluster.core.config import NodeConfig
 from mdcluster.core.effects import PrepareDevices
 from mdcluster.core.env import Env
-from mdcluster.core.local.responder import Responder
+from mdcluster.core.local.responder import RoundResponder
 from mdcluster.core.messages import Prepare
 from mdcluster.core.model.changes import DeviceClaim
 from mdcluster.core.model.ids import DeviceId
@@ -36,8 +36,8 @@ def open_members(op):
 def test_a_stop_and_another_round_are_never_carried_out_in_reverse(messages, carried_out):
     env = Env(NodeConfig(N2, "two", Timing(), seed=2))
     departures = MagicMock(shutting_down=False, left={}, still_runs=lambda _: False)
-    responder = Responder(
-        env, departures, MagicMock(), in_use=lambda *_: False, spectator=lambda: False
+    responder = RoundResponder(
+        env, departures, MagicMock(), is_member_in_use=lambda *_: False, spectator=lambda: False
     )
     for message in messages:
         responder.on_prepare(N1, message)

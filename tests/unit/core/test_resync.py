@@ -107,7 +107,7 @@ class SyncRig:
         return message.lo_sectors, message.hi_sectors
 
     def idle(self) -> bool:
-        return self.job.idle
+        return self.job.is_fully_paused
 
     def ack(self, *incarnations: Incarnation, problem: str = "", idle=False) -> list[Effect]:
         """Make each of `incarnations` acknowledge the latest `SuspendRange` that was sent to it."""

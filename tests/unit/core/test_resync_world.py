@@ -46,9 +46,9 @@ from mdcluster.core.model.ids import Incarnation
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.geometry import (
     array_size_sectors,
+    has_redundancy,
     needs_sync,
     range_to_suspend,
-    redundant,
     sync_end_sectors,
 )
 from mdcluster.core.timing import Timing
@@ -128,7 +128,7 @@ class World:
     def tear_writes(self, index: int, count: int) -> None:
         """Simulate a crash of the owner of slot `index` in the middle of `count` writes."""
         grains = self.rng.sample(range(self.end // GRAIN_SECTORS), count)
-        if redundant(self.state):
+        if has_redundancy(self.state):
             self.torn.update(grains)
         if any(m.state is MemberState.RECOVERING for m in self.state.members):
             self.missing.update(grains)
@@ -261,7 +261,7 @@ class World:
         self.collect(writer)
         while writer.queue or writer.copying:
             self.step_md(writer)
-        writer.holds.note_own_progress(writer.job.report())
+        writer.holds.note_own_sync_progress(writer.job.report())
 
     def write(self) -> None:
         """Simulate a write on the writer's host. In a degraded array, md marks it for copying."""
@@ -289,7 +289,7 @@ class World:
         self.collect(old)
         while old.queue or old.copying:
             self.step_md(old)
-        old.holds.note_own_progress(old.job.report())
+        old.holds.note_own_sync_progress(old.job.report())
         old.job = None
         self.proposals.clear()
         self.term += 1
@@ -304,7 +304,7 @@ class World:
     def join(self) -> None:
         assert self.writer.job is not None
         self.writer.job.pause("a node joins")
-        if self.writer.job.idle:
+        if self.writer.job.is_fully_paused:
             self.set_state(apply_changes(self.state, AddRunningNode(ARRAY, N4)))
             self.machines[N4.node] = Machine(N4, 4)
             self.writer.job.on_joined(N4)

@@ -10,7 +10,7 @@ from mdcluster.core.effects import SetSuspendedRange
 from mdcluster.core.env import Env
 from mdcluster.core.events import RangeSuspended
 from mdcluster.core.leader.sync.windows import resume_point
-from mdcluster.core.local.suspensions import FAILURE_PENDING, Suspensions, request_serial
+from mdcluster.core.local.suspensions import FAILURE_PENDING, Suspensions, pack_request_serial
 from mdcluster.core.messages import SuspendedRangeReport, SuspendRange, SuspendRangeAck
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.changes import Checkpoint, EndSync, StopArray
@@ -61,7 +61,7 @@ class Follower:
 def suspend_request(
     number: int, lo: int, hi: int, *, serial: int = 1, term: int = 5
 ) -> SuspendRange:
-    return SuspendRange(term, ARRAY, request_serial(serial, number), lo, hi, lo)
+    return SuspendRange(term, ARRAY, pack_request_serial(serial, number), lo, hi, lo)
 
 
 def resyncing_array() -> ArrayState:
@@ -73,7 +73,7 @@ def test_a_range_is_confirmed_once_it_is_suspended_and_clean() -> None:
     assert one.receive_request(suspend_request(1, 0, 8)) == [(0, 8)]
     assert one.acks == []
     one.complete_suspension(0, 8)
-    assert one.acks == [SuspendRangeAck(5, ARRAY, request_serial(1, 1), 0, 8, "")]
+    assert one.acks == [SuspendRangeAck(5, ARRAY, pack_request_serial(1, 1), 0, 8, "")]
 
 
 @pytest.mark.parametrize(
@@ -135,7 +135,7 @@ def test_only_the_outcome_of_the_last_request_counts() -> None:
     one.complete_suspension(0, 0)
     assert one.acks == []
     one.complete_suspension(0, 8)
-    assert [ack.serial for ack in one.acks] == [request_serial(1, 3)]
+    assert [ack.serial for ack in one.acks] == [pack_request_serial(1, 3)]
 
 
 def test_a_suspended_range_survives_a_change_of_writer() -> None:
@@ -163,7 +163,7 @@ def test_the_end_of_the_sync_lifts_the_range_for_good() -> None:
         one.receive_request(suspend_request(2, 8, 16)) == []
     )  # a late request from the finished sync
     assert one.holds.reports() == ()
-    again = request_serial(2, 1)
+    again = pack_request_serial(2, 1)
     assert one.receive_request(replace(suspend_request(1, 0, 8), serial=again)) == [(0, 8)]
     one.complete_suspension(0, 0)
     assert len(one.acks) == 1
@@ -188,12 +188,12 @@ def test_reports_include_the_range_and_the_complete_position() -> None:
 
 def test_a_former_writer_keeps_reporting_its_progress() -> None:
     one = Follower()
-    one.holds.note_own_progress(SuspendedRangeReport(ARRAY, 1, 0, 0, 40))
+    one.holds.note_own_sync_progress(SuspendedRangeReport(ARRAY, 1, 0, 0, 40))
     assert one.holds.reports() == (SuspendedRangeReport(ARRAY, 1, 0, 0, 40),)
     one.receive_request(suspend_request(1, 8, 16))
-    one.holds.note_own_progress(SuspendedRangeReport(ARRAY, 1, 0, 0, 24))
+    one.holds.note_own_sync_progress(SuspendedRangeReport(ARRAY, 1, 0, 0, 24))
     assert one.holds.reports() == (SuspendedRangeReport(ARRAY, 1, 8, 16, 40),)
-    one.holds.note_own_progress(SuspendedRangeReport(ARRAY, 2, 0, 0, 4))
+    one.holds.note_own_sync_progress(SuspendedRangeReport(ARRAY, 2, 0, 0, 4))
     assert one.holds.reports() == (SuspendedRangeReport(ARRAY, 2, 8, 16, 4),)
 
 

@@ -3,7 +3,7 @@
 from random import Random
 from types import SimpleNamespace
 
-from mdcluster.core.leader.sync.writer_choice import better_writers
+from mdcluster.core.leader.sync.writer_choice import writers_for_urgent_sync
 from mdcluster.core.model.array import ActiveSync, SyncKind
 from mdcluster.core.model.ids import Incarnation
 
@@ -13,7 +13,9 @@ def syncing(kind, nodes):
 
 
 def next_writers(states, writer, turn_over=False):
-    return "".join(sorted(better_writers(states, writer, set("abcd"), time_slice_over=turn_over)))
+    return "".join(
+        sorted(writers_for_urgent_sync(states, writer, set("abcd"), time_slice_over=turn_over))
+    )
 
 
 def test_a_recovery_goes_before_a_check():

@@ -95,7 +95,7 @@ class SyncModel:
     def _announce_from(self, state: ArrayState, lo: int) -> None:
         hi = self.pace.window_end(state, lo)
         self._announced_ms[hi] = self.env.now_ms
-        self.pace.on_announced(self._complete, hi, self.env.now_ms)
+        self.pace.on_suspend_requested(self._complete, hi, self.env.now_ms)
 
 
 def test_windows_are_suspended_for_about_the_target_time() -> None:
@@ -137,10 +137,10 @@ def test_idle_nodes_get_nearly_the_speed_of_the_disks():
     disks = SyncModel(
         fixed_ms=30, mib_per_s=150, limits=SyncLimits(window_max_sectors=256 * MIB_SECTORS)
     )
-    disks.pace.idle = True
+    disks.pace.array_idle = True
     assert disks.copy(40) > 0.93 * 150
     assert 1200 < median(disks.suspended_ms) < max(disks.suspended_ms) < 1600, "two windows' time"
-    disks.pace.idle = False
+    disks.pace.array_idle = False
     disks.copy(10)
     assert max(disks.suspended_ms[42:]) < 500, "only the windows already announced are long"
 
@@ -152,7 +152,7 @@ def test_clean_windows_do_not_grow_to_the_limit(idle):
         WindowPacer(env, SyncLimits(window_max_sectors=1024 * MIB_SECTORS)),
         running_array(),
     )
-    pace.idle, lo = idle, 0
+    pace.array_idle, lo = idle, 0
     for _ in range(100):
         hi = pace.window_end(replace(state, size_sectors=1 << 40), lo)
         assert hi - lo <= 40 * MIB_SECTORS
@@ -166,7 +166,7 @@ def test_a_speed_limit_keeps_windows_small_whatever_the_bitmap_chunk():
     pace = WindowPacer(
         Env(NodeConfig(N1, "one", Timing(), seed=1)), SyncLimits(speed_max_kib=20480)
     )
-    pace.idle = True
+    pace.array_idle = True
     for chunk_mib in (1, 16, 64):
         assert (
             pace.window_end(

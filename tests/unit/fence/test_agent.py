@@ -181,7 +181,7 @@ async def test_an_agent_that_ignores_sigterm_is_killed(
 
 async def test_an_agent_that_floods_its_output_is_killed(script: Script, tmp_path: Path) -> None:
     text = await wait_reason(agent_fence(script("echo $$ >self; exec yes"), deadline_ms=20_000))
-    assert f"more than {program.OUTPUT_MAX} bytes of output, killed" in text
+    assert f"more than {program.OUTPUT_MAX_BYTES} bytes of output, killed" in text
     _assert_gone(int((tmp_path / "self").read_text()))
 
 

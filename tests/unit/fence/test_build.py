@@ -8,7 +8,7 @@ from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings, parse_settings
 from mdcluster.fence.build import (
     build_providers,
-    check_names,
+    check_agent_node_names,
     describe_fencing,
     host_fencing_problems,
     settle_ms,
@@ -49,10 +49,10 @@ def test_the_settle_time_defaults_to_the_write_settle_time() -> None:
 
 def test_names_are_those_of_clusterips() -> None:
     settings = parse_settings(AGENT)
-    check_names(settings, ["alpha", "beta", "gamma"])
-    check_names(Settings(), [])
+    check_agent_node_names(settings, ["alpha", "beta", "gamma"])
+    check_agent_node_names(Settings(), [])
     with pytest.raises(ConfigError, match=r"nodes\.beta\]: .* did you mean 'bet'\?"):
-        check_names(settings, ["alpha", "bet"])
+        check_agent_node_names(settings, ["alpha", "bet"])
 
 
 def test_a_missing_agent_is_reported() -> None:

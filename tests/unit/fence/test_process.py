@@ -13,7 +13,7 @@ from mdcluster.core.events import Fenced, FencePending
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.process import (
-    INCARNATIONS_MAX,
+    LOCK_FILE_LINES_KEPT,
     LockError,
     ProcessFence,
     ProcessLock,
@@ -98,11 +98,13 @@ def test_a_second_holder_is_refused(tmp_path: Path) -> None:
 
 
 def test_many_lives_keep_the_file_small_and_the_last_ones_known(tmp_path: Path) -> None:
-    for number in range(5 * INCARNATIONS_MAX):
+    for number in range(5 * LOCK_FILE_LINES_KEPT):
         ProcessLock.acquire(tmp_path, incarnation(f"b{number}")).release()
-    assert (tmp_path / f"{NODE}.lock").stat().st_size < 100 * 3 * INCARNATIONS_MAX
+    assert (tmp_path / f"{NODE}.lock").stat().st_size < 100 * 3 * LOCK_FILE_LINES_KEPT
     assert isinstance(
-        confirm_by_lock(tmp_path, incarnation(f"b{5 * INCARNATIONS_MAX - INCARNATIONS_MAX}")),
+        confirm_by_lock(
+            tmp_path, incarnation(f"b{5 * LOCK_FILE_LINES_KEPT - LOCK_FILE_LINES_KEPT}")
+        ),
         Confirmed,
     )
 

@@ -136,7 +136,7 @@ async def test_an_agent_that_calls_a_running_node_off_confirms_nothing(
     silent = replace(fence_request(), last_request_ms=clock.now_ms)
     assert "not trusted" in await wait_reason(fence, silent)
     reloaded = AgentFence(replace(dummy(power_state_file), settle_ms=1), 0, clock)
-    reloaded.inherit(fence)
+    reloaded.copy_state_from(fence)
     monitoring = asyncio.create_task(reloaded.monitor(set, lambda: 1))
     await asyncio.sleep(0)
     assert "not trusted" in await wait_reason(reloaded, silent)

@@ -156,7 +156,7 @@ async def test_an_attempt_that_outlasts_a_reboot_spares_the_new_boot(san, deferr
         find,
         Timing(),
         FenceObserver(),
-        rebooted=lambda incarnation: incarnation in returned,
+        has_rebooted=lambda incarnation: incarnation in returned,
     )
     said = await fence.fence(replace(FENCE_B, deferred=deferred))
     assert san.registered() == ["ab", "ab"]
@@ -285,7 +285,7 @@ async def test_a_rescan_that_the_daemon_did_not_finish_is_repeated(san, monkeypa
 async def test_a_device_is_no_longer_covered_when_its_name_leaves_the_settings(san):
     daemon = san.daemon("a")
     assert daemon.is_listed(san.d1)
-    daemon.patterns = [san.d2]
+    daemon.device_patterns = [san.d2]
     assert (daemon.is_listed(san.d1), daemon.is_listed(san.d2)) == (False, True)
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Access, Direction, FaultInjector, Purpose, Rule
+from mdcluster.md.faults import Direction, DiskAccess, FaultInjector, IoPurpose, Rule
 from tests.unit.md.driver_lab import DriverLab
 from tests.unit.md.driver_suite import (
     ARRAY,
@@ -35,7 +35,7 @@ class Freeze:
         self.reached = threading.Event()
         self._thawed = threading.Event()
 
-    def __call__(self, access: Access) -> None:
+    def __call__(self, access: DiskAccess) -> None:
         self.reached.set()
         self._thawed.wait()
 
@@ -115,9 +115,9 @@ class EmbeddedLab(DriverLab[EmbeddedDriver]):
     def add_hook(
         self,
         device: DeviceId,
-        action: Callable[[Access], None],
+        action: Callable[[DiskAccess], None],
         direction: Direction | None = None,
-        purpose: Purpose | None = None,
+        purpose: IoPurpose | None = None,
         times: int | None = None,
     ) -> Rule:
         return self.faults.add_hook(
@@ -125,15 +125,15 @@ class EmbeddedLab(DriverLab[EmbeddedDriver]):
         )
 
     def break_writes(self, device: DeviceId) -> None:
-        rule = self.faults.fail(self.path(device), Direction.WRITE, purpose=Purpose.DATA)
+        rule = self.faults.fail(self.path(device), Direction.WRITE, purpose=IoPurpose.DATA)
         self._rules.setdefault(device, []).append(rule)
 
     def break_slot(self, device: DeviceId) -> None:
-        rule = self.faults.fail(self.path(device), Direction.READ, purpose=Purpose.BITMAP)
+        rule = self.faults.fail(self.path(device), Direction.READ, purpose=IoPurpose.BITMAP)
         self._rules.setdefault(device, []).append(rule)
 
     def break_reads(self, device: DeviceId) -> None:
-        rule = self.faults.fail(self.path(device), Direction.READ, purpose=Purpose.DATA)
+        rule = self.faults.fail(self.path(device), Direction.READ, purpose=IoPurpose.DATA)
         self._rules.setdefault(device, []).append(rule)
 
     def heal(self, device: DeviceId) -> None:

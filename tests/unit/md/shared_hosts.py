@@ -34,7 +34,7 @@ from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
 from mdcluster.md.driver import DriverError
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Access, Direction, FaultInjector, Purpose
+from mdcluster.md.faults import Direction, DiskAccess, FaultInjector, IoPurpose
 from mdcluster.md.plan import Step, plan, run_steps
 from tests.unit.md.driver_suite import ARRAY, BLOCK, SECTOR, wait_until
 from tests.unit.md.shared_disks import DataModel, Disks, content, numbers_in, slot_offset_sectors
@@ -142,7 +142,7 @@ class Hosts:
         now = self.writer.sync_job
         if now is not None:
             now.pause("a node joins")
-        if now is None or now.idle:
+        if now is None or now.is_fully_paused:
             await self.commit(AddRunningNode(ARRAY, host.incarnation))
         if now is not None:
             now.resume("a node joins")
@@ -206,7 +206,7 @@ class Hosts:
         """Pass the new state to the sync and the hosts, as the writer's `SyncRunner` does."""
         now, others = self.writer.sync_job, set(self.state.running) - {self.writer.incarnation}
         if now is not None:
-            for incarnation in sorted(now.others - others):
+            for incarnation in sorted(now.other_nodes - others):
                 now.on_node_left(incarnation)
             for incarnation in sorted(others):
                 now.on_joined(incarnation)
@@ -283,7 +283,7 @@ class Hosts:
             self._route_effects()
             while old.queue:
                 await old.run_effect(old.queue.pop(0), self.disks, self.state)
-            old.holds.note_own_progress(now.report())
+            old.holds.note_own_sync_progress(now.report())
         self._make_writer(self.rng.choice(self.alive))
 
     def _make_writer(self, host: Host) -> None:
@@ -346,7 +346,7 @@ class Hosts:
         """Crash `host` in the middle of writes or a sync window. The survivors pin their reads."""
         self.history.append(f"{host.incarnation} dies")
         if host.runs_array and host.queue and isinstance(host.queue[0], e.LimitSync):
-            self._fail_writes(host, 0.5, Purpose.COPY)
+            self._fail_writes(host, 0.5, IoPurpose.COPY)
             await host.run_effect(host.queue.pop(0), self.disks, self.state)
         for _ in range(self.rng.randint(0, 5) * host.runs_array):
             await self._torn_write(host)
@@ -357,8 +357,8 @@ class Hosts:
         for other in self.running_hosts:
             await other.driver.pin_reads(ARRAY, True)
 
-    def _fail_writes(self, host: Host, chance: float, purpose: Purpose | None = None) -> None:
-        def refuse(_: Access) -> None:
+    def _fail_writes(self, host: Host, chance: float, purpose: IoPurpose | None = None) -> None:
+        def refuse(_: DiskAccess) -> None:
             if self.rng.random() < chance:
                 raise OSError(errno.EIO, "power cut")
 
@@ -376,7 +376,7 @@ class Hosts:
             (member.entry.device, copy.offset_sectors, piece.length_sectors)
             for piece in array.geometry.pieces(sectors.start, sectors.stop)
             for copy in piece.copies
-            for member in array.members.in_role(copy.role)
+            for member in array.members.members_in_role(copy.role)
         ]
         before = [self.disks.get(*place) for place in places]
         data = content([number] * len(sectors))

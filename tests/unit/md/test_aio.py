@@ -59,8 +59,8 @@ def write_all(member):
 @pytest.mark.parametrize("has_aio", [True, False])
 async def test_mixed_requests_move_the_right_bytes(image, batches, monkeypatch, has_aio):
     if not has_aio:
-        monkeypatch.setattr(aio, "_SYSCALLS", None)
-        monkeypatch.setattr(io_queue, "_contexts", aio.ContextPool())
+        monkeypatch.setattr(aio, "_SYSCALL_NUMBERS", None)
+        monkeypatch.setattr(io_queue, "_aio_contexts", aio.ContextPool())
     member, rng, model = await opened(image), random.Random(1), [bytes(BLOCK)] * BLOCKS
     for _ in range(20):
         requests, reads = [], {}

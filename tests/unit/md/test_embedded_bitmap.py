@@ -113,7 +113,7 @@ async def test_a_failure_makes_all_dirty_chunks_needed() -> None:
     disk = Disk()
     bitmap = disk.bitmap()
     bitmap.end_write(await bitmap.begin_write(0, 8), everywhere=True)
-    bitmap.mark_dirty_for_sync()
+    bitmap.mark_all_dirty_chunks_for_sync()
     await bitmap.clear_idle(all_idle=True)
     assert disk.set_chunks == [0]
     await bitmap.close()

@@ -7,7 +7,7 @@ import pytest
 
 from mdcluster.md.buffers import as_aligned
 from mdcluster.md.embedded import array as embedded_array
-from mdcluster.md.faults import Direction, Purpose
+from mdcluster.md.faults import Direction, IoPurpose
 from tests.support.embedded_clients import abort_client, connect
 from tests.unit.md.driver_suite import ARRAY, BLOCK, SECTOR, SIZE_SECTORS, array, device, wait_until
 from tests.unit.md.embedded_lab import EmbeddedLab, wait_until_frozen
@@ -16,7 +16,7 @@ from tests.unit.md.embedded_lab import EmbeddedLab, wait_until_frozen
 async def test_zeroing_ends_with_its_client(lab: EmbeddedLab) -> None:
     await lab.start(array())
     freeze = lab.freeze()
-    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.DATA, times=1)
     client = await connect(lab)
     last = SIZE_SECTORS * SECTOR - BLOCK
     zeroing = asyncio.create_task(client.write_zeroes(0, SIZE_SECTORS * SECTOR))

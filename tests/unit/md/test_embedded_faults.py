@@ -16,7 +16,7 @@ from mdcluster.md import buffers, member_io
 from mdcluster.md.driver import ArrayBusyError, DriverError, MemberLostError
 from mdcluster.md.embedded import array as embedded_array
 from mdcluster.md.embedded.sync import SyncCopier
-from mdcluster.md.faults import Access, Direction, Purpose
+from mdcluster.md.faults import Direction, DiskAccess, IoPurpose
 from tests.unit.md.driver_suite import (
     ARRAY,
     BLOCK,
@@ -37,11 +37,11 @@ from tests.unit.md.embedded_lab import DEADLINE_S, EmbeddedLab, wait_until_froze
 async def test_bits_are_on_disk_before_data_is_written(lab: EmbeddedLab) -> None:
     seen: list[tuple[int, bytes, bytes]] = []
 
-    def look(access: Access) -> None:
+    def look(access: DiskAccess) -> None:
         seen.append((access.lo_sectors, lab.slot_of(device(0)), lab.slot_of(device(1))))
 
     for number in (0, 1):
-        lab.add_hook(device(number), look, Direction.WRITE, Purpose.DATA)
+        lab.add_hook(device(number), look, Direction.WRITE, IoPurpose.DATA)
     await lab.start(array())
     for chunk in (0, 9, 31):
         await lab.write(chunk * CHUNK_SECTORS * SECTOR, b"x" * BLOCK)
@@ -54,7 +54,7 @@ async def test_bits_are_on_disk_before_data_is_written(lab: EmbeddedLab) -> None
 
 async def test_writes_that_come_together_share_bitmap_writes(lab: EmbeddedLab) -> None:
     freeze = lab.freeze()
-    rule = lab.add_hook(device(0), freeze, Direction.WRITE, Purpose.BITMAP)
+    rule = lab.add_hook(device(0), freeze, Direction.WRITE, IoPurpose.BITMAP)
     await lab.start(array())
     writes = [
         asyncio.create_task(lab.write(i * CHUNK_SECTORS * SECTOR, b"x" * BLOCK)) for i in range(24)
@@ -71,9 +71,9 @@ async def test_bits_are_cleared_later_after_a_flush(tmp_path: Path) -> None:
     order: list[Direction] = []
     cleared = threading.Event()
 
-    def note(access: Access) -> None:
+    def note(access: DiskAccess) -> None:
         order.append(access.direction)
-        if access.purpose is Purpose.BITMAP and order.count(Direction.WRITE) >= 3:
+        if access.purpose is IoPurpose.BITMAP and order.count(Direction.WRITE) >= 3:
             cleared.set()
 
     lab.add_hook(device(0), note)
@@ -108,7 +108,7 @@ async def test_a_failing_bitmap_write_fails_the_member_and_blocks_the_write(
     lab: EmbeddedLab,
 ) -> None:
     await lab.start(array())
-    lab.faults.fail(lab.path(device(1)), Direction.WRITE, purpose=Purpose.BITMAP)
+    lab.faults.fail(lab.path(device(1)), Direction.WRITE, purpose=IoPurpose.BITMAP)
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     assert "bitmap" in await lab.wait_for_failure(device(1))
     await wait_until(lambda: lab.data_of(device(0))[:1] == b"x")
@@ -174,7 +174,7 @@ async def test_an_admitted_write_that_misses_a_removed_member_is_blocked(
 ) -> None:
     """The write is admitted before the failure but issued after it, so it misses the member."""
     freeze = lab.freeze()
-    lab.add_hook(device(0), freeze, Direction.WRITE, Purpose.BITMAP)
+    lab.add_hook(device(0), freeze, Direction.WRITE, IoPurpose.BITMAP)
     await lab.start(array())
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     await wait_until_frozen(freeze)
@@ -190,7 +190,7 @@ async def test_an_admitted_write_that_misses_a_removed_member_is_blocked(
 
 async def test_suspending_waits_for_a_write_in_flight(lab: EmbeddedLab) -> None:
     freeze = lab.freeze()
-    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA)
+    lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.DATA)
     await lab.start(array())
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     await wait_until_frozen(freeze)
@@ -226,7 +226,7 @@ async def test_a_hung_member_is_failed_and_not_taken_back_before_its_write_retur
     lab: EmbeddedLab,
 ) -> None:
     freeze = lab.freeze()
-    rule = lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA)
+    rule = lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.DATA)
     await lab.start(array())
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     await lab.time_out(freeze)
@@ -247,14 +247,14 @@ async def test_a_hung_member_is_failed_and_not_taken_back_before_its_write_retur
 
 async def test_re_add_is_refused_if_an_old_write_times_out_meanwhile(lab: EmbeddedLab) -> None:
     freeze = lab.freeze()
-    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.DATA, times=1)
     await lab.start(array())
     old = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     await wait_until_frozen(freeze)
     await lab.fail_and_unblock(device(1))
     await lab.driver.remove(ARRAY, device(1))
     back = member(1, MemberState.RECOVERING)
-    bits = lab.add_hook(device(1), lambda _: None, Direction.WRITE, Purpose.BITMAP)
+    bits = lab.add_hook(device(1), lambda _: None, Direction.WRITE, IoPurpose.BITMAP)
     add = asyncio.create_task(lab.driver.add(ARRAY, back, lab.path(device(1))))
     await wait_until(lambda: bits.hits > 0 and not lab.driver.status(ARRAY).writes_in_flight)
     lab.advance_clock(DEADLINE_S)
@@ -284,7 +284,7 @@ async def test_a_hung_member_does_not_delay_others(lab: EmbeddedLab) -> None:
     other = 128 * SECTOR  # Chunk 1 is on roles 2 and 3.
     await lab.write(other, b"x" * BLOCK)  # Set the bits now, as a bitmap write needs all members.
     await lab.write(0, b"x" * BLOCK)
-    lab.add_hook(device(0), freeze, Direction.WRITE, Purpose.DATA)
+    lab.add_hook(device(0), freeze, Direction.WRITE, IoPurpose.DATA)
     # These writes to chunk 0, on roles 0 and 1, outnumber member 0's I/O threads.
     writes = [asyncio.create_task(lab.write(i * BLOCK, b"x" * BLOCK)) for i in range(8)]
     await wait_until_frozen(freeze)
@@ -296,7 +296,7 @@ async def test_a_hung_member_does_not_delay_others(lab: EmbeddedLab) -> None:
 
 
 async def start_more_writes_than_threads(
-    lab: EmbeddedLab, first: Callable[[Access], None], last: Callable[[Access], None]
+    lab: EmbeddedLab, first: Callable[[DiskAccess], None], last: Callable[[DiskAccess], None]
 ) -> list[asyncio.Task[None]]:
     """Start five writes. On member 1, four run the hook `first`. The fifth queues for `last`."""
     await lab.write(0, b"a" * BLOCK)  # This sets the chunk's bit in advance.
@@ -304,11 +304,11 @@ async def start_more_writes_than_threads(
 
     begun = []
 
-    def begin(access: Access) -> None:
+    def begin(access: DiskAccess) -> None:
         begun.append(access)
         (last if access.lo_sectors == queued else first)(access)
 
-    lab.add_hook(device(1), begin, Direction.WRITE, Purpose.DATA)
+    lab.add_hook(device(1), begin, Direction.WRITE, IoPurpose.DATA)
     writes = [asyncio.create_task(lab.write(n * BLOCK, b"x" * BLOCK)) for n in range(5)]
     await wait_until(lambda: lab.data_of(device(0))[: 5 * BLOCK] == b"x" * 5 * BLOCK)
     await wait_until(lambda: lab.driver.status(ARRAY).writes_in_flight == 5)
@@ -375,7 +375,7 @@ async def test_the_last_good_member_may_take_its_time(lab: EmbeddedLab) -> None:
     await lab.start(array())
     await lab.fail_and_unblock(device(1))
     freeze = lab.freeze()
-    lab.add_hook(device(0), freeze, Direction.WRITE, Purpose.DATA)
+    lab.add_hook(device(0), freeze, Direction.WRITE, IoPurpose.DATA)
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     await lab.time_out(freeze)
     await lab.wait_for_failure(device(0))
@@ -393,7 +393,7 @@ async def test_stop_sync_waits_for_a_write_past_the_write_gate(lab: EmbeddedLab)
     freeze = lab.freeze()
     await lab.start(array())
     lab.put(device(1), 0, b"z" * BLOCK)
-    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.COPY)
+    lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.COPY)
     await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
     limit = asyncio.create_task(lab.driver.limit_sync(ARRAY, 1024))
     await wait_until_frozen(freeze)
@@ -412,7 +412,7 @@ async def test_stop_sync_waits_for_a_late_copying_write(lab: EmbeddedLab) -> Non
     freeze = lab.freeze()
     await lab.start(array())
     lab.put(device(1), 0, b"z" * BLOCK)
-    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.COPY, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.COPY, times=1)
     await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
     limit = asyncio.create_task(lab.driver.limit_sync(ARRAY, 1024))
     await lab.time_out(freeze)
@@ -430,7 +430,7 @@ async def test_local_writes_stay_out_of_the_stretch_being_copied(lab: EmbeddedLa
     freeze = lab.freeze()
     await lab.start(array())
     lab.put(device(1), 0, b"z" * BLOCK)
-    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.COPY, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.COPY, times=1)
     await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
     limit = asyncio.create_task(lab.driver.limit_sync(ARRAY, 1024))
     await wait_until_frozen(freeze)
@@ -448,7 +448,7 @@ async def test_local_writes_stay_out_of_the_stretch_being_copied(lab: EmbeddedLa
 async def test_a_target_that_fails_ends_the_copying(lab: EmbeddedLab) -> None:
     await lab.start(array())
     lab.put(device(1), 0, b"z" * BLOCK)
-    lab.faults.fail(lab.path(device(1)), Direction.WRITE, purpose=Purpose.COPY)
+    lab.faults.fail(lab.path(device(1)), Direction.WRITE, purpose=IoPurpose.COPY)
     await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
     with pytest.raises(DriverError, match="Input/output"):
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
@@ -460,7 +460,7 @@ async def test_a_target_that_fails_ends_the_copying(lab: EmbeddedLab) -> None:
 
 async def test_a_range_marked_unreadable_during_a_step_is_copied_again(lab, monkeypatch):
     """The step skipped the range, because only ranges listed as unreadable may receive poison."""
-    lost, salvage = ((0, 1),), SyncCopier._salvage
+    lost, salvage = ((0, 1),), SyncCopier._sync_around_bad_sectors
 
     def bad_sector(access):
         if access.lo_sectors == 2048:
@@ -471,8 +471,8 @@ async def test_a_range_marked_unreadable_during_a_step_is_copied_again(lab, monk
         await lab.driver.set_unreadable(ARRAY, lost)
 
     await lab.start(array().with_member(member(1, MemberState.RECOVERING)))
-    lab.add_hook(device(0), bad_sector, Direction.READ, Purpose.COPY)
-    monkeypatch.setattr(SyncCopier, "_salvage", listed_afterwards)
+    lab.add_hook(device(0), bad_sector, Direction.READ, IoPurpose.COPY)
+    monkeypatch.setattr(SyncCopier, "_sync_around_bad_sectors", listed_afterwards)
     await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
     steps = [await lab.driver.limit_sync(ARRAY, 1024) for _ in range(2)]
     assert [(step.position_sectors, step.unreadable) for step in steps] == [(0, lost), (1024, lost)]
@@ -480,7 +480,7 @@ async def test_a_range_marked_unreadable_during_a_step_is_copied_again(lab, monk
 
 async def test_a_step_is_complete_only_when_flushed(lab: EmbeddedLab) -> None:
     await lab.start(array())
-    lab.faults.fail(lab.path(device(1)), Direction.FLUSH, purpose=Purpose.COPY)
+    lab.faults.fail(lab.path(device(1)), Direction.FLUSH, purpose=IoPurpose.COPY)
     await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
     with pytest.raises(DriverError, match="flush"):
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
@@ -494,7 +494,7 @@ async def test_a_member_added_while_a_step_is_flushed_gets_what_it_missed(lab: E
     await lab.write(0, b"x" * BLOCK)
     await lab.driver.remove(ARRAY, device(1))
     freeze = lab.freeze()
-    lab.add_hook(device(0), freeze, Direction.FLUSH, Purpose.COPY, times=1)
+    lab.add_hook(device(0), freeze, Direction.FLUSH, IoPurpose.COPY, times=1)
     await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
     limit = asyncio.create_task(lab.driver.limit_sync(ARRAY, SIZE_SECTORS))
     await wait_until_frozen(freeze)
@@ -521,7 +521,7 @@ async def test_sectors_that_differ_are_counted_exactly(lab: EmbeddedLab) -> None
 
 async def test_a_repair_writes_nothing_where_members_are_equal(lab: EmbeddedLab) -> None:
     await lab.start(array())
-    lab.faults.fail(lab.path(device(1)), Direction.WRITE, purpose=Purpose.COPY)
+    lab.faults.fail(lab.path(device(1)), Direction.WRITE, purpose=IoPurpose.COPY)
     await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
     step = await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
     assert step.planned_sectors == step.copied_sectors == SIZE_SECTORS
@@ -547,7 +547,7 @@ async def test_a_member_fails_only_beyond_twenty_bad_places(lab):
 
     await lab.start(array())
     await lab.driver.pin_reads(ARRAY, True)
-    lab.add_hook(device(0), refuse, Direction.READ, Purpose.DATA)
+    lab.add_hook(device(0), refuse, Direction.READ, IoPurpose.DATA)
     for place in range(21):
         assert lab.failures() == []
         assert await lab.read(2 * place * BLOCK, BLOCK) == bytes(BLOCK)
@@ -555,7 +555,7 @@ async def test_a_member_fails_only_beyond_twenty_bad_places(lab):
 
 
 async def test_a_spectator_never_writes(lab: EmbeddedLab) -> None:
-    written: list[Access] = []
+    written: list[DiskAccess] = []
     for number in range(2):
         for direction in (Direction.WRITE, Direction.FLUSH):
             lab.add_hook(device(number), written.append, direction)
@@ -663,7 +663,7 @@ async def test_a_recovering_member_does_not_keep_what_the_last_good_one_refused(
     await lab.driver.add(ARRAY, fresh, lab.path(device(4)))
     await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
     await lab.driver.limit_sync(ARRAY, SIZE_SECTORS // 2)
-    lab.faults.fail(lab.path(device(0)), Direction.WRITE, purpose=Purpose.DATA, times=1)
+    lab.faults.fail(lab.path(device(0)), Direction.WRITE, purpose=IoPurpose.DATA, times=1)
     with pytest.raises(OSError, match=r"(no|every) good member"):
         await lab.write(0, b"x" * BLOCK)
     assert lab.failures() == [device(0), device(4)]
@@ -710,7 +710,7 @@ async def test_reads_of_the_last_good_member_are_waited_for(lab: EmbeddedLab) ->
     await lab.write(0, b"x" * BLOCK)
     await lab.fail_and_unblock(device(1))
     freeze = lab.freeze()
-    lab.add_hook(device(0), freeze, Direction.READ, Purpose.DATA)
+    lab.add_hook(device(0), freeze, Direction.READ, IoPurpose.DATA)
     read = asyncio.create_task(lab.read(0, BLOCK))
     await lab.time_out(freeze)
     await lab.wait_for_failure(device(0))
@@ -721,7 +721,7 @@ async def test_reads_of_the_last_good_member_are_waited_for(lab: EmbeddedLab) ->
 
 async def test_a_paused_process_fails_no_member(lab: EmbeddedLab) -> None:
     freeze = lab.freeze()
-    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA)
+    lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.DATA)
     await lab.start(array())
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     await wait_until_frozen(freeze)
@@ -771,7 +771,7 @@ async def test_add_waits_for_writes_that_began_without_the_member(lab: EmbeddedL
     await lab.fail_and_unblock(device(1))
     await lab.driver.remove(ARRAY, device(1))
     freeze = lab.freeze()
-    lab.add_hook(device(0), freeze, Direction.WRITE, Purpose.DATA, times=1)
+    lab.add_hook(device(0), freeze, Direction.WRITE, IoPurpose.DATA, times=1)
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     await wait_until_frozen(freeze)
     add = asyncio.create_task(

@@ -118,7 +118,7 @@ def test_the_core_computes_the_same_geometry(
     assert begun <= lo * chunk
     first = geometry.range_to_copy(lo * chunk, geometry.size_sectors)[0]
     assert geometry.range_to_copy(begun, geometry.size_sectors)[0] <= first // bits * bits
-    grain = core.bitmap_chunk_stride(state)
+    grain = core.bitmap_chunk_period_sectors(state)
     end = geometry.range_to_copy(0, grain)[1]
     assert end % bits == 0 or end == geometry.array_sectors
     # Real arrays consist of whole chunks. After a grow, the resync must cover all the new space.

@@ -7,7 +7,7 @@ import pytest
 
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.md.driver import ArrayBusyError, DriverError
-from mdcluster.md.faults import Direction, Purpose
+from mdcluster.md.faults import Direction, IoPurpose
 from mdcluster.md.nbd.protocol import NbdError
 from mdcluster.md.plan import Start, Stop, run_steps
 from tests.nbd_client import NbdClient, NbdConnectError, NbdDisconnectedError
@@ -117,7 +117,7 @@ async def test_force_cuts_clients_off_and_finishes_what_was_admitted(lab: Embedd
     await lab.driver.hold(ARRAY, 1024, 2048)
     client = await NbdClient.connect(lab.folder / "data.sock")
     freeze = lab.freeze()
-    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.DATA, times=1)
     admitted = asyncio.create_task(client.write(0, b"a" * BLOCK))
     await wait_until_frozen(freeze)
     held = asyncio.create_task(client.write(1024 * SECTOR, b"h" * BLOCK))
@@ -154,7 +154,7 @@ async def test_a_forced_stop_with_a_blocked_write_is_not_clean(lab: EmbeddedLab)
 async def test_a_stop_after_a_cancelled_write_is_not_clean(lab: EmbeddedLab) -> None:
     await lab.start(array())
     freeze = lab.freeze()
-    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.DATA, times=1)
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     await wait_until_frozen(freeze)
     write.cancel()
@@ -175,7 +175,7 @@ async def test_a_stop_waits_for_a_late_write(
     monkeypatch.setattr("mdcluster.md.embedded.driver.SLOW_STOP_WARNING_S", 0.0)
     await lab.start(array())
     freeze = lab.freeze()
-    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.DATA, times=1)
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     await lab.time_out(freeze)
     await lab.wait_for_failure(device(1))
@@ -200,7 +200,7 @@ async def test_a_stop_waits_for_a_late_write(
 async def test_close_finishes_a_cancelled_stop(lab: EmbeddedLab) -> None:
     await lab.start(array())
     freeze = lab.freeze()
-    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.DATA, times=1)
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     await lab.time_out(freeze)
     await lab.wait_for_failure(device(1))

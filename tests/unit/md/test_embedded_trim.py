@@ -9,7 +9,7 @@ import pytest
 from mdcluster.core.model.array import SyncKind
 from mdcluster.md import member_io
 from mdcluster.md.embedded import array as embedded_array
-from mdcluster.md.faults import Direction, Purpose
+from mdcluster.md.faults import Direction, IoPurpose
 from tests.support.embedded_clients import abort_client, connect
 from tests.unit.md.driver_suite import ARRAY, BLOCK, SECTOR, SIZE_SECTORS, array, device, wait_until
 
@@ -53,7 +53,7 @@ async def test_bits_are_on_disk_before_the_hole(lab):
     await lab.start(array())
     bits = []
     lab.add_hook(
-        device(0), lambda _: bits.append(lab.slot_of(device(1))[0]), Direction.WRITE, Purpose.DATA
+        device(0), lambda _: bits.append(lab.slot_of(device(1))[0]), Direction.WRITE, IoPurpose.DATA
     )
     await lab.driver.backend(ARRAY).trim(0, BLOCK)
     assert bits == [1]

@@ -37,16 +37,20 @@ def test_md_gets_errors_only_after_all_nodes_dropped_the_member_or_for_the_last_
         failure.apply(event, count)
         committed |= event is GateEvent.COMMITTED_FAULTY
         if committed:
-            assert failure.position in (GatePosition.CLOSED, GatePosition.ERROR), "it is used again"
-        if failure.position in (GatePosition.ERROR, GatePosition.PASS_ERRORS):
+            assert failure.position in (GatePosition.CLOSED, GatePosition.FAIL_IO), (
+                "it is used again"
+            )
+        if failure.position in (GatePosition.FAIL_IO, GatePosition.PASS_ERRORS):
             causes = (
                 {GateEvent.FAULTY_ON_ALL_NODES}
                 if committed
-                else {GateEvent.GIVE_UP, GateEvent.PASS_ERRORS}
+                else {GateEvent.LAST_COPY_UNREACHABLE, GateEvent.LAST_COPY_REJECTS_IO}
             )
             assert causes & set(events[:count])
         if paused:
-            assert failure.position in (GatePosition.CLOSED, GatePosition.ERROR), "no lease, no I/O"
+            assert failure.position in (GatePosition.CLOSED, GatePosition.FAIL_IO), (
+                "no lease, no I/O"
+            )
 
 
 @pytest.mark.parametrize(
@@ -97,7 +101,11 @@ def test_a_probe_that_hung_shows_an_outage_although_it_worked():
 
 @pytest.mark.parametrize(
     ("queue", "gone", "event"),
-    [(True, False, None), (False, False, GateEvent.GIVE_UP), (True, True, GateEvent.GIVE_UP)],
+    [
+        (True, False, None),
+        (False, False, GateEvent.LAST_COPY_UNREACHABLE),
+        (True, True, GateEvent.LAST_COPY_UNREACHABLE),
+    ],
 )
 def test_an_unreachable_last_copy_is_waited_for_unless_that_is_unwanted_or_futile(
     queue, gone, event
@@ -115,12 +123,15 @@ def test_a_last_copy_that_answers_passes_errors_for_a_while_and_only_without_a_m
     failure.apply(GateEvent.PROBE_ANSWERED, 100)
     failure.apply(GateEvent.PATH_ERROR, 200)
     assert failure.event_after_probe(6000, own, is_last=False) is GateEvent.PROBE_ANSWERED
-    for event in (failure.event_after_probe(6000, own, is_last=True), GateEvent.ERRORS_PASSED):
+    for event in (
+        failure.event_after_probe(6000, own, is_last=True),
+        GateEvent.ERRORS_PASSED_TO_MD,
+    ):
         assert failure.apply(event, 6000)
     failure.apply(GateEvent.PATH_ERROR, 6001)
     assert failure.event_after_probe(6002, Reachability(None, 6002), is_last=True) is None
     own = reachable(6002, 6002)
-    assert failure.event_after_probe(6002, own, is_last=True) is GateEvent.PASS_ERRORS
+    assert failure.event_after_probe(6002, own, is_last=True) is GateEvent.LAST_COPY_REJECTS_IO
     assert (
         failure.event_after_probe(6002 + PASS_ERRORS_WINDOW_MS, own, is_last=True)
         is GateEvent.PROBE_ANSWERED

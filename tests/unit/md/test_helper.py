@@ -33,7 +33,11 @@ def test_results_and_errors_come_back_while_another_call_sleeps(helper, tmp_path
 
 def test_only_the_helper_has_the_device_open_and_handles_are_not_reused(helper, tmp_path):
     def openers():
-        links = ((pid, x) for pid in _helper.own_pids() for x in os.scandir(f"/proc/{pid}/fd"))
+        links = (
+            (pid, x)
+            for pid in _helper.daemon_and_helper_pids()
+            for x in os.scandir(f"/proc/{pid}/fd")
+        )
         return [pid for pid, link in links if os.path.realpath(link) == str(file)]
 
     (file := tmp_path / "device").touch()

@@ -11,7 +11,7 @@ DEADLINE_MS = 600_000
 
 
 async def test_hung_members_starve_nobody_and_idle_threads_exit(monkeypatch):
-    monkeypatch.setattr(io_threads, "IDLE_S", 0.01)
+    monkeypatch.setattr(io_threads, "IDLE_THREAD_TIMEOUT_S", 0.01)
     recovered, threads = threading.Event(), set()
 
     def hang():

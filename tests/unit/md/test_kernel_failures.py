@@ -363,7 +363,7 @@ def test_an_aborted_recovery_forces_a_full_sync(md: FakeMd, tmp_path: Path) -> N
     found = md.kernel_array(tmp_path)
     slot = found.bitmap.slot = LocalBitmapSlot(found, 64, has_header=False)
     found.bitmap.mark_chunks_md_will_copy()
-    assert slot.next_to_copy(0) is None
+    assert slot.next_sector_to_copy(0) is None
     md.add_spare(found)
     new = replace(member(2, MemberState.RECOVERING, role=0), replacement=True)
     found.roles.add(new, "/dev/x")
@@ -378,7 +378,7 @@ def test_an_aborted_recovery_forces_a_full_sync(md: FakeMd, tmp_path: Path) -> N
     slot.mark_copied(0, SIZE_SECTORS)
     found.takeover.set_full_sync(False)  # The driver does this when a sync completes.
     found.bitmap.mark_chunks_md_will_copy()
-    assert slot.next_to_copy(0) is None
+    assert slot.next_sector_to_copy(0) is None
 
 
 def test_a_recovering_member_leaves_its_role_while_bits_are_set(
@@ -392,7 +392,7 @@ def test_a_recovering_member_leaves_its_role_while_bits_are_set(
     found.table.members[device(0)].failed = True
     found.roles.add(member(2, MemberState.RECOVERING, role=0), "/dev/x")
     md.written.clear()
-    with found.roles.setting_bits():
+    with found.roles.guard_bitmap_update():
         slot.set(0, CHUNK_SECTORS)
     steps = [x for x in md.written if x[0] in ("dev-2/slot", "bitmap_set_bits", "resync_start")]
     marked, equal = ("bitmap_set_bits", "0 "), ("resync_start", "none")
@@ -404,7 +404,7 @@ def test_every_host_marks_grown_space_for_resync(md: FakeMd, tmp_path: Path) -> 
     found, half = md.kernel_array(tmp_path), SIZE_SECTORS // 2
     slot = found.bitmap.slot = LocalBitmapSlot(found, 64, has_header=False)
     found.shape.set_size(half, half)
-    assert slot.next_to_copy(0) is None
+    assert slot.next_sector_to_copy(0) is None
     found.shape.set_size(SIZE_SECTORS, half)
     assert list(slot.ranges_to_copy(0, SIZE_SECTORS)) == [(half, SIZE_SECTORS)]
     notes = read_takeover_file(tmp_path / "run/md_data.json")
@@ -412,7 +412,7 @@ def test_every_host_marks_grown_space_for_resync(md: FakeMd, tmp_path: Path) -> 
     slot.mark_copied(0, SIZE_SECTORS)
     found.takeover.mark_resynced()
     notes = read_takeover_file(tmp_path / "run/md_data.json")
-    assert notes is not None and not notes.full_sync and slot.next_to_copy(0) is None
+    assert notes is not None and not notes.full_sync and slot.next_sector_to_copy(0) is None
 
 
 def test_merged_bits_are_waited_for(
@@ -429,7 +429,7 @@ def test_merged_bits_are_waited_for(
             slots[64] = b"\x07"
         return {"a": slots[offset_sectors].ljust(4096, b"\0")}
 
-    monkeypatch.setattr(slot, "_read", read)
+    monkeypatch.setattr(slot, "_read_copies", read)
     slot.merge([72])
     assert ("bitmap_set_bits", "0 2 ") in md.written
     assert reads == [72, 64, 64, 64]
@@ -633,8 +633,8 @@ async def test_a_running_unblock_also_covers_a_second_failed_member(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """md waits for writes that failed on both members, while `unblock` runs for only the first."""
-    monkeypatch.setattr(ArrayDevice, "thread_idle", True)
-    monkeypatch.setattr(MemberTable, "is_last_good", lambda *_: False)
+    monkeypatch.setattr(ArrayDevice, "raid_thread_idle", True)
+    monkeypatch.setattr(MemberTable, "is_last_in_sync_copy", lambda *_: False)
     found, looked = md.kernel_array(tmp_path), Event()
     for number in (0, 1):
         md.set_member(number, "blocked,in_sync")
@@ -646,13 +646,13 @@ async def test_a_running_unblock_also_covers_a_second_failed_member(
         return is_free()
 
     monkeypatch.setattr(found.blocked_writes, "_may_unblock", look)
-    waits = found.blocked_writes.md_waiting()
+    waits = found.blocked_writes.md_may_wait_for_writes()
     with ThreadPoolExecutor(1) as others:
         with waits:
             first = others.submit(found.blocked_writes.unblock, [device(0)])
             assert looked.wait(TIMEOUT_S)
             assert found.md.dir.state == "write-pending"
-            found.blocked_writes.add_unblockable([device(0), device(1)])
+            found.blocked_writes.allow_unblock_for([device(0), device(1)])
             await wait_until(lambda: found.md.dir.state == "active")
         first.result(TIMEOUT_S)
 
@@ -731,13 +731,13 @@ def test_writes_of_the_last_copy_are_unblocked_only_if_no_mirror_took_them(
     md, tmp_path, monkeypatch, dropped, on_mirror, free
 ):
     """md would acknowledge a write that only the dropped mirror has."""
-    monkeypatch.setattr(ArrayDevice, "thread_idle", True)
+    monkeypatch.setattr(ArrayDevice, "raid_thread_idle", True)
     found = md.kernel_array(tmp_path)
     for number, extents in enumerate((on_mirror, "9008 8")):
         md.set_member(number, "blocked,in_sync,write_error")
         md.set_attribute(f"dev-{number}/unacknowledged_bad_blocks", extents)
-    with found.blocked_writes.md_waiting():
-        found.blocked_writes.add_unblockable([device(0)] * dropped)
+    with found.blocked_writes.md_may_wait_for_writes():
+        found.blocked_writes.allow_unblock_for([device(0)] * dropped)
         assert found.blocked_writes._may_unblock() is free
 
 
@@ -745,19 +745,19 @@ async def test_hasten_unblocks_writes_that_the_last_copy_and_a_recovering_member
     md, tmp_path, monkeypatch
 ):
     """`unblock` of the last copy is queued behind `fail`, which waits for a range move."""
-    monkeypatch.setattr(ArrayDevice, "thread_idle", True)
+    monkeypatch.setattr(ArrayDevice, "raid_thread_idle", True)
     found = md.kernel_array(tmp_path)
     found.table.members[device(1)].committed_in_sync = False
     md.set_member(0, "blocked,in_sync,write_error")
     md.set_member(1, "blocked,write_error")
     md.set_attribute("array_state", "write-pending")
     with ThreadPoolExecutor(1) as others:
-        with found.blocked_writes.md_waiting():
+        with found.blocked_writes.md_may_wait_for_writes():
             assert not found.blocked_writes._may_unblock(), (
                 "the recovering member has not been failed yet"
             )
             hastened = others.submit(
-                found.failures.stop_waiting_for, frozenset([device(1)]), applied_everywhere=True
+                found.failures.stop_waiting_for_io, frozenset([device(1)]), applied_everywhere=True
             )
             await wait_until(lambda: found.md.dir.state == "active")
         hastened.result(TIMEOUT_S)
@@ -772,10 +772,10 @@ async def test_a_gate_is_released_while_an_earlier_hasten_still_waits(md, tmp_pa
     found.table.members[device(1)].gate = gate
     found.blocked_writes.unblock = lambda _: md_returns.wait(TIMEOUT_S)
     driver = KernelDriver(
-        lambda: None, suspend_deadline_ms=10, takeover_dir=tmp_path, root=tmp_path
+        lambda: None, suspend_deadline_ms=10, takeover_dir=tmp_path, sysfs_root=tmp_path
     )
     driver._arrays[ARRAY] = _RunningArray(found, ArrayWatcher(found, lambda *_: None))
-    with found.blocked_writes.md_waiting():
+    with found.blocked_writes.md_may_wait_for_writes():
         with pytest.raises(IoTimeoutError):
             await driver.hasten(ARRAY, [], free=True)
         assert gate.phase is GatePhase.ISOLATED
@@ -792,7 +792,7 @@ async def test_postponed_gates_are_reported_missing_and_added_later(md, tmp_path
         MagicMock(),
         True,
     )
-    driver = KernelDriver(lambda: None, takeover_dir=tmp_path, root=tmp_path, gates=gates)
+    driver = KernelDriver(lambda: None, takeover_dir=tmp_path, sysfs_root=tmp_path, gates=gates)
     driver._arrays[ARRAY] = _RunningArray(found, ArrayWatcher(found, lambda *_: None))
     driver.postpone_gates(until=upgraded.is_set)
     await driver.add_gates(ARRAY)
@@ -874,7 +874,7 @@ def test_a_refused_rescue_is_needless_if_the_copies_are_equal(
     monkeypatch.setattr(kernel_copy, "_write", MagicMock(side_effect=refusal))
     with suppress(kernel_copy.MemberIoError):
         kernel_copy.copy_missed_writes(found.table, last, [(start, 8)])
-    assert last.rescued_ranges == ([] if mirror_took_it else [(0, 8)])
+    assert last.copied_from_failed_mirror == ([] if mirror_took_it else [(0, 8)])
 
 
 def test_raid10_blocks_writes_for_a_late_role_through_an_early_one(md, tmp_path):
@@ -901,7 +901,7 @@ def test_a_first_write_is_answered_without_waiting_for_the_next_poll(md, tmp_pat
     found, answered, calm = md.kernel_array(tmp_path), Event(), iter([False, False])
     found.admission.writes_allowed, found.admission.end_write_pending = True, answered.set
     md.set_attribute("array_state", "write-pending")
-    monkeypatch.setattr(MemberTable, "is_quiet", property(lambda _: next(calm, True)))
+    monkeypatch.setattr(MemberTable, "is_idle_and_healthy", property(lambda _: next(calm, True)))
     monkeypatch.setattr(kernel_watch, "POLL_MS", 2000 * TIMEOUT_S)
     watch = ArrayWatcher(found, lambda *_: None)
     watch.start()

@@ -103,7 +103,7 @@ def make_sysfs_array(root: Path, state: str) -> None:
 async def test_inherit_refuses_a_running_array_without_notes(tmp_path: Path) -> None:
     """If the array were taken as stopped, its incarnation would be ended while it still writes."""
     make_sysfs_array(tmp_path, "active")
-    driver = KernelDriver(lambda: None, takeover_dir=tmp_path / "run", root=tmp_path)
+    driver = KernelDriver(lambda: None, takeover_dir=tmp_path / "run", sysfs_root=tmp_path)
     with pytest.raises(DriverError, match=r"md_data.*mdadm --stop"):
         await driver.inherit(())
 
@@ -112,7 +112,7 @@ async def test_inherit_refuses_a_running_array_without_notes(tmp_path: Path) -> 
 async def test_unknown_and_inactive_arrays_are_not_inherited(tmp_path: Path, state: str) -> None:
     make_sysfs_array(tmp_path, state)
     write_takeover_file(tmp_path / "run/md_data.json", TakeoverFile(ARRAY, 1024, False, {}))
-    driver = KernelDriver(lambda: None, takeover_dir=tmp_path / "run", root=tmp_path)
+    driver = KernelDriver(lambda: None, takeover_dir=tmp_path / "run", sysfs_root=tmp_path)
     assert await driver.inherit(()) == ()
     assert driver.strangers == (("md_data",) if state == "active" else ())
     (tmp_path / "block/md_data/md").rename(tmp_path / "stopped")
@@ -139,7 +139,7 @@ async def test_a_disk_that_does_not_answer_keeps_no_daemon_from_starting(
     monkeypatch.setattr(KernelArray, "quiesce", settle)
     monkeypatch.setattr(MemberTable, "waits_for_devices", waits)
     driver = KernelDriver(
-        lambda: None, suspend_deadline_ms=50, takeover_dir=tmp_path / "run", root=tmp_path
+        lambda: None, suspend_deadline_ms=50, takeover_dir=tmp_path / "run", sysfs_root=tmp_path
     )
     with nullcontext() if waits else pytest.raises(IoTimeoutError):
         assert await driver.inherit([array()]) == (ARRAY,)
@@ -300,7 +300,9 @@ def test_an_open_array_keeps_working_between_stop_attempts(
 async def test_stopping_an_open_array_gives_up_before_the_deadline(
     in_use: KernelArray, tmp_path: Path
 ) -> None:
-    driver = KernelDriver(lambda: None, write_deadline_ms=400, takeover_dir=tmp_path, root=tmp_path)
+    driver = KernelDriver(
+        lambda: None, write_deadline_ms=400, takeover_dir=tmp_path, sysfs_root=tmp_path
+    )
     driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
     with pytest.raises(ArrayBusyError, match="open by a program"):
         await driver.stop(ARRAY)
@@ -326,7 +328,7 @@ async def test_a_suspend_that_waits_for_a_disk_is_not_a_hung_md(
 ) -> None:
     """A host with a hung md is fenced, but a dying disk may merely delay writes for minutes."""
     driver = KernelDriver(
-        lambda: None, suspend_deadline_ms=50, takeover_dir=tmp_path, root=tmp_path
+        lambda: None, suspend_deadline_ms=50, takeover_dir=tmp_path, sysfs_root=tmp_path
     )
     driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
     answers, asked = threading.Event(), 0
@@ -354,7 +356,7 @@ async def test_a_range_move_blocked_inside_md_does_not_time_out(
 ):
     """The reply lets the next node move its range, and two nodes stuck in md would deadlock."""
     driver = KernelDriver(
-        lambda: None, suspend_deadline_ms=20, takeover_dir=tmp_path, root=tmp_path
+        lambda: None, suspend_deadline_ms=20, takeover_dir=tmp_path, sysfs_root=tmp_path
     )
     driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
     freed, deadlines = threading.Event(), []
@@ -369,7 +371,7 @@ async def test_a_range_move_blocked_inside_md_does_not_time_out(
     monkeypatch.setattr(
         in_use.table, "pending_failure", lambda: "the failure of a member is pending"
     )
-    monkeypatch.setattr(BlockedWrites, "md_waits", within_md)
+    monkeypatch.setattr(BlockedWrites, "md_awaits_failed_writes", within_md)
     monkeypatch.setattr(MemberTable, "waits_for_devices", property(waits_for_devices))
     if within_md:
         await driver.hold(ARRAY, 0, 8)
@@ -384,14 +386,14 @@ async def test_other_blocked_arrays_do_not_starve_a_range_move(
     in_use: KernelArray, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each other array blocks four threads: a sync, a range move, `fail` and `hasten`."""
-    driver = KernelDriver(lambda: None, takeover_dir=tmp_path, root=tmp_path)
+    driver = KernelDriver(lambda: None, takeover_dir=tmp_path, sysfs_root=tmp_path)
     driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
     answers, calls = threading.Event(), 4 * (ARRAYS_PER_MESSAGE_MAX - 1)
     others = [
         asyncio.create_task(driver._workers.run(f"other {number}", 60_000, answers.wait))
         for number in range(calls)
     ]
-    await wait_until(lambda: driver._workers.outstanding == calls)
+    await wait_until(lambda: driver._workers.running_calls == calls)
     monkeypatch.setattr(in_use.ranges, "suspend", lambda _: None)
     await driver.hold(ARRAY, 0, 8)
     answers.set()
@@ -405,7 +407,7 @@ async def test_a_stuck_stop_sync_raises_hung_error(in_use: KernelArray, tmp_path
         write_deadline_ms=50,
         suspend_deadline_ms=50,
         takeover_dir=tmp_path,
-        root=tmp_path,
+        sysfs_root=tmp_path,
     )
     back = threading.Event()
     sync = cast(KernelSync, SimpleNamespace(stop=back.wait))
@@ -457,7 +459,7 @@ def test_a_range_move_pauses_while_a_failure_is_pending(
 
     def released(condition: Callable[[], bool], _problem: str, _patience_s: float) -> None:
         if not condition():
-            assert not found.blocked_writes.md_waits
+            assert not found.blocked_writes.md_awaits_failed_writes
             pending[0] = ""
 
     monkeypatch.setattr(sysfs, "write_attribute", write)
@@ -477,14 +479,14 @@ def test_the_link_passes_to_the_cluster_when_the_hosts_own_array_stops(tmp_path)
     link.parent.mkdir()
     link.symlink_to(own)
     ours.link.create()
-    ours.link.claim_if_free()
+    ours.link.create_if_name_freed()
     assert link.resolve() == own
 
     for removed in (own, link):  # The device disappears first, and then udev removes the link.
         removed.unlink()
-        ours.link.claim_if_free()
+        ours.link.create_if_name_freed()
         assert link.resolve().name == ours.md.dir.name
 
     ours.link.remove()
-    ours.link.claim_if_free()
+    ours.link.create_if_name_freed()
     assert not link.is_symlink()

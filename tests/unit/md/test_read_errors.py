@@ -1,7 +1,7 @@
 """Tests of finding a member's failed reads in the kernel log."""
 
 from mdcluster.md.kernel.parts import read_errors
-from mdcluster.md.kernel.parts.read_errors import REQUEST_SECTORS, failed_reads, kernel_log
+from mdcluster.md.kernel.parts.read_errors import ASSUMED_READ_SECTORS, failed_reads, kernel_log
 
 LOG = """\
 3,1,1000,-;md/raid1:md_data: dm-6: rescheduling sector 8
@@ -16,7 +16,7 @@ LOG = """\
 
 def test_only_recent_kernel_records_of_this_member_count():
     assert failed_reads(LOG.splitlines(), "md_data", "dm-6") == tuple(
-        (start, start + REQUEST_SECTORS) for start in (100000, 300000)
+        (start, start + ASSUMED_READ_SECTORS) for start in (100000, 300000)
     )
 
 

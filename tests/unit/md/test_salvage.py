@@ -31,7 +31,7 @@ def test_ranges_behave_as_sets(seed):
         assert sectors(ranges.union(one, two)) == sectors(one) | sectors(two)
         assert sectors(ranges.difference(one, two)) == sectors(one) - sectors(two)
         assert sectors(ranges.intersection(two, merged)) == sectors(one) & sectors(two)
-        assert ranges.total(merged) == len(sectors(one))
+        assert ranges.total_sectors(merged) == len(sectors(one))
         coarse = ranges.merged_to_count(merged, 2)
         assert len(coarse) <= 2 and sectors(coarse) >= sectors(one)
 
@@ -58,7 +58,7 @@ def test_each_sector_comes_from_the_first_copy_that_has_it(kind, second, mismatc
 
 def test_writes_are_whole_blocks():
     found = salvage(100, [copy("abc."), copy("abcd")], SyncKind.CHECK, 2)
-    assert found.writes == [((102, 104),), ()]
+    assert found.rewrites_per_copy == [((102, 104),), ()]
 
 
 def test_poison_counts_only_in_its_own_sector():
@@ -71,7 +71,7 @@ def test_poison_outside_the_listed_ranges_is_data():
         (9, 10),
     )
     repaired = salvage(8, [PartialRead.all_poison(8, 10), data], SyncKind.CHECK, 1, unreadable=())
-    assert (repaired.unreadable, repaired.writes) == ((), [((8, 10),), ()])
+    assert (repaired.unreadable, repaired.rewrites_per_copy) == ((), [((8, 10),), ()])
 
 
 @pytest.mark.parametrize(

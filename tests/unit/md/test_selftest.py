@@ -62,7 +62,7 @@ def test_a_check_that_fails_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
     def no_bench(**_: object) -> None:
         raise DriverError("losetup: no free loop device")
 
-    monkeypatch.setattr(selftest, "_bench", no_bench)
+    monkeypatch.setattr(selftest, "_trial_array", no_bench)
     outcome = selftest._run_with_timeout(
         "holds hold", selftest.suspended_range_blocks_writes, breakable=False
     )

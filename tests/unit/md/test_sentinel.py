@@ -27,7 +27,7 @@ class FakeArray:
 def watched(monkeypatch):
     """Yield a function that adds arrays to a sentinel. Write kernel messages to `watched.log`."""
     monkeypatch.setattr(poll_thread, "POLL_MS", 1)
-    monkeypatch.setattr(poll_thread, "ARRAYS_PER_ROUND", 0)
+    monkeypatch.setattr(poll_thread, "ROUND_ROBIN_BATCH_SIZE", 0)
     log, feed = os.pipe2(os.O_NONBLOCK)
     init, one, added = poll_thread._Poller.__init__, poll_thread.PollThread(), []
 
@@ -75,7 +75,7 @@ def test_the_slow_round_reaches_every_array(watched, monkeypatch):
     checks = queue.SimpleQueue()
     arrays = [FakeArray(checks) for _ in range(7)]
     one = watched(*arrays)
-    monkeypatch.setattr(poll_thread, "ARRAYS_PER_ROUND", 2)
-    monkeypatch.setattr(poll_thread, "ROUND_MS", 1)
+    monkeypatch.setattr(poll_thread, "ROUND_ROBIN_BATCH_SIZE", 2)
+    monkeypatch.setattr(poll_thread, "ROUND_ROBIN_INTERVAL_MS", 1)
     one.wake(arrays[0])
     assert {checks.get(timeout=TIMEOUT_S)[0] for _ in range(20)} == set(arrays)

@@ -31,7 +31,7 @@ from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.geometry import needs_sync, survives_without
 from mdcluster.md import io_threads
 from mdcluster.md.driver import DriverError
-from mdcluster.md.faults import Direction, Purpose
+from mdcluster.md.faults import Direction, IoPurpose
 from tests.unit.md.driver_suite import ARRAY, DATA_OFFSET_SECTORS, THREE_COPIES, array
 from tests.unit.md.shared_disks import Disks
 from tests.unit.md.shared_hosts import Hosts
@@ -133,7 +133,7 @@ class World:
         if not hosts.running_hosts or not survives_without(hosts.state, disk):
             return
         host, path = self.rng.choice(hosts.running_hosts), self.disks.paths[disk]
-        rule = host.faults.fail(path, Direction.WRITE, purpose=Purpose.DATA)
+        rule = host.faults.fail(path, Direction.WRITE, purpose=IoPurpose.DATA)
         await hosts.write(host)
         if self.rng.random() < 0.3:
             await hosts.power_cut(host)

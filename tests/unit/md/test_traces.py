@@ -13,7 +13,7 @@ import pytest
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.md.faults import Direction, Purpose
+from mdcluster.md.faults import Direction, IoPurpose
 from tests.unit.md.embedded_lab import EmbeddedLab
 from tests.unit.md.trace_player import Player, TraceLine
 from tests.unit.md.trace_replay import KERNEL_VERSIONS, load_traces, replay
@@ -43,7 +43,7 @@ class EmbeddedBench(EmbeddedLab):
         """Fail all writes to the data area, including sync writes, as a broken disk would."""
         super().break_writes(device)
         path = self.path(device)
-        rule = self.faults.fail(path, Direction.WRITE, purpose=Purpose.COPY)
+        rule = self.faults.fail(path, Direction.WRITE, purpose=IoPurpose.COPY)
         self._rules[device].append(rule)
 
     async def restart(self, state: ArrayState) -> None:

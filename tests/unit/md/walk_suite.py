@@ -31,7 +31,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.ids import DeviceId, Incarnation, NodeId
 from mdcluster.core.rules.arrays import Refused, apply_change
-from mdcluster.core.rules.geometry import needs_sync, redundant
+from mdcluster.core.rules.geometry import has_redundancy, needs_sync
 from mdcluster.md.driver import DriverError
 from mdcluster.md.plan import Step, plan, run_steps
 from mdcluster.md.raid import geometry_of
@@ -167,7 +167,7 @@ class Walk:
         if by_bitmap:
             await driver.merge_bits(ARRAY, tuple(map(_offset_sectors, dirty)))
         at = 0 if by_bitmap else sync.position_sectors
-        if sync.kind is SyncKind.BITMAP and not redundant(self._state):
+        if sync.kind is SyncKind.BITMAP and not has_redundancy(self._state):
             at = SIZE_SECTORS  # No member has a second copy to update.
         else:
             await driver.start_sync(ARRAY, sync.kind, at)

@@ -3,12 +3,12 @@
 import pytest
 
 from mdcluster.core.model.features import required_level
-from mdcluster.core.rules.adoption import MD_CLUSTER_BITS_SLOT, adoption_problem
+from mdcluster.core.rules.adoption import ADOPTED_BITMAP_SLOT, adoption_problem
 from mdcluster.members.adoption import plan_adoption, read_plain_member
 from tests import plain_images
 from tests.md_cluster_images import members, set_bits
 
-NOTHING, DIRTY_CHUNKS, EVERYTHING = (None, ()), (None, (MD_CLUSTER_BITS_SLOT,)), (0, ())
+NOTHING, DIRTY_CHUNKS, EVERYTHING = (None, ()), (None, (ADOPTED_BITMAP_SLOT,)), (0, ())
 
 
 def resync_needed(paths):

@@ -30,7 +30,7 @@ from mdcluster.core.model.reasons import Code
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.members import MembersError, area
 from mdcluster.members.area import encode_ring_payload
-from mdcluster.members.claims import claim_disk, claim_problem, undo_claim
+from mdcluster.members.claims import claim_disk, undo_claim, why_not_claim
 from mdcluster.members.discovery.device_scan import ExclusiveLock, scan_device
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.members.records import ENTRY_CODEC
@@ -657,9 +657,9 @@ async def test_a_disk_with_newer_data_needs_force(host: Host, pair: tuple[str, s
     for number, why in ((0, "it may have newer data"), (1, "")):
         left = replace(state, members=(state.members[1 - number],))
         new = replace(kit.new_member(pair[number], number, -1), device=kit.device(7))
-        told = claim_problem(ARRAY, (new,), (scan_device(pair[number]),), (left,), False)
+        told = why_not_claim(ARRAY, (new,), (scan_device(pair[number]),), (left,), False)
         assert why in told and bool(told) is bool(why)
-        assert claim_problem(ARRAY, (new,), (scan_device(pair[number]),), (left,), True) == ""
+        assert why_not_claim(ARRAY, (new,), (scan_device(pair[number]),), (left,), True) == ""
 
 
 async def test_a_new_member_with_larger_blocks_needs_force(
@@ -857,7 +857,7 @@ async def test_a_hanging_device_delays_only_itself(
         assert written == (kit.device(0),)
         assert "no answer within 3000 ms" in failed[0][1]
         written, failed = await host.members.write_superblocks(entry(state, 6))
-        assert written == (kit.device(0),) and host.members.workers.outstanding == 1
+        assert written == (kit.device(0),) and host.members.workers.running_calls == 1
     finally:
         go.set()
         await host.members.workers.wait_idle()

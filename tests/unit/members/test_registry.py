@@ -89,7 +89,7 @@ def test_a_new_device_is_remembered_however_many_there_were(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """New arrays and added disks bring new device UUIDs, so old entries must be evicted."""
-    monkeypatch.setattr(registry_module, "REMEMBERED_MAX", 8)
+    monkeypatch.setattr(registry_module, "KNOWN_PATHS_MAX", 8)
     used = DeviceId("used")
     found = registry(in_use={used: (0, 1)})
     found.remember(used, "/dev/used")
@@ -98,7 +98,7 @@ def test_a_new_device_is_remembered_however_many_there_were(
         found.remember(DeviceId(str(number)), "/dev/sdx")
         assert found.path_of(DeviceId(str(number))) == "/dev/sdx"
     assert found.path_of(used) == "/dev/used"
-    assert len(found.paths) <= 8 and len(found._hints) <= 8
+    assert len(found.paths) <= 8 and len(found._path_hints) <= 8
 
 
 def make_fake_host(root: Path) -> tuple[Path, Path, Path]:

@@ -130,7 +130,7 @@ def test_every_superblock_round_trips(disks: int, spares: int, seq: int, term: i
     for member in state.members:
         made = build_superblock(state, CommitVersion(term, seq), member, 7)
         assert decode(encode(made), DeviceLocation("a disk")) == made
-        assert CommitVersion.of_events(made.events) == CommitVersion(term, seq)
+        assert CommitVersion.from_event_count(made.events) == CommitVersion(term, seq)
 
 
 @pytest.mark.mdadm

@@ -369,7 +369,7 @@ async def test_the_log_is_bounded_and_forgets_fixed_refusals() -> None:
         assert len(b.warnings("refused (timings)")) == before + 1
         for number in range(1000):
             b.mesh.refused(refusal, f"stranger {number}")
-        assert len(b.mesh._refusals._logged) <= 256
+        assert len(b.mesh._refusals._logged_refusals) <= 256
 
 
 def test_hello_frame_round_trip_and_limits() -> None:
@@ -385,7 +385,7 @@ def test_hello_frame_round_trip_and_limits() -> None:
     ):
         with pytest.raises(ValueError, match=r"HELLO|empty|UUID|versions|badly"):
             hello(1, **changes)
-    refusal = frames.read_refuse(b"\x03mdcl" + b"\xff\x1b[31m" * 500)
+    refusal = frames.decode_refuse_frame(b"\x03mdcl" + b"\xff\x1b[31m" * 500)
     assert len(refusal.text) < 600
     assert "\x1b" not in refusal.text
 

@@ -45,7 +45,7 @@ def test_a_refusal_is_shown_only_while_it_recurs(monkeypatch: pytest.MonkeyPatch
     refusal = MeshRefusal(RefusalReason.NAME, "node 'b' is not in clusterips")
     for _ in range(3):
         link.record_refusal(refusal)
-        now_s[0] += roster.REFUSAL_SHOWN_S - 1
+        now_s[0] += roster.REFUSAL_EXPIRY_S - 1
         assert link.status().refusal is refusal
     now_s[0] += 1
     assert link.status().refusal is None

@@ -29,9 +29,9 @@ def test_bits_are_those_of_a_set(
         bitmap.clear_range(bits, first, end)
         model -= set(range(first, end))
     assert {bit for bit in range(256) if bitmap.all_set(bits, bit, bit + 1)} == model
-    assert bitmap.count(bits) == len(model)
+    assert bitmap.count_set_bits(bits) == len(model)
     below = {bit for bit in model if bit < limit}
-    assert bitmap.count(bits, limit) == len(below)
+    assert bitmap.count_set_bits(bits, limit) == len(below)
     runs = list(bitmap.extents(bits, limit))
     assert {bit for first, end in runs for bit in range(first, end)} == below
     assert all(one[1] < two[0] for one, two in pairwise(runs))

@@ -49,7 +49,7 @@ def test_falls_back_where_o_direct_is_refused(path: str, monkeypatch: pytest.Mon
 
     monkeypatch.setattr(os, "open", refusing)
     with DeviceReader(path) as reader:
-        assert not reader.direct
+        assert not reader.uses_direct_io
         assert reader.read(16380, 8) == bytes(range(252, 256)) + b"tail"
     with DeviceWriter(path, open_gate) as writer:
         writer.write(0, b"w" * 4096)

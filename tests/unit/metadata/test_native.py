@@ -37,7 +37,7 @@ def test_a_set_bit_makes_the_bitmap_dirty(tmp_path: Path, bits: bytes) -> None:
     array = plain_images.plain_array(tmp_path)
     one = array.superblocks[0]
     plain_images.write_bitmap(array.paths[0], one, bits)
-    assert read_native_metadata(array.paths[0], one).dirty
+    assert read_native_metadata(array.paths[0], one).bitmap_dirty
 
 
 def test_bits_behind_the_end_do_not_count(tmp_path: Path) -> None:
@@ -45,22 +45,22 @@ def test_bits_behind_the_end_do_not_count(tmp_path: Path) -> None:
     array = plain_images.plain_array(tmp_path, mib=17)
     one = replace(array.superblocks[0], size_sectors=128 * 9)
     plain_images.write_bitmap(array.paths[0], one, b"\x00\xfe")
-    assert not read_native_metadata(array.paths[0], one).dirty
+    assert not read_native_metadata(array.paths[0], one).bitmap_dirty
     plain_images.write_bitmap(array.paths[0], one, b"\x00\x01")
-    assert read_native_metadata(array.paths[0], one).dirty
+    assert read_native_metadata(array.paths[0], one).bitmap_dirty
 
 
 def test_a_bitmap_that_md_would_not_trust_is_dirty(tmp_path: Path) -> None:
     array = plain_images.plain_array(tmp_path)
     path, one = array.paths[0], array.superblocks[0]
     plain_images.write_bitmap(path, one, uuid=UUID(int=1))
-    assert read_native_metadata(path, one).dirty
+    assert read_native_metadata(path, one).bitmap_dirty
     plain_images.write_bitmap(path, one, events=plain_images.EVENTS - 1)
-    assert read_native_metadata(path, one).dirty
+    assert read_native_metadata(path, one).bitmap_dirty
     plain_images.write_bitmap(path, one, state=2)
-    assert read_native_metadata(path, one).dirty
+    assert read_native_metadata(path, one).bitmap_dirty
     plain_images.patch(path, 8192, bytes(512))
-    assert read_native_metadata(path, one).dirty
+    assert read_native_metadata(path, one).bitmap_dirty
 
 
 def test_entries_of_the_bad_block_log_are_counted(tmp_path: Path) -> None:

@@ -389,7 +389,7 @@ def test_replace() -> None:
     here = MemberPaths({disks.device(0): A, disks.device(1): B, disks.device(2): C}, {})
 
     def asked(device: str, by: str | None = None) -> ChangeRequest:
-        return build.replacement(ReplaceArgs("p", "data", device, by), (state,), {}, here)
+        return build.replace_member(ReplaceArgs("p", "data", device, by), (state,), {}, here)
 
     assert asked(A) == ChangeRequest(ReplaceMember(kit.ARRAY, disks.device(0)))
     assert asked(B, C) == ChangeRequest(ReplaceMember(kit.ARRAY, disks.device(1), disks.device(2)))

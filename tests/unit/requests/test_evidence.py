@@ -7,16 +7,16 @@ import pytest
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.io_counters import IoCounters
-from mdcluster.status.health import Assessment
+from mdcluster.status.health import HealthAssessment
 from mdcluster.status.measurements import (
+    FAILURE_EXPIRY_AFTER_SUCCESS_MS,
     FAILURE_EXPIRY_MS,
-    RECOVERED_FAILURE_EXPIRY_MS,
     STALL_MS,
     ArrayMeasurements,
-    HeaderRead,
+    SuperblockProbe,
     merge_measured_waits,
 )
-from mdcluster.status.slow_members import CONFIRM_SAMPLES, MemberLatencies
+from mdcluster.status.slow_members import SAMPLES_TO_CONFIRM_SLOW, MemberLatencies
 from mdcluster.status.wait_ages import with_cures
 from tests.unit.requests import kit
 
@@ -31,7 +31,7 @@ class Node:
     def sample_after(self, ms, *, unread=(), back=(), refuses="", **counts):
         """Take a sample `ms` later, and return the causes of the resulting waits."""
         self.now_ms += ms
-        probes = {device: HeaderRead("gone" * (device in unread)) for device in (A, B)}
+        probes = {device: SuperblockProbe("gone" * (device in unread)) for device in (A, B)}
         activity = ActivitySample(
             RequestCounts(**counts), {A: IoCounters(), B: IoCounters()}, refuses
         )
@@ -43,11 +43,11 @@ class Node:
 def test_a_failure_counts_until_requests_succeed_again():
     node = Node()
     assert node.sample_after(1000, completed=[1, 0], failed=1) == ["requests"]
-    assert node.sample_after(RECOVERED_FAILURE_EXPIRY_MS, completed=[1, 0], failed=1) == [
+    assert node.sample_after(FAILURE_EXPIRY_AFTER_SUCCESS_MS, completed=[1, 0], failed=1) == [
         "requests"
     ]
     assert node.sample_after(1000, completed=[9, 0], failed=2) == ["requests"]
-    assert node.sample_after(RECOVERED_FAILURE_EXPIRY_MS - 1, completed=[10, 0], failed=2) == [
+    assert node.sample_after(FAILURE_EXPIRY_AFTER_SUCCESS_MS - 1, completed=[10, 0], failed=2) == [
         "requests"
     ]
     assert node.sample_after(1, completed=[10, 0], failed=2) == []
@@ -104,13 +104,13 @@ def test_a_member_is_slow_relative_to_its_history_and_its_mirror(usual, now, slo
     latencies = MemberLatencies()
     for figures, samples, found in (
         (usual, 20, []),
-        (now, CONFIRM_SAMPLES - 1, []),
+        (now, SAMPLES_TO_CONFIRM_SLOW - 1, []),
         (now, 1000, slow),
-        (usual, CONFIRM_SAMPLES, []),
+        (usual, SAMPLES_TO_CONFIRM_SLOW, []),
     ):
         for _ in range(samples):
             latencies.sample(dict(zip((A, B), figures, strict=True)), ())
-        assert list(latencies.slow()) == found
+        assert list(latencies.slow_members()) == found
 
 
 def at_sites(*sites):
@@ -131,7 +131,7 @@ def at_sites(*sites):
     ],
 )
 def test_an_array_with_all_its_members_can_lack_redundancy(state, words):
-    found = Assessment(kit.view(state), (), {}).of_array(state)
+    found = HealthAssessment(kit.view(state), (), {}).rate_array(state)
     assert found.health is (Health.DEGRADED if words else Health.HEALTHY)
     assert all(words in problem.reason and problem.cures for problem in found.problems)
 
@@ -139,9 +139,9 @@ def test_an_array_with_all_its_members_can_lack_redundancy(state, words):
 def test_failing_requests_block_their_node_and_come_after_their_cause():
     requests = WaitInfo(STATE.name, "fail", 0, "requests", ("a",))
     path = WaitInfo(STATE.name, "gone", 0, "path", (A,))
-    here = Assessment(kit.view(STATE), (requests, path), {}).of_array(STATE)
+    here = HealthAssessment(kit.view(STATE), (requests, path), {}).rate_array(STATE)
     assert (here.health, here.problems) == (Health.BLOCKED, (path, requests))
-    elsewhere = Assessment(kit.view(STATE), (), {"b": (requests,)}).of_array(STATE)
+    elsewhere = HealthAssessment(kit.view(STATE), (), {"b": (requests,)}).rate_array(STATE)
     assert elsewhere.health is Health.DEGRADED
 
 

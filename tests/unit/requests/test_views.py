@@ -143,7 +143,7 @@ def test_arrays_and_their_members() -> None:
     assert seen.events == 3 << 32 | 4 and seen.state is ArrayStateName.CLEAN
     late = WaitInfo("data", "n2 has not applied the change", 0, "apply", ("n2",), "it has")
     assert seen.waiting == (late,)
-    assert views.start_reply(view, state) == ("data", ("n0", "n1", "n2"), 1, 2, 0, 0, "", ())
+    assert views.assemble_reply(view, state) == ("data", ("n0", "n1", "n2"), 1, 2, 0, 0, "", ())
 
 
 def test_an_array_has_the_kernels_local_device_name() -> None:
@@ -178,9 +178,9 @@ def test_a_sync_that_is_due_running_or_paused() -> None:
     paused = replace(state, sync=None, paused_since_s=1)
     due = views.sync_info(view, paused, speeds)
     assert due is not None and due.state is SyncState.PENDING
-    (told,) = views.waiting(kit.view(paused))
+    (told,) = views.named_waits(kit.view(paused))
     assert "paused since 1970" in told.reason and "--resume data" in told.ends
-    (told,) = views.waiting(kit.view(replace(state, sync=None, readonly=True)))
+    (told,) = views.named_waits(kit.view(replace(state, sync=None, readonly=True)))
     assert "read-only on every node" in told.reason and "--readwrite data" in told.ends
     seen = views.detail(view, LOCAL_STATE, state, speeds)
     assert seen.state is ArrayStateName.ACTIVE and seen.sync == going

@@ -12,7 +12,7 @@ from mdcluster.handlers.dispatcher import Dispatcher
 from mdcluster.handlers.health_monitor import HealthMonitor
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import Proposals
-from mdcluster.handlers.queries import MeshInfo, Queries
+from mdcluster.handlers.queries import PeerInfoSources, Queries
 from mdcluster.requests.requests import RequestBuilder
 
 
@@ -24,7 +24,9 @@ def dispatcher_of(runtime: Any, view: Callable[[], NodeView], devices: Any = Non
     driver = SimpleNamespace(arrays=tuple, strangers=())
     node = NodeAccess(runtime, view, view, driver, registry, Scope.CLUSTER)
     monitor = HealthMonitor(node, list, lambda _name: (), None, None)
-    queries = Queries(node, monitor, MeshInfo(list, frozenset, lambda status: status), None, None)
+    queries = Queries(
+        node, monitor, PeerInfoSources(list, frozenset, lambda status: status), None, None
+    )
     builder = RequestBuilder(devices, view)
     proposals = Proposals(node, builder, partial(asyncio.sleep, 0), None, None)
     return Dispatcher(node, queries, monitor, proposals, SimpleNamespace(answer=None), *[None] * 3)

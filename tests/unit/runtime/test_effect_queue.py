@@ -197,7 +197,7 @@ async def test_a_full_queue_drops_messages_to_peers_first() -> None:
     rig = Rig(queued_max=4)
     rig.queue.start()
     rig.queue.submit([persist(1), send(1), send(2), send(1, ME), send(3)])
-    assert (rig.queue.depth, rig.queue.dropped) == (2, 3)
+    assert (rig.queue.depth, rig.queue.dropped_messages) == (2, 3)
     rig.journal.permits.release()
     assert await rig.owner.until(2) == ["durable", send(1, ME)]
     await rig.queue.close()

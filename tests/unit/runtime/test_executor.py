@@ -64,8 +64,8 @@ from mdcluster.md.driver import (
     MemberStatus,
     SyncStep,
 )
-from mdcluster.md.plan import BeforeRun
-from mdcluster.members.members import VerifyResult
+from mdcluster.md.plan import BeforeRunHook
+from mdcluster.members.members import FoundDevices
 from mdcluster.runtime.effects.array_records import UNCLEAN_STOP_MESSAGE
 from mdcluster.runtime.effects.executor import Executor
 from mdcluster.workers import IoTimeoutError
@@ -153,10 +153,10 @@ class FakeMembers:
     def __init__(self) -> None:
         self.error: Exception | None = None
 
-    async def prepare(self, claims: Sequence[DeviceClaim], *, named: bool) -> VerifyResult:
+    async def prepare(self, claims: Sequence[DeviceClaim], *, named: bool) -> FoundDevices:
         if self.error is not None:
             raise self.error
-        return VerifyResult("")
+        return FoundDevices("")
 
     def state(self, array: ArrayId) -> ArrayState:
         return STATE
@@ -176,7 +176,7 @@ class FakeArrays:
     def wants(self, state):
         return bool(state.running)
 
-    async def apply(self, state: ArrayState, before_run: BeforeRun) -> None:
+    async def apply(self, state: ArrayState, before_run: BeforeRunHook) -> None:
         await self._driver._call("apply")
         wanted = bool(state.running)
         if wanted and not self._driver.running:

@@ -94,7 +94,7 @@ def handler_of(
 
 
 def test_every_verb_has_a_row_and_exactly_the_changes_have_a_dry_run() -> None:
-    rows = handler_of(FakeRuntime()).rows
+    rows = handler_of(FakeRuntime()).handlers_by_verb
     assert rows.keys() == set(Verb)
     changes = {verb for verb in Verb if issubclass(ARGS[verb], ChangeArgs)}
     assert {verb for verb, row in rows.items() if row.dry_run} == changes

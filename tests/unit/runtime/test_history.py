@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.control.history import PAGE_MAX, TEXT_MAX, HistoryData, HistoryEntry
+from mdcluster.control.history import EVENTS_PER_PAGE_MAX, TEXT_MAX, HistoryData, HistoryEntry
 from mdcluster.control.protocol import LINE_MAX_BYTES, Reply, ReplyState, encode
 from mdcluster.runtime import history
 from mdcluster.runtime.history import History
@@ -114,13 +114,13 @@ def test_repeated_events_are_stored_once(tmp_path: Path) -> None:
 
 def test_an_answer_is_never_too_long(tmp_path: Path) -> None:
     one = opened(tmp_path)
-    for _ in range(2 * PAGE_MAX):
+    for _ in range(2 * EVENTS_PER_PAGE_MAX):
         one.publish("apply_failed", on="a", array="r" * 32, why="\x1b" * 4 * TEXT_MAX, term=1)
         one.publish("node_up", on="a", name="x", why="\x1b" * 4 * TEXT_MAX)
     page = one.entries_after(0)
-    assert len(page.entries) == PAGE_MAX
+    assert len(page.entries) == EVENTS_PER_PAGE_MAX
     assert len(encode(Reply(1, ReplyState.DONE, "", page))) < LINE_MAX_BYTES
-    assert len(everything(one)) > 2 * PAGE_MAX
+    assert len(everything(one)) > 2 * EVENTS_PER_PAGE_MAX
 
 
 def test_no_link_is_followed(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.md.driver import DriverError
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Direction, FaultInjector, Purpose
+from mdcluster.md.faults import Direction, FaultInjector, IoPurpose
 from mdcluster.md.nbd.protocol import NbdError
 from mdcluster.md.open import OpenedDriver, kernel_boot_id, open_driver
 from mdcluster.runtime.effects.local_arrays import LocalArrays
@@ -122,14 +122,14 @@ async def test_writes_go_on_while_the_daemon_is_away_and_after_it_is_back(boot: 
     await asyncio.wait_for(held, TIMEOUT_S)
     await daemon.wait_unblocked()
     assert daemon.on_disk(0, 2) == daemon.on_disk(1, 2) == b"h" * BLOCK
-    assert daemon.node.replica.catching_up == []
+    assert daemon.node.replica.arrays_catching_up == []
 
 
 async def test_a_failure_while_the_daemon_is_away_is_committed_by_the_next(boot: Boot) -> None:
     daemon = boot.daemon
     assert daemon is not None and boot.client is not None
     await boot.kill_daemon()
-    boot.faults.fail(daemon.images[1], Direction.WRITE, purpose=Purpose.DATA)
+    boot.faults.fail(daemon.images[1], Direction.WRITE, purpose=IoPurpose.DATA)
     held = asyncio.create_task(write(boot.client, 3, b"x"))
     await wait_until(lambda: any(m.blocked for m in boot.md.status(ARRAY).members))
     daemon = await boot.start()
@@ -143,7 +143,7 @@ async def test_a_restarted_daemon_uses_new_proposal_ids(boot: Boot) -> None:
     for number in range(2):
         await boot.kill_daemon()
         daemon = await boot.start()
-        await wait_until(lambda d=daemon: not d.node.replica.catching_up)  # type: ignore[misc]
+        await wait_until(lambda d=daemon: not d.node.replica.arrays_catching_up)  # type: ignore[misc]
         change = FailMember(ARRAY, device(1), f"try {number}")
         daemon.node.departures.propose_failure(ARRAY, device(1), change.why)
         await wait_until(lambda d=daemon: not d.node.proposer.pending)  # type: ignore[misc]
@@ -155,7 +155,7 @@ async def test_a_clean_shutdown_leaves_busy_arrays_running(boot: Boot) -> None:
     assert daemon is not None and boot.client is not None
     daemon.runtime.feed(ShutdownRequested())
     await asyncio.wait_for(daemon.runtime.ended.wait(), TIMEOUT_S)
-    assert daemon.runtime.stopped_cleanly and daemon.runtime.left_running == (ARRAY,)
+    assert daemon.runtime.stopped_cleanly and daemon.runtime.arrays_left_running == (ARRAY,)
     assert not daemon.gate.is_open
     await boot.kill_daemon()
     await write(boot.client, 4, b"d")
@@ -169,7 +169,7 @@ async def test_a_clean_shutdown_stops_unused_arrays(boot: Boot) -> None:
     await wait_until(lambda: boot.md.status(ARRAY).openers == 0)
     daemon.runtime.feed(ShutdownRequested())
     await asyncio.wait_for(daemon.runtime.ended.wait(), TIMEOUT_S)
-    assert daemon.runtime.stopped_cleanly and daemon.runtime.left_running == ()
+    assert daemon.runtime.stopped_cleanly and daemon.runtime.arrays_left_running == ()
     assert boot.md.arrays() == ()
 
 

@@ -7,7 +7,7 @@ from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.status import WhyData
 from mdcluster.runtime import wait_exchange
 from mdcluster.runtime.loop import CODEC
-from mdcluster.runtime.timed_journal import REPORT_EXPIRY_S, TimedJournal
+from mdcluster.runtime.timed_journal import SLOW_DISK_SHOWN_FOR_S, TimedJournal
 
 
 async def test_silent_and_old_nodes_are_left_out_and_long_answers_cut(monkeypatch):
@@ -50,5 +50,5 @@ def test_a_slow_disk_is_named_while_it_is_slow():
     assert not journal.waiting("a")
     journal.append(0.4)
     assert "took 0.4 s" in journal.waiting("a")[0].reason
-    clock.s += REPORT_EXPIRY_S
+    clock.s += SLOW_DISK_SHOWN_FOR_S
     assert not journal.waiting("a")

@@ -38,7 +38,7 @@ def test_why_fits_in_a_reply_and_keeps_the_rare_cause():
 
 def test_cached_rows_follow_states_and_paths():
     view, rows = World().node.view(), MdstatRows(SyncSpeeds())
-    state = views.states_of(view)[0]
+    state = views.array_states(view)[0]
     changed = replace(view, states=(replace(state, readonly=True),))
     disk, untouched = state.members[0].device, []
     for now, paths in ((view, {}), (view, {disk: "/a"}), (changed, {disk: "/a"}), (changed, {})):

@@ -52,14 +52,14 @@ async def test_a_write_in_progress_at_close_leaves_no_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(publisher, "REFRESH_S", LIMIT_S)
-    begun, go_on, replace = threading.Event(), threading.Event(), publisher._replace
+    begun, go_on, replace = threading.Event(), threading.Event(), publisher._replace_atomically
 
     def slowly(path: Path, content: bytes) -> None:
         begun.set()
         assert go_on.wait(LIMIT_S)
         replace(path, content)
 
-    monkeypatch.setattr(publisher, "_replace", slowly)
+    monkeypatch.setattr(publisher, "_replace_atomically", slowly)
     copy = publisher.MdstatCopy(tmp_path, lambda: MdstatData(()))
     running = asyncio.create_task(copy.run())
     assert await asyncio.to_thread(begun.wait, LIMIT_S)

@@ -81,7 +81,7 @@ def test_systemd_is_notified(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         notifier = SystemdNotifier()
         notifier.notify("READY=1", "STATUS=up")
         assert sock.recv(100) == b"READY=1\nSTATUS=up"
-        assert notifier.watchdog_s == 10.0
+        assert notifier.watchdog_timeout_s == 10.0
 
 
 def test_without_systemd_no_notification_is_sent(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -90,4 +90,4 @@ def test_without_systemd_no_notification_is_sent(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setenv("WATCHDOG_PID", "1")
     notifier = SystemdNotifier()
     notifier.notify("READY=1")
-    assert notifier.watchdog_s == 0.0
+    assert notifier.watchdog_timeout_s == 0.0

@@ -72,7 +72,7 @@ async def test_a_member_that_hangs_hides_no_other(adopted):
 
 async def test_a_check_reports_before_it_returns():
     watch, reports = watch_of(Disks(adopted="r3b"))
-    await watch.check("r3")
+    await watch.check_for_adoption("r3")
     assert reports.get_nowait() == ("r3", "r3b is adopted")
 
 

@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter
 from functools import partial
 
-from mdcluster.runtime.effects.work_queues import STARTS_AT_ONCE_MAX, WorkQueues
+from mdcluster.runtime.effects.work_queues import UNTHROTTLED_QUEUES_MAX, WorkQueues
 
 
 class Burst:
@@ -43,9 +43,9 @@ async def test_many_start_in_order_one_per_turn_although_none_ends():
 
 async def test_a_few_start_at_once():
     burst = Burst()
-    burst.put(range(STARTS_AT_ONCE_MAX))
+    burst.put(range(UNTHROTTLED_QUEUES_MAX))
     await burst.spin(1)
-    assert len(burst.started) == STARTS_AT_ONCE_MAX
+    assert len(burst.started) == UNTHROTTLED_QUEUES_MAX
     await burst.queues.close()
 
 

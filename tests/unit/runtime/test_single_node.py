@@ -11,7 +11,7 @@ from mdcluster.core.events import ShutdownRequested
 from mdcluster.core.model.array import MemberState, SyncKind
 from mdcluster.core.model.changes import BeginSync, FailMember, StartArray, StopArray
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
-from mdcluster.md.faults import Direction, Purpose
+from mdcluster.md.faults import Direction, IoPurpose
 from mdcluster.md.nbd.protocol import NbdError
 from tests.support.single_node import (
     BLOCK,
@@ -80,7 +80,7 @@ async def test_a_write_to_a_failing_member_blocks_until_the_failure_is_committed
     client = await single_node.client()
     await write(client, 0, b"a")
     states: list[MemberState] = []
-    single_node.faults.fail(single_node.images[1], Direction.WRITE, purpose=Purpose.DATA)
+    single_node.faults.fail(single_node.images[1], Direction.WRITE, purpose=IoPurpose.DATA)
     held = asyncio.create_task(write(client, 0, b"b"))
     held.add_done_callback(lambda _: states.append(single_node.state_of(1)))
     await held

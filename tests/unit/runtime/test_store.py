@@ -15,7 +15,7 @@ from mdcluster.core.model.cluster import ClusterState, Entry, HardState, Voter
 from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, NodeId
 from mdcluster.runtime import store as store_module
 from mdcluster.runtime.store import (
-    HEAD,
+    FIRST_FORMAT_HEADER,
     MAGIC,
     EntryRecord,
     HardStateRecord,
@@ -62,16 +62,16 @@ def test_all_records_come_back(tmp_path: Path) -> None:
         [entry(3, 4, CommitVersion(3, 2)), hard_state_record(4)],
     )
     store = reopened(tmp_path)
-    assert store.torn_warning == ""
+    assert store.torn_write_warning == ""
     assert store.contents.hard_state == HardState(4, None)
     assert store.contents.entries[CLUSTER_KEY] == entry(3, 4, CommitVersion(3, 2))
-    assert store.contents.on_members == {CLUSTER_KEY: CommitVersion(3, 2)}
-    assert (store.contents.start.start_count, store.previous_lease_ms) == (1, 500)
+    assert store.contents.versions_on_members == {CLUSTER_KEY: CommitVersion(3, 2)}
+    assert (store.contents.start_record.start_count, store.previous_lease_ms) == (1, 500)
 
 
 def test_the_version_on_members_never_decreases(tmp_path: Path) -> None:
     write_journal(tmp_path, [entry(1, 2, CommitVersion(1, 2))], [entry(1, 4, ZERO_VERSION)])
-    assert reopened(tmp_path).contents.on_members == {CLUSTER_KEY: CommitVersion(1, 2)}
+    assert reopened(tmp_path).contents.versions_on_members == {CLUSTER_KEY: CommitVersion(1, 2)}
 
 
 def test_a_batch_is_one_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -101,8 +101,8 @@ def test_any_torn_end_is_truncated_and_reported(
     store.path.write_bytes(bytes(garbled))
     again = Store.open(path, fresh=False)
     assert again.contents.hard_state == HardState(2, None)
-    assert str(len(whole)) in again.torn_warning
-    assert "discarding" in again.torn_warning
+    assert str(len(whole)) in again.torn_write_warning
+    assert "discarding" in again.torn_write_warning
     again.append([hard_state_record(5)])
     again.close()
     assert reopened(path).contents.hard_state == HardState(5, None)
@@ -137,7 +137,7 @@ def test_a_last_record_that_has_rotted_is_refused(tmp_path: Path) -> None:
             Store.open(tmp_path, fresh=False)
         assert store.path.read_bytes() == bytes(data)
     store.path.write_bytes(before + bytes(len(whole) - len(before)))
-    assert "discarding" in reopened(tmp_path).torn_warning
+    assert "discarding" in reopened(tmp_path).torn_write_warning
 
 
 @pytest.mark.parametrize("content", [b"", b"mdcj", b"something else entirely"])
@@ -153,7 +153,7 @@ def test_a_file_that_is_no_journal_is_refused(tmp_path: Path, content: bytes) ->
 def test_a_journal_of_another_format_is_left_alone_and_both_versions_named(
     tmp_path: Path, head: bytes, maker: str
 ) -> None:
-    other = write_journal(tmp_path, [hard_state_record(7)]).replace(HEAD, head, 1)
+    other = write_journal(tmp_path, [hard_state_record(7)]).replace(FIRST_FORMAT_HEADER, head, 1)
     (tmp_path / "journal").write_bytes(other)
     text = rf"\(mdcluster {maker}\); this is mdcluster {VERSION}, .*Nothing was changed"
     with pytest.raises(StoreError, match=text):
@@ -175,8 +175,14 @@ def test_a_journal_of_the_same_format_is_read_whichever_version_made_it(tmp_path
 def test_a_journal_truncated_before_its_hard_state_is_refused(tmp_path: Path) -> None:
     """A new journal appears by rename, so no crash explains this. The node could vote twice."""
     whole = write_journal(tmp_path, [StartRecord(1, 500), hard_state_record(3, NODE)])
-    second = whole.index(MAGIC, len(HEAD) + 1)
-    for end in (len(HEAD) - 1, len(HEAD), len(HEAD) + 7, second, len(whole) - 1):
+    second = whole.index(MAGIC, len(FIRST_FORMAT_HEADER) + 1)
+    for end in (
+        len(FIRST_FORMAT_HEADER) - 1,
+        len(FIRST_FORMAT_HEADER),
+        len(FIRST_FORMAT_HEADER) + 7,
+        second,
+        len(whole) - 1,
+    ):
         (tmp_path / "journal").write_bytes(whole[:end])
         with pytest.raises(StoreError, match=r"damaged: it is truncated.*backup"):
             Store.open(tmp_path, fresh=False)
@@ -224,7 +230,7 @@ def test_a_rollback_is_refused_at_append_and_at_load(
     with pytest.raises(AssertionError, match="refusing to roll back stored state"):
         store.append([after])
     assert store.path.read_bytes() == data
-    forged = store._frame([after])
+    forged = store._encode_frame([after])
     store.close()
     store.path.write_bytes(data + forged)
     with pytest.raises(StoreError, match="cannot be used"):
@@ -277,7 +283,7 @@ def test_after_a_failed_sync_all_is_written_again(
 def test_outdated_records_are_compacted_away(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(store_module, "COMPACT_RECORDS", 50)
+    monkeypatch.setattr(store_module, "COMPACT_AFTER_RECORDS", 50)
     store = Store.open(tmp_path, fresh=True)
     for term in range(1, 200):
         store.append([hard_state_record(term), entry(term, 2)])
@@ -291,7 +297,7 @@ def test_outdated_records_are_compacted_away(
 
 def test_a_crash_during_compaction_leaves_the_old_journal(tmp_path: Path) -> None:
     write_journal(tmp_path, [hard_state_record(7)])
-    (tmp_path / ".journal.new").write_bytes(HEAD + b"half")
+    (tmp_path / ".journal.new").write_bytes(FIRST_FORMAT_HEADER + b"half")
     assert reopened(tmp_path).contents.hard_state == HardState(7, None)
     assert not (tmp_path / ".journal.new").exists()
 
@@ -300,7 +306,7 @@ def test_a_failed_compaction_does_not_fail_the_append(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
-    monkeypatch.setattr(store_module, "COMPACT_RECORDS", 3)
+    monkeypatch.setattr(store_module, "COMPACT_AFTER_RECORDS", 3)
     store = Store.open(tmp_path, fresh=True)
     store.append([hard_state_record(1)])
 
@@ -332,7 +338,7 @@ def test_a_journal_that_cannot_be_compacted_stays_readable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without a free inode, appends to the old file succeed but no new file can be created."""
-    monkeypatch.setattr(store_module, "COMPACT_BYTES", 500)
+    monkeypatch.setattr(store_module, "COMPACT_AFTER_BYTES", 500)
     monkeypatch.setattr(store_module, "FILE_MAX_BYTES", 8000)
     store = Store.open(tmp_path, fresh=True)
     store.append([hard_state_record(1)])

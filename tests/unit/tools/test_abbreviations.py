@@ -18,7 +18,7 @@ def test_an_abbreviation_that_was_unique_keeps_its_meaning(releases):
     for name in ours:
         for short in (name[:length] for length in range(1, len(name) + 1)):
             if [other for other in known if other.startswith(short)] == [name]:
-                assert grammar._find_long(short).name == name, short
+                assert grammar._find_long_option(short).name == name, short
 
 
 def test_fence_is_still_short_for_fence_ack():

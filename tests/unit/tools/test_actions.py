@@ -23,7 +23,7 @@ def test_every_supported_action_has_a_row():
 @pytest.mark.parametrize("name", [*ACTIONS, "activate --timeout"])
 def test_a_row_fits_its_function_and_its_verb(name):
     action = ACTIONS.get(name, ACTIVATE_WITH_TIMEOUT)
-    parameters = inspect.signature(action.load()).parameters.values()
+    parameters = inspect.signature(action.load_function()).parameters.values()
     assert (
         ", ".join(p.name for p in parameters if p.kind != p.VAR_KEYWORD) == action.call_style.value
     )

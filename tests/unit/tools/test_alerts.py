@@ -224,21 +224,21 @@ FAIL = Alert("Fail", DEVICE, "/dev/sdb")
 
 def test_the_monitor_on_the_writer_sends() -> None:
     here, there = (Outbox(60_000, every_node_sends=False) for _ in range(2))
-    assert here.take_due([FAIL], cluster("a", "a"), 0) == [FAIL]
-    assert there.take_due([FAIL], cluster("a", "b"), 0) == []
-    assert there.take_due([], cluster("a", "b"), 60_000) == [] and not len(there)
-    assert there.take_due([], cluster("b", "b"), 60_001) == []
+    assert here.take_alerts_to_send([FAIL], cluster("a", "a"), 0) == [FAIL]
+    assert there.take_alerts_to_send([FAIL], cluster("a", "b"), 0) == []
+    assert there.take_alerts_to_send([], cluster("a", "b"), 60_000) == [] and not len(there)
+    assert there.take_alerts_to_send([], cluster("b", "b"), 60_001) == []
 
 
 def test_no_alert_is_lost_when_the_writer_dies() -> None:
     next_, third = (Outbox(60_000, every_node_sends=False) for _ in range(2))
     for box, node in ((next_, "b"), (third, "c")):
-        assert box.take_due([FAIL], cluster("a", node), 0) == []
-        assert box.take_due([], cluster("", node), 59_000) == []
-        assert box.take_due([], cluster("", node), 61_000) == []
-    assert next_.take_due([], cluster("b", "b"), 62_000) == [FAIL]
-    assert third.take_due([], cluster("b", "c"), 62_000) == []
-    assert third.take_due([], cluster("c", "c"), 121_999) == [
+        assert box.take_alerts_to_send([FAIL], cluster("a", node), 0) == []
+        assert box.take_alerts_to_send([], cluster("", node), 59_000) == []
+        assert box.take_alerts_to_send([], cluster("", node), 61_000) == []
+    assert next_.take_alerts_to_send([], cluster("b", "b"), 62_000) == [FAIL]
+    assert third.take_alerts_to_send([], cluster("b", "c"), 62_000) == []
+    assert third.take_alerts_to_send([], cluster("c", "c"), 121_999) == [
         FAIL
     ]  # b died before the alert expired.
 
@@ -246,16 +246,18 @@ def test_no_alert_is_lost_when_the_writer_dies() -> None:
 def test_without_a_writer_the_first_live_node_sends() -> None:
     first, second = (Outbox(60_000, every_node_sends=False) for _ in range(2))
     for box, node in ((first, "b"), (second, "c")):
-        assert box.take_due([FAIL], cluster("", node, "bc"), 0) == []
-        now = box.take_due([], cluster("", node, "bc"), NO_WRITER_ALERT_MS)
+        assert box.take_alerts_to_send([FAIL], cluster("", node, "bc"), 0) == []
+        now = box.take_alerts_to_send([], cluster("", node, "bc"), NO_WRITER_ALERT_MS)
         assert now == ([FAIL] if box is first else [])
 
 
 def test_everywhere_and_local_alerts_are_sent_and_the_queue_is_bounded() -> None:
-    assert Outbox(1, every_node_sends=True).take_due([FAIL], None, 0) == [FAIL]
+    assert Outbox(1, every_node_sends=True).take_alerts_to_send([FAIL], None, 0) == [FAIL]
     box = Outbox(60_000, every_node_sends=False)
     test = Alert("TestMessage", DEVICE, local=True)
-    assert box.take_due([test, *[FAIL] * 2 * KEPT_ALERTS_MAX], cluster("a", "b"), 0) == [test]
+    assert box.take_alerts_to_send([test, *[FAIL] * 2 * KEPT_ALERTS_MAX], cluster("a", "b"), 0) == [
+        test
+    ]
     assert len(box) == KEPT_ALERTS_MAX
 
 
@@ -277,13 +279,13 @@ def test_mdadm_conf() -> None:
         "MONITORDELAY 30\nDEVICE partitions\nARRAY /dev/md/data spares=2\n"
         "  UUID=8a2d4b1c:0f3e4a5b:9c6d7e8f:90a1b2c3\nARRAY <ignore> UUID=1\nbroken '\n\n"
     )
-    conf = mdadmconf.parse(text)
+    conf = mdadmconf.parse_monitor_conf(text)
     assert conf[:4] == ("root", "mdadm <x@y>", "/bin/true", 30)
     assert conf.spares == {"data": 2, "8a2d4b1c-0f3e-4a5b-9c6d-7e8f90a1b2c3": 2}
-    assert mdadmconf.parse("ARRAY /dev/md0 spares=1").spares == {"0": 1}
-    assert mdadmconf.load("none") == mdadmconf.MonitorConf()
+    assert mdadmconf.parse_monitor_conf("ARRAY /dev/md0 spares=1").spares == {"0": 1}
+    assert mdadmconf.load_monitor_conf("none") == mdadmconf.MonitorConf()
     with pytest.raises(mdadmconf.ConfError, match="cannot be read: No such file"):
-        mdadmconf.load("/nonexistent/mdadm.conf")
+        mdadmconf.load_monitor_conf("/nonexistent/mdadm.conf")
 
 
 def test_every_lasting_problem_raises_one_alert_and_so_does_its_end():

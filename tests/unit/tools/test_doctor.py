@@ -16,12 +16,12 @@ from mdcluster.control.verbs import Verb
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.daemon.checks import host
 from mdcluster.daemon.checks.config import configuration_findings
-from mdcluster.daemon.reloading import reloadable_part
+from mdcluster.daemon.reloading import settings_after_reload
 from mdcluster.fence import checks
 from mdcluster.tools import mdcadm
 from mdcluster.tools.commands import doctor, fence_test
 from mdcluster.tools.commands.doctor import NodeCheckup
-from mdcluster.tools.commands.fence_test import daemon_problems
+from mdcluster.tools.commands.fence_test import why_peers_cannot_fence
 from mdcluster.tools.live.latency import latencies
 from tests.unit.control.fake import FakeDaemon, canned_handler
 
@@ -53,7 +53,7 @@ def test_nodes_are_compared(b, result, code, line):
     status = ClusterStatus(
         "c", "u", "a", "a", NodeRole.WRITER, "a", 1, 1, QuorumInfo(2, 2, 2), nodes
     )
-    found = doctor.compare(status, {"a": examined("a"), "b": result})
+    found = doctor.diagnose_checkups(status, {"a": examined("a"), "b": result})
     assert found.exit_code == code and doctor.diagnosis_text(found).startswith(line)
 
 
@@ -99,8 +99,8 @@ def test_the_fencing_test_believes_the_daemons_over_the_file():
         ),
         "b": NodeCheckup(Checkup("b", 0, "", power=(PowerStatus("a", "on"),))),
     }
-    assert [*daemon_problems("a", daemons)] == []
-    assert next(daemon_problems("c", daemons)).startswith("b cannot fence it")
+    assert [*why_peers_cannot_fence("a", daemons)] == []
+    assert next(why_peers_cannot_fence("c", daemons)).startswith("b cannot fence it")
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,7 @@ def test_the_fencing_test_believes_the_daemons_over_the_file():
 )
 def test_which_setting_changes_need_a_restart(old, new, needs_restart):
     running, file = parse_settings(KERNEL + old), parse_settings(KERNEL + new)
-    assert bool(changed_keys(reloadable_part(running, file), file)) == needs_restart
+    assert bool(changed_keys(settings_after_reload(running, file), file)) == needs_restart
 
 
 def test_latency_is_the_mean_between_two_readings():

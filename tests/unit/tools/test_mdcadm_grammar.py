@@ -12,7 +12,7 @@ from mdcluster.tools.cli import grammar, values
 from mdcluster.tools.cli.checks import check
 from mdcluster.tools.cli.command import Command, HelpRequest, Step
 from mdcluster.tools.cli.options import Mode, OptionKind, OptionSupport
-from mdcluster.tools.cli.table import OPTIONS, SYNONYMS, by_letter
+from mdcluster.tools.cli.table import OPTIONS, SYNONYMS, option_by_letter
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.commands.create import create_args
 from mdcluster.tools.commands.grow import grow_args
@@ -161,10 +161,10 @@ def test_grow_mode(line: str, asked: tuple[object, ...]) -> None:
 
 def test_assemble_mode() -> None:
     command = parse("-AR /dev/md/x a b -u " + UUID)
-    assert (command.array, command.devices, command.has("run")) == ("x", ("a", "b"), True)
+    assert (command.array, command.devices, command.has_option("run")) == ("x", ("a", "b"), True)
     assert parse("--assemble --scan").steps == ()
     assert parse("-As x y").devices == ("x", "y")
-    assert parse("-A x -f").has("force")
+    assert parse("-A x -f").has_option("force")
     assert parse(f"-As --uuid={UUID}").options["uuid"] == UUID
 
 
@@ -232,9 +232,11 @@ def test_help_and_version_need_no_mode_and_end_the_line() -> None:
 
 
 def test_an_abbreviation_prefers_mdadms_option() -> None:
-    assert grammar._find_long("ch").name == "chunk"  # mdadm's option wins over `--check-timing`.
-    assert grammar._find_long("daemon").name == "daemonise"
-    assert grammar._find_long("relo").name == "reload"
+    assert (
+        grammar._find_long_option("ch").name == "chunk"
+    )  # mdadm's option wins over `--check-timing`.
+    assert grammar._find_long_option("daemon").name == "daemonise"
+    assert grammar._find_long_option("relo").name == "reload"
 
 
 FORBIDDEN = [
@@ -438,7 +440,9 @@ def test_the_option_table_is_consistent() -> None:
     for option in OPTIONS.values():
         assert set(option.refused_in) <= set(option.modes), option
         assert option.note or option.support is not OptionSupport.REFUSED, option
-        assert not option.letter or any(by_letter(option.letter, m) is option for m in Mode), option
+        assert not option.letter or any(
+            option_by_letter(option.letter, m) is option for m in Mode
+        ), option
         if option.kind is OptionKind.ANY:
             assert option.modes == tuple(Mode), option
 

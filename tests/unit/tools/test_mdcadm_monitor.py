@@ -151,7 +151,7 @@ def test_daemonise_runs_until_sigterm(daemon: FakeDaemon, path: Path) -> None:
 
 def test_messages() -> None:
     def text(*parts: Any) -> str:
-        line: str = delivery.message(Alert(*parts))
+        line: str = delivery.alert_text(Alert(*parts))
         return line
 
     assert text("Fail", "/dev/md/d", "/dev/sdb") == (

@@ -34,8 +34,8 @@ from mdcluster.tools.live.watch_view import (
     event_text,
     fit_blocks,
     layout_screen,
-    progress,
-    snapshot,
+    progress_text,
+    snapshot_text,
 )
 from tests.terminal import Terminal
 from tests.unit.control.fake import FakeDaemon, canned_handler
@@ -121,7 +121,7 @@ def test_members_with_errors_come_first_then_the_slowest():
 def test_a_wide_window_has_room_for_all() -> None:
     assert render_window(SCENE, 100, 40) == WIDE
     lines = WIDE.replace("                    q:quit", "").splitlines()
-    assert snapshot(SCENE).splitlines() == [line.rstrip() for line in lines]
+    assert snapshot_text(SCENE).splitlines() == [line.rstrip() for line in lines]
 
 
 def test_a_small_window_counts_what_it_has_no_room_for() -> None:
@@ -169,7 +169,7 @@ def test_an_empty_cluster_and_a_daemon_not_heard_yet() -> None:
 def test_names_from_disks_do_not_reach_the_terminal() -> None:
     evil = NAMED_ARRAYS[0]._replace(name="x\x1b[2J\n", members=())
     event = EventLine("committed", {"time": "?", "array": "\x1b]0;x\x07"})
-    text = snapshot(SCENE._replace(arrays=(evil,), events=(event,)))
+    text = snapshot_text(SCENE._replace(arrays=(evil,), events=(event,)))
     assert "\x1b" not in text and "\x07" not in text
     assert event_text(EventLine("x", {"time": 10**400})) == "? - x"
 
@@ -187,9 +187,9 @@ def test_allot_and_cut() -> None:
 
 def test_progress() -> None:
     pending = SYNC._replace(state=SyncState.PENDING)
-    assert progress(pending) == "recover: pending"
+    assert progress_text(pending) == "recover: pending"
     whole = SyncInfo(SYNC.kind, SYNC.state, 9, 9, 5, 12_000)
-    assert progress(whole) == f"recover [{'=' * 20}] 100.0%  5 KiB/s  3:20:00 left"
+    assert progress_text(whole) == f"recover [{'=' * 20}] 100.0%  5 KiB/s  3:20:00 left"
 
 
 # --- output to a terminal ------------------------------------------------------------------------
@@ -356,7 +356,7 @@ def test_the_last_column_is_not_wiped(tmp_path: Path) -> None:
     with (tmp_path / "out").open("w+") as out, (tmp_path / "in").open("w+") as keys:
         screen = Screen(out, keys)
         screen.draw([Text("abcd"), Text("abc")], (4, 2))
-        assert screen.inputs == []
+        assert screen.input_streams == []
         out.seek(0)
         assert out.read() == "\x1b[2J\x1b[1;1Habcd\x1b[2;1Habc\x1b[K"
 
@@ -445,21 +445,25 @@ def test_a_closed_pipe_ends_the_watch(path: Path) -> None:
 def test_progress_counts_as_a_change_but_elapsed_time_does_not() -> None:
     waiting = STATUS.waiting[0]
     later = STATUS._replace(lease_ms_left=9, waiting=(waiting._replace(since_ms=9900),))
-    assert watch.change_key(SCENE._replace(status=later, now_s=0)) == watch.change_key(SCENE)
+    assert watch.comparable_state(SCENE._replace(status=later, now_s=0)) == watch.comparable_state(
+        SCENE
+    )
     other = STATUS._replace(waiting=(waiting._replace(reason="something else"),))
-    assert watch.change_key(SCENE._replace(status=other)) != watch.change_key(SCENE)
+    assert watch.comparable_state(SCENE._replace(status=other)) != watch.comparable_state(SCENE)
     brief = STATUS._replace(waiting=(waiting, WaitInfo("array logs", "a quorum", 200)))
-    assert watch.change_key(SCENE._replace(status=brief)) == watch.change_key(SCENE)
+    assert watch.comparable_state(SCENE._replace(status=brief)) == watch.comparable_state(SCENE)
     assert render_window(SCENE._replace(status=brief), 80, 40) == render_window(SCENE, 80, 40)
     first, second = (
         SCENE._replace(status=STATUS._replace(waiting=(waiting._replace(reason=f"at {n}"),)))
         for n in (1, 20)
     )
-    assert watch.change_key(first) == watch.change_key(second)
+    assert watch.comparable_state(first) == watch.comparable_state(second)
     for sectors, same in ((1, True), (SYNC.end_sectors // 100 + 1, False)):
         moved = SYNC._replace(position_sectors=SYNC.position_sectors + sectors, speed_kib=1)
         arrays = (NAMED_ARRAYS[0]._replace(sync=moved), *NAMED_ARRAYS[1:])
-        assert (watch.change_key(SCENE._replace(arrays=arrays)) == watch.change_key(SCENE)) is same
+        assert (
+            watch.comparable_state(SCENE._replace(arrays=arrays)) == watch.comparable_state(SCENE)
+        ) is same
 
 
 @pytest.mark.parametrize("health", [Health.DEGRADED, Health.BLOCKED])
@@ -470,7 +474,7 @@ def test_an_array_with_all_its_members_shows_its_rating(health):
     )
     array = NAMED_ARRAYS[0]._replace(members=in_sync, health=health)
     problem = WaitInfo("data", "requests fail", 0, "requests")
-    text = snapshot(
+    text = snapshot_text(
         SCENE._replace(arrays=(array,), status=STATUS_WITHOUT_WAITS._replace(problems=(problem,)))
     )
     assert f"on 3 nodes  {health}" in text and "Problems: 1\n  data: requests fail" in text

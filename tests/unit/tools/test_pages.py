@@ -21,7 +21,7 @@ from mdcluster.tools.cli.options import OptionKind
 from mdcluster.tools.cli.table import OPTIONS
 
 ROOT = Path(__file__).parents[3]
-FILES = pages.files()
+FILES = pages.generated_files()
 
 
 @pytest.mark.parametrize("name", FILES)
@@ -80,7 +80,7 @@ def test_manual_pages_are_clean_and_installed(page: Path) -> None:
     text = rendered(page)
     assert all(f"\n{title}" in text for title in ("NAME", "DESCRIPTION", "EXAMPLES", "SEE ALSO"))
     folder = f"man{page.suffix[1:]}"
-    installed = dict(hostfiles.files(Path("/"))).values()
+    installed = dict(hostfiles.files_to_install(Path("/"))).values()
     assert Path("/usr/local/share/man", folder, page.name) in installed
 
 

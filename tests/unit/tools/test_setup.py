@@ -119,7 +119,7 @@ def test_fencing_is_chosen_once(text, reservable, expected):
 def test_two_nodes_cannot_share_a_plug():
     text = AGENT + "nodes = { a = { plug = 1 }, b = { plug = '1' } }\n"
     with pytest.raises(SetupError, match="a and b have the same"):
-        choices.check_agent(parse_settings(text), ["a", "b"])
+        choices.check_fence_agent(parse_settings(text), ["a", "b"])
 
 
 @pytest.mark.parametrize(
@@ -136,8 +136,10 @@ def test_fence_options_in_any_layout(text):
     own = {"plug": 'x"\\', "ssl": True}
     added = files.with_settings(text, {"fence": {"agent": {"nodes": {"b.c": own}}}})
     assert tomllib.loads(added)["fence"]["agent"]["nodes"] == {"a": {"plug": 1}, "b.c": own}
-    assert not files.lost_keys(text, added) and ("# kept" in added) == ("# kept" in text)
-    assert files.values_of(files.without_fence_options(added, "b.c")) == files.values_of(text)
+    assert not files.changed_keys(text, added) and ("# kept" in added) == ("# kept" in text)
+    assert files.flat_toml_values(
+        files.without_fence_options(added, "b.c")
+    ) == files.flat_toml_values(text)
 
 
 def test_clusterips_keeps_comments_and_line_ends():

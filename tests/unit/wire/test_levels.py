@@ -8,7 +8,7 @@ import pytest
 
 from mdcluster.core.model.features import added, required_level
 from mdcluster.wire.codec import Codec
-from mdcluster.wire.errors import LevelError, SchemaError, WireError
+from mdcluster.wire.errors import FeatureLevelError, SchemaError, WireError
 
 
 @dataclass(frozen=True)
@@ -45,7 +45,7 @@ def test_a_new_value_needs_its_level(value, level):
     assert required_level(value) == level
     data = CODECS[level].encode(value)
     assert CODECS[4].decode(data) == value
-    with pytest.raises(LevelError):
+    with pytest.raises(FeatureLevelError):
         CODECS[level - 1].encode(value)
     with pytest.raises(WireError):
         CODECS[level - 1].decode(data)

@@ -70,7 +70,7 @@ def _once(made: BenchCluster, dead: str) -> Round:
 
 def _dirty_chunks(made: BenchCluster) -> int:
     """Return the number of chunks that are dirty in any bitmap slot on the disks."""
-    found = inspect_bitmaps.bitmaps(scan(str(made.image(disk)) for disk in MEMBERS))
+    found = inspect_bitmaps.bitmap_report(scan(str(made.image(disk)) for disk in MEMBERS))
     union = found.json_items[0]["union"]
     assert isinstance(union, dict)
     return int(union["dirty_chunks"])

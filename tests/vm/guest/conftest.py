@@ -13,4 +13,4 @@ if "LAB_GUEST" not in os.environ:
 @pytest.fixture(autouse=True)
 def no_periodic_poll(monkeypatch):
     """Disable the periodic poll of all arrays, which would hide a missing notification."""
-    monkeypatch.setattr(poll_thread, "ARRAYS_PER_ROUND", 0)
+    monkeypatch.setattr(poll_thread, "ROUND_ROBIN_BATCH_SIZE", 0)

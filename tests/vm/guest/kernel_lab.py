@@ -36,7 +36,9 @@ DISKS = 9
 ERROR_DEVICE = "/dev/mapper/bad"
 SLOT_BYTES = 4096
 DISK_SECTORS = DATA_OFFSET_SECTORS + SIZE_SECTORS
-DEFAULT_GATE_POLICY = None if os.environ.get("ERROR_GATE") == "off" else GatePolicy(0, queue=False)
+DEFAULT_GATE_POLICY = (
+    None if os.environ.get("ERROR_GATE") == "off" else GatePolicy(0, queue_if_no_path=False)
+)
 """The shared driver tests expect failures at once, and I/O errors from a failing last copy."""
 
 

@@ -230,7 +230,7 @@ async def test_a_last_copy_that_answers_passes_its_errors_on(lab):
 
 
 async def test_an_unreachable_last_copy_can_give_errors_instead(bench):
-    lab = KernelLab(bench, GatePolicy(500, queue=False))
+    lab = KernelLab(bench, GatePolicy(500, queue_if_no_path=False))
     await started(lab, array())
     await fail_and_remove(lab, member(0).device)
     lab.disks.set(1, "dead")
@@ -325,7 +325,7 @@ async def test_an_array_that_is_left_in_an_outage_needs_no_reboot(lab, level):
     assert not half_done.done()
     lab.disks.heal()
     await half_done
-    if not lab.driver._arrays[ARRAY].array.stays_broken_until_reboot:
+    if not lab.driver._arrays[ARRAY].array.keeps_broken_flag_until_reboot:
         with pytest.raises(OSError):
             while True:  # Writes that succeed before I/O is cut off must reach both members.
                 await asyncio.to_thread(write, "/dev/md_data", BLOCK, DATA)

@@ -98,7 +98,7 @@ def test_a_failing_bitmap_page_lets_writes_through(make: Make, level: int) -> No
         writes = bench.start_writes(CHUNK_OFFSETS, b"x")
         time.sleep(OBSERVE_S)
         assert bench.second_member.dir.flags >= {"faulty", "blocked"}
-        acknowledged.append(len(writes.acknowledged))
+        acknowledged.append(len(writes.acknowledged_offsets))
     print_figure(
         f"raid{level}, a bitmap page fails: {acknowledged} of {WRITES} acknowledged unreleased"
     )
@@ -121,9 +121,9 @@ def test_failed_writes_block_if_no_bitmap_write_is_needed(
     time.sleep(OBSERVE_S)
     failed = sorted(bench.second_member.dir.flags & {"faulty", "blocked"})
     if fault is METADATA_WRITES_FAIL:  # All bits are already set, so md writes no bitmap page.
-        assert (len(writes.acknowledged), failed) == (WRITES, [])
+        assert (len(writes.acknowledged_offsets), failed) == (WRITES, [])
     else:
-        assert (len(writes.acknowledged), failed) == (0, ["blocked"])
+        assert (len(writes.acknowledged_offsets), failed) == (0, ["blocked"])
 
 
 @LEVELS
@@ -144,11 +144,11 @@ def test_a_full_list_of_bad_blocks_lets_writes_through(make: Make, level: int) -
     )
     time.sleep(10 * FAIL_DELAY_MS / 1000 + OBSERVE_S)
     assert bench.second_member.dir.flags >= {"faulty", "blocked"}
-    soon = [offset for offset in writes.acknowledged if offset < 8 * CHUNK]
+    soon = [offset for offset in writes.acknowledged_offsets if offset < 8 * CHUNK]
     print_figure(
-        f"raid{level}, list full: {len(writes.acknowledged) - len(soon)} of 8 late ones through"
+        f"raid{level}, list full: {len(writes.acknowledged_offsets) - len(soon)} of 8 late ones through"
     )
-    assert writes.acknowledged
+    assert writes.acknowledged_offsets
     # Heal the disk, or md would slowly retry each write sector by sector.
     bench.disks.set_faults(1)
     bench.array.failures.fail(bench.second_member.device, 1)
@@ -163,7 +163,7 @@ def test_a_full_list_of_bad_blocks_lets_writes_through(make: Make, level: int) -
 def writes_completed(bench: TrialArray, writes: ParallelWrites) -> bool:
     """Clear any write-pending state, and return whether all writes have completed."""
     bench.array.admission.end_write_pending()
-    return not writes.waiting
+    return not writes.pending_count
 
 
 @LEVELS
@@ -199,7 +199,7 @@ def test_reads_are_pinned_again_once_failed_writes_are_unblocked(make: Make) -> 
     bench.disks.set_faults(0)
     bench.array.failures.fail(first.device, 1)
     bench.array.reads.apply()
-    assert not writes.acknowledged
+    assert not writes.acknowledged_offsets
     bench.array.failures.unblock(first.device)
     bench.array.admission.activate()
     bench.array.md.wait_until(lambda: writes_completed(bench, writes), "the writes wait")
@@ -217,7 +217,7 @@ def test_a_failing_write_is_repeated_by_sectors(make: Make) -> None:
     time.sleep(OBSERVE_S)
     requests, sectors = (new - old for new, old in zip(writes_of(bench, 1), before, strict=True))
     print_figure(f"a failing write of 64 KiB: {requests} requests, {sectors} sectors on the member")
-    assert not writes.acknowledged
+    assert not writes.acknowledged_offsets
     assert (requests, sectors) == (1 + CHUNK // SECTOR, 2 * CHUNK // SECTOR)
 
 
@@ -241,7 +241,7 @@ def test_whether_bits_are_on_disk_before_the_writes(make: Make, level: int) -> N
             bench.disks.set_faults(number, Fault(0, DATA_OFFSET_SECTORS, write_delay_ms=700))
         writes = bench.start_writes(CHUNK_OFFSETS[:6], b"x")
         time.sleep(0.5)
-        done = list(writes.acknowledged)
+        done = list(writes.acknowledged_offsets)
         slots = [
             strip_header(bench.disks.read_image(n, SLOT_OFFSET_SECTORS, BLOCK)) for n in (0, 1)
         ]
@@ -263,11 +263,11 @@ def test_no_bitmap_closes_limit_1(make, level):
         bench.disks.set_faults(1, fault)
         writes = bench.start_writes(CHUNK_OFFSETS, b"x")
         if fault is METADATA_WRITES_FAIL:
-            assert writes.join(60) and len(writes.acknowledged) == WRITES
+            assert writes.join(60) and len(writes.acknowledged_offsets) == WRITES
             assert not bench.second_member.dir.flags & {"faulty", "blocked"}
         else:
             time.sleep(OBSERVE_S)
-            assert not writes.acknowledged and "faulty" not in bench.second_member.dir.flags
+            assert not writes.acknowledged_offsets and "faulty" not in bench.second_member.dir.flags
 
 
 @LEVELS
@@ -364,9 +364,9 @@ def test_failfast_prevents_read_repair_but_acknowledges_failed_writes(
     bench.disks.set_faults(1, DATA_WRITES_FAIL)
     writes = bench.start_writes(CHUNK_OFFSETS, b"x")
     time.sleep(OBSERVE_S)
-    through = f"{len(writes.acknowledged)} of {WRITES} failing writes through"
+    through = f"{len(writes.acknowledged_offsets)} of {WRITES} failing writes through"
     print_figure(f"raid{level}, failfast, writemostly={mostly}: {through}")
-    assert bool(writes.acknowledged) == (not mostly or level == 10)
+    assert bool(writes.acknowledged_offsets) == (not mostly or level == 10)
 
 
 # --- races --------------------------------------------------------------------------------------
@@ -486,11 +486,11 @@ def test_flushes_reach_every_member_and_discards_wait_in_suspended_ranges(
     bench = make(level)
     path = bench.array.md.device_path
     write(path, 0, b"z" * CHUNK)
-    before = [flushes_of(bench.disks.loop(n)) for n in (0, 1)]
+    before = [flushes_of(bench.disks.loop_device(n)) for n in (0, 1)]
     fd = os.open(path, os.O_RDWR)
     os.fsync(fd)
     os.close(fd)
-    assert all(flushes_of(bench.disks.loop(n)) > before[n] for n in (0, 1))
+    assert all(flushes_of(bench.disks.loop_device(n)) > before[n] for n in (0, 1))
     bench.suspend(0, 256)
     discard = subprocess.Popen(["blkdiscard", "--length", str(CHUNK), path])
     time.sleep(OBSERVE_S)

@@ -11,7 +11,7 @@ from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model.cures import mdcadm, start_arguments
 from mdcluster.core.model.reasons import Code
-from mdcluster.core.rules.sync.bad_sectors import UNREADABLE_MAX
+from mdcluster.core.rules.sync.bad_sectors import UNREADABLE_RANGES_MAX
 from tests.walk.admin import DONE
 from tests.walk.copies import checks
 from tests.walk.copies.cures import Administrator
@@ -173,7 +173,7 @@ class Steps:
     def _has_recovered(self):
         if self.wait_for_syncs() or not self.intact():
             return True
-        if len(listed := self.unreadable_blocks()) >= UNREADABLE_MAX // 2:
+        if len(listed := self.unreadable_blocks()) >= UNREADABLE_RANGES_MAX // 2:
             self.rig.write(self.node, listed)
         return False
 
@@ -206,7 +206,7 @@ class Steps:
     def bad_sectors(self):
         """Add bad sectors. Skip blocks that look like filler, as they would pass for lost data."""
         disk = self.pick(self.members(IN_SYNC))
-        count = self.rng.choice((1, 1, 1, 2, 3, 8, UNREADABLE_MAX + 4))
+        count = self.rng.choice((1, 1, 1, 2, 3, 8, UNREADABLE_RANGES_MAX + 4))
         blocks = sorted(set(self.rng.sample(range(BLOCKS), count)) - self.poison_like_blocks)
         self.fault(
             f"bad sectors on {disk}: {blocks}", lambda: list(map(disk.make_bad_block, blocks))

@@ -10,7 +10,12 @@
 from collections.abc import Container, Iterable
 
 from mdcluster.core.env import Env
-from mdcluster.core.leader.commit.pipeline import UNAPPLIED_MAX, Pipeline, Stage, UnappliedCommit
+from mdcluster.core.leader.commit.pipeline import (
+    UNAPPLIED_COMMITS_MAX,
+    Pipeline,
+    Stage,
+    UnappliedCommit,
+)
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.messages import ApplyAck, PeerProgress
 from mdcluster.core.model.array import ArrayState
@@ -19,7 +24,7 @@ from mdcluster.core.model.ids import ZERO_VERSION, Incarnation, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.rules.geometry import needs_sync
 
-APPLY_EXTENSION_MAX_MS = 600_000
+DEADLINE_EXTENSION_MAX_MS = 600_000
 """Longest extension of a node's deadline to apply a commit. Drivers give up before this."""
 
 
@@ -41,21 +46,23 @@ class ApplyProgress:
         if pipeline.committed is not None and pipeline.committed.version == msg.version:
             pipeline.stored_by.add(sender.node)
         if msg.problem:
-            pipeline.problems[sender] = msg.problem
+            pipeline.apply_errors[sender] = msg.problem
         elif msg.in_progress == ZERO_VERSION:
-            pipeline.problems.pop(sender, None)
-        elif sender not in pipeline.problems and not self._detector.is_marked_for_fencing(sender):
+            pipeline.apply_errors.pop(sender, None)
+        elif sender not in pipeline.apply_errors and not self._detector.is_marked_for_fencing(
+            sender
+        ):
             # Retries of a failed attempt do not count as progress.
             pipeline.progress_reported_ms[sender] = self._env.now_ms
-            pipeline.applying[sender] = msg.in_progress
+            pipeline.applying_versions[sender] = msg.in_progress
 
     def on_restarted(self, incarnation: Incarnation, pipelines: Iterable[Pipeline]) -> None:
         self._restarted_ms[incarnation] = self._env.now_ms
         for pipeline in pipelines:
             pipeline.applied_by.pop(incarnation, None)
-            pipeline.problems.pop(incarnation, None)
+            pipeline.apply_errors.pop(incarnation, None)
 
-    def lagging(self, pipeline: Pipeline, commit: UnappliedCommit) -> list[Incarnation]:
+    def lagging_nodes(self, pipeline: Pipeline, commit: UnappliedCommit) -> list[Incarnation]:
         return sorted(
             x
             for x in commit.must_apply
@@ -63,7 +70,7 @@ class ApplyProgress:
             and pipeline.applied_by.get(x, ZERO_VERSION) < commit.entry.version
         )
 
-    def missed_stop(self, pipeline: Pipeline, incarnation: Incarnation) -> bool:
+    def has_unapplied_stop(self, pipeline: Pipeline, incarnation: Incarnation) -> bool:
         pending = pipeline.entry if pipeline.stage is Stage.REPLICATING else None
         if (
             pending
@@ -76,22 +83,25 @@ class ApplyProgress:
             for commit in pipeline.unapplied
             if not _is_running_in(commit.entry.state, incarnation)
         )
-        return any(incarnation in self.lagging(pipeline, commit) for commit in stops)
+        return any(incarnation in self.lagging_nodes(pipeline, commit) for commit in stops)
 
     def progress_of_others(
         self, pipeline: Pipeline, node: NodeId, harmless: Container[Incarnation] = ()
     ) -> PeerProgress:
         """Summarise the apply progress of all nodes but `node` and the `harmless` (locked out)."""
-        behind = {x for commit in pipeline.unapplied for x in self.lagging(pipeline, commit)}
+        behind = {x for commit in pipeline.unapplied for x in self.lagging_nodes(pipeline, commit)}
         others = [x for x in behind if x.node != node and x not in harmless]
         newest = pipeline.committed.version if pipeline.committed else ZERO_VERSION
-        if any(pipeline.applying.get(incarnation, ZERO_VERSION) < newest for incarnation in others):
+        if any(
+            pipeline.applying_versions.get(incarnation, ZERO_VERSION) < newest
+            for incarnation in others
+        ):
             return PeerProgress.BEHIND
         return PeerProgress.APPLYING if others else PeerProgress.DONE
 
     def is_late(self, pipeline: Pipeline, incarnation: Incarnation) -> bool:
         """Return whether the incarnation has missed its deadline for the oldest pending commit."""
-        if not pipeline.unapplied or incarnation not in self.lagging(
+        if not pipeline.unapplied or incarnation not in self.lagging_nodes(
             pipeline, pipeline.unapplied[0]
         ):
             return False
@@ -100,7 +110,7 @@ class ApplyProgress:
             return False
         now_ms, since_ms = self._env.now_ms, max(first_ms, self._restarted_ms.get(incarnation, 0))
         heard_ms = min(
-            pipeline.progress_reported_ms.get(incarnation, 0), since_ms + APPLY_EXTENSION_MAX_MS
+            pipeline.progress_reported_ms.get(incarnation, 0), since_ms + DEADLINE_EXTENSION_MAX_MS
         )
         return now_ms - max(since_ms, heard_ms) > self._env.timing.apply_deadline_ms
 
@@ -112,10 +122,12 @@ class ApplyProgress:
 
     def why_late(self, pipeline: Pipeline) -> str:
         """Describe the nodes that are late or fail to apply a commit, or return ''."""
-        missing = self.lagging(pipeline, pipeline.unapplied[0]) if pipeline.unapplied else []
+        missing = self.lagging_nodes(pipeline, pipeline.unapplied[0]) if pipeline.unapplied else []
         if missing and pipeline.unapplied[0].first_applied_ms is None:  # no deadline has started
             failing = [
-                self._wait_record(pipeline, x, "").text for x in missing if x in pipeline.problems
+                self._wait_record(pipeline, x, "").text
+                for x in missing
+                if x in pipeline.apply_errors
             ]
             return f"{'; '.join(failing)}; see --why on {self._env.name}" if failing else ""
         late = [incarnation for incarnation in missing if self.is_late(pipeline, incarnation)]
@@ -128,7 +140,7 @@ class ApplyProgress:
 
     def waits(self, pipeline: Pipeline, commit: UnappliedCommit) -> list[Wait]:
         waits = []
-        for incarnation in self.lagging(pipeline, commit):
+        for incarnation in self.lagging_nodes(pipeline, commit):
             has_deadline = commit.first_applied_ms is not None and _delays_progress(pipeline)
             may_end = has_deadline or incarnation in self._detector.fencing
             ends = "the node has applied the change" + " or is fenced" * may_end
@@ -137,7 +149,7 @@ class ApplyProgress:
 
     def _wait_record(self, pipeline: Pipeline, incarnation: Incarnation, ends: str) -> Wait:
         name = self._env.name_of(incarnation.node)
-        why = pipeline.problems.get(incarnation) or "has not applied the change"
+        why = pipeline.apply_errors.get(incarnation) or "has not applied the change"
         if trouble := self._detector.storage_error_of(incarnation.node):
             why = f"has not stored the change: {trouble}"
         heard_ms = pipeline.progress_reported_ms.get(incarnation)
@@ -168,7 +180,7 @@ def _delays_progress(pipeline: Pipeline) -> bool:
     repair = (
         isinstance(state, ArrayState) and not state.sync_blocked and needs_sync(state) is not None
     )
-    return pipeline.blocks_writes or repair or len(pipeline.unapplied) >= UNAPPLIED_MAX
+    return pipeline.blocks_writes or repair or len(pipeline.unapplied) >= UNAPPLIED_COMMITS_MAX
 
 
 def _is_running_in(state: ArrayState | ClusterState | None, incarnation: Incarnation) -> bool:

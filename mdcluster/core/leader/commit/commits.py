@@ -36,7 +36,7 @@ from mdcluster.core.leader.commit.evaluation import ProposalEvaluator, committed
 from mdcluster.core.leader.commit.outages import SuperblockOutages
 from mdcluster.core.leader.commit.pipeline import (
     QUEUE_MAX,
-    UNAPPLIED_MAX,
+    UNAPPLIED_COMMITS_MAX,
     Pipeline,
     Proposal,
     Stage,
@@ -45,7 +45,7 @@ from mdcluster.core.leader.commit.pipeline import (
 from mdcluster.core.leader.former_writers import FormerWriters
 from mdcluster.core.leader.memory import WriterMemory
 from mdcluster.core.leader.upgrade_reconciler import UpgradeReconciler
-from mdcluster.core.leader.write_paths import awaits_path, has_unrecorded_failure
+from mdcluster.core.leader.write_paths import has_unrecorded_failure, must_await_member_path
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.local.replica import digest
 from mdcluster.core.messages import (
@@ -94,7 +94,7 @@ from mdcluster.core.rules.old_copies import accept_old_copies, expire_old_copies
 from mdcluster.core.rules.policy import Policy, policy_of
 
 KEPT_PROPOSAL_IDS_MAX = 8  # per forgotten array, to recognise retries
-REFUSED_MAX = 256  # the writer remembers refusals so that retries get the same answer
+REFUSALS_KEPT_MAX = 256  # the writer remembers refusals so that retries get the same answer
 REPLY_ALLOWANCE_MS = 5  # each outstanding reply delays a resend by this much
 SUPERBLOCK_TIMER = "project"
 SUPERBLOCK_RETRY_MAX_MS = 8_000
@@ -129,33 +129,35 @@ class Commits:
         stable_state: StableState,
         election: Election,
         detector: FailureDetector,
-        writer: CommitHooks,
+        hooks: CommitHooks,
         memory: WriterMemory,
     ) -> None:
         self._env = env
         self._stable_state = stable_state
         self._election = election
         self._detector = detector
-        self._writer = writer
+        self._hooks = hooks
         self._memory = memory
         self.pipelines: dict[str, Pipeline] = {}
         self.applied = ApplyProgress(env, detector)
         self.outages = SuperblockOutages(env)
-        self.evaluation = ProposalEvaluator(
+        self.evaluator = ProposalEvaluator(
             env,
             stable_state,
             detector,
             pipelines=lambda: self.pipelines,
-            lagging=self.applied.lagging,
-            progress=writer.progress,
-            upgrade=writer.upgrade,
-            has_reachable_quorum=writer.keeps_quorum,
+            lagging_nodes=self.applied.lagging_nodes,
+            progress=hooks.progress,
+            upgrade=hooks.upgrade,
+            has_reachable_quorum=hooks.keeps_quorum,
         )
         self._recommits: set[str] = set()
         self._next_catch_up_ms: dict[NodeId, int] = {}
-        self._digest: int | None = None  # cache for `expected_digest`
-        self._unblocked: dict[str, CommitVersion] = {}  # the versions that `_digest` covers
-        # For each node, the value of `_unblocked` when its heartbeat last showed it up to date.
+        self._cached_digest: int | None = None  # cache for `expected_digest`
+        self._unblocked_versions: dict[
+            str, CommitVersion
+        ] = {}  # the versions that `_cached_digest` covers
+        # For each node, the value of `_unblocked_versions` when its heartbeat last showed it up to date.
         self._unblocked_by_node: dict[NodeId, dict[str, CommitVersion]] = {}
 
     # --- start and end of a term ----------------------------------------------------------
@@ -178,7 +180,7 @@ class Commits:
 
     def propose_internal(self, change: Change) -> None:
         """Propose a change on the writer's own behalf, unless an equal change is pending."""
-        pipeline = self.pipelines.get(key_of(change))
+        pipeline = self.pipelines.get(entry_key_of(change))
         if pipeline is None or self.is_pending(pipeline, change):
             return
         self._memory.proposal_serial += 1
@@ -211,17 +213,17 @@ class Commits:
     def propose(self, proposal: Proposal) -> None:
         if not self._election.ready:
             return  # the proposer will retry
-        key = key_of(proposal.change)
+        key = entry_key_of(proposal.change)
         pipeline = self.pipelines.get(key)
-        if self._was_done_before(proposal, pipeline):
+        if self._was_done_before_forget(proposal, pipeline):
             self.answer(proposal, "done", "")
             return
         if pipeline is not None and self._is_retry(pipeline, proposal):
             return
-        if proposal.proposal_id in self._memory.refused:
-            self.answer(proposal, "refused", self._memory.refused[proposal.proposal_id])
+        if proposal.proposal_id in self._memory.refusals:
+            self.answer(proposal, "refused", self._memory.refusals[proposal.proposal_id])
             return
-        if term := self.evaluation.term_needed(proposal.change):
+        if term := self.evaluator.term_to_exceed(proposal.change):
             # The array's next commit version must exceed its event count, which needs a later term.
             self._election.raise_term(
                 term, f"adopting an array whose event count needs a term above {term}"
@@ -241,9 +243,9 @@ class Commits:
             return Reason(Code.BUSY, f"{QUEUE_MAX} changes are already queued; try again later")
         return ""
 
-    def _was_done_before(self, proposal: Proposal, pipeline: Pipeline | None) -> bool:
+    def _was_done_before_forget(self, proposal: Proposal, pipeline: Pipeline | None) -> bool:
         """Detect a retry of a proposal that succeeded before its array was forgotten."""
-        if key_of(proposal.change) == CLUSTER_KEY:
+        if entry_key_of(proposal.change) == CLUSTER_KEY:
             return False
         if pipeline is None and isinstance(proposal.change, ReleaseArray):
             return (
@@ -285,9 +287,9 @@ class Commits:
         if proposal.origin is not None:
             code, cures = "", cures_of(text)
             if state == "refused":
-                self._memory.refused[proposal.proposal_id] = text
-                if len(self._memory.refused) > REFUSED_MAX:
-                    del self._memory.refused[next(iter(self._memory.refused))]
+                self._memory.refusals[proposal.proposal_id] = text
+                if len(self._memory.refusals) > REFUSALS_KEPT_MAX:
+                    del self._memory.refusals[next(iter(self._memory.refusals))]
                 reason = reason_of(text, Code.CONFLICT)
                 text, code = refusal_texts.text_for_peer(reason), reason.code
             reply = ProposeReply(
@@ -306,31 +308,31 @@ class Commits:
             ):
                 self._begin_superblock_writes(pipeline, pipeline.committed)
                 return
-            if not pipeline.queue or len(pipeline.unapplied) >= UNAPPLIED_MAX:
+            if not pipeline.queue or len(pipeline.unapplied) >= UNAPPLIED_COMMITS_MAX:
                 return
             proposal = pipeline.queue.popleft()
             pipeline.proposal = proposal
-            if why := self.evaluation.retry_reason(
+            if why := self.evaluator.retry_reason(
                 pipeline, proposal.change
-            ) or self._writer.stop_unowned_sync(proposal):
-                self._finish_uncommitted(pipeline, "waiting", why)  # the proposer will retry
+            ) or self._hooks.stop_unowned_sync(proposal):
+                self._finish_without_commit(pipeline, "waiting", why)  # the proposer will retry
                 continue
             probed = Policy.PROBE_FIRST in policy_of(proposal.change)
-            refusal = "" if probed else self.evaluation.refusal(pipeline, proposal)
+            refusal = "" if probed else self.evaluator.refusal(pipeline, proposal)
             if refusal:
-                self._finish_uncommitted(pipeline, "refused", refusal)
+                self._finish_without_commit(pipeline, "refused", refusal)
             elif why := self._wait_reason(pipeline, proposal.change):
-                self._finish_uncommitted(pipeline, "waiting", why)
-            elif self._writer.start_round(pipeline, proposal):
+                self._finish_without_commit(pipeline, "waiting", why)
+            elif self._hooks.start_round(pipeline, proposal):
                 pipeline.stage = Stage.ROUND
             else:
                 self._commit_proposal(pipeline, ())
 
     def _wait_reason(self, pipeline: Pipeline, change: Change) -> str:
-        why = self.evaluation.apply_wait(pipeline, change)
-        return why or self._writer.former_writers.wait_reason(change)
+        why = self.evaluator.why_await_apply(pipeline, change)
+        return why or self._hooks.former_writers.wait_reason(change)
 
-    def _finish_uncommitted(self, pipeline: Pipeline, state: str, text: str) -> None:
+    def _finish_without_commit(self, pipeline: Pipeline, state: str, text: str) -> None:
         proposal, pipeline.proposal = pipeline.proposal, None
         if proposal is not None:
             self.answer(proposal, state, text)
@@ -351,7 +353,7 @@ class Commits:
 
     def round_failed(self, pipeline: Pipeline, state: str, why: str) -> None:
         pipeline.stage = Stage.IDLE
-        self._finish_uncommitted(
+        self._finish_without_commit(
             pipeline, state, reason_of(why, Code.PREPARE_FAILED) if state == "refused" else why
         )
         self.advance(pipeline)
@@ -364,17 +366,17 @@ class Commits:
     ) -> bool:
         proposal = pipeline.proposal
         assert proposal is not None
-        result = self.evaluation.evaluate(pipeline, proposal, running_nodes, first)
+        result = self.evaluator.evaluate(pipeline, proposal, running_nodes, first)
         if isinstance(result, Refused):
-            self._finish_uncommitted(pipeline, "refused", result.why)
+            self._finish_without_commit(pipeline, "refused", result.why)
             return False
         before = committed_state(pipeline)
-        if result is before and Policy.COMMIT_NOOP not in policy_of(proposal.change):
+        if result is before and Policy.COMMIT_EVEN_IF_NOOP not in policy_of(proposal.change):
             if isinstance(before, ArrayState) and before.released:
                 pipeline.proposal = None
                 pipeline.awaiting_tombstone = [*pipeline.awaiting_tombstone, proposal][-QUEUE_MAX:]
             else:
-                self._finish_uncommitted(pipeline, "done", "")
+                self._finish_without_commit(pipeline, "done", "")
             return True
         proposal.force = proposal.force and result is not before  # a no-op does not count as forced
         recent = pipeline.committed.recent_proposals if pipeline.committed else ()
@@ -390,15 +392,15 @@ class Commits:
         ):
             result = replace(result, released_at=version)
         if isinstance(result, ArrayState):
-            result = self._with_old_copies(result, proposal, version)
+            result = self._with_accepted_copies(result, proposal, version)
         self._replicate(pipeline, Entry(pipeline.key, version, result, recent), before, proposal)
         return True
 
-    def _with_old_copies(
+    def _with_accepted_copies(
         self, state: ArrayState, proposal: Proposal, version: CommitVersion
     ) -> ArrayState:
-        if proposal.old_copies and self._stable_state.cluster.level >= 5:
-            return accept_old_copies(state, proposal.old_copies, version)
+        if proposal.outdated_members and self._stable_state.cluster.level >= 5:
+            return accept_old_copies(state, proposal.outdated_members, version)
         return expire_old_copies(state, self._stable_state.version_on_members(state.uuid))
 
     def _proposal_ids_to_keep(self, change: Change) -> tuple[str, ...]:
@@ -433,7 +435,7 @@ class Commits:
             self._env.me.node, ReplicateAck(self._stable_state.term, entry.key, entry.version)
         )
         self._send_replicate(pipeline)
-        self._backoff(pipeline, restart=True)
+        self._set_resend_timer(pipeline, restart=True)
 
     def previous_voters(self, pipeline: Pipeline) -> ClusterState:
         if pipeline.key == CLUSTER_KEY and isinstance(pipeline.previous_state, ClusterState):
@@ -479,7 +481,7 @@ class Commits:
     def _on_committed(self, pipeline: Pipeline, entry: Entry) -> None:
         before, proposal = pipeline.previous_state, pipeline.proposal
         pipeline.committed, pipeline.proposal, pipeline.previous_state = entry, None, None
-        pipeline.stored_by, self._digest = set(pipeline.acks), None
+        pipeline.stored_by, self._cached_digest = set(pipeline.acks), None
         must: set[Incarnation] = set()
         for state in (before, entry.state):
             if isinstance(state, ArrayState):
@@ -494,29 +496,29 @@ class Commits:
         pipeline.blocks_writes |= blocks_writes(before, commit)
         if isinstance(before, ArrayState):
             pipeline.note_failures(before, entry)
-            self._writer.on_committed(before, entry)
+            self._hooks.on_committed(before, entry)
         self._env.notify(
             "committed", key=pipeline.key, term=entry.version.term, seq=entry.version.seq
         )
         if self._recommits:
             self._recommits.discard(pipeline.key)
             if not self._recommits:
-                self._election.become_ready()
-                self._writer.on_ready()
+                self._election.mark_writer_ready()
+                self._hooks.on_ready()
         if isinstance(entry.state, ClusterState):
             for tombstone in entry.state.tombstones:
-                self._forget(tombstone)
+                self._drop_pipeline(tombstone)
         self._begin_superblock_writes(pipeline, entry)
 
     # --- forgetting an array --------------------------------------------------------------
 
-    def _forget(self, tombstone: Tombstone) -> None:
+    def _drop_pipeline(self, tombstone: Tombstone) -> None:
         pipeline = self.pipelines.get(tombstone.array)
         newest = pipeline.entry or pipeline.committed if pipeline else None
         if pipeline is None or newest is None or newest.version > tombstone.version:
             return
         del self.pipelines[pipeline.key]
-        self._digest = None
+        self._cached_digest = None
         self._env.timers.cancel(("commit", pipeline.key))
         self._env.timers.cancel((SUPERBLOCK_TIMER, pipeline.key))
         for proposal in self._pending_proposals(pipeline):
@@ -531,11 +533,11 @@ class Commits:
     def _begin_superblock_writes(self, pipeline: Pipeline, entry: Entry) -> None:
         """Write a commit to the commit rings and superblocks. The cluster entry skips this."""
         if not isinstance(entry.state, ArrayState):
-            self._distribute(pipeline)
+            self._send_apply_to_all(pipeline)
             return
         pipeline.stage, pipeline.entry, pipeline.stall_reason = Stage.WRITING_SUPERBLOCKS, entry, ""
         pipeline.rewrite_superblocks = False
-        self._backoff(pipeline, restart=True)
+        self._set_resend_timer(pipeline, restart=True)
         self._write_superblocks(pipeline)
 
     def _write_superblocks(self, pipeline: Pipeline) -> None:
@@ -544,24 +546,24 @@ class Commits:
             self._election.may_open_gate and self._election.has_lease
         ):
             return
-        late = self._writer.former_writers.unfinished
+        late = self._hooks.former_writers.possibly_writing
         if late and pipeline.entry.state.released:
-            pipeline.stall_reason = self._writer.former_writers.fence_and_wait(late)
+            pipeline.stall_reason = self._hooks.former_writers.fence_silent_writers(late)
             return
         pipeline.writing_superblocks = True
         on_members = (
             ZERO_VERSION
-            if self._takes_old_copies(pipeline)
+            if self._accepts_outdated_members(pipeline)
             else self._stable_state.version_on_members(pipeline.key)
         )
         self._env.emit(WriteSuperblocks(pipeline.entry, on_members, bool(late)))
 
-    def _takes_old_copies(self, pipeline: Pipeline) -> bool:
+    def _accepts_outdated_members(self, pipeline: Pipeline) -> bool:
         """Return whether a forced start accepts outdated members, below feature level 5."""
         proposal = pipeline.unapplied[-1].proposal if pipeline.unapplied else None
         return (
             proposal is not None
-            and bool(proposal.old_copies)
+            and bool(proposal.outdated_members)
             and self._stable_state.cluster.level < 5
         )
 
@@ -570,7 +572,7 @@ class Commits:
             if pipeline.stage is Stage.WRITING_SUPERBLOCKS:
                 self._write_superblocks(pipeline)
 
-    def on_superblocks(self, ev: SuperblocksWritten) -> None:
+    def on_superblocks_written(self, ev: SuperblocksWritten) -> None:
         pipeline = self.pipelines.get(ev.array)
         if pipeline is None:
             return
@@ -592,29 +594,30 @@ class Commits:
             return
         due = self.outages.members_to_fail(entry.state, ev.failed, self._env.now_ms)
         # Retry soon, or two short outages of a member could look like one long outage.
-        if self.outages.in_retry_time(entry.state.uuid, self._env.now_ms):
+        if self.outages.within_path_retry_time(entry.state.uuid, self._env.now_ms):
             pipeline.superblock_retry_ms = 0
         if ev.failed:
             self._retry_superblocks_later(pipeline)
         else:
             pipeline.superblock_retry_ms = 0
-            self._stable_state.note_on_members(pipeline.key, ev.version)
+            self._stable_state.note_version_on_members(pipeline.key, ev.version)
         for device, why in ev.failed:
-            self._writer.superblock_failed(entry.state, device, why, due.get(device))
-        self._distribute(pipeline)
+            self._hooks.superblock_failed(entry.state, device, why, due.get(device))
+        self._send_apply_to_all(pipeline)
 
     def _superblock_stall_reason(
         self, pipeline: Pipeline, state: ArrayState, ev: SuperblocksWritten
     ) -> str:
         """Return why the superblock writes must be retried before nodes get the commit, or ''."""
-        former = self._writer.former_writers
+        former = self._hooks.former_writers
         if busy := [why for _, why in ev.failed if reason_of(why).code == Code.BUSY]:
-            return former.fence_and_wait(former.unfinished) or busy[0]
+            return former.fence_silent_writers(former.possibly_writing) or busy[0]
         unrecorded = has_unrecorded_failure(
             state, ev.written, self._stable_state.version_on_members(state.uuid)
         )
         if unrecorded and (
-            self._writer.seek_write_path(state, ev.version) or awaits_path(pipeline, state, ev)
+            self._hooks.seek_write_path(state, ev.version)
+            or must_await_member_path(pipeline, state, ev)
         ):
             return "a member's failure cannot be recorded on any other member"
         return ""
@@ -635,13 +638,13 @@ class Commits:
 
     # --- applying commits and unblocking writes -------------------------------------------
 
-    def _distribute(self, pipeline: Pipeline) -> None:
+    def _send_apply_to_all(self, pipeline: Pipeline) -> None:
         """Send the newest commit to all nodes, once its superblock writes have been attempted."""
         pipeline.stage, pipeline.entry = Stage.IDLE, None
-        pipeline.problems.clear()  # the reported errors concerned an earlier commit
+        pipeline.apply_errors.clear()  # the reported errors concerned an earlier commit
         for node in sorted(self._detector.up | {self._env.me.node}):
             self._send_apply(pipeline, node)
-        self._backoff(pipeline, restart=True)
+        self._set_resend_timer(pipeline, restart=True)
         self._try_unblock(pipeline)
         self.advance(pipeline)
 
@@ -654,9 +657,11 @@ class Commits:
         if incarnation is not None and incarnation not in self._detector.fenced:
             if node in self._detector.suspects:
                 return  # the node seems dead, and `pipeline.sent` will show it never got the commit
-            pipeline.sent[incarnation] = entry.version
-        on_members = self._stable_state.on_members.get(pipeline.key, ZERO_VERSION)
-        progress = self.applied.progress_of_others(pipeline, node, self._unable_to_write(pipeline))
+            pipeline.sent_versions[incarnation] = entry.version
+        on_members = self._stable_state.versions_on_members.get(pipeline.key, ZERO_VERSION)
+        progress = self.applied.progress_of_others(
+            pipeline, node, self._nodes_unable_to_write(pipeline)
+        )
         self._env.send(node, ApplyEntry(self._stable_state.term, entry, on_members, progress))
 
     def on_apply_ack(self, sender: Incarnation, msg: ApplyAck) -> None:
@@ -672,48 +677,54 @@ class Commits:
 
     def _try_unblock(self, pipeline: Pipeline) -> None:
         """Finish the commits that all nodes have applied. Unblock writes when none is left."""
-        while pipeline.unapplied and not self.applied.lagging(pipeline, pipeline.unapplied[0]):
+        while pipeline.unapplied and not self.applied.lagging_nodes(
+            pipeline, pipeline.unapplied[0]
+        ):
             if pipeline.committed is None or self._is_writing_superblocks(
                 pipeline, pipeline.unapplied[0]
             ):
                 return
             state = pipeline.unapplied[0].entry.state
             if isinstance(state, ArrayState) and (
-                state.released or not self._writer.may_unblock(state)
+                state.released or not self._hooks.may_unblock(state)
             ):
                 return
             commit = pipeline.unapplied.pop(0)
-            pipeline.unblocked, self._digest = commit.entry.version, None
+            pipeline.unblocked_version, self._cached_digest = commit.entry.version, None
             if commit.proposal is not None:
                 self.answer(commit.proposal, "done", "")
-            self._writer.on_applied_everywhere(commit.entry)
+            self._hooks.on_applied_everywhere(commit.entry)
             if not pipeline.unapplied:
                 pipeline.blocks_writes = False
                 for node in sorted(self._detector.up | {self._env.me.node}):
                     self._send_unblock(pipeline, node)
                 if pipeline.stage is Stage.IDLE:  # otherwise the next commit is using the timer
                     self._env.timers.cancel(("commit", pipeline.key))
-        self.unblock_early(pipeline)
+        self.unblock_before_fence(pipeline)
         self.advance(pipeline)
 
-    def unblock_early(self, pipeline: Pipeline) -> None:
+    def unblock_before_fence(self, pipeline: Pipeline) -> None:
         """Unblock writes if none of the nodes that have not applied the commit can still write."""
-        entry, harmless = pipeline.committed, self._unable_to_write(pipeline)
-        if entry is None or not (harmless and pipeline.is_distributed):
+        entry, harmless = pipeline.committed, self._nodes_unable_to_write(pipeline)
+        if entry is None or not (harmless and pipeline.is_sent_to_all):
             return
         assert isinstance(entry.state, ArrayState)
-        if harmless.issuperset(self._awaited(pipeline)) and self._writer.may_unblock(entry.state):
+        if harmless.issuperset(self._lagging_nodes(pipeline)) and self._hooks.may_unblock(
+            entry.state
+        ):
             for node in sorted(self._detector.up | {self._env.me.node}):
                 self._env.send(
                     node,
                     UnblockWrites(self._stable_state.term, pipeline.key, entry.version, early=True),
                 )
 
-    def _unable_to_write(self, pipeline: Pipeline) -> frozenset[Incarnation]:
+    def _nodes_unable_to_write(self, pipeline: Pipeline) -> frozenset[Incarnation]:
         state = committed_state(pipeline)
         if not isinstance(state, ArrayState) or not state.deferred_fences:
             return frozenset()
-        return frozenset(x for x in self._awaited(pipeline) if self._writer.is_harmless(state, x))
+        return frozenset(
+            x for x in self._lagging_nodes(pipeline) if self._hooks.is_harmless(state, x)
+        )
 
     @staticmethod
     def _is_writing_superblocks(pipeline: Pipeline, commit: UnappliedCommit) -> bool:
@@ -721,7 +732,7 @@ class Commits:
 
     def _send_unblock(self, pipeline: Pipeline, node: NodeId) -> None:
         self._env.send(
-            node, UnblockWrites(self._stable_state.term, pipeline.key, pipeline.unblocked)
+            node, UnblockWrites(self._stable_state.term, pipeline.key, pipeline.unblocked_version)
         )
 
     def on_sync_quiesced(self, array: ArrayId) -> None:
@@ -759,11 +770,11 @@ class Commits:
         an old copy of a member would otherwise look current."""
         keys = sorted(key for key in self.pipelines if key != CLUSTER_KEY)
         for _ in keys[:count]:
-            key = keys[bisect_right(keys, self._memory.last_refreshed) % len(keys)]
-            self._memory.last_refreshed = key
-            self._refresh(self.pipelines[key])
+            key = keys[bisect_right(keys, self._memory.last_refreshed_array) % len(keys)]
+            self._memory.last_refreshed_array = key
+            self._refresh_array(self.pipelines[key])
 
-    def _refresh(self, pipeline: Pipeline) -> None:
+    def _refresh_array(self, pipeline: Pipeline) -> None:
         state = committed_state(pipeline)
         in_use = isinstance(state, ArrayState) and state.running and not state.readonly
         if in_use and not self.has_pending(pipeline, BumpEventCount):
@@ -773,16 +784,16 @@ class Commits:
 
     # --- retries and lagging nodes --------------------------------------------------------
 
-    def _backoff(self, pipeline: Pipeline, *, restart: bool) -> None:
+    def _set_resend_timer(self, pipeline: Pipeline, *, restart: bool) -> None:
         t = self._env.timing
         pipeline.resend_ms = (
             t.retry_min_ms * 2 if restart else min(pipeline.resend_ms * 2, t.retry_max_ms)
         )
         self._env.set_timer_in(
-            ("commit", pipeline.key), max(pipeline.resend_ms, self._backlog_ms())
+            ("commit", pipeline.key), max(pipeline.resend_ms, self._reply_backlog_ms())
         )
 
-    def _backlog_ms(self) -> int:
+    def _reply_backlog_ms(self) -> int:
         """Estimate how long the outstanding replies will take. Resending sooner only adds load."""
         busy = sum(1 for t in self.pipelines.values() if t.unapplied or t.entry is not None)
         answers = max(busy, len(self._recommits)) * len(self._detector.up)
@@ -801,28 +812,28 @@ class Commits:
             self._resend_or_evict(pipeline)
         elif pipeline.stage is Stage.IDLE:
             return
-        self._backoff(pipeline, restart=False)
+        self._set_resend_timer(pipeline, restart=False)
 
     def _resend_or_evict(self, pipeline: Pipeline) -> None:
         oldest = pipeline.unapplied[0]
-        for incarnation in self._awaited(pipeline):
+        for incarnation in self._lagging_nodes(pipeline):
             if incarnation.node in self._detector.up or incarnation == self._env.me:
                 self._send_apply(pipeline, incarnation.node)
             late = self.applied.must_be_evicted(pipeline, incarnation)
             if late and incarnation == self._env.me:
-                self._writer.on_cannot_apply(
-                    oldest.entry, pipeline.problems.get(incarnation, "md is not responding")
+                self._hooks.on_cannot_apply(
+                    oldest.entry, pipeline.apply_errors.get(incarnation, "md is not responding")
                 )
             elif late:
                 self._detector.mark_for_fencing(incarnation)
 
-    def _awaited(self, pipeline: Pipeline) -> list[Incarnation]:
+    def _lagging_nodes(self, pipeline: Pipeline) -> list[Incarnation]:
         """Return the nodes that lag on any commit: one stuck node may be waiting for the others."""
         return sorted(
-            {x for one in pipeline.unapplied for x in self.applied.lagging(pipeline, one)}
+            {x for one in pipeline.unapplied for x in self.applied.lagging_nodes(pipeline, one)}
         )
 
-    def awaits_readonly(self, array: ArrayId, incarnation: Incarnation) -> bool:
+    def has_unapplied_readonly(self, array: ArrayId, incarnation: Incarnation) -> bool:
         pipeline, entry = self.pipelines.get(array), self._stable_state.entries.get(array)
         if pipeline is None or entry is None or not isinstance(entry.state, ArrayState):
             return False
@@ -831,9 +842,9 @@ class Commits:
             and pipeline.applied_by.get(incarnation, ZERO_VERSION) < entry.version
         )
 
-    def missed_stop(self, array: ArrayId, incarnation: Incarnation) -> bool:
+    def has_unapplied_stop(self, array: ArrayId, incarnation: Incarnation) -> bool:
         pipeline = self.pipelines.get(array)
-        return pipeline is not None and self.applied.missed_stop(pipeline, incarnation)
+        return pipeline is not None and self.applied.has_unapplied_stop(pipeline, incarnation)
 
     def on_restarted(self, incarnation: Incarnation) -> None:
         self.applied.on_restarted(incarnation, self.pipelines.values())
@@ -842,25 +853,27 @@ class Commits:
             state = committed_state(pipeline)
             listed = isinstance(state, ArrayState) and incarnation in state.running
             pipeline.blocks_writes |= listed
-            if newest is None or not pipeline.is_distributed:
+            if newest is None or not pipeline.is_sent_to_all:
                 continue
             if listed and not pipeline.unapplied:
                 commit = UnappliedCommit(
                     newest, frozenset((incarnation,)), None, first_applied_ms=self._env.now_ms
                 )
                 pipeline.unapplied.append(commit)
-                self._backoff(pipeline, restart=True)
+                self._set_resend_timer(pipeline, restart=True)
             self._send_apply(pipeline, incarnation.node)
 
     def expected_digest(self) -> int:
         """Return the hash of commit versions that an up-to-date node sends with its heartbeats."""
-        if self._digest is None:
+        if self._cached_digest is None:
             applied = {k: t.committed.version for k, t in self.pipelines.items() if t.committed}
-            self._unblocked = {
-                k: t.unblocked for k, t in self.pipelines.items() if t.unblocked.term
+            self._unblocked_versions = {
+                k: t.unblocked_version
+                for k, t in self.pipelines.items()
+                if t.unblocked_version.term
             }
-            self._digest = digest(applied, self._unblocked)
-        return self._digest
+            self._cached_digest = digest(applied, self._unblocked_versions)
+        return self._cached_digest
 
     def has_caught_up(self, reported: int) -> bool:
         """Return whether a node's state hash is current and no change is about to be committed."""
@@ -878,14 +891,14 @@ class Commits:
         if reported != self.expected_digest():
             self.catch_up(node)
         elif len(self.pipelines) > ARRAYS_PER_MESSAGE_MAX:
-            self._unblocked_by_node[node] = self._unblocked
+            self._unblocked_by_node[node] = self._unblocked_versions
 
     def catch_up(self, node: NodeId) -> None:
         """Resend the commits and `UnblockWrites` that a node may lack, at a limited rate."""
         due_ms = self._next_catch_up_ms.get(node, 0)
         if not self._election.ready or self._env.now_ms < due_ms:
             return
-        pause_ms = max(2 * self._env.timing.heartbeat_ms, self._backlog_ms())
+        pause_ms = max(2 * self._env.timing.heartbeat_ms, self._reply_backlog_ms())
         pause_ms += REPLY_ALLOWANCE_MS * max(len(self.pipelines) - ARRAYS_PER_MESSAGE_MAX, 0)
         # With many arrays, a heartbeat is often outdated on arrival. So the first mismatch resends
         # only the `UnblockWrites` since the node was last up to date. A second one resends all.
@@ -893,21 +906,25 @@ class Commits:
         self._next_catch_up_ms[node] = self._env.now_ms + pause_ms
         incarnation = self._detector.incarnations.get(node)
         for pipeline in self.pipelines.values():
-            if pipeline.committed is None or not pipeline.is_distributed:
+            if pipeline.committed is None or not pipeline.is_sent_to_all:
                 continue
             if (
                 incarnation is None
                 or pipeline.applied_by.get(incarnation, ZERO_VERSION) < pipeline.committed.version
             ):
                 self._send_apply(pipeline, node)
-            if pipeline.unblocked == pipeline.committed.version != confirmed.get(pipeline.key):
+            if (
+                pipeline.unblocked_version
+                == pipeline.committed.version
+                != confirmed.get(pipeline.key)
+            ):
                 self._send_unblock(pipeline, node)
 
 
 def _end_incarnation_is_next(pipeline: Pipeline) -> bool:
     """Return whether `EndIncarnation` commits next, which will write the superblocks anyway."""
     ends_incarnation = bool(pipeline.queue) and isinstance(pipeline.queue[0].change, EndIncarnation)
-    return ends_incarnation and len(pipeline.unapplied) < UNAPPLIED_MAX
+    return ends_incarnation and len(pipeline.unapplied) < UNAPPLIED_COMMITS_MAX
 
 
 def _is_still_queued(proposal: Proposal, pipeline: Pipeline) -> bool:
@@ -923,5 +940,5 @@ def _removed_devices(
     return frozenset(m.device for m in before.members if after.member(m.device) is None)
 
 
-def key_of(change: Change) -> str:
+def entry_key_of(change: Change) -> str:
     return CLUSTER_KEY if isinstance(change, ClusterChange) else change.array

@@ -8,10 +8,10 @@ a dry run cannot detect that a node misses a new device or has the array in use.
 from collections.abc import Callable
 
 from mdcluster.core.env import Env
-from mdcluster.core.leader.commit.commits import Commits, key_of
+from mdcluster.core.leader.commit.commits import Commits, entry_key_of
 from mdcluster.core.leader.commit.evaluation import committed_state
 from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal, Stage
-from mdcluster.core.leader.commit.round_planner import OpenResult, RoundPlanner
+from mdcluster.core.leader.commit.round_planner import RoundPlanner, StartPlan
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.messages import DryRun, DryRunReply
 from mdcluster.core.model.array import ArrayState
@@ -42,13 +42,13 @@ class DryRunner:
         commits: Commits,
         planner: RoundPlanner,
         detector: FailureDetector,
-        waiting: Callable[[], list[Wait]],
+        get_waits: Callable[[], list[Wait]],
     ) -> None:
         self._env = env
         self._commits = commits
         self._planner = planner
         self._detector = detector
-        self._waiting = waiting
+        self._get_waits = get_waits
         self._opening: set[str] = set()  # IDs of the dry runs for which nodes are opening members
 
     def on_dry_run(self, sender: Incarnation, msg: DryRun) -> None:
@@ -61,17 +61,17 @@ class DryRunner:
 
         proposals = [Proposal(msg.proposal, change, msg.force, None) for change in msg.changes]
         first = proposals[0].change if proposals else None
-        pipeline = self._commits.pipelines.get(key_of(first)) if first is not None else None
-        if len({key_of(proposal.change) for proposal in proposals} - {CLUSTER_KEY}) > 1:
+        pipeline = self._commits.pipelines.get(entry_key_of(first)) if first is not None else None
+        if len({entry_key_of(proposal.change) for proposal in proposals} - {CLUSTER_KEY}) > 1:
             send_reply(Reason(Code.INVALID, "a request can change only one array"))
         elif refusal := self._commits.capacity_refusal(pipeline):
             send_reply(refusal)
         elif isinstance(first, StartArray):
-            self._start(pipeline, proposals, first, send_reply)
+            self._plan_array_start(pipeline, proposals, first, send_reply)
         else:
             send_reply(self._plan(pipeline, proposals))
 
-    def _start(
+    def _plan_array_start(
         self,
         pipeline: Pipeline | None,
         proposals: list[Proposal],
@@ -89,34 +89,34 @@ class DryRunner:
             done(refusal)
             return
 
-        if (stop := self._stop_before(change)) is not None and stop.node == change.node:
+        if (stop := self._required_stop(change)) is not None and stop.node == change.node:
             running = tuple(x for x in self._detector.candidates() if x.node == stop.node)
             # No round is needed: the node runs the array for a sync, so its members are open.
-            done(self._plan(pipeline, proposals, OpenResult(running, ())))
+            done(self._plan(pipeline, proposals, StartPlan(running, ())))
             return
         if proposals[0].proposal_id in self._opening:
             return
         self._opening.add(proposals[0].proposal_id)
 
-        def opened(found: OpenResult | str) -> None:
+        def opened(found: StartPlan | str) -> None:
             self._opening.discard(proposals[0].proposal_id)
             if isinstance(found, str):
                 done(reason_of(found, Code.PREPARE_FAILED))
             else:
                 done(self._plan(pipeline, proposals, found))
 
-        self._planner.try_open(change, state, proposals[0].force and not state.running, opened)
+        self._planner.dry_run_start(change, state, proposals[0].force and not state.running, opened)
 
     def _plan(
-        self, pipeline: Pipeline | None, proposals: list[Proposal], result: OpenResult | None = None
+        self, pipeline: Pipeline | None, proposals: list[Proposal], result: StartPlan | None = None
     ) -> DryRunPlan | str:
         """Evaluate the changes in sequence, each on the state that its predecessors produce."""
-        pipeline = pipeline or Pipeline(key_of(proposals[0].change) if proposals else "")
+        pipeline = pipeline or Pipeline(entry_key_of(proposals[0].change) if proposals else "")
         states: dict[str, ArrayState | ClusterState] = {}
         made: list[Change] = list(result.failures) if result else []
         steps = []
         for proposal in proposals:
-            key = key_of(proposal.change)
+            key = entry_key_of(proposal.change)
             about = (
                 pipeline
                 if pipeline.key == key
@@ -130,7 +130,7 @@ class DryRunner:
             steps.append(step)
             states[key] = step.after
             made.append(proposal.change)
-        return DryRunPlan(tuple(steps), tuple(self._waits(pipeline, proposals)))
+        return DryRunPlan(tuple(steps), tuple(self._wait_reasons(pipeline, proposals)))
 
     def _plan_change(
         self,
@@ -138,9 +138,9 @@ class DryRunner:
         proposal: Proposal,
         before: ArrayState | ClusterState | None,
         made: list[Change],
-        result: OpenResult | None,
+        result: StartPlan | None,
     ) -> PlannedChange | str:
-        if (stop := self._stop_before(proposal.change)) is not None:
+        if (stop := self._required_stop(proposal.change)) is not None:
             made = [stop, *made]
             before = reported_state(before) if isinstance(before, ArrayState) else before
         state = before if isinstance(before, ArrayState) else None
@@ -148,16 +148,16 @@ class DryRunner:
         running_nodes = result.nodes if result else ()
         if isinstance(proposal.change, CreateArray | AdoptArray):
             running_nodes = tuple(sorted(participants))
-        after = self._commits.evaluation.evaluate(pipeline, proposal, running_nodes, made)
+        after = self._commits.evaluator.evaluate(pipeline, proposal, running_nodes, made)
         if isinstance(after, Refused):
-            early = self._commits.evaluation.apply_wait(pipeline, proposal.change)
+            early = self._commits.evaluator.why_await_apply(pipeline, proposal.change)
             return Reason(Code.BUSY, early) if early else after.why
         must = {x for s in (before, after) if isinstance(s, ArrayState) for x in s.running}
         return PlannedChange(
             before, after, str(kind), tuple(sorted(participants)), tuple(sorted(must))
         )
 
-    def _stop_before(self, change: Change) -> StopArray | None:
+    def _required_stop(self, change: Change) -> StopArray | None:
         """If the array runs only for a sync, return the stop that must precede the change."""
         pipeline = self._commits.pipelines.get(getattr(change, "array", ""))
         state = committed_state(pipeline) if pipeline else None
@@ -165,14 +165,14 @@ class DryRunner:
             return StopArray(state.uuid, state.running[0].node)
         return None
 
-    def _waits(self, pipeline: Pipeline, proposals: list[Proposal]) -> list[str]:
-        waits = [wait.text for wait in self._waiting() if wait.key == pipeline.key]
+    def _wait_reasons(self, pipeline: Pipeline, proposals: list[Proposal]) -> list[str]:
+        waits = [wait.text for wait in self._get_waits() if wait.key == pipeline.key]
         busy = len(pipeline.queue) + (pipeline.stage is not Stage.IDLE)
         if busy:
             waits.append(f"{busy} earlier change(s) in the queue")
         for proposal in proposals:
-            if early := self._commits.evaluation.apply_wait(pipeline, proposal.change):
+            if early := self._commits.evaluator.why_await_apply(pipeline, proposal.change):
                 waits.append(early)
-            if term := self._commits.evaluation.term_needed(proposal.change):
+            if term := self._commits.evaluator.term_to_exceed(proposal.change):
                 waits.append(f"an election for a term above {term}: the writer steps down first")
         return list(dict.fromkeys(waits))

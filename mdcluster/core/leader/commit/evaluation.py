@@ -44,10 +44,10 @@ from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.quorum.stable_state import (
     StableState,
     is_quorum,
-    released_sync_serial,
+    last_sync_serial_of_released,
     tombstone_version,
 )
-from mdcluster.core.rules.adoption import EVENTS_MAX
+from mdcluster.core.rules.adoption import EVENT_COUNT_MAX
 from mdcluster.core.rules.arrays import Refused, apply_change, is_resyncing_dead_nodes
 from mdcluster.core.rules.cluster import capacity
 from mdcluster.core.rules.cluster.voters import (
@@ -56,17 +56,17 @@ from mdcluster.core.rules.cluster.voters import (
     with_restart,
     with_writer,
 )
-from mdcluster.core.rules.creation import erase_problem
+from mdcluster.core.rules.creation import why_not_erase
 from mdcluster.core.rules.exclusive import start_refusal
 from mdcluster.core.rules.forks import resolves_fork
-from mdcluster.core.rules.placement import is_last_node
+from mdcluster.core.rules.placement import is_only_node_started
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.snapshots import snapshot_conflict
 from mdcluster.core.rules.sync.crash_repair import is_repairing
 from mdcluster.core.rules.sync.unowned import must_start_for_scrub
-from mdcluster.core.upgrade import level_refusal
+from mdcluster.core.upgrade import why_needs_upgrade
 
-_SELF_CONTAINED = (
+_SINGLE_ARRAY_CHANGES = (
     BumpEventCount,
     AddRunningNode,
     RemoveRunningNode,
@@ -86,7 +86,7 @@ class ProposalEvaluator:
         detector: FailureDetector,
         *,
         pipelines: Callable[[], Mapping[str, Pipeline]],
-        lagging: Callable[[Pipeline, UnappliedCommit], list[Incarnation]],
+        lagging_nodes: Callable[[Pipeline, UnappliedCommit], list[Incarnation]],
         progress: Callable[[ArrayState], Checkpoint | None],
         upgrade: UpgradeReconciler | None = None,
         has_reachable_quorum: Callable[[ClusterState], bool] = lambda _: True,
@@ -98,7 +98,7 @@ class ProposalEvaluator:
         self._stable_state = stable_state
         self._detector = detector
         self._pipelines = pipelines
-        self._lagging = lagging
+        self._lagging_nodes = lagging_nodes
         self._progress = progress
 
     def evaluate(
@@ -110,13 +110,13 @@ class ProposalEvaluator:
     ) -> ArrayState | ClusterState | Refused:
         """Return the proposal's new state or its refusal, assuming the changes in `preceding`."""
         preceding = tuple(preceding)
-        after = self._outcome(pipeline, proposal, prepared, preceding)
+        after = self._new_state(pipeline, proposal, prepared, preceding)
         if isinstance(after, Refused):
             return after
-        why = self._over_capacity(pipeline, after, preceding)
+        why = self._why_over_capacity(pipeline, after, preceding)
         return Refused(why) if why else after
 
-    def _over_capacity(
+    def _why_over_capacity(
         self, pipeline: Pipeline, after: ArrayState | ClusterState, first: tuple[Change, ...]
     ) -> str:
         """Return the limit that `after` exceeds, or ''. Commits in flight count towards limits."""
@@ -125,22 +125,22 @@ class ProposalEvaluator:
         if isinstance(after, ClusterState):
             count = len(self.other_arrays(CLUSTER_KEY))
             if after.witness is not None and cluster.witness is None:
-                return capacity.witness_problem(count)
+                return capacity.witness_limit_refusal(count)
             grows = len(after.voters) > len(cluster.voters)
-            return capacity.voter_problem(len(after.voters), count) if grows else ""
+            return capacity.voter_limit_refusal(len(after.voters), count) if grows else ""
         if isinstance(before, ArrayState) and len(after.members) <= len(before.members):
             return ""
-        arrays = (*self._remaining_arrays(pipeline.key, first), after)
+        arrays = (*self._unforgotten_arrays(pipeline.key, first), after)
         for one in (cluster, self._stable_state.cluster) if before is None else ():
-            if why := capacity.array_problem(one, len(arrays)):
+            if why := capacity.array_limit_refusal(one, len(arrays)):
                 return why
-        return capacity.member_problem(arrays)
+        return capacity.member_limit_refusal(arrays)
 
-    def _remaining_arrays(self, key: str, first: tuple[Change, ...]) -> tuple[ArrayState, ...]:
+    def _unforgotten_arrays(self, key: str, first: tuple[Change, ...]) -> tuple[ArrayState, ...]:
         forgotten = {step.array for step in first if isinstance(step, ForgetArray)}
         return tuple(other for other in self.other_arrays(key) if other.uuid not in forgotten)
 
-    def _outcome(
+    def _new_state(
         self,
         pipeline: Pipeline,
         proposal: Proposal,
@@ -151,7 +151,7 @@ class ProposalEvaluator:
         change = proposal.change
         cluster = committed_state(self._pipelines()[CLUSTER_KEY])
         assert isinstance(cluster, ClusterState)
-        refusal = self._upgrade.refusal if self._upgrade else level_refusal
+        refusal = self._upgrade.refusal if self._upgrade else why_needs_upgrade
         if why := refusal((change,), cluster):
             return Refused(why)
         if isinstance(change, Reconfigure):
@@ -168,7 +168,7 @@ class ProposalEvaluator:
         if isinstance(change, FailMember) and cluster.level < 4:
             change = replace(change, io_error=False)  # older nodes cannot store this flag
         if isinstance(change, AdoptArray):
-            serial = released_sync_serial(self._stable_state.cluster, change.array)
+            serial = last_sync_serial_of_released(self._stable_state.cluster, change.array)
             change = replace(change, state=replace(change.state, last_sync_serial=serial))
         if isinstance(change, VoterChange):
             assert isinstance(state, ClusterState)
@@ -176,7 +176,7 @@ class ProposalEvaluator:
         if isinstance(change, ForgetArray):
             assert isinstance(state, ClusterState)
             stopped = any(isinstance(step, StopArray) for step in first)
-            return self._forget(state, change, stopped=stopped)
+            return self._add_tombstone(state, change, stopped=stopped)
         if isinstance(change, TransferWriter):
             assert state is not None
             return self._transfer_refusal(change) or state
@@ -185,9 +185,9 @@ class ProposalEvaluator:
             return self._erase_refusal(change, tuple(first)) or state
         if isinstance(state, ClusterState):
             return Refused(Reason(Code.NOT_FOUND, f"{pipeline.key} is not an array"))
-        return self._array_outcome(pipeline, change, proposal.force, running_nodes, first)
+        return self._new_array_state(pipeline, change, proposal.force, running_nodes, first)
 
-    def _array_outcome(
+    def _new_array_state(
         self,
         pipeline: Pipeline,
         change: ArrayChange,
@@ -199,12 +199,12 @@ class ProposalEvaluator:
         assert isinstance(cluster, ClusterState) and not isinstance(state, ClusterState)
         if state is not None and self._is_being_forgotten(pipeline):
             return Refused(f"{state.name} is being removed from the cluster")
-        alone = not first and isinstance(change, _SELF_CONTAINED)
-        others = () if alone else self._remaining_arrays(pipeline.key, first)
+        alone = not first and isinstance(change, _SINGLE_ARRAY_CHANGES)
+        others = () if alone else self._unforgotten_arrays(pipeline.key, first)
         on_members = self._stable_state.version_on_members(pipeline.key)
         before = (step for step in first if isinstance(step, ArrayChange))
-        endings = self._end_fenced_changes(state)
-        for step in (*self._checkpoints(state, (*endings, change)), *endings, *before):
+        endings = self._changes_ending_fenced_nodes(state)
+        for step in (*self._checkpoints_before(state, (*endings, change)), *endings, *before):
             judged = self._with_crash_details(pipeline, step)
             result = apply_change(
                 state, judged, others=others, on_members=on_members, level=cluster.level
@@ -222,7 +222,7 @@ class ProposalEvaluator:
             return Refused(why)
         return apply_change(
             state,
-            _widen_last_stop(self._with_crash_details(pipeline, change), state, cluster),
+            _full_stop_if_last_node(self._with_crash_details(pipeline, change), state, cluster),
             others=others,
             prepared=running_nodes,
             force=force,
@@ -256,19 +256,19 @@ class ProposalEvaluator:
                 states.append(entry.state)
         return tuple(states)
 
-    def apply_wait(self, pipeline: Pipeline, change: Change) -> str:
+    def why_await_apply(self, pipeline: Pipeline, change: Change) -> str:
         """Return why the change must wait for nodes to apply earlier commits, or ''.
 
         A reshape must start from a state that every node has (see `reshape.py`). A device may be
         erased only when no node can still use it as a member."""
         why = activation_wait(self._env, self._detector, committed_state(pipeline), change)
-        if why := why or self._forget_wait(change):
+        if why := why or self._why_delay_forget(change):
             return why  # only dry runs get here, since real proposals wait in `retry_reason`
         about: Pipeline | None = pipeline
         if isinstance(change, EraseDevice):
             about = self._pipelines().get(change.array)
-            early = about is not None and self._may_still_use(about, change.device)
-        elif isinstance(change, StartArray | AddRunningNode) or self._starts_for_check(
+            early = about is not None and self._may_still_use_device(about, change.device)
+        elif isinstance(change, StartArray | AddRunningNode) or self._must_start_for_scrub(
             pipeline, change
         ):
             early = self._is_stopping(pipeline)
@@ -280,7 +280,7 @@ class ProposalEvaluator:
         name = about.committed.state.name
         return f"{name}: waiting for every node to apply the previous change"
 
-    def _starts_for_check(self, pipeline: Pipeline, change: Change) -> bool:
+    def _must_start_for_scrub(self, pipeline: Pipeline, change: Change) -> bool:
         state, level = committed_state(pipeline), self._stable_state.cluster.level
         return isinstance(state, ArrayState) and must_start_for_scrub(state, change, level)
 
@@ -294,30 +294,30 @@ class ProposalEvaluator:
             and (commit.entry.state.exclusive or self._detector.alive(x.node))
             for commit in pipeline.unapplied
             if isinstance(commit.entry.state, ArrayState)
-            for x in self._lagging(pipeline, commit)
+            for x in self._lagging_nodes(pipeline, commit)
         )
 
-    def _may_still_use(self, pipeline: Pipeline, device: DeviceId) -> bool:
+    def _may_still_use_device(self, pipeline: Pipeline, device: DeviceId) -> bool:
         return any(
-            self._lagging(pipeline, commit)
+            self._lagging_nodes(pipeline, commit)
             for commit in pipeline.unapplied
-            if commit.removed is None or device in commit.removed
+            if commit.removed_members is None or device in commit.removed_members
         )
 
     def retry_reason(self, pipeline: Pipeline, change: Change) -> str:
         state = committed_state(pipeline)
         if isinstance(state, ClusterState):
-            return self._voter_change_wait(state, change) or self._forget_wait(change)
+            return self._why_delay_voter_change(state, change) or self._why_delay_forget(change)
         return (
             activation_wait(self._env, self._detector, state, change)
-            or self._silent_node_wait(state, change)
-            or _resize_wait(state, change)
-            or _pending_bitmap_wait(state, change)
-            or _bitmap_resync_wait(state, change)
-            or _repair_wait(state, change)
+            or self._why_await_silent_node(state, change)
+            or _why_await_resize(state, change)
+            or _why_await_new_bitmap(state, change)
+            or _why_await_bitmap_resync(state, change)
+            or _why_await_repair(state, change)
         )
 
-    def _silent_node_wait(self, state: ArrayState | None, change: Change) -> str:
+    def _why_await_silent_node(self, state: ArrayState | None, change: Change) -> str:
         node = change.node if isinstance(change, StartArray) else None
         if node is not None and node in self._detector.up and not self._detector.alive(node):
             return f"waiting for a heartbeat from {self._env.name_of(node)}"
@@ -331,7 +331,7 @@ class ProposalEvaluator:
             "nodes answers or all are fenced"
         )
 
-    def term_needed(self, change: Change) -> int:
+    def term_to_exceed(self, change: Change) -> int:
         """Return the term to exceed if an array to adopt has too high an event count, else 0."""
         if not isinstance(change, AdoptArray):
             return 0
@@ -342,11 +342,11 @@ class ProposalEvaluator:
             > change.events
         ):
             return 0
-        if change.events >= EVENTS_MAX:
+        if change.events >= EVENT_COUNT_MAX:
             return 0  # `adoption_problem` refuses such an event count
         return max(change.events >> 32, self._stable_state.term)
 
-    def _forget(
+    def _add_tombstone(
         self, state: ClusterState, change: ForgetArray, *, stopped: bool = False
     ) -> ClusterState | Refused:
         """Add a tombstone, or refuse. `stopped` means that a dry run assumes an earlier stop."""
@@ -363,7 +363,7 @@ class ProposalEvaluator:
         why = Hint(f"{name} is running or starting; ", run_first(*stop_arguments(name)))
         return Refused(why) if given_up else state
 
-    def _forget_wait(self, change: Change) -> str:
+    def _why_delay_forget(self, change: Change) -> str:
         if not (isinstance(change, ForgetArray) and change.lost):
             return ""
         pipeline = self._pipelines().get(change.array)
@@ -402,7 +402,7 @@ class ProposalEvaluator:
                 self._is_out_of_use(entry.state, entry.version)
                 or (change.lost and entry.state.released)
             )
-            and not any(self._lagging(pipeline, commit) for commit in pipeline.unapplied)
+            and not any(self._lagging_nodes(pipeline, commit) for commit in pipeline.unapplied)
         )
 
     def _is_out_of_use(self, state: ArrayState, version: CommitVersion) -> bool:
@@ -410,7 +410,7 @@ class ProposalEvaluator:
             return self._stable_state.version_on_members(state.uuid) >= version
         return not (state.active or state.running)
 
-    def _voter_change_wait(self, state: ClusterState, change: Change) -> str:
+    def _why_delay_voter_change(self, state: ClusterState, change: Change) -> str:
         """Return why a voter change must wait, or ''.
 
         A quorum of the new voters must first store every committed entry. Quorums of consecutive
@@ -442,14 +442,14 @@ class ProposalEvaluator:
                 )
         return ""
 
-    def _end_fenced_changes(self, state: ArrayState | None) -> list[EndIncarnation]:
+    def _changes_ending_fenced_nodes(self, state: ArrayState | None) -> list[EndIncarnation]:
         """Return `EndIncarnation` for each fenced node, so that a stop cannot mark it as clean."""
         running = state.running if state is not None else ()
         return [
             EndIncarnation(state.uuid, x) for x in running if x in self._detector.fenced and state
         ]
 
-    def _checkpoints(
+    def _checkpoints_before(
         self, state: ArrayState | None, changes: Iterable[Change]
     ) -> tuple[Checkpoint, ...]:
         """Return a checkpoint of the sync's progress, if one of the changes may interrupt it."""
@@ -473,11 +473,11 @@ class ProposalEvaluator:
         pipelines = (t for t in self._pipelines().values() if t.key not in forgotten)
         entries = (e for t in pipelines for e in (t.committed, t.entry) if e is not None)
         states = [e.state for e in entries if isinstance(e.state, ArrayState)]
-        problem = erase_problem(change.device, change.path, states)
+        problem = why_not_erase(change.device, change.path, states)
         return Refused(problem) if problem else None
 
 
-def _resize_wait(state: ArrayState | None, change: Change) -> str:
+def _why_await_resize(state: ArrayState | None, change: Change) -> str:
     if state is None or state.old_size_sectors is None:
         return ""
     if Policy.WAITS_FOR_GROW not in policy_of(change):
@@ -485,34 +485,38 @@ def _resize_wait(state: ArrayState | None, change: Change) -> str:
     return f"{state.name}: waiting for every node to apply the new size"
 
 
-def _pending_bitmap_wait(state: ArrayState | None, change: Change) -> str:
+def _why_await_new_bitmap(state: ArrayState | None, change: Change) -> str:
     pending = state is not None and state.bitmap is BitmapMode.PENDING
     if state is None or not pending or Policy.WAITS_FOR_GROW not in policy_of(change):
         return ""
     return f"{state.name}: waiting until every node has added its bitmap"
 
 
-def _widen_last_stop(
+def _full_stop_if_last_node(
     change: ArrayChange, state: ArrayState | None, cluster: ClusterState
 ) -> ArrayChange:
     """Turn a stop on the last node into a full stop, so that the members can be reused."""
     shared = state is not None and not state.exclusive
     if isinstance(change, StopArray) and change.node is not None and state and shared:
         nodes = (voter.node for voter in cluster.voters if voter.node is not None)
-        if is_last_node(state, change.node, nodes):
+        if is_only_node_started(state, change.node, nodes):
             return StopArray(change.array)
     return change
 
 
-def _bitmap_resync_wait(state: ArrayState | None, change: Change) -> str:
+def _why_await_bitmap_resync(state: ArrayState | None, change: Change) -> str:
     stops_sync = Policy.STOPS_SYNC in policy_of(change)
     if not stops_sync or state is None or not is_resyncing_dead_nodes(state):
         return ""
     return f"{state.name}: waiting for the bitmap resync that follows a node failure"
 
 
-def _repair_wait(state: ArrayState | None, change: Change) -> str:
-    if state is None or not is_repairing(state) or Policy.NEEDS_NO_SYNC not in policy_of(change):
+def _why_await_repair(state: ArrayState | None, change: Change) -> str:
+    if (
+        state is None
+        or not is_repairing(state)
+        or Policy.REFUSED_DURING_SYNC not in policy_of(change)
+    ):
         return ""
     return f"{state.name}: interrupting the background repair"
 

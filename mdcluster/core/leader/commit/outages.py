@@ -21,7 +21,7 @@ class SuperblockOutages:
         self._env = env
         self._since_ms: dict[ArrayId, dict[DeviceId, int]] = {}  # outage start
 
-    def in_retry_time(self, array: ArrayId, now_ms: int) -> bool:
+    def within_path_retry_time(self, array: ArrayId, now_ms: int) -> bool:
         """Return whether a member has been unreachable, but for less than `path_retry_ms`."""
         since_ms = self._since_ms.get(array, {}).values()
         retry_ms = self._env.config.path_retry_ms or 0

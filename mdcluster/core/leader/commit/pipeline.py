@@ -8,10 +8,10 @@ from mdcluster.core.model.array import ArrayState, LeaveRecord
 from mdcluster.core.model.changes import BumpEventCount, Change
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId, Incarnation, NodeId
-from mdcluster.core.rules.old_copies import AcceptedCopies
+from mdcluster.core.rules.old_copies import AcceptedOldCopies
 
 QUEUE_MAX = 64  # proposals per entry; further proposals are refused
-UNAPPLIED_MAX = 64  # per entry; further proposals stay queued
+UNAPPLIED_COMMITS_MAX = 64  # per entry; further proposals stay queued
 
 
 @dataclass(slots=True)
@@ -20,7 +20,7 @@ class Proposal:
     change: Change
     force: bool
     origin: NodeId | None  # the node that gets the reply; None for the writer's own proposals
-    old_copies: AcceptedCopies = ()  # the outdated members that a forced start accepts
+    outdated_members: AcceptedOldCopies = ()  # the outdated members that a forced start accepts
 
 
 class Stage(StrEnum):
@@ -35,7 +35,7 @@ class UnappliedCommit:
     entry: Entry
     must_apply: frozenset[Incarnation]
     proposal: Proposal | None
-    removed: frozenset[DeviceId] | None = None  # None if unknown
+    removed_members: frozenset[DeviceId] | None = None  # None if unknown
     first_applied_ms: int | None = None  # the other nodes' deadline to apply runs from this time
 
     @property
@@ -58,19 +58,23 @@ class Pipeline:
     # Proposals for a released array, which are answered once its tombstone is committed.
     awaiting_tombstone: list[Proposal] = field(default_factory=list)
     applied_by: dict[Incarnation, CommitVersion] = field(default_factory=dict)
-    problems: dict[Incarnation, str] = field(default_factory=dict)
-    applying: dict[Incarnation, CommitVersion] = field(default_factory=dict)
+    apply_errors: dict[Incarnation, str] = field(default_factory=dict)
+    applying_versions: dict[Incarnation, CommitVersion] = field(default_factory=dict)
     # When each node last reported that it is still applying a commit.
     progress_reported_ms: dict[Incarnation, int] = field(default_factory=dict)
-    unblocked: CommitVersion = ZERO_VERSION
+    unblocked_version: CommitVersion = ZERO_VERSION
     blocks_writes: bool = False  # a node may suspend writes until `unapplied` is empty
     rewrite_superblocks: bool = False
     superblock_retry_ms: int = 0  # current backoff for retrying failed superblock writes
     writing_superblocks: bool = False
     stall_reason: str = ""  # why the superblock writes are stalled
     resend_ms: int = 0  # current backoff for resending messages
-    failed_at: dict[DeviceId, CommitVersion] = field(default_factory=dict)  # in this term only
-    sent: dict[Incarnation, CommitVersion] = field(default_factory=dict)  # the newest per node
+    failure_versions: dict[DeviceId, CommitVersion] = field(
+        default_factory=dict
+    )  # in this term only
+    sent_versions: dict[Incarnation, CommitVersion] = field(
+        default_factory=dict
+    )  # the newest per node
     leave_records: dict[Incarnation, LeaveRecord] = field(default_factory=dict)
     superblock_errors: tuple[tuple[DeviceId, str], ...] = ()  # from the latest superblock write
 
@@ -81,20 +85,20 @@ class Pipeline:
         ].applies_to(state)
 
     def unsent_failures(self, incarnation: Incarnation) -> tuple[DeviceId, ...]:
-        sent = self.sent.get(incarnation, ZERO_VERSION)
-        return tuple(sorted(device for device, at in self.failed_at.items() if at > sent))
+        sent = self.sent_versions.get(incarnation, ZERO_VERSION)
+        return tuple(sorted(device for device, at in self.failure_versions.items() if at > sent))
 
     def note_failures(self, before: ArrayState, entry: Entry) -> None:
         assert isinstance(entry.state, ArrayState)
         was, now = ({m.device for m in state.writable} for state in (before, entry.state))
         known = {m.device for m in (*entry.state.members, *entry.state.removed)} - now
-        self.failed_at = {d: at for d, at in self.failed_at.items() if d in known}
-        self.failed_at |= {
+        self.failure_versions = {d: at for d, at in self.failure_versions.items() if d in known}
+        self.failure_versions |= {
             m.device: entry.version for m in before.in_sync if m.device in known & was
         }
-        self.sent = {x: at for x, at in self.sent.items() if x in before.running}
+        self.sent_versions = {x: at for x, at in self.sent_versions.items() if x in before.running}
 
     @property
-    def is_distributed(self) -> bool:
+    def is_sent_to_all(self) -> bool:
         """Whether the newest commit has been sent to all nodes and no later commit is in flight."""
         return self.committed is not None and self.stage in (Stage.IDLE, Stage.ROUND)

@@ -18,7 +18,7 @@ from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.evaluation import committed_state
 from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal
 from mdcluster.core.leader.commit.rounds import OnRoundDone, Round, RoundKind, RoundReply, Rounds
-from mdcluster.core.leader.commit.site_tie_break import SiteTieBreaker, StrandedNodes
+from mdcluster.core.leader.commit.site_tie_break import LostMirrorsByNode, SiteTieBreaker
 from mdcluster.core.leader.former_writers import FormerWriters
 from mdcluster.core.leader.memory import WriterMemory
 from mdcluster.core.liveness.failure_detector import FailureDetector
@@ -55,16 +55,16 @@ from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.exclusive import nodes_to_stop
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.hints import destroy_hint
-from mdcluster.core.rules.old_copies import AcceptedCopies
+from mdcluster.core.rules.old_copies import AcceptedOldCopies
 from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL, full_recovery_refusal
 from mdcluster.core.rules.sync.unowned import must_start_for_scrub
 
 MissingDevices = dict[DeviceId, str]
-StartRound = Callable[[ArrayId, set[Incarnation], OnRoundDone], None]
+RoundStarter = Callable[[ArrayId, set[Incarnation], OnRoundDone], None]
 
 
 @dataclass(frozen=True, slots=True)
-class OpenResult:
+class StartPlan:
     """The nodes that can run an array, and the member failures that the start must include."""
 
     nodes: tuple[Incarnation, ...]
@@ -90,8 +90,8 @@ class RoundPlanner:
         self._commits = commits
         self._former_writers = former_writers
         self._note_missing = note_missing
-        self._ties = SiteTieBreaker(env, rounds, memory.site_outages)
-        self._member_waits = memory.member_waits
+        self._tie_breaker = SiteTieBreaker(env, rounds, memory.site_outages)
+        self._degraded_start_waits = memory.degraded_start_waits
 
     def start(self, pipeline: Pipeline, proposal: Proposal) -> bool:
         """Start the round that this proposal needs. Return False if it needs none."""
@@ -101,7 +101,7 @@ class RoundPlanner:
             proposal.force = False  # `--force` must not add an outdated member to a running array
         need = self.required_round(proposal.change, state)
         if need is not None:
-            self._begin(pipeline, proposal, state, *need)
+            self._begin_round(pipeline, proposal, state, *need)
         return need is not None
 
     def required_round(
@@ -116,44 +116,46 @@ class RoundPlanner:
         if state is None:
             return None
         if isinstance(change, AddMember | ReAddMember | RestoreSuperblocks):
-            return RoundKind.CLAIM, self._running_or_candidates(state)
-        if isinstance(change, StartArray) and not _on_node(set(state.running), change.node):
-            return RoundKind.OPEN, _on_node(self._detector.candidates(), change.node)
-        if isinstance(change, AddRunningNode) and change.incarnation not in self._running(state):
+            return RoundKind.CLAIM, self._running_or_eligible_nodes(state)
+        if isinstance(change, StartArray) and not _filter_by_node(set(state.running), change.node):
+            return RoundKind.OPEN, _filter_by_node(self._detector.candidates(), change.node)
+        if isinstance(change, AddRunningNode) and change.incarnation not in self._running_nodes(
+            state
+        ):
             return RoundKind.OPEN, {change.incarnation}
         if isinstance(change, SetSize) and change.data_sizes:
-            return RoundKind.RESHAPE, self._running_or_candidates(state)
-        return self._round_among_running(change, state)
+            return RoundKind.RESHAPE, self._running_or_eligible_nodes(state)
+        return self._round_for_running_nodes(change, state)
 
-    def _round_among_running(
+    def _round_for_running_nodes(
         self, change: Change, state: ArrayState
     ) -> tuple[RoundKind, set[Incarnation]] | None:
         if must_start_for_scrub(state, change, self._stable_state.cluster.level):
             return RoundKind.OPEN, {self._env.me}
-        if isinstance(change, SplitMember | CompleteSplit) and self._running(state):
-            return RoundKind.SPLIT, self._running(state)
+        if isinstance(change, SplitMember | CompleteSplit) and self._running_nodes(state):
+            return RoundKind.SPLIT, self._running_nodes(state)
         # `TrustBitmap` needs every node to have added the new bitmap. A node that left the array
         # uncleanly acknowledges commits without adding it, and only this round detects that.
         reshapes = isinstance(
             change, SetRaidDisks | CompactRoles | SetSize | SetBitmap | TrustBitmap
         )
-        if reshapes and self._running(state):
-            return RoundKind.RESHAPE, self._running(state)
+        if reshapes and self._running_nodes(state):
+            return RoundKind.RESHAPE, self._running_nodes(state)
         if isinstance(change, StopArray) and (
-            incarnations := _on_node(self._running(state), change.node)
+            incarnations := _filter_by_node(self._running_nodes(state), change.node)
         ):
             return RoundKind.STOP, incarnations
-        if incarnations := self._running(state).intersection(nodes_to_stop(state, change)):
+        if incarnations := self._running_nodes(state).intersection(nodes_to_stop(state, change)):
             return RoundKind.STOP, incarnations
-        if isinstance(change, ReleaseArray) and self._running(state):
-            return RoundKind.STOP, self._running(state)
-        if isinstance(change, SetReadonly) and change.on and self._running(state):
-            return RoundKind.READONLY, self._running(state)
-        if isinstance(change, FailMember) and (others := self._probers(state, change)):
+        if isinstance(change, ReleaseArray) and self._running_nodes(state):
+            return RoundKind.STOP, self._running_nodes(state)
+        if isinstance(change, SetReadonly) and change.on and self._running_nodes(state):
+            return RoundKind.READONLY, self._running_nodes(state)
+        if isinstance(change, FailMember) and (others := self._nodes_to_probe(state, change)):
             return RoundKind.PROBE, others
         return None
 
-    def _begin(
+    def _begin_round(
         self,
         pipeline: Pipeline,
         proposal: Proposal,
@@ -163,53 +165,63 @@ class RoundPlanner:
     ) -> None:
         change = proposal.change
         if isinstance(change, CreateArray | AdoptArray | RestoreSuperblocks):
-            self._claim(pipeline, proposal, change.members, incarnations)
+            self._start_claim_round(pipeline, proposal, change.members, incarnations)
             return
         if isinstance(change, EraseDevice):
-            self._erase(pipeline, proposal, change)
+            self._start_erase_round(pipeline, proposal, change)
             return
         if isinstance(change, ForgetArray):
-            self._search_members(pipeline, change, incarnations)
+            self._verify_members_gone(pipeline, change, incarnations)
             return
         assert state is not None
         if isinstance(change, AddMember):
-            self._claim(pipeline, proposal, (change.member,), incarnations)
+            self._start_claim_round(pipeline, proposal, (change.member,), incarnations)
         elif isinstance(change, ReAddMember):
-            self._claim(pipeline, proposal, (_as_new_member(state, change),), incarnations)
+            self._start_claim_round(
+                pipeline, proposal, (_as_new_member(state, change),), incarnations
+            )
         elif kind is RoundKind.OPEN:
-            self._open(pipeline, proposal, state, incarnations)
+            self._start_open_round(pipeline, proposal, state, incarnations)
         elif kind is RoundKind.SPLIT:
-            self._run_round(pipeline, state, "split", self._split_round(proposal), incarnations)
+            self._run_round(
+                pipeline, state, "split", self._split_round_starter(proposal), incarnations
+            )
         elif kind is RoundKind.RESHAPE:
             size = change.size_sectors if isinstance(change, SetSize) and change.data_sizes else 0
-            reshape = partial(self._rounds.reshape, size_sectors=size)
+            reshape = partial(self._rounds.check_reshape, size_sectors=size)
             self._run_round(pipeline, state, "reshape", reshape, incarnations)
         elif kind is RoundKind.STOP:
             verb = "release" if isinstance(change, ReleaseArray) else "stop"
-            self._run_round(pipeline, state, verb, self._if_unused(self._rounds.stop), incarnations)
+            self._run_round(
+                pipeline,
+                state,
+                verb,
+                self._with_unused_check(self._rounds.stop_array),
+                incarnations,
+            )
         elif kind is RoundKind.READONLY:
             self._run_round(
                 pipeline,
                 state,
                 "make read-only",
-                self._if_unused(self._rounds.make_readonly),
+                self._with_unused_check(self._rounds.make_readonly),
                 incarnations,
             )
         else:
             assert isinstance(change, FailMember)
-            self._probe(pipeline, proposal, state, change, incarnations)
+            self._start_probe_round(pipeline, proposal, state, change, incarnations)
 
     # --- participants of rounds -----------------------------------------------------------
 
-    def _running(self, state: ArrayState) -> set[Incarnation]:
+    def _running_nodes(self, state: ArrayState) -> set[Incarnation]:
         return {x for x in state.running if x not in self._detector.fenced}
 
-    def _running_or_candidates(self, state: ArrayState) -> set[Incarnation]:
-        return self._running(state) or self._detector.candidates()
+    def _running_or_eligible_nodes(self, state: ArrayState) -> set[Incarnation]:
+        return self._running_nodes(state) or self._detector.candidates()
 
     # --- claiming, erasing and searching for devices --------------------------------------
 
-    def _claim(
+    def _start_claim_round(
         self,
         pipeline: Pipeline,
         proposal: Proposal,
@@ -225,7 +237,7 @@ class RoundPlanner:
             problem = (
                 why
                 or self._first_error(round_)
-                or self._old_copy(pipeline, proposal.change, round_)
+                or self._why_too_old_to_re_add(pipeline, proposal.change, round_)
             )
             if problem:
                 self._rounds.abandon(round_)
@@ -240,7 +252,7 @@ class RoundPlanner:
         participants = incarnations | self._requesting_node(proposal)
         if not isinstance(proposal.change, ReAddMember):
             participants |= self._former_writers.answering
-        self._rounds.claim(
+        self._rounds.claim_devices(
             array, members, participants, proposal.origin, proposal.force, done, adopt
         )
 
@@ -265,7 +277,7 @@ class RoundPlanner:
                 return f"node {name} cannot use device {device}: {why}"
         return ""
 
-    def _old_copy(self, pipeline: Pipeline, change: Change, round_: Round) -> str:
+    def _why_too_old_to_re_add(self, pipeline: Pipeline, change: Change, round_: Round) -> str:
         """Return a refusal if the disk is older than at its failure: bitmaps miss those writes."""
         if not isinstance(change, ReAddMember):
             return ""
@@ -282,7 +294,9 @@ class RoundPlanner:
                     return Hint(full_recovery_refusal(pipeline.committed.state, device, cause))
         return ""
 
-    def _erase(self, pipeline: Pipeline, proposal: Proposal, change: EraseDevice) -> None:
+    def _start_erase_round(
+        self, pipeline: Pipeline, proposal: Proposal, change: EraseDevice
+    ) -> None:
         def done(round_: Round, why: str) -> None:
             if why:
                 self._commits.round_failed(pipeline, "refused", why)
@@ -291,7 +305,7 @@ class RoundPlanner:
 
         self._rounds.erase(change, proposal.force, self._env.me, done)
 
-    def _search_members(
+    def _verify_members_gone(
         self, pipeline: Pipeline, change: ForgetArray, incarnations: set[Incarnation]
     ) -> None:
         about = self._commits.pipelines.get(change.array)
@@ -309,16 +323,18 @@ class RoundPlanner:
                 problem = Hint(cause, "; ", destroy_hint(state.name))
             if problem:
                 self._commits.round_failed(pipeline, "refused", prefixed(state.name, problem))
-            elif busy := self._commits.evaluation.retry_reason(pipeline, change):
+            elif busy := self._commits.evaluator.retry_reason(pipeline, change):
                 self._commits.round_failed(pipeline, "waiting", busy)
             else:
                 self._commits.round_done(pipeline, ())
 
-        self._rounds.open(state.uuid, _openable(state), incarnations, done, scan_only=True)
+        self._rounds.open_members(
+            state.uuid, _members_to_open(state), incarnations, done, scan_only=True
+        )
 
     # --- opening the members for a start or a join ----------------------------------------
 
-    def _open(
+    def _start_open_round(
         self,
         pipeline: Pipeline,
         proposal: Proposal,
@@ -326,71 +342,74 @@ class RoundPlanner:
         incarnations: set[Incarnation],
     ) -> None:
         def done(round_: Round, why: str) -> None:
-            missing = self._missing(round_, proposal.force)
+            missing = self._missing_by_node(round_, proposal.force)
             for incarnation, reply in round_.replies.items():
                 self._note_missing(
                     round_.array, incarnation, missing.get(incarnation, {}), reply.problem
                 )
-            found = self._open_result(proposal.change, state, round_, why, proposal.force)
-            if isinstance(found, OpenResult) and (waits := self._wait_for_members(proposal, found)):
+            found = self._plan_start(proposal.change, state, round_, why, proposal.force)
+            if isinstance(found, StartPlan) and (waits := self._why_await_members(proposal, found)):
                 self._rounds.abandon(round_)
                 self._commits.round_failed(pipeline, "waiting", f"{state.name}: {waits}")
-            elif isinstance(found, OpenResult):
-                proposal.old_copies = self._old_copies(round_) if proposal.force else ()
+            elif isinstance(found, StartPlan):
+                proposal.outdated_members = self._outdated_members(round_) if proposal.force else ()
                 self._commits.round_done(pipeline, found.nodes, found.failures)
             else:
                 self._rounds.abandon(round_)
                 self._commits.round_failed(pipeline, "refused", found)
 
-        self._rounds.open(state.uuid, _openable(state), incarnations, done)
+        self._rounds.open_members(state.uuid, _members_to_open(state), incarnations, done)
 
-    def _wait_for_members(self, request: Proposal, found: OpenResult) -> str:
+    def _why_await_members(self, request: Proposal, found: StartPlan) -> str:
         change, now_ms = request.change, self._env.now_ms
         if not isinstance(change, StartArray) or change.run or not change.run_after_wait:
             return ""
-        proposal, since_ms = self._member_waits.pop(change.array, ("", 0))
+        proposal, since_ms = self._degraded_start_waits.pop(change.array, ("", 0))
         since_ms = since_ms if proposal == request.proposal_id else now_ms
         wait_ms = self._env.config.degraded_wait_ms
         if not found.failures or now_ms - since_ms >= wait_ms:
             return ""
-        self._member_waits[change.array] = request.proposal_id, since_ms
+        self._degraded_start_waits[change.array] = request.proposal_id, since_ms
         missing = ", ".join(failure.device for failure in found.failures)
         return f"waiting up to {wait_ms} ms (degraded_wait_ms) for {missing}"
 
-    def _old_copies(self, round_: Round) -> AcceptedCopies:
+    def _outdated_members(self, round_: Round) -> AcceptedOldCopies:
         """Return the outdated members, each with the oldest commit version that a node saw."""
         shown = {pair for reply in round_.replies.values() for pair in reply.found}
         oldest = dict(sorted(shown, reverse=True))
         return tuple(sorted(pair for pair in oldest.items() if pair[1] < round_.on_members))
 
-    def try_open(
+    def dry_run_start(
         self,
         change: StartArray,
         state: ArrayState,
         force: bool,
-        done: Callable[["OpenResult | str"], None],
+        done: Callable[["StartPlan | str"], None],
     ) -> None:
         """Dry-run a start: the nodes open the members and then close them again."""
 
         def tried(round_: Round, why: str) -> None:
             self._rounds.abandon(round_)
-            done(self._open_result(change, state, round_, why, force))
+            done(self._plan_start(change, state, round_, why, force))
 
-        self._rounds.open(
-            state.uuid, _openable(state), _on_node(self._detector.candidates(), change.node), tried
+        self._rounds.open_members(
+            state.uuid,
+            _members_to_open(state),
+            _filter_by_node(self._detector.candidates(), change.node),
+            tried,
         )
 
-    def _open_result(
+    def _plan_start(
         self, change: Change, state: ArrayState, round_: Round, why: str, force: bool
-    ) -> "OpenResult | str":
+    ) -> "StartPlan | str":
         """Evaluate the replies of the nodes that opened the members. A string is a refusal."""
-        unlisted = _unlisted(change, state)
-        found = {x: unlisted | lacks for x, lacks in self._missing(round_, force).items()}
+        unlisted = _omitted_members(change, state)
+        found = {x: unlisted | lacks for x, lacks in self._missing_by_node(round_, force).items()}
         able = tuple(sorted(incarnation for incarnation, missing in found.items() if not missing))
         if able and isinstance(change, StartArray) and state.running and not state.exclusive:
-            return OpenResult((), ())  # the array is running, so `Joins` adds the node later
+            return StartPlan((), ())  # the array is running, so `Joins` adds the node later
         if able:
-            return OpenResult(able, self._outdated_failures(state, round_) if force else ())
+            return StartPlan(able, self._failures_for_outdated(state, round_) if force else ())
         gone = _missing_everywhere(list(found.values())) if found else {}
         text = why or _describe_missing(found, self._env) or self._first_error(round_)
         if unlisted and gone == unlisted:
@@ -398,27 +417,29 @@ class RoundPlanner:
         text = text or "the node is not connected to the writer"
         if not isinstance(change, StartArray) or state.running or not round_.participants:
             return text
-        failures = _failures(state, gone)
+        failures = _failures_for_missing(state, gone)
         if change.run_after_wait and not change.run and self._stable_state.cluster.level >= 4:
             failures = tuple(replace(failure, io_error=True) for failure in failures)
         if failures and (change.run or change.run_after_wait):
             running_nodes = [x for x, m in found.items() if set(m) <= set(gone)]
             if force:
-                failures += self._outdated_failures(state, round_, failures)
-            return OpenResult(tuple(sorted(running_nodes)), failures)
+                failures += self._failures_for_outdated(state, round_, failures)
+            return StartPlan(tuple(sorted(running_nodes)), failures)
         cure = mdcadm("--assemble", *["--local"] * state.exclusive, "--run", state.name)
         hint: str = Hint("to start it without them, run ", cure)
         if found and not failures:
             hint = "no node can start it without them"
         return Hint(f"{state.name}: {text}; ", hint)
 
-    def _outdated_failures(
+    def _failures_for_outdated(
         self, state: ArrayState, round_: Round, first: tuple[FailMember, ...] = ()
     ) -> tuple[FailMember, ...]:
         """Return a `FailMember` for each outdated member that the array can spare, oldest first."""
         for failure in first:
             after = apply_change(state, failure, others=())
-            assert not isinstance(after, Refused)  # `_failures` has checked each failure
+            assert not isinstance(
+                after, Refused
+            )  # `_failures_for_missing` has checked each failure
             state = after
         shown = {pair for reply in round_.replies.values() for pair in reply.found}
         failures = []
@@ -433,7 +454,7 @@ class RoundPlanner:
                 failures.append(failure)
         return tuple(failures)
 
-    def _missing(self, round_: Round, force: bool) -> dict[Incarnation, MissingDevices]:
+    def _missing_by_node(self, round_: Round, force: bool) -> dict[Incarnation, MissingDevices]:
         return {
             x: self._unusable_members(round_, reply, force)
             for x, reply in sorted(round_.replies.items())
@@ -452,7 +473,7 @@ class RoundPlanner:
 
     # --- stop, read-only, split and reshape rounds ----------------------------------------
 
-    def _if_unused(self, start_round: StartRound) -> StartRound:
+    def _with_unused_check(self, start_round: RoundStarter) -> RoundStarter:
         """Make the round first check that no node has the array open, so a refusal stops none."""
 
         def check(array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
@@ -469,7 +490,7 @@ class RoundPlanner:
 
         return check
 
-    def _split_round(self, proposal: Proposal) -> StartRound:
+    def _split_round_starter(self, proposal: Proposal) -> RoundStarter:
         """Return a starter of `SPLIT` rounds that stores the longest write pause in the change."""
 
         def begin(array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
@@ -479,7 +500,7 @@ class RoundPlanner:
                     proposal.change = replace(proposal.change, pause_ms=max(pauses_ms, default=0))
                 done(round_, why)
 
-            self._rounds.split(array, incarnations, answered)
+            self._rounds.check_split(array, incarnations, answered)
 
         return begin
 
@@ -488,7 +509,7 @@ class RoundPlanner:
         pipeline: Pipeline,
         state: ArrayState,
         verb: str,
-        start_round: StartRound,
+        start_round: RoundStarter,
         incarnations: set[Incarnation],
     ) -> None:
         def done(round_: Round, why: str) -> None:
@@ -505,14 +526,14 @@ class RoundPlanner:
 
     # --- probing a failed member ----------------------------------------------------------
 
-    def _probers(self, state: ArrayState, change: FailMember) -> set[Incarnation]:
+    def _nodes_to_probe(self, state: ArrayState, change: FailMember) -> set[Incarnation]:
         member = state.member(change.device)
         if change.seen_by is None or member is None or member.state is MemberState.FAULTY:
             return set()
-        answering = self._running(state) - self._detector.fencing.keys()
+        answering = self._running_nodes(state) - self._detector.fencing.keys()
         return {x for x in answering if x.node != change.seen_by}
 
-    def _probe(
+    def _start_probe_round(
         self,
         pipeline: Pipeline,
         proposal: Proposal,
@@ -527,18 +548,20 @@ class RoundPlanner:
             users = {x for x, reply in round_.replies.items() if not reply.problem}
             fine = not why and bool(users) and len(users) == len(round_.replies)
             if users and change.unreachable and in_sync and not last:
-                self._ties.find_stranded(state, change.device, users, lambda x: decide(fine, x))
+                self._tie_breaker.find_nodes_needing_member(
+                    state, change.device, users, lambda x: decide(fine, x)
+                )
             else:
                 decide(fine, {})
 
-        def decide(fine: bool, stranded: StrandedNodes) -> None:
-            referee = self._ties.writer_site_node(
-                self._running(state) - self._detector.fencing.keys()
+        def decide(fine: bool, stranded: LostMirrorsByNode) -> None:
+            referee = self._tie_breaker.node_at_writer_site(
+                self._running_nodes(state) - self._detector.fencing.keys()
             )
             if referee in stranded:
-                self._keep_for_writer_site(pipeline, state, referee, stranded[referee])
+                self._keep_writer_site_member(pipeline, state, referee, stranded[referee])
                 return
-            self._ties.clear_outage(state.uuid)
+            self._tie_breaker.clear_outage(state.uuid)
             if stranded and self._stable_state.cluster.level >= SITES_FEATURE_LEVEL:
                 proposal.change = replace(change, site_loss=True)
             if fine and not stranded and (last or self._env.config.local_fault == "leave"):
@@ -550,14 +573,14 @@ class RoundPlanner:
 
         self._rounds.probe(state.uuid, change.device, others, probed)
 
-    def _keep_for_writer_site(
+    def _keep_writer_site_member(
         self, pipeline: Pipeline, state: ArrayState, referee: Incarnation, lost: frozenset[DeviceId]
     ) -> None:
         """Refuse to fail a member that the writer's site needs as its last copy.
 
         After `path_retry_ms`, fail the `lost` mirrors instead: an idle site never reports them."""
         name = self._env.name_of(referee.node)
-        if self._ties.note_outage(state.uuid) >= (self._env.config.path_retry_ms or 0):
+        if self._tie_breaker.note_outage(state.uuid) >= (self._env.config.path_retry_ms or 0):
             for device in sorted(lost):
                 why = f"{name} cannot reach it"
                 self._commits.propose_internal(
@@ -567,17 +590,19 @@ class RoundPlanner:
         self._commits.round_failed(pipeline, "refused", Reason(Code.BUSY, text))
 
 
-def _on_node(incarnations: set[Incarnation], node: NodeId | None) -> set[Incarnation]:
+def _filter_by_node(incarnations: set[Incarnation], node: NodeId | None) -> set[Incarnation]:
     return {incarnation for incarnation in incarnations if node in (None, incarnation.node)}
 
 
-def _openable(state: ArrayState) -> tuple[DeviceId, ...]:
+def _members_to_open(state: ArrayState) -> tuple[DeviceId, ...]:
     return tuple(m.device for m in state.writable)
 
 
-def _unlisted(change: Change, state: ArrayState) -> MissingDevices:
+def _omitted_members(change: Change, state: ArrayState) -> MissingDevices:
     omit = change.omit if isinstance(change, StartArray) else ()
-    return {device: "not listed in --assemble" for device in _openable(state) if device in omit}
+    return {
+        device: "not listed in --assemble" for device in _members_to_open(state) if device in omit
+    }
 
 
 def _returning_member(state: ArrayState, device: DeviceId) -> Member:
@@ -598,7 +623,7 @@ def _missing_everywhere(all_missing: list[MissingDevices]) -> MissingDevices:
     return {d: why for d, why in first.items() if all(d in missing for missing in others)}
 
 
-def _failures(state: ArrayState, gone: MissingDevices) -> tuple[FailMember, ...]:
+def _failures_for_missing(state: ArrayState, gone: MissingDevices) -> tuple[FailMember, ...]:
     """Return a failure for each missing member, or () if the array cannot lose them all."""
     failures = tuple(FailMember(state.uuid, d, why) for d, why in sorted(gone.items()))
     for failure in failures:

@@ -5,7 +5,7 @@
 * `OPEN`: a node opens the members of an array that it will run, and reports their commit versions.
 * `RESHAPE`: every node that runs the array checks that its md can reshape it now.
 * `SPLIT`: before and after a split, every node checks that no write is stuck on a member.
-* `UNUSED`: before a `STOP` or `READONLY` round, every node reports whether the array is open.
+* `CHECK_UNUSED`: before a `STOP` or `READONLY` round, every node reports whether the array is open.
 * `STOP`: every node that runs the array stops it, or reports that it is in use.
 * `READONLY`: every node that runs the array admits no more writes, or reports that it is in use.
 * `PROBE`: the other nodes test a member that failed on one node.
@@ -39,7 +39,7 @@ from mdcluster.core.model.ids import (
 from mdcluster.core.model.reasons import prefixed
 
 TIMER = "round"
-ROUNDS_MAX = 4 * ARRAYS_MAX
+ENDED_ROUNDS_KEPT_MAX = 4 * ARRAYS_MAX
 
 
 class RoundKind(StrEnum):
@@ -47,7 +47,7 @@ class RoundKind(StrEnum):
     OPEN = "open"
     RESHAPE = "reshape"
     SPLIT = "split"
-    UNUSED = "unused"
+    CHECK_UNUSED = "unused"
     STOP = "stop"
     READONLY = "readonly"
     PROBE = "probe"
@@ -64,11 +64,11 @@ class RoundReply:
 
 @dataclass(slots=True)
 class Round:
-    op: int
+    round_id: int
     kind: RoundKind
     array: ArrayId
     participants: set[Incarnation]
-    done: "OnRoundDone"
+    on_done: "OnRoundDone"
     deadline_ms: int
     resend_ms: int
     message: Prepare | Probe | None = None
@@ -90,28 +90,28 @@ class Rounds:
         term: int,
         ended: dict[int, ArrayId | None],
         version_on_members: Callable[[ArrayId], CommitVersion],
-        missed_stop: Callable[[ArrayId, Incarnation], bool],
-        awaits_readonly: Callable[[ArrayId, Incarnation], bool],
+        has_unapplied_stop: Callable[[ArrayId, Incarnation], bool],
+        has_unapplied_readonly: Callable[[ArrayId, Incarnation], bool],
     ) -> None:
         self._env = env
         self._term = term
-        self._op = term << 32  # no two writers use the same number for a round
+        self._last_round_id = term << 32  # no two writers use the same number for a round
         self._abandoned = ended
         self.version_on_members = version_on_members
-        self.missed_stop = missed_stop
-        self.awaits_readonly = awaits_readonly
+        self.has_unapplied_stop = has_unapplied_stop
+        self.has_unapplied_readonly = has_unapplied_readonly
         self.rounds: dict[int, Round] = {}
 
     def close(self) -> None:
         """Remove the nonces of all rounds, since this writer will commit nothing more."""
         for round_ in self.rounds.values():
             if round_.kind is RoundKind.CLAIM:
-                self._env.emit(DropNonces(round_.op))
+                self._env.emit(DropNonces(round_.round_id))
         self._env.timers.cancel_all(TIMER)
 
     # --- starting a round ----------------------------------------------------------------
 
-    def claim(
+    def claim_devices(
         self,
         array: ArrayId,
         members: tuple[NewMember, ...],
@@ -125,13 +125,13 @@ class Rounds:
 
         `named_on` is the node on which the user gave the paths. With `adopt`, the devices must
         still be the members of the plain array that it describes."""
-        round_ = self._new(RoundKind.CLAIM, array, incarnations, done)
+        round_ = self._new_round(RoundKind.CLAIM, array, incarnations, done)
         paths = {m.device: m.path for m in members}
         round_.claims = tuple(DeviceClaim(d, p, b"") for d, p in paths.items())
         round_.requesting_node = named_on
-        self._env.emit(WriteNonces(round_.op, array, members, force, adopt))
+        self._env.emit(WriteNonces(round_.round_id, array, members, force, adopt))
 
-    def open(
+    def open_members(
         self,
         array: ArrayId,
         devices: tuple[DeviceId, ...],
@@ -141,13 +141,13 @@ class Rounds:
         scan_only: bool = False,
     ) -> None:
         """Have nodes open the members. With `scan_only`, nodes that left the array answer too."""
-        round_ = self._new(RoundKind.OPEN, array, incarnations, done)
+        round_ = self._new_round(RoundKind.OPEN, array, incarnations, done)
         claims = tuple(DeviceClaim(d, "", b"") for d in devices)
         self._send_to_all(
-            round_, Prepare(self._term, round_.op, array, claims, paths_are_local=scan_only)
+            round_, Prepare(self._term, round_.round_id, array, claims, paths_are_local=scan_only)
         )
 
-    def reshape(
+    def check_reshape(
         self,
         array: ArrayId,
         incarnations: set[Incarnation],
@@ -155,55 +155,65 @@ class Rounds:
         size_sectors: int = 0,
     ) -> None:
         """Ask nodes whether the array can be reshaped, and its members fit `size_sectors`."""
-        round_ = self._new(RoundKind.RESHAPE, array, incarnations, done)
+        round_ = self._new_round(RoundKind.RESHAPE, array, incarnations, done)
         self._send_to_all(
-            round_, Prepare(self._term, round_.op, array, (), size_sectors=size_sectors)
+            round_, Prepare(self._term, round_.round_id, array, (), size_sectors=size_sectors)
         )
 
-    def split(self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
-        round_ = self._new(RoundKind.SPLIT, array, incarnations, done)
-        self._send_to_all(round_, Prepare(self._term, round_.op, array, ()))
+    def check_split(
+        self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone
+    ) -> None:
+        round_ = self._new_round(RoundKind.SPLIT, array, incarnations, done)
+        self._send_to_all(round_, Prepare(self._term, round_.round_id, array, ()))
 
     def check_unused(
         self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone
     ) -> None:
-        round_ = self._new(RoundKind.UNUSED, array, incarnations, done)
-        self._send_to_all(round_, Prepare(self._term, round_.op, array, (), check_unused=True))
+        round_ = self._new_round(RoundKind.CHECK_UNUSED, array, incarnations, done)
+        self._send_to_all(
+            round_, Prepare(self._term, round_.round_id, array, (), check_unused=True)
+        )
 
-    def stop(self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
-        round_ = self._new(RoundKind.STOP, array, incarnations, done)
-        self._send_to_all(round_, Prepare(self._term, round_.op, array, (), stopping=True))
+    def stop_array(self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
+        round_ = self._new_round(RoundKind.STOP, array, incarnations, done)
+        self._send_to_all(round_, Prepare(self._term, round_.round_id, array, (), stopping=True))
 
     def make_readonly(
         self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone
     ) -> None:
-        round_ = self._new(RoundKind.READONLY, array, incarnations, done)
-        self._send_to_all(round_, Prepare(self._term, round_.op, array, (), readonly=True))
+        round_ = self._new_round(RoundKind.READONLY, array, incarnations, done)
+        self._send_to_all(round_, Prepare(self._term, round_.round_id, array, (), readonly=True))
 
     def probe(
         self, array: ArrayId, device: DeviceId, incarnations: set[Incarnation], done: OnRoundDone
     ) -> None:
-        round_ = self._new(RoundKind.PROBE, array, incarnations, done)
-        self._send_to_all(round_, Probe(self._term, round_.op, array, device))
+        round_ = self._new_round(RoundKind.PROBE, array, incarnations, done)
+        self._send_to_all(round_, Probe(self._term, round_.round_id, array, device))
 
     def erase(self, change: EraseDevice, force: bool, me: Incarnation, done: OnRoundDone) -> None:
         array, device, path = change.array, change.device, change.path
-        round_ = self._new(RoundKind.ERASE, array, {me}, done)
-        self._env.emit(EraseSuperblock(round_.op, array, device, path, force))
+        round_ = self._new_round(RoundKind.ERASE, array, {me}, done)
+        self._env.emit(EraseSuperblock(round_.round_id, array, device, path, force))
 
-    def _new(
+    def _new_round(
         self, kind: RoundKind, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone
     ) -> Round:
-        self._op += 1
+        self._last_round_id += 1
         timing, is_probe = self._env.timing, kind is RoundKind.PROBE
         deadline_ms = timing.probe_deadline_ms if is_probe else timing.prepare_deadline_ms
         wait_ms = 4 * timing.retry_min_ms
         round_ = Round(
-            self._op, kind, array, set(incarnations), done, self._env.now_ms + deadline_ms, wait_ms
+            self._last_round_id,
+            kind,
+            array,
+            set(incarnations),
+            done,
+            self._env.now_ms + deadline_ms,
+            wait_ms,
         )
         round_.on_members = self.version_on_members(array)
-        self.rounds[self._op] = round_
-        self._env.set_timer_in((TIMER, str(self._op)), min(wait_ms, deadline_ms))
+        self.rounds[self._last_round_id] = round_
+        self._env.set_timer_in((TIMER, str(self._last_round_id)), min(wait_ms, deadline_ms))
         return round_
 
     def _send_to_all(self, round_: Round, message: Prepare | Probe) -> None:
@@ -215,7 +225,7 @@ class Rounds:
             self._end_if_complete(round_)
 
     def _send(self, round_: Round, incarnation: Incarnation, message: Prepare | Probe) -> None:
-        if isinstance(message, Prepare) and self.missed_stop(round_.array, incarnation):
+        if isinstance(message, Prepare) and self.has_unapplied_stop(round_.array, incarnation):
             return  # the round's timer will retry
         if isinstance(message, Prepare) and incarnation.node == round_.requesting_node:
             message = replace(message, paths_are_local=True)
@@ -223,32 +233,34 @@ class Rounds:
 
     # --- replies and timeouts ------------------------------------------------------------
 
-    def on_nonces(self, ev: NoncesWritten) -> None:
+    def on_nonces_written(self, ev: NoncesWritten) -> None:
         round_ = self.rounds.get(ev.op)
         if round_ is None:
             self._env.emit(DropNonces(ev.op))
             return
         if ev.problem:
-            self._end(round_, prefixed(f"node {self._env.name}", ev.problem))
+            self._end_round(round_, prefixed(f"node {self._env.name}", ev.problem))
             return
         nonces = dict(ev.nonces)
         claims = tuple(
             DeviceClaim(c.device, c.path, nonces.get(c.device, b"")) for c in round_.claims
         )
-        self._send_to_all(round_, Prepare(self._term, round_.op, round_.array, claims))
+        self._send_to_all(round_, Prepare(self._term, round_.round_id, round_.array, claims))
 
     def on_erased(self, ev: Erased) -> None:
         round_ = self.rounds.get(ev.op)
         if round_ is not None:
-            self._end(round_, ev.problem and f"node {self._env.name}: {ev.problem}")
+            self._end_round(round_, ev.problem and f"node {self._env.name}: {ev.problem}")
 
     def on_prepare_reply(self, sender: Incarnation, msg: PrepareReply) -> None:
-        self._reply(sender, msg.op, RoundReply(msg.problem, msg.found, msg.missing, msg.pause_ms))
+        self._record_reply(
+            sender, msg.op, RoundReply(msg.problem, msg.found, msg.missing, msg.pause_ms)
+        )
 
     def on_probe_reply(self, sender: Incarnation, msg: ProbeReply) -> None:
-        self._reply(sender, msg.op, RoundReply(msg.problem))
+        self._record_reply(sender, msg.op, RoundReply(msg.problem))
 
-    def _reply(self, sender: Incarnation, op: int, reply: RoundReply) -> None:
+    def _record_reply(self, sender: Incarnation, op: int, reply: RoundReply) -> None:
         round_ = self.rounds.get(op)
         if round_ is not None and sender in round_.participants:
             round_.replies[sender] = reply
@@ -256,21 +268,21 @@ class Rounds:
         elif op in self._abandoned:
             array = self._abandoned[op]
             # Send no `Abandon` to a node with a pending read-only commit: it would allow writes.
-            if array is None or not self.awaits_readonly(array, sender):
+            if array is None or not self.has_unapplied_readonly(array, sender):
                 self._env.send(sender.node, Abandon(self._term, op))  # the first may have been lost
 
     def on_fenced(self, incarnation: Incarnation) -> None:
-        self._skip(incarnation, list(self.rounds.values()))
+        self._drop_participant(incarnation, list(self.rounds.values()))
 
-    def skip_in_probes(self, incarnation: Incarnation) -> None:
+    def drop_from_probe_rounds(self, incarnation: Incarnation) -> None:
         """Drop a node that is being fenced from probe rounds, which delay blocked writes."""
-        self._skip(
+        self._drop_participant(
             incarnation, [one for one in self.rounds.values() if one.kind is RoundKind.PROBE]
         )
 
-    def _skip(self, incarnation: Incarnation, rounds: list[Round]) -> None:
+    def _drop_participant(self, incarnation: Incarnation, rounds: list[Round]) -> None:
         for round_ in rounds:
-            if incarnation in round_.participants and round_.op in self.rounds:
+            if incarnation in round_.participants and round_.round_id in self.rounds:
                 round_.participants.discard(incarnation)
                 if round_.message is not None:
                     self._end_if_complete(round_)
@@ -281,7 +293,7 @@ class Rounds:
             if round_.kind is RoundKind.OPEN and {
                 incarnation.node for incarnation in round_.participants
             } == {node}:
-                self._end(round_, f"node {self._env.name_of(node)} disconnected")
+                self._end_round(round_, f"node {self._env.name_of(node)} disconnected")
 
     def on_timer(self, op: int) -> None:
         round_ = self.rounds.get(op)
@@ -292,13 +304,13 @@ class Rounds:
             names = (
                 ", ".join(self._env.name_of(x.node) for x in missing) or "the writer's own disks"
             )
-            self._end(round_, f"timed out waiting for {names}")
+            self._end_round(round_, f"timed out waiting for {names}")
             return
         if round_.message is not None:
             for incarnation in missing:
                 self._send(round_, incarnation, round_.message)
             if not missing:
-                self._end(round_, "")
+                self._end_round(round_, "")
                 return
         round_.resend_ms *= 2
         left_ms = round_.deadline_ms - self._env.now_ms
@@ -306,17 +318,17 @@ class Rounds:
 
     def _end_if_complete(self, round_: Round) -> None:
         if round_.participants <= set(round_.replies):
-            self._end(round_, "")
+            self._end_round(round_, "")
 
-    def _end(self, round_: Round, why: str) -> None:
-        del self.rounds[round_.op]
-        self._env.timers.cancel((TIMER, str(round_.op)))
+    def _end_round(self, round_: Round, why: str) -> None:
+        del self.rounds[round_.round_id]
+        self._env.timers.cancel((TIMER, str(round_.round_id)))
         if round_.kind is RoundKind.READONLY:
             # Remember the round, so that a node that replies much later is told to undo it.
-            self._remember_ended(round_.op, round_.array)
-        round_.done(round_, why)
+            self._remember_ended(round_.round_id, round_.array)
+        round_.on_done(round_, why)
 
-    def awaited(self, array: str) -> list[str]:
+    def awaited_node_names(self, array: str) -> list[str]:
         incarnations = {
             x
             for round_ in self.rounds.values()
@@ -329,18 +341,18 @@ class Rounds:
         """End the array's `OPEN` and `SPLIT` rounds, so that a member failure commits first."""
         for round_ in list(self.rounds.values()):
             if round_.array == array and round_.kind in (RoundKind.OPEN, RoundKind.SPLIT):
-                self._end(round_, "interrupted by a member failure")
+                self._end_round(round_, "interrupted by a member failure")
 
     def _remember_ended(self, op: int, array: ArrayId | None = None) -> None:
         self._abandoned[op] = array
-        if len(self._abandoned) > ROUNDS_MAX:
+        if len(self._abandoned) > ENDED_ROUNDS_KEPT_MAX:
             del self._abandoned[next(iter(self._abandoned))]
 
     def abandon(self, round_: Round) -> None:
         """Undo the round's preparations on all nodes, because its change will not be committed."""
-        self._remember_ended(round_.op)
+        self._remember_ended(round_.round_id)
         if round_.kind is RoundKind.CLAIM:
-            self._env.emit(DropNonces(round_.op))
+            self._env.emit(DropNonces(round_.round_id))
         if round_.kind is not RoundKind.PROBE:
             for incarnation in sorted(round_.participants):
-                self._env.send(incarnation.node, Abandon(self._term, round_.op))
+                self._env.send(incarnation.node, Abandon(self._term, round_.round_id))

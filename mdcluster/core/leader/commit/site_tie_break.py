@@ -12,7 +12,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.rules.geometry import mirror_sets
 
-StrandedNodes = dict[Incarnation, frozenset[DeviceId]]
+LostMirrorsByNode = dict[Incarnation, frozenset[DeviceId]]
 """For each node that can reach only one copy of some data, the mirrors that it cannot reach."""
 
 
@@ -22,7 +22,7 @@ class SiteTieBreaker:
         self._rounds = rounds
         self._outages = outages
 
-    def writer_site_node(self, incarnations: Collection[Incarnation]) -> Incarnation | None:
+    def node_at_writer_site(self, incarnations: Collection[Incarnation]) -> Incarnation | None:
         """Return the writer if it is in `incarnations`, else any of them at its site, or None."""
         env = self._env
         if env.me in incarnations:
@@ -30,12 +30,12 @@ class SiteTieBreaker:
         site = env.site_of(env.me.node)
         return min((x for x in incarnations if site and env.site_of(x.node) == site), default=None)
 
-    def find_stranded(
+    def find_nodes_needing_member(
         self,
         state: ArrayState,
         device: DeviceId,
         incarnations: set[Incarnation],
-        done: Callable[[StrandedNodes], None],
+        done: Callable[[LostMirrorsByNode], None],
     ) -> None:
         """Find the nodes for which `device` is the last reachable copy, ignoring silent nodes."""
         groups = _mirrors(state, device)

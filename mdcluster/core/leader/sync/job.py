@@ -7,7 +7,7 @@ the old data that it has just read.
   writes there. Every later request covers the window until the copy has ended.
 * The suspended range covers everything that md may copy. With a bitmap, md starts at 0 and copies
   whole dirty chunks, so a sync starts or restarts at the first dirty chunk. If md also marks this
-  node's new writes (`BitmapPlan.marks_own_writes`), the windows start at 0 and leave no gaps.
+  node's new writes (`BitmapPlan.recopies_local_writes`), the windows start at 0 and leave no gaps.
 * While no node writes, md may run one window ahead (the *lead*), so that it copies during the
   flush. md's limit cannot be lowered, so the nodes confirm the lead first, and the next copy is
   always exactly the lead. Positions obey suspended >= allowed >= copied >= complete.
@@ -52,7 +52,11 @@ from mdcluster.core.model.ids import DeviceId, Incarnation
 from mdcluster.core.model.ranges import Ranges, difference, intersection, union
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.rules import geometry
-from mdcluster.core.rules.sync.bad_sectors import fitting_prefix, format_ranges, overflow_problem
+from mdcluster.core.rules.sync.bad_sectors import (
+    format_ranges,
+    ranges_within_limit,
+    unreadable_limit_problem,
+)
 
 STUCK_AFTER_FAILURES = 8
 """Consecutive failures after which a sync is stuck, and its backoff grows to `STUCK_RETRY_MS`."""
@@ -62,7 +66,7 @@ STUCK_RETRY_MS = 60_000
 class SyncJob:
     """One sync operation, which the writer of `term` runs from `start_sectors` to the end.
 
-    `others` are the other unfenced incarnations that run the array. `propose` submits a change, and
+    `other_nodes` are the other unfenced incarnations that run the array. `propose` submits a change, and
     must tolerate repeats. `BitmapPlan` and `SuspendCoordinator` explain the other arguments."""
 
     def __init__(
@@ -89,39 +93,39 @@ class SyncJob:
 
         self._bitmap = BitmapPlan(state, self.kind, env.me, merge_all)
         self._slots_to_zero = list(self._bitmap.dirty_slots)
-        self._bitmap_requests = 0
+        self._pending_bitmap_ops = 0
         self._awaits_merge = False  # other nodes' bitmaps have yet to be merged into the writer's
 
-        self._span = sync.span
-        self._end = geometry.sync_end_sectors(state)
+        self._repair_ranges = sync.span
+        self._end_sectors = geometry.sync_end_sectors(state)
         if sync.span:
-            self._end = geometry.sync_positions_of(state, sync.span[0])[1]
-        self._complete = max(start_sectors, sync.position_sectors)
-        self._marked_from = max(self._complete, self._bitmap.resume_sectors)
+            self._end_sectors = geometry.sync_positions_of(state, sync.span[0])[1]
+        self._synced_to = max(start_sectors, sync.position_sectors)
+        self._full_copy_from = max(self._synced_to, self._bitmap.resume_sectors)
         if self._slots_to_zero:
-            self._complete = 0  # dead nodes may have left dirty chunks in the part already synced
-        self._mismatched = state.mismatched_sectors if scrubs else 0  # total found so far
-        self._unreadable: Ranges = ()  # the unreadable sectors found in the range under repair
+            self._synced_to = 0  # dead nodes may have left dirty chunks in the part already synced
+        self._mismatch_sectors = state.mismatched_sectors if scrubs else 0  # total found so far
+        self._unreadable_ranges: Ranges = ()  # the unreadable sectors found in the range under repair
         self._checkpoints = CheckpointSchedule(env, sync.position_sectors)
 
         self._coordinator = SuspendCoordinator(
             env, term, state, self.serial, others, serial_suspend
         )
-        self._pacer = WindowPacer(env, limits, background=sync.background, optional=scrubs)
-        self._activity = WriteActivity()
-        self._copying: tuple[int, int] | None = None
+        self._pacer = WindowPacer(env, limits, background=sync.background, is_scrub=scrubs)
+        self._write_activity = WriteActivity()
+        self._copy_range: tuple[int, int] | None = None
         self._copy_ahead_to = 0  # md may copy past the window up to this sector; 0 forbids that
         self._in_dirty_range = False  # the last copy ended in a dirty range
-        self._clean_to = 0  # no chunk is dirty between `_complete` and this position
+        self._next_dirty_sector = 0  # no chunk is dirty between `_synced_to` and this position
         self._due_ms = 0  # earliest time for the next window
         self._driver_started = False
         self._stops_pending = 0  # number of unanswered `StopSync` effects
 
         self._failures = self._suspend_timeouts = 0
-        self._problem = ""
+        self._last_error = ""
         self.unreadable_list_full = False  # set if `ArrayState.unreadable` could not take a range
 
-    def _apply(self, event: SyncEvent) -> None:
+    def _transition(self, event: SyncEvent) -> None:
         assert event in TRANSITIONS[self._phase], f"{event} in {self._phase}"
         self._phase = TRANSITIONS[self._phase][event]
 
@@ -135,8 +139,8 @@ class SyncJob:
             self._env.timers.set(self._timer_key, self._due_ms)
 
     @property
-    def others(self) -> frozenset[Incarnation]:
-        return frozenset(self._coordinator.others)
+    def other_nodes(self) -> frozenset[Incarnation]:
+        return frozenset(self._coordinator.other_nodes)
 
     @property
     def coordinator(self) -> SuspendCoordinator:
@@ -148,10 +152,10 @@ class SyncJob:
 
     @property
     def copying(self) -> bool:
-        return self._copying is not None
+        return self._copy_range is not None
 
     @property
-    def idle(self) -> bool:
+    def is_fully_paused(self) -> bool:
         """Whether the sync copies nothing until `resume` is called, so that a node may join."""
         ending = self._phase in (SyncPhase.SUSPENDING_ALL, SyncPhase.ENDING)
         return self.done or (bool(self._pause_reasons) and not ending and self.is_quiesced)
@@ -159,58 +163,62 @@ class SyncJob:
     @property
     def is_quiesced(self) -> bool:
         """Whether no copy and no request to stop copying is in flight."""
-        return self.done or (self._copying is None and not self._stops_pending)
+        return self.done or (self._copy_range is None and not self._stops_pending)
 
     def checkpoint(self) -> Checkpoint:
-        return Checkpoint(self.array, self.serial, self._complete, self._mismatched)
+        return Checkpoint(self.array, self.serial, self._synced_to, self._mismatch_sectors)
 
     def progress(self) -> tuple[int, int]:
         """Return the position up to which the sync is flushed, and its end, in sectors."""
-        return self._complete, self._end
+        return self._synced_to, self._end_sectors
 
     def report(self) -> SuspendedRangeReport:
         """Return the sync's position as a `SuspendedRangeReport` that suspends nothing."""
-        return SuspendedRangeReport(self.array, self.serial, 0, 0, self._complete)
+        return SuspendedRangeReport(self.array, self.serial, 0, 0, self._synced_to)
 
     def waiting(self) -> Wait | None:
         """Return the sync's `--why` record, or None while it is copying normally."""
         if self.done:
             return None
         if self._failures >= STUCK_AFTER_FAILURES:
-            text = f"failed {self._failures} times: {self._problem}; retrying within a minute"
+            text = f"failed {self._failures} times: {self._last_error}; retrying within a minute"
             ends = "a retry succeeds, or the bad member is set faulty"
-            return self._wait(WaitCause.RETRY, text, ends)
+            return self._make_wait(WaitCause.RETRY, text, ends)
         if self._pause_reasons:
             text = f"is waiting: {'; '.join(sorted(self._pause_reasons))}"
-            return self._wait(WaitCause.CHANGE, text, "that change is complete", ())
-        why = f": {self._problem}" * bool(self._problem)
+            return self._make_wait(WaitCause.CHANGE, text, "that change is complete", ())
+        why = f": {self._last_error}" * bool(self._last_error)
         if self._phase is SyncPhase.HALTED:
-            return self._wait(WaitCause.RETRY, f"will restart shortly{why}", "the sync restarts")
-        if not self._coordinator.confirmed and not self._copying:
+            return self._make_wait(
+                WaitCause.RETRY, f"will restart shortly{why}", "the sync restarts"
+            )
+        if not self._coordinator.all_confirmed and not self._copy_range:
             nodes = self._coordinator.describe_unconfirmed()
             text = f"is waiting for nodes to suspend writes: {nodes}"
             ends = "each of these nodes has suspended writes to the window or is fenced"
-            return self._wait(WaitCause.SUSPENDING, text, ends, self._coordinator.unconfirmed_names)
+            return self._make_wait(
+                WaitCause.SUSPENDING, text, ends, self._coordinator.unconfirmed_names
+            )
         if self._phase is SyncPhase.RUNNING and self._env.now_ms < self._due_ms:
             if self._pacer.background and not self._suspend_timeouts:
                 return None  # a background repair pauses by design
             text = f"is pausing for {self._due_ms - self._env.now_ms} ms: {self._why_paused()}"
-            return self._wait(WaitCause.SPEED_LIMIT, text, "the pause is over")
+            return self._make_wait(WaitCause.SPEED_LIMIT, text, "the pause is over")
         paused = self._why_paused()
         text = {
             SyncPhase.NEW: "has not started",
             SyncPhase.PREPARING_BITMAP: f"is marking chunks in the writer's bitmap{why}",
             SyncPhase.SUSPENDING_ALL: f"is complete; {paused}; retrying the last request",
-            SyncPhase.ZEROING: f"is clearing the bitmaps of failed nodes{why}",
+            SyncPhase.ZEROING_SLOTS: f"is clearing the bitmaps of failed nodes{why}",
             SyncPhase.ENDING: "is complete; committing the result",
-            SyncPhase.LIFTING: "has ended; nodes are resuming writes one at a time",
+            SyncPhase.RESUMING_WRITES: "has ended; nodes are resuming writes one at a time",
         }.get(self._phase, "")
-        return self._wait(WaitCause.SYNC, text, "this step is complete") if text else None
+        return self._make_wait(WaitCause.SYNC, text, "this step is complete") if text else None
 
-    def _wait(
+    def _make_wait(
         self, cause: WaitCause, text: str, ends: str, by: tuple[str, ...] | None = None
     ) -> Wait:
-        where = f"{self.kind} at {self._complete} of {self._end} sectors"
+        where = f"{self.kind} at {self._synced_to} of {self._end_sectors} sectors"
         by = (self._env.name,) if by is None else by
         return Wait(self.array, cause, f"{where} {text}", by, ends)
 
@@ -224,10 +232,10 @@ class SyncJob:
         return "other programs need the CPU" if self._pacer.yields_cpu else "speed limit"
 
     def begin(self) -> None:
-        self._apply(SyncEvent.BEGIN)
+        self._transition(SyncEvent.BEGIN)
         self._notify("sync_started")
-        self._coordinator.lift_locally(self._complete)
-        self._set_bits()
+        self._coordinator.resume_locally(self._synced_to)
+        self._prepare_bitmap()
 
     def pause(self, why: str) -> None:
         """Start no new window until `resume` is called with the same reason."""
@@ -242,8 +250,8 @@ class SyncJob:
         """Abort the current window, because a commit is about to end the sync. Letting it finish
         could deadlock: since Linux 6.7, suspending the window waits for failed writes, and only
         that commit unblocks them."""
-        if self._copying is not None and self._phase is SyncPhase.RUNNING:
-            self._halt(STUCK_RETRY_MS)
+        if self._copy_range is not None and self._phase is SyncPhase.RUNNING:
+            self._halt_and_retry(STUCK_RETRY_MS)
 
     def stop(self) -> None:
         """Stop copying and end the sync without notifying the other nodes."""
@@ -255,17 +263,17 @@ class SyncJob:
         """Adopt a newer state that every node has applied."""
         if self._env.me not in state.running:
             self.stop()
-        if self._phase in (SyncPhase.LIFTING, SyncPhase.DONE):
+        if self._phase in (SyncPhase.RESUMING_WRITES, SyncPhase.DONE):
             return
         if state.sync is None or state.sync.serial != self.serial:
             self._stop_copying()
-            self._apply(SyncEvent.END_APPLIED)
+            self._transition(SyncEvent.END_APPLIED)
             self._env.timers.cancel(self._timer_key)
-            self._coordinator.lift_everywhere(self._complete)
+            self._coordinator.resume_everywhere(self._synced_to)
             self._notify("sync_finished")
-            self._finish_if_lifted()
+            self._finish_if_writes_resumed()
             return
-        changed = _copied_members(state) != _copied_members(self._state)
+        changed = _members_with_role(state) != _members_with_role(self._state)
         changed |= self._phase is SyncPhase.HALTED and state.unreadable != self._state.unreadable
         self._state = self._bitmap.state = state
         self._checkpoints.note_committed(state.sync.position_sectors)
@@ -273,34 +281,34 @@ class SyncJob:
             return
         self._failures = 0
         if self._phase is SyncPhase.SUSPENDING_ALL:
-            if not self._bitmap.copies_all_slots:
+            if not self._bitmap.merges_all_slots:
                 return
-            self._coordinator.lift_everywhere(self._complete)
+            self._coordinator.resume_everywhere(self._synced_to)
         if SyncEvent.INTERRUPTED in TRANSITIONS[self._phase]:
-            self._halt(0)
+            self._halt_and_retry(0)
 
     def on_node_left(self, incarnation: Incarnation) -> None:
         """Stop waiting for an incarnation that is fenced or has left cleanly."""
         if self._coordinator.remove_node(incarnation):
-            self._on_confirmed()
-        self._finish_if_lifted()
+            self._on_suspend_confirmed()
+        self._finish_if_writes_resumed()
 
     def on_joined(self, incarnation: Incarnation) -> None:
         """Make a joining incarnation suspend the current window before the next copy. The node may
-        write at once, so callers `pause` and await `idle` before they commit its join."""
+        write at once, so callers `pause` and await `is_fully_paused` before they commit its join."""
         if not self.done:
             self._coordinator.add_node(incarnation)
 
     def on_restarted(self, incarnation: Incarnation) -> None:
         if not self.done:
-            self._coordinator.on_restarted(incarnation, self._complete)
+            self._coordinator.on_restarted(incarnation, self._synced_to)
 
-    def _finish_if_lifted(self) -> None:
-        if self._phase is SyncPhase.LIFTING and self._coordinator.all_answered:
-            self._finish(SyncEvent.ALL_LIFTED)
+    def _finish_if_writes_resumed(self) -> None:
+        if self._phase is SyncPhase.RESUMING_WRITES and self._coordinator.all_answered:
+            self._finish(SyncEvent.WRITES_RESUMED)
 
     def _finish(self, event: SyncEvent) -> None:
-        self._apply(event)
+        self._transition(event)
         self._env.timers.cancel_all("resync", self.array)
 
     def _notify(self, kind: str) -> None:
@@ -309,8 +317,8 @@ class SyncJob:
             array=self._state.name,
             sync=self.kind.value,
             serial=self.serial,
-            complete_sectors=self._complete,
-            end_sectors=self._end,
+            complete_sectors=self._synced_to,
+            end_sectors=self._end_sectors,
         )
 
     def on_timer(self, key: TimerKey) -> None:
@@ -321,13 +329,13 @@ class SyncJob:
         elif self._phase is SyncPhase.RUNNING:
             self._advance()
         elif self._phase is SyncPhase.HALTED:
-            self._apply(SyncEvent.RESTART_DUE)
-            self._set_bits()
+            self._transition(SyncEvent.RESTART_DUE)
+            self._prepare_bitmap()
         elif self._phase is SyncPhase.PREPARING_BITMAP:
-            self._set_bits()
+            self._prepare_bitmap()
         elif self._phase is SyncPhase.SUSPENDING_ALL:
-            self._coordinator.announce_whole(self._end)
-        elif self._phase is SyncPhase.ZEROING:
+            self._coordinator.suspend_whole_array(self._end_sectors)
+        elif self._phase is SyncPhase.ZEROING_SLOTS:
             self._zero_next_slot()
         elif self._phase is SyncPhase.ENDING:
             self._propose_end()
@@ -338,7 +346,7 @@ class SyncJob:
 
     def _note_failure(self, problem: str) -> int:
         """Record a failure, and return the delay before the retry in ms."""
-        self._problem = problem
+        self._last_error = problem
         self._failures += 1
         if self._failures == STUCK_AFTER_FAILURES:
             self._notify_waiting()
@@ -348,69 +356,73 @@ class SyncJob:
 
     def _retry_bitmap_later(self, problem: str) -> None:
         """Retry a bitmap update later. Meanwhile, let all nodes resume their suspended writes."""
-        self._coordinator.lift_everywhere(self._complete)
+        self._coordinator.resume_everywhere(self._synced_to)
         self._env.set_timer_in(self._timer_key, self._note_failure(problem))
 
     # --- preparing the bitmaps ---------------------------------------------------------------
 
-    def _set_bits(self) -> None:
-        lo = self._marked_from = max(self._complete, self._marked_from)
+    def _prepare_bitmap(self) -> None:
+        lo = self._full_copy_from = max(self._synced_to, self._full_copy_from)
         if not self._state.writes_bitmap:
-            self._start()  # without a bitmap there is nothing to prepare
-        elif lo < self._end and self._bitmap.marks_all and not self._awaits_merge:
-            self._bitmap_requests += 1
-            self._env.emit(SetBits(self.array, self.serial, lo, self._end))
-        elif self._bitmap.skips_clean or self._bitmap.copies_all_slots:
-            self._bitmap_requests += 1
-            self._awaits_merge = self._bitmap.marks_all
+            self._start_copying()  # without a bitmap there is nothing to prepare
+        elif lo < self._end_sectors and self._bitmap.marks_rest_dirty and not self._awaits_merge:
+            self._pending_bitmap_ops += 1
+            self._env.emit(SetBits(self.array, self.serial, lo, self._end_sectors))
+        elif self._bitmap.skips_clean_chunks or self._bitmap.merges_all_slots:
+            self._pending_bitmap_ops += 1
+            self._awaits_merge = self._bitmap.marks_rest_dirty
             self._env.emit(MergeBits(self.array, self.serial, self._bitmap.slots_to_merge))
         else:
-            self._start()
+            self._start_copying()
 
     def on_bits_set(self, event: BitsSet) -> None:
-        if event.serial != self.serial or not self._bitmap_requests:
+        if event.serial != self.serial or not self._pending_bitmap_ops:
             return
-        self._bitmap_requests -= 1
-        if self._phase is not SyncPhase.PREPARING_BITMAP or self._bitmap_requests:
+        self._pending_bitmap_ops -= 1
+        if self._phase is not SyncPhase.PREPARING_BITMAP or self._pending_bitmap_ops:
             return
         if event.problem:
             self._retry_bitmap_later(f"cannot update the bitmap: {event.problem}")
             return
-        if self._bitmap.marks_all and self._bitmap.skips_clean and not self._awaits_merge:
+        if (
+            self._bitmap.marks_rest_dirty
+            and self._bitmap.skips_clean_chunks
+            and not self._awaits_merge
+        ):
             self._awaits_merge = True
-            self._set_bits()
+            self._prepare_bitmap()
             return
         self._awaits_merge = False
-        if self.kind is SyncKind.RECOVER and not self._bitmap.skips_clean:
-            self._start()  # a full recovery copies everything; the merge was for a later re-add
+        if self.kind is SyncKind.RECOVER and not self._bitmap.skips_clean_chunks:
+            self._start_copying()  # a full recovery copies everything; the merge was for a later re-add
             return
         self._set_start_position(event.next_dirty_sectors)
-        if self.kind is SyncKind.RESYNC and self._complete < self._marked_from:
-            self._start()
+        if self.kind is SyncKind.RESYNC and self._synced_to < self._full_copy_from:
+            self._start_copying()
         else:
-            self._apply(SyncEvent.ZEROING_DUE)
+            self._transition(SyncEvent.ZEROING_DUE)
             self._zero_next_slot()
 
     def _set_start_position(self, next_dirty: int) -> None:
         if self.kind is SyncKind.BITMAP:
-            self._end = geometry.bitmap_resync_end(self._state)
-        first_dirty = min(next_dirty, self._end)
+            self._end_sectors = geometry.bitmap_resync_end(self._state)
+        first_dirty = min(next_dirty, self._end_sectors)
         if self.kind is SyncKind.RESYNC:
-            first_dirty = min(self._marked_from, first_dirty)  # a resync copies all above this
-        self._complete = self._clean_to = first_dirty
-        if first_dirty < self._end:
-            self._clean_to = geometry.bitmap_chunk_start(self._state, first_dirty)
-            self._complete = 0 if self._bitmap.marks_own_writes else self._clean_to
+            first_dirty = min(self._full_copy_from, first_dirty)  # a resync copies all above this
+        self._synced_to = self._next_dirty_sector = first_dirty
+        if first_dirty < self._end_sectors:
+            self._next_dirty_sector = geometry.bitmap_chunk_start(self._state, first_dirty)
+            self._synced_to = 0 if self._bitmap.recopies_local_writes else self._next_dirty_sector
 
     def _zero_next_slot(self) -> None:
         if self._slots_to_zero:
             slot = self._slots_to_zero[0]
             self._env.emit(ZeroSlot(self.array, slot.incarnation, slot.index))
         else:
-            self._start()
+            self._start_copying()
 
     def on_slot_zeroed(self, event: SlotZeroed) -> None:
-        if self._phase is not SyncPhase.ZEROING or not self._slots_to_zero:
+        if self._phase is not SyncPhase.ZEROING_SLOTS or not self._slots_to_zero:
             return
         if event.incarnation != self._slots_to_zero[0].incarnation:
             return
@@ -418,16 +430,16 @@ class SyncJob:
             node = event.incarnation.node
             self._retry_bitmap_later(f"cannot clear the bitmap of {node}: {event.problem}")
             return
-        self._failures, self._problem = 0, ""
+        self._failures, self._last_error = 0, ""
         del self._slots_to_zero[0]
         self._zero_next_slot()
 
-    def _start(self) -> None:
-        self._apply(SyncEvent.BITMAP_READY)
+    def _start_copying(self) -> None:
+        self._transition(SyncEvent.BITMAP_READY)
         self._in_dirty_range = False
-        if self._complete < self._end and not self._driver_started:
+        if self._synced_to < self._end_sectors and not self._driver_started:
             self._driver_started = True
-            self._env.emit(StartSync(self.array, self.serial, self.kind, self._complete))
+            self._env.emit(StartSync(self.array, self.serial, self.kind, self._synced_to))
         self._advance()
 
     # --- copying windows ---------------------------------------------------------------------
@@ -435,36 +447,36 @@ class SyncJob:
     def _advance(self) -> None:
         if self._phase is not SyncPhase.RUNNING:
             return
-        if self._copying is not None:
-            self._announce_ahead(self._copying)
-        elif self._slots_to_zero and self._complete >= self._marked_from:
-            self._apply(SyncEvent.ZEROING_DUE)
+        if self._copy_range is not None:
+            self._slide_suspended_range(self._copy_range)
+        elif self._slots_to_zero and self._synced_to >= self._full_copy_from:
+            self._transition(SyncEvent.ZEROING_DUE)
             self._zero_next_slot()
         elif self._pause_reasons:
-            self._coordinator.lift(self._complete)
+            self._coordinator.resume_others(self._synced_to)
         elif self._env.now_ms < self._due_ms:
-            self._lift_until_due()
-        elif self._complete >= self._end:
+            self._resume_writes_and_wait()
+        elif self._synced_to >= self._end_sectors:
             self._on_all_copied()
         else:
             self._next_window()
 
-    def _lift_until_due(self) -> None:
+    def _resume_writes_and_wait(self) -> None:
         if self._phase is SyncPhase.SUSPENDING_ALL:
-            self._coordinator.lift_everywhere(self._complete)
+            self._coordinator.resume_everywhere(self._synced_to)
         else:
-            self._coordinator.lift(self._complete)
+            self._coordinator.resume_others(self._synced_to)
         self._env.timers.set(self._timer_key, self._due_ms)
 
     def _next_window(self) -> None:
         lo, hi = self._coordinator.window
-        if lo == hi or hi <= self._complete:
-            self._announce(self._window_end(self._complete))
-        elif lo < self._complete and not self._coordinator.confirmed:
-            self._announce(hi)  # resume writes to the copied part without awaiting slow nodes
-        if self._coordinator.confirmed:
+        if lo == hi or hi <= self._synced_to:
+            self._suspend_up_to(self._window_end(self._synced_to))
+        elif lo < self._synced_to and not self._coordinator.all_confirmed:
+            self._suspend_up_to(hi)  # resume writes to the copied part without awaiting slow nodes
+        if self._coordinator.all_confirmed:
             hi = self._coordinator.window[1]
-            self._copy(midpoint(self._state, self._complete, hi) if self._may_copy_ahead else hi)
+            self._copy(midpoint(self._state, self._synced_to, hi) if self._may_copy_ahead else hi)
 
     @property
     def _may_copy_ahead(self) -> bool:
@@ -472,64 +484,68 @@ class SyncJob:
         follows, or in a check or repair, which counts mismatches per window."""
         if self._slots_to_zero or self._pause_reasons or self.kind in SCRUB_KINDS:
             return False
-        return self._in_dirty_range and self._pacer.idle_full_speed
+        return self._in_dirty_range and self._pacer.uses_large_windows
 
-    def _update_idle(self) -> None:
-        self._pacer.idle = self._activity.idle and self._coordinator.others_idle
+    def _update_array_idle(self) -> None:
+        self._pacer.array_idle = self._write_activity.idle and self._coordinator.others_idle
 
     def _window_end(self, lo: int) -> int:
-        self._update_idle()
-        return min(self._pacer.window_end(self._state, max(lo, self._clean_to)), self._end)
+        self._update_array_idle()
+        return min(
+            self._pacer.window_end(self._state, max(lo, self._next_dirty_sector)), self._end_sectors
+        )
 
-    def _announce(self, hi: int) -> None:
-        self._coordinator.announce(self._complete, hi)
-        self._pacer.on_announced(self._complete, hi, self._coordinator.announced_ms)
+    def _suspend_up_to(self, hi: int) -> None:
+        self._coordinator.suspend_range(self._synced_to, hi)
+        self._pacer.on_suspend_requested(self._synced_to, hi, self._coordinator.requested_ms)
 
     def _copy(self, hi: int) -> None:
         window_lo, window_hi = self._coordinator.window
-        confirmed = self._coordinator.confirmed
+        confirmed = self._coordinator.all_confirmed
         assert confirmed or hi == self._copy_ahead_to
-        assert window_lo <= self._complete < hi <= window_hi
-        self._copying = (self._complete, hi)
+        assert window_lo <= self._synced_to < hi <= window_hi
+        self._copy_range = (self._synced_to, hi)
         self._copy_ahead_to = (
             window_hi if hi < window_hi and self._may_copy_ahead and confirmed else 0
         )
         self._pacer.on_copy_started()
         self._suspend_timeouts = 0
         self._env.emit(LimitSync(self.array, self.serial, hi, self._copy_ahead_to))
-        self._announce_ahead(self._copying)
+        self._slide_suspended_range(self._copy_range)
 
-    def _announce_ahead(self, copying: tuple[int, int]) -> None:
+    def _slide_suspended_range(self, copying: tuple[int, int]) -> None:
         """Resume writes to the copied range. At full speed, also suspend the next window."""
         lo, hi = self._coordinator.window
-        full_speed = self._pacer.announces_ahead and not self._pause_reasons
+        full_speed = self._pacer.suspends_ahead and not self._pause_reasons
         ahead = (
             self._window_end(hi)
             if full_speed and hi == max(copying[1], self._copy_ahead_to)
             else hi
         )
         if (copying[0], ahead) != (lo, hi):
-            self._announce(ahead)
+            self._suspend_up_to(ahead)
 
     def on_sync_reached(self, event: SyncReached) -> None:
-        if event.serial != self.serial or self._copying is None:
+        if event.serial != self.serial or self._copy_range is None:
             return
-        (lo, hi), self._copying = self._copying, None
+        (lo, hi), self._copy_range = self._copy_range, None
         if self._phase is SyncPhase.HALTED:
             self._schedule_restart()
         if self._phase is not SyncPhase.RUNNING:
             return
-        if problem := self._record_unreadable(event, hi) or _step_problem(event, hi):
-            self._halt(self._note_failure(problem))
+        if problem := self._record_unreadable(event, hi) or _why_window_failed(event, hi):
+            self._halt_and_retry(self._note_failure(problem))
             return
-        self._failures, self._problem = 0, ""
-        dirty_from = max(lo, min(self._clean_to, hi))
+        self._failures, self._last_error = 0, ""
+        dirty_from = max(lo, min(self._next_dirty_sector, hi))
         self._due_ms = self._pacer.on_copied(dirty_from, hi, event.copied_sectors)
-        self._activity.sample(event.write_count, self._env.now_ms)
-        self._update_idle()
-        self._complete = hi
-        self._mismatched += event.mismatched_sectors
-        self._unreadable = union(self._unreadable, intersection(event.unreadable, self._span))
+        self._write_activity.sample(event.write_count, self._env.now_ms)
+        self._update_array_idle()
+        self._synced_to = hi
+        self._mismatch_sectors += event.mismatched_sectors
+        self._unreadable_ranges = union(
+            self._unreadable_ranges, intersection(event.unreadable, self._repair_ranges)
+        )
         self._in_dirty_range = event.next_dirty_sectors <= hi
         if not self._copy_ahead_to:
             self._skip_clean_range(event.next_dirty_sectors)
@@ -538,42 +554,45 @@ class SyncJob:
             self._copy(self._copy_ahead_to)
         else:
             self._advance()
-        self._checkpoint()  # comes last, so that suspended writes do not wait for the journal
+        self._checkpoint_if_due()  # comes last, so that suspended writes do not wait for the journal
 
     def _record_unreadable(self, event: SyncReached, hi: int) -> str:
         """Propose newly found unreadable sectors. Return why the window must be redone, or ''."""
         new = difference(event.unreadable, self._state.unreadable)
-        fitting = fitting_prefix(self._state, new)
+        fitting = ranges_within_limit(self._state, new)
         self.unreadable_list_full = bool(new) and not fitting and event.position_sectors != hi
         if fitting:
             self._propose(NoteBadSectors(self.array, fitting, unreadable=True))
             return f"no member can supply sectors {format_ranges(fitting)}"
         if not self.unreadable_list_full:
             return ""
-        why = overflow_problem(union(self._state.unreadable, new))
+        why = unreadable_limit_problem(union(self._state.unreadable, new))
         return f"no member can supply sectors {format_ranges(new[:1])}, and {why}"
 
     def _skip_clean_range(self, next_dirty_sectors: int) -> None:
         """Move past clean chunks beyond the suspended range, as md will not copy them. But if md
-        may copy this node's new writes (`marks_own_writes`), add them to the next window."""
-        resync_from = self._marked_from if self.kind is SyncKind.RESYNC else 0
-        clean_to = min(next_dirty_sectors, self._end if self._bitmap.skips_clean else resync_from)
-        if clean_to <= max(self._coordinator.window[1], self._complete):
+        may copy this node's new writes (`recopies_local_writes`), add them to the next window."""
+        resync_from = self._full_copy_from if self.kind is SyncKind.RESYNC else 0
+        clean_to = min(
+            next_dirty_sectors,
+            self._end_sectors if self._bitmap.skips_clean_chunks else resync_from,
+        )
+        if clean_to <= max(self._coordinator.window[1], self._synced_to):
             return
-        if self._bitmap.marks_own_writes:
-            self._clean_to = clean_to
+        if self._bitmap.recopies_local_writes:
+            self._next_dirty_sector = clean_to
         else:
-            self._complete = clean_to
+            self._synced_to = clean_to
 
-    def _checkpoint(self) -> None:
-        are_rare = self._pacer.idle_full_speed or self._pacer.yields_cpu
-        due = self._checkpoints.is_due(self._complete, large_windows=are_rare)
-        if due and self._complete < self._end and not self._span:
-            self._checkpoints.note_proposed(self._complete)
+    def _checkpoint_if_due(self) -> None:
+        are_rare = self._pacer.uses_large_windows or self._pacer.yields_cpu
+        due = self._checkpoints.is_due(self._synced_to, large_windows=are_rare)
+        if due and self._synced_to < self._end_sectors and not self._repair_ranges:
+            self._checkpoints.note_proposed(self._synced_to)
             self._propose(self.checkpoint())
 
-    def _halt(self, delay_ms: int) -> None:
-        self._apply(SyncEvent.INTERRUPTED)
+    def _halt_and_retry(self, delay_ms: int) -> None:
+        self._transition(SyncEvent.INTERRUPTED)
         self._due_ms = self._env.now_ms + delay_ms
         self._stop_copying()
         self._schedule_restart()
@@ -589,23 +608,23 @@ class SyncJob:
             return
         self._stops_pending = max(self._stops_pending - 1, 0)
         if self._phase is SyncPhase.HALTED and not self._stops_pending:
-            self._copying = None
+            self._copy_range = None
             self._schedule_restart()
 
     def _schedule_restart(self) -> None:
-        if not self._stops_pending and self._copying is None:
-            self._lift_until_due()
+        if not self._stops_pending and self._copy_range is None:
+            self._resume_writes_and_wait()
 
     # --- confirmations of suspended ranges ---------------------------------------------------
 
     def on_suspend_ack(self, sender: Incarnation, msg: SuspendRangeAck) -> None:
         if self._coordinator.on_ack(sender, msg):
-            self._on_confirmed()
-        self._finish_if_lifted()
+            self._on_suspend_confirmed()
+        self._finish_if_writes_resumed()
 
-    def _on_confirmed(self) -> None:
+    def _on_suspend_confirmed(self) -> None:
         if self._phase is SyncPhase.SUSPENDING_ALL:
-            self._apply(SyncEvent.ALL_SUSPENDED)
+            self._transition(SyncEvent.ALL_SUSPENDED)
             self._propose_end()
         else:
             self._advance()
@@ -613,13 +632,13 @@ class SyncJob:
     def _on_suspend_timer(self) -> None:
         """Resend the suspend request, or withdraw it and back off if confirmations are overdue."""
         may_lift = self._phase in (SyncPhase.RUNNING, SyncPhase.SUSPENDING_ALL) and not self.copying
-        if not (self._coordinator.overdue and may_lift):
+        if not (self._coordinator.confirmation_overdue and may_lift):
             self._coordinator.resend()
             return
         self._notify_waiting()
         self._due_ms = self._env.now_ms + self._backoff_ms(self._suspend_timeouts)
         self._suspend_timeouts += 1
-        self._lift_until_due()
+        self._resume_writes_and_wait()
 
     # --- ending the sync ---------------------------------------------------------------------
 
@@ -628,24 +647,28 @@ class SyncJob:
         self._env.timers.cancel(self._timer_key)
         self._suspend_timeouts = 0
         if self.kind is SyncKind.RECOVER:
-            self._apply(SyncEvent.RECOVERED)
-            self._coordinator.announce_whole(self._end)  # no writes while members become active
+            self._transition(SyncEvent.RECOVERED)
+            self._coordinator.suspend_whole_array(
+                self._end_sectors
+            )  # no writes while members become active
         else:
-            self._apply(SyncEvent.COPIED)
-            self._coordinator.lift(self._complete)
+            self._transition(SyncEvent.COPIED)
+            self._coordinator.resume_others(self._synced_to)
             self._propose_end()
 
     def _propose_end(self) -> None:
         slots = tuple(slot.incarnation for slot in self._bitmap.dirty_slots)
-        self._propose(EndSync(self.array, self.serial, slots, self._mismatched, self._unreadable))
+        self._propose(
+            EndSync(self.array, self.serial, slots, self._mismatch_sectors, self._unreadable_ranges)
+        )
         self._env.set_timer_in(self._timer_key, self._env.timing.retry_max_ms)
 
 
-def _copied_members(state: ArrayState) -> frozenset[DeviceId]:
+def _members_with_role(state: ArrayState) -> frozenset[DeviceId]:
     return frozenset(m.device for m in state.members if m.role >= 0)
 
 
-def _step_problem(event: SyncReached, hi: int) -> str:
+def _why_window_failed(event: SyncReached, hi: int) -> str:
     if event.problem:
         return event.problem
     if event.position_sectors != hi:

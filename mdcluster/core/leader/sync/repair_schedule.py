@@ -16,7 +16,7 @@ class RepairScheduler:
     def __init__(self, env: Env) -> None:
         self._env = env
         self._deferred_until_ms: dict[ArrayId, int] = {}
-        self._busy_until_ms = 0  # until then, no other array starts its repair after a crash
+        self._next_crash_repair_ms = 0  # until then, no other array starts its repair after a crash
 
     def defer(self, array: ArrayId) -> None:
         now_ms = self._env.now_ms
@@ -43,7 +43,9 @@ class RepairScheduler:
             if state.sync is None or stuck:
                 return BeginSync(state.uuid, SyncKind.REPAIR, background=True, ranged=True)
             return CancelScrub(state.uuid) if is_repairing(state) else None
-        begins = runs_here and may_start_crash_repair(state) and now_ms >= self._busy_until_ms
+        begins = (
+            runs_here and may_start_crash_repair(state) and now_ms >= self._next_crash_repair_ms
+        )
         if begins or (runs_here and is_repairing(state)):
-            self._busy_until_ms = now_ms + 4 * self._env.timing.heartbeat_ms
+            self._next_crash_repair_ms = now_ms + 4 * self._env.timing.heartbeat_ms
         return BeginSync(state.uuid, SyncKind.REPAIR, background=True) if begins else None

@@ -42,11 +42,13 @@ class SyncRunner:
         self.begun: set[tuple[ArrayId, int]] = set()  # (array, serial) of syncs begun this term
         # These coordinators make the nodes resume writes that an earlier sync left suspended.
         self.orphaned_ranges: dict[ArrayId, SuspendCoordinator] = {}
-        self._abandoned: dict[ArrayId, SuspendCoordinator] = {}  # of syncs stopped in mid-window
+        self._stopped_coordinators: dict[
+            ArrayId, SuspendCoordinator
+        ] = {}  # of syncs stopped in mid-window
         self._quiesce_callbacks: dict[ArrayId, Callable[[], None]] = {}
         self.stopping = False  # no sync starts, because the writer role is being transferred
 
-    def is_steady(self, array: ArrayId) -> bool:
+    def has_no_sync_work(self, array: ArrayId) -> bool:
         left = self.orphaned_ranges.get(array)
         busy = array in self.jobs or array in self._quiesce_callbacks
         return left is not None and left.all_answered and not busy
@@ -65,7 +67,7 @@ class SyncRunner:
         self.jobs = {}
         for left in self.orphaned_ranges.values():
             self._env.timers.cancel(left.timer_key)
-        self.orphaned_ranges, self._abandoned = {}, {}
+        self.orphaned_ranges, self._stopped_coordinators = {}, {}
         self._quiesce_callbacks = {}
 
     def quiesce(self, array: ArrayId, then: Callable[[], None], *, idle: bool = False) -> bool:
@@ -75,13 +77,13 @@ class SyncRunner:
         if sync is None or sync.done:
             return False
         sync.pause(PAUSE_FOR_QUIESCE)
-        if sync.idle if idle else sync.is_quiesced:
+        if sync.is_fully_paused if idle else sync.is_quiesced:
             return False
         self._quiesce_callbacks[array] = then
         return True
 
     def is_idle(self, array: ArrayId) -> bool:
-        return array not in self.jobs or self.jobs[array].idle
+        return array not in self.jobs or self.jobs[array].is_fully_paused
 
     def is_quiesced(self, array: ArrayId) -> bool:
         return array not in self.jobs or self.jobs[array].is_quiesced
@@ -101,7 +103,7 @@ class SyncRunner:
         if sync is not None and not sync.done and sync.serial == state.sync.serial:
             found = sync.checkpoint()
         else:
-            known = resume_point(state, self._reports())
+            known = resume_point(state, self._suspended_ranges())
             found = Checkpoint(state.uuid, state.sync.serial, known)
         return found if found.position_sectors > state.sync.position_sectors else None
 
@@ -112,20 +114,20 @@ class SyncRunner:
             sync.pause(PAUSE_FOR_FAILURE)
         self.check_quiesced(array, now=True)
 
-    def drop(self, array: ArrayId) -> None:
+    def drop_job(self, array: ArrayId) -> None:
         """Stop the sync of a released array, for which `on_applied_everywhere` is never called."""
         if sync := self.jobs.pop(array, None):
             sync.stop()
 
     def start(self, state: ArrayState) -> None:
         assert state.sync is not None
-        start = resume_point(state, self._reports())
+        start = resume_point(state, self._suspended_ranges())
         resumed = (state.uuid, state.sync.serial) not in self.begun
         sync = SyncJob(
             self._env,
             self._env.config.limits,
             state,
-            frozenset(self._others(state)),
+            frozenset(self._other_running_nodes(state)),
             start,
             merge_all=resumed,
             term=self._stable_state.term,
@@ -135,7 +137,7 @@ class SyncRunner:
         self.jobs[state.uuid] = sync
         sync.begin()
 
-    def lift_orphaned_ranges(self, state: ArrayState) -> bool:
+    def end_leftover_suspensions(self, state: ArrayState) -> bool:
         """Resume writes that earlier syncs left suspended. Return whether replies are pending."""
         sync = self.jobs.get(state.uuid)
         if sync is not None and sync.done:
@@ -146,7 +148,7 @@ class SyncRunner:
         if state.uuid in self.jobs or (resumes and state.uuid not in self.orphaned_ranges):
             return False
         if state.uuid not in self.orphaned_ranges:
-            others = frozenset(self._others(state))
+            others = frozenset(self._other_running_nodes(state))
             left = SuspendCoordinator(
                 self._env,
                 self._stable_state.term,
@@ -156,16 +158,18 @@ class SyncRunner:
                 self._detector.needs_serial_suspend,
             )
             self.orphaned_ranges[state.uuid] = left
-            if state.uuid in self._abandoned:
-                left.continue_from(self._abandoned[state.uuid])
-            if self._any_suspended(state.uuid) or state.uuid in self._abandoned:
-                left.lift_everywhere(_known_complete(state))
+            if state.uuid in self._stopped_coordinators:
+                left.continue_from(self._stopped_coordinators[state.uuid])
+            if self._any_suspended(state.uuid) or state.uuid in self._stopped_coordinators:
+                left.resume_everywhere(_known_synced_sectors(state))
         return not self.orphaned_ranges[state.uuid].all_answered
 
     def _any_suspended(self, array: ArrayId) -> bool:
-        return any(h.array == array and h.lo_sectors < h.hi_sectors for h in self._reports())
+        return any(
+            h.array == array and h.lo_sectors < h.hi_sectors for h in self._suspended_ranges()
+        )
 
-    def forward(self, array: ArrayId, handler: Callable[[SyncJob], None]) -> None:
+    def forward_to_job(self, array: ArrayId, handler: Callable[[SyncJob], None]) -> None:
         if sync := self.jobs.get(array):
             handler(sync)
 
@@ -183,12 +187,12 @@ class SyncRunner:
         elif left is not None:
             left.resend()
 
-    def _reports(self) -> Iterable[SuspendedRangeReport]:
+    def _suspended_ranges(self) -> Iterable[SuspendedRangeReport]:
         yield from self._suspensions.reports()
         for report in self._detector.reports.values():
             yield from report.suspended_ranges
 
-    def _others(self, state: ArrayState) -> set[Incarnation]:
+    def _other_running_nodes(self, state: ArrayState) -> set[Incarnation]:
         gone = {*self._detector.fenced, self._env.me}
         return {incarnation for incarnation in state.running if incarnation not in gone}
 
@@ -204,24 +208,24 @@ class SyncRunner:
         return not sync.copying
 
     def on_applied_everywhere(self, state: ArrayState) -> None:
-        others = self._others(state)
+        others = self._other_running_nodes(state)
         if left := self.orphaned_ranges.get(state.uuid):
             # A writer that has stopped the array no longer confirms its own suspend requests.
             stopped_here = {self._env.me} - set(state.running)
-            for incarnation in sorted((left.others - others) | stopped_here):
+            for incarnation in sorted((left.other_nodes - others) | stopped_here):
                 left.remove_node(incarnation)
         sync = self.jobs.get(state.uuid)
         if sync is None:
             return
-        for incarnation in sorted(sync.others - others):
+        for incarnation in sorted(sync.other_nodes - others):
             sync.on_node_left(incarnation)
         for incarnation in sorted(others):
             sync.on_joined(incarnation)
         sync.on_state(state)
         if not state.active or self._env.me not in state.running:
             sync.stop()
-            self.orphaned_ranges.pop(state.uuid, None)  # so `lift_orphaned_ranges` runs again
-            self._abandoned[state.uuid] = sync.coordinator
+            self.orphaned_ranges.pop(state.uuid, None)  # so `end_leftover_suspensions` runs again
+            self._stopped_coordinators[state.uuid] = sync.coordinator
         if sync.done:
             del self.jobs[state.uuid]
 
@@ -230,7 +234,7 @@ class SyncRunner:
         for sync in self.jobs.values():
             sync.on_restarted(incarnation)
         for suspended in self._detector.reports[incarnation].suspended_ranges:
-            # Drop the coordinator so that `lift_orphaned_ranges` also covers this node's range.
+            # Drop the coordinator so that `end_leftover_suspensions` also covers this node's range.
             left = self.orphaned_ranges.pop(suspended.array, None)
             if left is not None and suspended.array not in self.jobs:  # a job shares the timer key
                 self._env.timers.cancel(left.timer_key)
@@ -242,5 +246,5 @@ class SyncRunner:
             left.remove_node(incarnation)
 
 
-def _known_complete(state: ArrayState) -> int:
+def _known_synced_sectors(state: ArrayState) -> int:
     return sync_end_sectors(state) if state.sync is None else state.sync.position_sectors

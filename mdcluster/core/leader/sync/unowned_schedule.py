@@ -18,10 +18,10 @@ START_DELAY_MAX_MS: Final = 160_000
 class _Schedule:
     start_ms: int
     delay_ms: int
-    stop: bool = False  # a command waits for the array to stop
+    stop_requested: bool = False  # a command waits for the array to stop
 
 
-class UnownedSyncs:
+class InactiveArraySyncs:
     """Starts single-node (exclusive) arrays that no node runs, to sync them, then stops them."""
 
     def __init__(self, env: Env) -> None:
@@ -32,7 +32,7 @@ class UnownedSyncs:
         """Have the array stopped, and keep it stopped long enough for a command to be retried."""
         delay_ms = self._env.config.unowned_sync_delay_ms
         until_ms = self._env.now_ms + max(delay_ms, 2 * self._env.timing.retry_max_ms)
-        self._schedules[array] = _Schedule(until_ms, delay_ms, stop=True)
+        self._schedules[array] = _Schedule(until_ms, delay_ms, stop_requested=True)
 
     def forget(self, array: ArrayId) -> None:
         self._schedules.pop(array, None)
@@ -42,7 +42,7 @@ class UnownedSyncs:
         array, now_ms = state.uuid, self._env.now_ms
         schedule = self._schedules.get(array)
         if state.sync_only:
-            wanted = schedule is not None and schedule.stop and now_ms < schedule.start_ms
+            wanted = schedule is not None and schedule.stop_requested and now_ms < schedule.start_ms
             if wanted or due_sync(state) is None:
                 return StopArray(array, state.running[0].node)
         elif not is_sync_due(state, level):

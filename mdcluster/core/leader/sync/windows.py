@@ -8,31 +8,33 @@ from statistics import median
 from mdcluster.core.env import Env
 from mdcluster.core.messages import SuspendedRangeReport
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, SyncLimits
-from mdcluster.core.rules.geometry import bitmap_chunk_stride, sync_end_sectors
+from mdcluster.core.rules.geometry import bitmap_chunk_period_sectors, sync_end_sectors
 
 _ALIGN_SECTORS = 128  # md copies 64 KiB at a time (`RESYNC_BLOCK_SIZE`, drivers/md/raid1-10.c)
 _SMALL_CHUNK_SECTORS = 2048
 
-TRIAL_EVERY = 4
-TRIALS_MIN = 5  # measurements needed to estimate a window's fixed cost
-TRIALS_KEPT = 31
+WINDOWS_PER_SIZE_TRIAL = 4
+OVERHEAD_SAMPLES_MIN = 5  # measurements needed to estimate a window's fixed cost
+OVERHEAD_SAMPLES_MAX = 31
 
-IDLE_TARGET_FACTOR = 20
+IDLE_SUSPEND_TIME_FACTOR = 20
 """While no node writes, a range may stay suspended for this multiple of `hold_target_ms`."""
-IDLE_GROWTH_FACTOR = 8
+IDLE_WINDOW_GROWTH_FACTOR = 8
 """While no node writes, a window may be up to this multiple of the amount last copied."""
-SPARSE_SECTORS = 16 * 2048
+SPARSE_WINDOW_MAX_SECTORS = 16 * 2048
 """When window sizes are tuned, a mostly clean window counts as at most this size."""
-LIMITED_WINDOW_MS = 250  # under a speed limit, longer windows would gain no speed
-BUSY_PAUSE_FACTOR = 4  # while applications write, a background sync runs a fifth of the time
-_CPU_PAUSE_FACTOR = 19  # while CPU time is scarce, a check or repair runs a twentieth of the time
+THROTTLED_WINDOW_MS = 250  # under a speed limit, longer windows would gain no speed
+BUSY_ARRAY_PAUSE_FACTOR = 4  # while applications write, a background sync runs a fifth of the time
+_BUSY_CPU_PAUSE_FACTOR = (
+    19  # while CPU time is scarce, a check or repair runs a twentieth of the time
+)
 PAUSE_MAX_MS = 5_000
 
 
 def window_end(state: ArrayState, lo_sectors: int, size_sectors: int, max_sectors: int) -> int:
     """Return the end of a window of about `size_sectors` from `lo_sectors`, aligned to bitmap
     chunks if they are small and fit `max_sectors`, else to array chunks, as `sync_max` requires."""
-    grain = bitmap_chunk_stride(state)
+    grain = bitmap_chunk_period_sectors(state)
     if grain > min(max_sectors, _SMALL_CHUNK_SECTORS):
         grain = max(state.chunk_sectors, _ALIGN_SECTORS)
     hi = (lo_sectors + size_sectors) // grain * grain
@@ -72,52 +74,56 @@ class WindowPacer:
     that cost takes most of `hold_target_ms`, smaller windows would copy little and barely shorten
     the suspension. The target is then raised so that half of it is spent copying. To measure the
     cost, every fourth window is a trial of half or twice the size. The median of the results is
-    used, because disk load varies. While no node writes (`idle`), windows are much larger.
+    used, because disk load varies. While no node writes (`array_idle`), windows are much larger.
 
     A `background` sync leaves the disks to applications most of the time. Since reads are not
     detected, it pauses half of the time even while no node writes. An `optional` sync restores no
     redundancy, so it also pauses while the writer's host is short of CPU time."""
 
     def __init__(
-        self, env: Env, limits: SyncLimits, *, background: bool = False, optional: bool = False
+        self, env: Env, limits: SyncLimits, *, background: bool = False, is_scrub: bool = False
     ) -> None:
         self._env, self.limits, self.background = env, limits, background
-        self._optional = optional
+        self._is_scrub = is_scrub
         self.size_sectors = limits.window_start_sectors
-        self.idle = False
-        self._idle_sectors = 0
-        self._announced_ms: dict[int, int] = {}  # window end -> when nodes were asked to suspend
+        self.array_idle = False
+        self._idle_window_sectors = 0
+        self._suspended_since_ms: dict[
+            int, int
+        ] = {}  # window end -> when nodes were asked to suspend
         self._copy_started_ms = 0
         self._done_ms = 0  # when the last window was completed
         self._windows_done = 0
-        self._trials: set[int] = set()  # ends of the windows that were resized to measure overhead
-        self._last_regular = (0, 0)  # sectors and ms of the last window of normal size
-        self._overheads_ms: deque[int] = deque(maxlen=TRIALS_KEPT)
+        self._trial_window_ends: set[int] = (
+            set()
+        )  # ends of the windows that were resized to measure overhead
+        self._last_normal_window = (0, 0)  # sectors and ms of the last window of normal size
+        self._overheads_ms: deque[int] = deque(maxlen=OVERHEAD_SAMPLES_MAX)
 
     @property
     def yields_cpu(self) -> bool:
-        return self._optional and self.limits.cpu_is_scarce
+        return self._is_scrub and self.limits.cpu_is_scarce
 
     @property
-    def announces_ahead(self) -> bool:
+    def suspends_ahead(self) -> bool:
         """Whether writes to the next window are suspended during the current copy."""
         return not (self.limits.speed_max_kib or self.background or self.yields_cpu)
 
     @property
-    def idle_full_speed(self) -> bool:
+    def uses_large_windows(self) -> bool:
         """Whether the sync runs at full speed while no node writes, which allows large windows."""
-        return self.idle and self.announces_ahead
+        return self.array_idle and self.suspends_ahead
 
     @property
-    def _is_trial_due(self) -> bool:
-        return self._windows_done % TRIAL_EVERY == TRIAL_EVERY - 1
+    def _is_size_trial_due(self) -> bool:
+        return self._windows_done % WINDOWS_PER_SIZE_TRIAL == WINDOWS_PER_SIZE_TRIAL - 1
 
     def window_end(self, state: ArrayState, lo_sectors: int) -> int:
         size, limits = self.size_sectors, self._effective_limits()
         size = min(size, limits.window_max_sectors)
-        if self.idle_full_speed:
-            size = min(max(size, self._idle_sectors), limits.window_max_sectors)
-        elif self._is_trial_due:
+        if self.uses_large_windows:
+            size = min(max(size, self._idle_window_sectors), limits.window_max_sectors)
+        elif self._is_size_trial_due:
             half = size >= 2 * limits.window_min_sectors
             size = size // 2 if half else min(2 * size, limits.window_max_sectors)
         return window_end(state, lo_sectors, size, limits.window_max_sectors)
@@ -126,15 +132,15 @@ class WindowPacer:
         limits = self.limits
         if not limits.speed_max_kib:
             return limits
-        span_ms = max(LIMITED_WINDOW_MS, 2 * self._target_ms())
+        span_ms = max(THROTTLED_WINDOW_MS, 2 * self._suspend_target_ms())
         useful = max(2 * limits.speed_max_kib * span_ms // 1000, limits.window_min_sectors)
         return replace(limits, window_max_sectors=min(useful, limits.window_max_sectors))
 
-    def on_announced(self, complete: int, hi: int, since_ms: int) -> None:
-        if self._is_trial_due and hi not in self._announced_ms:
-            self._trials.add(hi)
-        open_ends = {end: at for end, at in self._announced_ms.items() if end > complete}
-        self._announced_ms = {**open_ends, hi: since_ms}
+    def on_suspend_requested(self, complete: int, hi: int, since_ms: int) -> None:
+        if self._is_size_trial_due and hi not in self._suspended_since_ms:
+            self._trial_window_ends.add(hi)
+        open_ends = {end: at for end, at in self._suspended_since_ms.items() if end > complete}
+        self._suspended_since_ms = {**open_ends, hi: since_ms}
 
     def on_copy_started(self) -> None:
         self._copy_started_ms = self._env.now_ms
@@ -143,48 +149,56 @@ class WindowPacer:
         """Record a completed window, and return the earliest time in ms for the next window."""
         now_ms, sectors = self._env.now_ms, hi - lo
         dirty = sectors if dirty_sectors is None else min(dirty_sectors, sectors)
-        sectors = min(sectors, max(dirty, SPARSE_SECTORS))
-        since_ms = self._announced_ms.pop(hi, self._copy_started_ms)
+        sectors = min(sectors, max(dirty, SPARSE_WINDOW_MAX_SECTORS))
+        since_ms = self._suspended_since_ms.pop(hi, self._copy_started_ms)
         took_ms = now_ms - max(since_ms, self._done_ms)
         self._done_ms, self._windows_done = now_ms, self._windows_done + 1
         fits = sectors * self._idle_window_ms() // max(took_ms, 1)
-        self._idle_sectors = min(fits, IDLE_GROWTH_FACTOR * max(dirty, 1))
-        if hi in self._trials:
+        self._idle_window_sectors = min(fits, IDLE_WINDOW_GROWTH_FACTOR * max(dirty, 1))
+        if hi in self._trial_window_ends:
             self._estimate_fixed_cost(sectors, took_ms)
         else:
-            self._last_regular = sectors, took_ms
+            self._last_normal_window = sectors, took_ms
             self.size_sectors = next_window_size(
                 self.size_sectors,
                 sectors,
                 now_ms - since_ms,
-                self._target_ms(),
+                self._suspend_target_ms(),
                 self._effective_limits(),
             )
-        self._trials = {end for end in self._trials if end > hi}
+        self._trial_window_ends = {end for end in self._trial_window_ends if end > hi}
         due_ms = since_ms + min_duration_ms(sectors, self.limits.speed_max_kib)
         if not (self.background or self.yields_cpu):
             return due_ms
-        factor = _CPU_PAUSE_FACTOR if self.yields_cpu else 1 if self.idle else BUSY_PAUSE_FACTOR
+        factor = (
+            _BUSY_CPU_PAUSE_FACTOR
+            if self.yields_cpu
+            else 1
+            if self.array_idle
+            else BUSY_ARRAY_PAUSE_FACTOR
+        )
         return max(due_ms, now_ms + min(took_ms * factor, PAUSE_MAX_MS))
 
     def _idle_window_ms(self) -> int:
         """Return a window's target duration while no node writes: a third of the suspension."""
         timing = self._env.timing
-        return min(IDLE_TARGET_FACTOR * timing.hold_target_ms // 3, timing.hold_deadline_ms // 4)
+        return min(
+            IDLE_SUSPEND_TIME_FACTOR * timing.hold_target_ms // 3, timing.hold_deadline_ms // 4
+        )
 
     def _estimate_fixed_cost(self, sectors: int, took_ms: int) -> None:
-        regular, regular_ms = self._last_regular
+        regular, regular_ms = self._last_normal_window
         if regular and sectors != regular:
             self._overheads_ms.append(
                 (took_ms * regular - regular_ms * sectors) // (regular - sectors)
             )
 
-    def _target_ms(self) -> int:
+    def _suspend_target_ms(self) -> int:
         timing = self._env.timing
-        if len(self._overheads_ms) < TRIALS_MIN:
+        if len(self._overheads_ms) < OVERHEAD_SAMPLES_MIN:
             return timing.hold_target_ms
         worth_ms = 2 * int(median(self._overheads_ms))
-        if self.announces_ahead:
+        if self.suspends_ahead:
             worth_ms *= 2  # a window is also suspended while its predecessor is copied
         return max(timing.hold_target_ms, min(worth_ms, timing.hold_deadline_ms // 2))
 

@@ -40,7 +40,7 @@ def _urgency(state: ArrayState) -> int:
     return _BACKGROUND_URGENCY if is_repairing(state) or due else _URGENCY[due_sync(state)]
 
 
-def better_writers(
+def writers_for_urgent_sync(
     states: Iterable[ArrayState], writer: NodeId, others: set[NodeId], *, time_slice_over: bool
 ) -> set[NodeId]:
     due = [(rank, {x.node for x in state.running}) for state in states if (rank := _urgency(state))]

@@ -11,40 +11,42 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, MEMBERS_MAX, NODES_MAX
 from mdcluster.core.model.reasons import Code, Reason
 
-MANY_ARRAYS_LEVEL = 4
-REPLICAS_MAX = ARRAYS_PER_MESSAGE_MAX * NODES_MAX
+MANY_ARRAYS_FEATURE_LEVEL = 4
+ARRAYS_TIMES_VOTERS_MAX = ARRAYS_PER_MESSAGE_MAX * NODES_MAX
 """Limit on arrays times voters, which is the number of acknowledgements a new writer collects."""
 CLUSTER_MEMBERS_MAX = ARRAYS_PER_MESSAGE_MAX * MEMBERS_MAX
 """Limit on the members of all arrays together, so that one reply to mdcadm can list them all."""
 
 
-def array_problem(cluster: ClusterState, arrays: int) -> str:
-    if arrays > ARRAYS_PER_MESSAGE_MAX and cluster.level < MANY_ARRAYS_LEVEL:
+def array_limit_refusal(cluster: ClusterState, arrays: int) -> str:
+    if arrays > ARRAYS_PER_MESSAGE_MAX and cluster.level < MANY_ARRAYS_FEATURE_LEVEL:
         cause = (
-            f"more than {ARRAYS_PER_MESSAGE_MAX} arrays need feature level {MANY_ARRAYS_LEVEL}, "
+            f"more than {ARRAYS_PER_MESSAGE_MAX} arrays need feature level {MANY_ARRAYS_FEATURE_LEVEL}, "
             f"and the cluster is at {cluster.level}"
         )
         return Reason(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
-    if cluster.witness is not None and (why := witness_problem(arrays)):
+    if cluster.witness is not None and (why := witness_limit_refusal(arrays)):
         return why
-    return voter_problem(len(cluster.voters), arrays)
+    return voter_limit_refusal(len(cluster.voters), arrays)
 
 
-def witness_problem(arrays: int) -> str:
+def witness_limit_refusal(arrays: int) -> str:
     if arrays <= ARRAYS_PER_MESSAGE_MAX:
         return ""
     cause = f"a cluster with a witness can have at most {ARRAYS_PER_MESSAGE_MAX} arrays"
     return Reason(Code.LIMIT, cause, "use another voter instead of the witness, or fewer arrays")
 
 
-def voter_problem(voters: int, arrays: int) -> str:
-    if arrays <= ARRAYS_PER_MESSAGE_MAX or voters * arrays <= REPLICAS_MAX:
+def voter_limit_refusal(voters: int, arrays: int) -> str:
+    if arrays <= ARRAYS_PER_MESSAGE_MAX or voters * arrays <= ARRAYS_TIMES_VOTERS_MAX:
         return ""
-    cause = f"a cluster of {voters} voters can have at most {REPLICAS_MAX // voters} arrays"
+    cause = (
+        f"a cluster of {voters} voters can have at most {ARRAYS_TIMES_VOTERS_MAX // voters} arrays"
+    )
     return Reason(Code.LIMIT, cause, "remove a voter or release arrays first")
 
 
-def member_problem(arrays: Sequence[ArrayState]) -> str:
+def member_limit_refusal(arrays: Sequence[ArrayState]) -> str:
     if sum(len(state.members) for state in arrays) <= CLUSTER_MEMBERS_MAX:
         return ""
     cause = f"the arrays of a cluster can have at most {CLUSTER_MEMBERS_MAX} members together"

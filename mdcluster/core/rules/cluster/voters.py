@@ -31,7 +31,7 @@ from mdcluster.core.model.ids import (
 )
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.arrays import Refused
-from mdcluster.core.rules.cluster.capacity import MANY_ARRAYS_LEVEL
+from mdcluster.core.rules.cluster.capacity import MANY_ARRAYS_FEATURE_LEVEL
 from mdcluster.core.rules.cluster.witness_votes import is_single_step
 
 
@@ -49,12 +49,12 @@ def bootstrap_entry(proposal: ClusterState, names: dict[NodeId, str], seed: str)
 
 def change_voters(state: ClusterState, change: VoterChange) -> ClusterState | Refused:
     if isinstance(change, AddVoter):
-        return _add(state, change)
+        return _add_voter(state, change)
     if isinstance(change, RemoveVoter):
-        return _remove(state, change)
+        return _remove_voter(state, change)
     if isinstance(change, SetWitness):
         return _set_witness(state, change)
-    return _bind(state, change)
+    return _record_voter_uuid(state, change)
 
 
 def _set_witness(state: ClusterState, change: SetWitness) -> ClusterState | Refused:
@@ -63,7 +63,7 @@ def _set_witness(state: ClusterState, change: SetWitness) -> ClusterState | Refu
     return state if change.witness == state.witness else replace(state, witness=change.witness)
 
 
-def _add(state: ClusterState, change: AddVoter) -> ClusterState | Refused:
+def _add_voter(state: ClusterState, change: AddVoter) -> ClusterState | Refused:
     present = state.voter_named(change.name)
     if present is not None:
         return _with_voter(state, replace(present, priority=change.priority))
@@ -78,7 +78,7 @@ def _add(state: ClusterState, change: AddVoter) -> ClusterState | Refused:
     return replace(state, voters=voters)
 
 
-def _remove(state: ClusterState, change: RemoveVoter) -> ClusterState | Refused:
+def _remove_voter(state: ClusterState, change: RemoveVoter) -> ClusterState | Refused:
     if state.voter_named(change.name) is None:
         return state
     if len(state.voters) == 1:
@@ -86,7 +86,7 @@ def _remove(state: ClusterState, change: RemoveVoter) -> ClusterState | Refused:
     return replace(state, voters=tuple(v for v in state.voters if v.name != change.name))
 
 
-def _bind(state: ClusterState, change: BindVoter) -> ClusterState | Refused:
+def _record_voter_uuid(state: ClusterState, change: BindVoter) -> ClusterState | Refused:
     voter = state.voter_named(change.name)
     if voter is None:
         return Refused(
@@ -108,11 +108,11 @@ def _bind(state: ClusterState, change: BindVoter) -> ClusterState | Refused:
             )
         )
     if voter.node is not None:
-        return _unbind(state, voter)
+        return _clear_voter_uuid(state, voter)
     return _with_voter(state, replace(voter, node=change.node))
 
 
-def _unbind(state: ClusterState, voter: Voter) -> ClusterState | Refused:
+def _clear_voter_uuid(state: ClusterState, voter: Voter) -> ClusterState | Refused:
     """Clear the voter's node UUID. A later change records the new UUID once the node connects."""
     if sum(v.node is not None for v in state.voters) == 1:
         return Refused(f"cannot re-admit {voter.name}: it is the only voter")
@@ -125,7 +125,7 @@ def forget_array(state: ClusterState, change: ForgetArray) -> ClusterState:
         return state
     others = (g for g in state.tombstones if g.array != change.array)
     tombstone = Tombstone(change.array, change.version, change.serial)
-    kept = 2 * ARRAYS_MAX if state.level >= MANY_ARRAYS_LEVEL else TOMBSTONES_MAX
+    kept = 2 * ARRAYS_MAX if state.level >= MANY_ARRAYS_FEATURE_LEVEL else TOMBSTONES_MAX
     return replace(state, tombstones=(*others, tombstone)[-kept:])
 
 

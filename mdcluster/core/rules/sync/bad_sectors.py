@@ -22,8 +22,8 @@ from mdcluster.core.rules.geometry import array_size_sectors, needs_sync
 from mdcluster.core.rules.sync.crash_repair import with_full_recovery
 
 SUSPECT_RANGES_MAX: Final = 8
-MEMBER_RANGES_MAX: Final = 2
-UNREADABLE_MAX: Final = 32
+MEMBER_BAD_RANGES_MAX: Final = 2
+UNREADABLE_RANGES_MAX: Final = 32
 UNREADABLE_MAX_SECTORS: Final = 32 * 2048
 """The limits on unreadable ranges keep md's bad block list within one sysfs page."""
 REPAIR_RANGE_MAX_SECTORS: Final = 1024 * 2048
@@ -34,9 +34,11 @@ def note_bad_sectors(state: ArrayState, change: NoteBadSectors) -> ArrayState | 
     found = ranges.intersection(change.ranges, ((0, array_size_sectors(state)),))
     if change.unreadable:
         listed = ranges.union(state.unreadable, found)
-        if overflow_problem(listed):  # make room by dropping the ranges that a shrink has cut off
-            listed = ranges.union(unreadable_in(state), found)
-        if why := overflow_problem(listed):
+        if unreadable_limit_problem(
+            listed
+        ):  # make room by dropping the ranges that a shrink has cut off
+            listed = ranges.union(unreadable_ranges(state), found)
+        if why := unreadable_limit_problem(listed):
             return Reason(Code.LIMIT, f"{state.name}: {why}")
         return state if listed == state.unreadable else replace(state, unreadable=listed)
     if ranges.intersection(ranges.intersection(found, range_in_repair(state)), state.unreadable):
@@ -44,23 +46,23 @@ def note_bad_sectors(state: ArrayState, change: NoteBadSectors) -> ArrayState | 
     return _with_suspect_ranges(state, found)
 
 
-def unreadable_in(state: ArrayState) -> Ranges:
+def unreadable_ranges(state: ArrayState) -> Ranges:
     return ranges.intersection(state.unreadable, ((0, array_size_sectors(state)),))
 
 
-def fitting_prefix(state: ArrayState, new: Ranges) -> Ranges:
+def ranges_within_limit(state: ArrayState, new: Ranges) -> Ranges:
     """Return the longest prefix of `new` that fits into the list of unreadable ranges."""
-    listed = unreadable_in(state)
-    counts = range(min(len(new), UNREADABLE_MAX), 0, -1)
+    listed = unreadable_ranges(state)
+    counts = range(min(len(new), UNREADABLE_RANGES_MAX), 0, -1)
     return next(
-        (new[:n] for n in counts if not overflow_problem(ranges.union(listed, new[:n]))), ()
+        (new[:n] for n in counts if not unreadable_limit_problem(ranges.union(listed, new[:n]))), ()
     )
 
 
 def with_bad_sectors(state: ArrayState, member: Member, found: Ranges) -> Member:
     found = ranges.intersection(found, ((0, array_size_sectors(state)),))
     # Ranges over the limit are dropped, and later reads will find them again.
-    marks = ranges.union(member.bad_sectors, found)[:MEMBER_RANGES_MAX]
+    marks = ranges.union(member.bad_sectors, found)[:MEMBER_BAD_RANGES_MAX]
     return replace(member, bad_sectors=marks)
 
 
@@ -74,17 +76,20 @@ def roles_for_spares(state: ArrayState, free: Sequence[int]) -> list[int]:
     return [role for role in free if role not in own][own.count(-1) :]
 
 
-def on_return(state: ArrayState, member: Member) -> ArrayState:
+def schedule_repair_after_re_add(state: ArrayState, member: Member) -> ArrayState:
     """Schedule a repair of a re-added member's bad sectors, to run after its recovery."""
     state = state.with_member(replace(member, bad_sectors=()))
     return _with_suspect_ranges(state, member.bad_sectors)
 
 
-def overflow_problem(unreadable: Ranges) -> str:
-    if len(unreadable) <= UNREADABLE_MAX and ranges.total(unreadable) <= UNREADABLE_MAX_SECTORS:
+def unreadable_limit_problem(unreadable: Ranges) -> str:
+    if (
+        len(unreadable) <= UNREADABLE_RANGES_MAX
+        and ranges.total_sectors(unreadable) <= UNREADABLE_MAX_SECTORS
+    ):
         return ""
     return (
-        f"more than {UNREADABLE_MAX} ranges or {UNREADABLE_MAX_SECTORS // 2048} MiB are unreadable "
+        f"more than {UNREADABLE_RANGES_MAX} ranges or {UNREADABLE_MAX_SECTORS // 2048} MiB are unreadable "
         "on every member; overwrite those that --detail lists, or stop the array and copy the "
         "failing disk with ddrescue"
     )
@@ -124,7 +129,7 @@ def range_repaired(state: ArrayState, span: Ranges, unreadable: Ranges) -> Array
     )
     state = replace(state, suspect_ranges=suspect)
     listed = ranges.difference(state.unreadable, ranges.difference(span, unreadable))
-    if listed == state.unreadable or state.snapshot is not None or overflow_problem(listed):
+    if listed == state.unreadable or state.snapshot is not None or unreadable_limit_problem(listed):
         return state
     # An absent member may still have poison in the repaired range, and no bitmap bit shows that.
     return replace(
@@ -137,7 +142,7 @@ def range_repaired(state: ArrayState, span: Ranges, unreadable: Ranges) -> Array
     )
 
 
-def within_array(state: ArrayState, level: int = 5) -> ArrayState:
+def clip_to_array(state: ArrayState, level: int = 5) -> ArrayState:
     """Clip `suspect_ranges` to the array's size, and below feature level 6 also `unreadable`."""
     if not state.suspect_ranges and not state.unreadable:
         return state

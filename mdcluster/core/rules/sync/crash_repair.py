@@ -16,7 +16,7 @@ from dataclasses import replace
 
 from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.rules.geometry import may_scrub, redundant, sync_end_sectors
+from mdcluster.core.rules.geometry import has_redundancy, may_scrub, sync_end_sectors
 
 
 def after_bitmap_loss(state: ArrayState, unsent_failures: Container[DeviceId] = ()) -> ArrayState:
@@ -27,12 +27,16 @@ def after_bitmap_loss(state: ArrayState, unsent_failures: Container[DeviceId] = 
     return replace(
         state,
         repair_sectors=0,
-        members=tuple(_distrust_bits(m, m.device in unsent_failures) for m in state.members),
-        removed=tuple(_distrust_bits(m, m.device in unsent_failures) for m in state.removed),
+        members=tuple(
+            _member_after_bitmap_loss(m, m.device in unsent_failures) for m in state.members
+        ),
+        removed=tuple(
+            _member_after_bitmap_loss(m, m.device in unsent_failures) for m in state.removed
+        ),
     )
 
 
-def _distrust_bits(member: Member, has_acknowledged_writes: bool) -> Member:
+def _member_after_bitmap_loss(member: Member, has_acknowledged_writes: bool) -> Member:
     if member.bitmap_covered and has_acknowledged_writes:
         return replace(member, unverified=True)
     return with_full_recovery(member)
@@ -72,11 +76,11 @@ def cancel_repair(state: ArrayState) -> ArrayState:
     return replace(interrupt_repair(state), repair_sectors=None)
 
 
-def settle_repair(state: ArrayState) -> ArrayState:
+def clear_finished_repair(state: ArrayState) -> ArrayState:
     """Clear `repair_sectors` once it has reached the array's end, or no second copy is left."""
     if state.repair_sectors is None:
         return state
-    copies = redundant(state) or any(m.state is MemberState.RECOVERING for m in state.members)
+    copies = has_redundancy(state) or any(m.state is MemberState.RECOVERING for m in state.members)
     return (
         state if copies and state.repair_sectors < sync_end_sectors(state) else cancel_repair(state)
     )

@@ -24,15 +24,15 @@ from mdcluster.core.model.changes import BeginSync, Checkpoint, EndSync
 from mdcluster.core.model.cures import Hint, mdcadm, run_first, start_arguments
 from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.rules.geometry import (
+    has_redundancy,
     may_scrub,
     needs_sync,
-    redundant,
     sync_end_sectors,
     sync_positions_of,
 )
 from mdcluster.core.rules.hints import restore_mirror_hint, wait_for_sync_hint
 from mdcluster.core.rules.replacement import fail_replaced_member
-from mdcluster.core.rules.statecheck import MISMATCHED_MAX
+from mdcluster.core.rules.statecheck import MISMATCHED_SECTORS_MAX
 from mdcluster.core.rules.sync import bad_sectors
 from mdcluster.core.rules.sync.crash_repair import advance_repair
 
@@ -56,7 +56,7 @@ def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
             f"{state.name}: cannot start {change.kind}: a resize has not reached every node "
             "yet; try again",
         )
-    recovering = _recovering(state)
+    recovering = _recovering_members(state)
     if recovering and change.kind not in (SyncKind.RECOVER, SyncKind.BITMAP):
         return Reason(
             Code.BUSY,
@@ -137,7 +137,7 @@ def note_checkpoint(state: ArrayState, change: Checkpoint) -> ArrayState | str:
         return replace(moved, resync_sectors=position)
     if sync.kind is not SyncKind.RECOVER:
         return moved
-    for member in _recovering(state):
+    for member in _recovering_members(state):
         valid = max(member.recovery_sectors, position)
         moved = moved.with_member(replace(member, recovery_sectors=valid))
     return moved
@@ -161,7 +161,7 @@ def end_sync(state: ArrayState, change: EndSync) -> ArrayState | str:
         resync = None if sync.kind is SyncKind.RESYNC else state.resync_sectors
         return replace(ended, slots=kept, resync_sectors=resync)
     # All recovering members are complete, since adding one midway would have ended this sync.
-    for member in _recovering(state):
+    for member in _recovering_members(state):
         if member.replacement:
             ended = fail_replaced_member(ended, member)
         done = replace(
@@ -180,17 +180,17 @@ def _with_mismatches(state: ArrayState, found_sectors: int) -> ArrayState:
     """Raise the mismatch count. It never drops, although a new writer may report fewer."""
     if state.sync is None or state.sync.kind not in SCRUB_KINDS or state.sync.background:
         return state
-    known = max(state.mismatched_sectors, min(found_sectors, MISMATCHED_MAX))
+    known = max(state.mismatched_sectors, min(found_sectors, MISMATCHED_SECTORS_MAX))
     return replace(state, mismatched_sectors=known)
 
 
-def _recovering(state: ArrayState) -> tuple[Member, ...]:
+def _recovering_members(state: ArrayState) -> tuple[Member, ...]:
     return tuple(m for m in state.members if m.state is MemberState.RECOVERING)
 
 
 def end_obsolete_sync(state: ArrayState) -> ArrayState:
     """End a sync that has nothing left to do, or whose array is paused or read-only."""
-    if state.resync_sectors is not None and not redundant(state):
+    if state.resync_sectors is not None and not has_redundancy(state):
         state = replace(rewind_recoveries(state), resync_sectors=None)
     if state.sync is None:
         return state
@@ -198,7 +198,7 @@ def end_obsolete_sync(state: ArrayState) -> ArrayState:
         return replace(state, sync=None)
     obsolete = {
         SyncKind.RESYNC: state.resync_sectors is None,
-        SyncKind.RECOVER: not _recovering(state),
+        SyncKind.RECOVER: not _recovering_members(state),
         SyncKind.BITMAP: not any(slot.dirty for slot in state.slots),
         SyncKind.CHECK: not may_scrub(state),
         SyncKind.REPAIR: not (
@@ -218,7 +218,7 @@ def rewind_recoveries(state: ArrayState) -> ArrayState:
     equal_sectors = state.resync_sectors
     if equal_sectors is None:
         return state
-    for member in _recovering(state):
+    for member in _recovering_members(state):
         valid = min(member.recovery_sectors, equal_sectors)
         resume = min(member.resume_sectors, equal_sectors)
         state = state.with_member(replace(member, recovery_sectors=valid, resume_sectors=resume))

@@ -19,15 +19,17 @@ from mdcluster.core.model.changes import (
     SetExclusive,
     StartArray,
 )
-from mdcluster.core.rules.geometry import needs_sync, redundant
+from mdcluster.core.rules.geometry import has_redundancy, needs_sync
 
-UNOWNED_FEATURE_LEVEL: Final = 5
+UNOWNED_SYNC_FEATURE_LEVEL: Final = 5
 
 
 def is_unowned(state: ArrayState, level: int) -> bool:
     """Return whether this is a single-node array that no node has activated or stopped."""
     idle = state.sync_only or not state.active
-    return level >= UNOWNED_FEATURE_LEVEL and state.exclusive and idle and not state.kept_stopped
+    return (
+        level >= UNOWNED_SYNC_FEATURE_LEVEL and state.exclusive and idle and not state.kept_stopped
+    )
 
 
 def is_sync_due(state: ArrayState, level: int) -> bool:
@@ -39,7 +41,9 @@ def is_sync_due(state: ArrayState, level: int) -> bool:
         return False
     members = (*state.members, *state.removed)
     awaits_return = any(m.bitmap_covered and m.state is MemberState.FAULTY for m in members)
-    repairs = bool(state.suspect_ranges) or (state.repair_sectors is not None and redundant(state))
+    repairs = bool(state.suspect_ranges) or (
+        state.repair_sectors is not None and has_redundancy(state)
+    )
     return repairs or needs_sync(replace(state, slots=()) if awaits_return else state) is not None
 
 

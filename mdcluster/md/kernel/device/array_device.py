@@ -23,14 +23,14 @@ from mdcluster.md.raid import Geometry, geometry_of
 log = logging.getLogger(__name__)
 
 DEV: Final = Path("/dev")
-_THREADS: Final = KernelThreads()
+_KERNEL_THREADS: Final = KernelThreads()
 POLL_S: Final = 0.005
-SAMPLE_GAP_S: Final = 0.1
+RECHECK_DELAY_S: Final = 0.1
 """The gap between two checks that must both show no failing member before writes are unblocked."""
 MD_TIMEOUT_S: Final = 10.0
 DISK_TIMEOUT_S: Final = 300.0
 """How long a disk may take to answer. SCSI commonly makes five retries of 30 s, plus bus resets."""
-UNRESPONSIVE_S: Final = 1.0
+DISK_UNRESPONSIVE_AFTER_S: Final = 1.0
 _OPEN_WAIT_S: Final = 0.5
 _WRITE_PENDING: Final = "write-pending"
 WRITE_BLOCKING_STATES: Final = ("clean", _WRITE_PENDING)
@@ -44,7 +44,7 @@ def kernel_version() -> tuple[int, int]:
 
 
 TESTED_KERNELS: Final = ((6, 1), (6, 12), (7, 3))
-OLD_MD_SERIES: Final = (6, 1)
+OLDEST_KERNEL_SERIES: Final = (6, 1)
 """The only kernel series known to lack the md changes of Linux 6.7 to 6.9. Vendors backport those,
 so any other kernel before 6.9 gets the work-arounds for both the old and the new behaviour."""
 
@@ -66,7 +66,7 @@ class ArrayDevice:
         self.geometry: Geometry = geometry_of(self.state)
         self.raid_thread: Path | None = None  # the /proc directory of md's raid thread
         self.handle: MdDevice | None = None
-        self._wants_open = False
+        self._should_stay_open = False
         self._open_lock = threading.Lock()
 
     @property
@@ -101,10 +101,10 @@ class ArrayDevice:
         return self.dir.state == _WRITE_PENDING
 
     @property
-    def thread_idle(self) -> bool:
+    def raid_thread_idle(self) -> bool:
         """Whether the raid thread is asleep, which shows that md is retrying no failed request."""
         if self.raid_thread is None:
-            self.raid_thread = self.find_thread()
+            self.raid_thread = self.find_raid_thread()
         try:
             text = (self.raid_thread / "stat").read_text() if self.raid_thread else ""
         except OSError:
@@ -113,9 +113,9 @@ class ArrayDevice:
         state = re.search(r"\) (\S)", text)
         return state is not None and state[1] in "SI"
 
-    def find_thread(self) -> Path | None:
+    def find_raid_thread(self) -> Path | None:
         """Return the /proc directory of md's raid thread. /proc has its full name since 5.17."""
-        return _THREADS.find(f"{self.dir.name}_raid{self.state.level}")
+        return _KERNEL_THREADS.find(f"{self.dir.name}_raid{self.state.level}")
 
     @property
     def mismatched_sectors(self) -> int:
@@ -124,7 +124,7 @@ class ArrayDevice:
 
     @property
     def is_linux_6_1(self) -> bool:
-        return kernel_version() == OLD_MD_SERIES
+        return kernel_version() == OLDEST_KERNEL_SERIES
 
     def wait_until(
         self, condition: Callable[[], bool], problem: str, timeout_s: float = MD_TIMEOUT_S
@@ -141,7 +141,7 @@ class ArrayDevice:
         try:
             if (opened := self.handle) is not None:
                 opened.set_disk_faulty(number)
-            elif self._wants_open:
+            elif self._should_stay_open:
                 self.member_dir(number).write("state", "faulty")
             else:
                 with MdDevice(self.device_path) as array:
@@ -164,12 +164,12 @@ class ArrayDevice:
                 log.warning("array %s: cannot protect it from being stopped: %s", self.name, error)
                 return
             with self._open_lock:
-                if self._wants_open and self.handle is None:
+                if self._should_stay_open and self.handle is None:
                     self.handle = device
                     return
             device.close()
 
-        self._wants_open = True
+        self._should_stay_open = True
         thread = threading.Thread(target=open_device, name="md open", daemon=True)
         thread.start()
         thread.join(_OPEN_WAIT_S)
@@ -177,7 +177,7 @@ class ArrayDevice:
     def close(self) -> None:
         """Close the device. A close that waits for sync(2) finishes in the background."""
         with self._open_lock:
-            opened, self.handle, self._wants_open = self.handle, None, False
+            opened, self.handle, self._should_stay_open = self.handle, None, False
         if opened is not None:
             thread = threading.Thread(target=opened.close, name="md close", daemon=True)
             thread.start()

@@ -23,7 +23,7 @@ class AttachedMember:
     in_transition: bool = False  # The driver is removing the member, or has briefly set it faulty.
     transition_count: int = 0  # how often `in_transition` has been set
     # Sectors already copied to this member from a failed mirror, which must not be copied again.
-    rescued_ranges: list[tuple[int, int]] = field(default_factory=list)
+    copied_from_failed_mirror: list[tuple[int, int]] = field(default_factory=list)
     # With an error gate, `dir` describes the gate; `path` and `disk_number` describe the disk.
     gate: ErrorGate | None = None
     unblock_count: int = 0  # This lets `ArrayWatcher` tell a repeated write error from the old one.
@@ -35,9 +35,9 @@ class AttachedMember:
         return Disk(self.path, self.disk_number)
 
     @property
-    def md_number(self) -> tuple[int, int]:
+    def md_major_minor(self) -> tuple[int, int]:
         """The major and minor number that md uses: the error gate's, or else the disk's."""
-        return self.gate.device.number if self.gate else self.disk_number
+        return self.gate.device.major_minor if self.gate else self.disk_number
 
     @property
     def is_gone(self) -> bool:
@@ -52,7 +52,7 @@ class AttachedMember:
         return self.gate is not None and self.gate.state.in_outage
 
     @property
-    def held_at_gate(self) -> bool:
+    def gate_holds_io(self) -> bool:
         """Whether the error gate delays I/O until all nodes have applied this member's failure."""
         if self.gate is None:
             return False
@@ -101,7 +101,7 @@ def status_of(member: AttachedMember) -> MemberStatus:
         entry.role,
         in_sync=member.committed_in_sync and "in_sync" in flags and not faulty,
         faulty=faulty,
-        blocked=("blocked" in flags and not only_for_other) or member.held_at_gate,
+        blocked=("blocked" in flags and not only_for_other) or member.gate_holds_io,
         unacknowledged_errors=0 if faulty else errors,
     )
 

@@ -16,9 +16,9 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from mdcluster.blockdev import attribute, sysfs_dir
+from mdcluster.blockdev import read_attribute, sysfs_dir
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.device.array_device import OLD_MD_SERIES, kernel_version
+from mdcluster.md.kernel.device.array_device import OLDEST_KERNEL_SERIES, kernel_version
 from mdcluster.md.kernel.linux.sysfs import ArrayDir, MemberDir, SysfsError
 from mdcluster.metadata.superblock import SECTOR
 
@@ -27,9 +27,9 @@ _LOOP_CONFIGURE: Final = 0x4C0A
 _LO_FLAGS_AUTOCLEAR: Final = 4
 _LOOP_CONFIG: Final = struct.Struct("=II52xI240x")
 """struct loop_config of linux/loop.h: fd, block_size and info.lo_flags."""
-_LOOP_BYTES: Final = 1 << 20
-_TRIES: Final = 50
-_RETRY_S: Final = 0.02
+_LOOP_SIZE_BYTES: Final = 1 << 20
+_LOOP_SETUP_ATTEMPTS: Final = 50
+_LOOP_RETRY_S: Final = 0.02
 
 
 def block_bytes_of(array: ArrayDir) -> int:
@@ -48,10 +48,12 @@ def start_readonly(array: ArrayDir, block_bytes: int, deferred_paths: Iterable[s
     if wanted <= max([SECTOR, *roles.values()]) or _try_set_block_size(array, wanted):
         array.write("array_state", "readonly")
     elif array.read("level") == "raid10" and kernel_version() < (6, 9):
-        _set_limits_by_failed_start(array, wanted, min(roles))
+        _force_raid10_block_size(array, wanted, min(roles))
         # A vendor's kernel may have the raid10 of Linux 6.9, which needs an attached spare instead.
         with (
-            nullcontext() if kernel_version() == OLD_MD_SERIES else _temporary_spare(array, wanted)
+            nullcontext()
+            if kernel_version() == OLDEST_KERNEL_SERIES
+            else _temporary_spare(array, wanted)
         ):
             array.write("array_state", "readonly")
     else:
@@ -62,8 +64,8 @@ def start_readonly(array: ArrayDir, block_bytes: int, deferred_paths: Iterable[s
 
 
 def _block_bytes(device: Path) -> int:
-    disk = device.resolve().parent if attribute(device, "partition") else device
-    return int(attribute(disk, "queue/logical_block_size") or 0)
+    disk = device.resolve().parent if read_attribute(device, "partition") else device
+    return int(read_attribute(disk, "queue/logical_block_size") or 0)
 
 
 def _try_set_block_size(array: ArrayDir, block_bytes: int) -> bool:
@@ -75,7 +77,7 @@ def _try_set_block_size(array: ArrayDir, block_bytes: int) -> bool:
     return True
 
 
-def _set_limits_by_failed_start(array: ArrayDir, block_bytes: int, taken_role: int) -> None:
+def _force_raid10_block_size(array: ArrayDir, block_bytes: int, taken_role: int) -> None:
     """Set the block size of a raid10 before Linux 6.9, which ignores the queue limits of spares.
     raid10_run takes the limits of the device attached last, and keeps them if the start fails. A
     temporary loop device is given an occupied role, so the start fails and md never uses it."""
@@ -114,9 +116,9 @@ def _memory_file() -> BinaryIO:
 def _open_loop(block_bytes: int) -> tuple[str, int]:
     """Create a loop device, and return its name and descriptor."""
     with _memory_file() as backing:
-        backing.truncate(_LOOP_BYTES)
+        backing.truncate(_LOOP_SIZE_BYTES)
         config = _LOOP_CONFIG.pack(backing.fileno(), block_bytes, _LO_FLAGS_AUTOCLEAR)
-        for _ in range(_TRIES):
+        for _ in range(_LOOP_SETUP_ATTEMPTS):
             with open("/dev/loop-control", "rb", buffering=0) as control:
                 name = f"loop{fcntl.ioctl(control, _LOOP_CTL_GET_FREE)}"
             with open(f"/dev/{name}", "r+b", buffering=0) as loop:
@@ -126,5 +128,5 @@ def _open_loop(block_bytes: int) -> tuple[str, int]:
                 except OSError as error:
                     if error.errno != errno.EBUSY:  # EBUSY: another program took the device first
                         raise
-            time.sleep(_RETRY_S)
+            time.sleep(_LOOP_RETRY_S)
     raise OSError(errno.EBUSY, "every free loop device was taken by another program")

@@ -17,34 +17,34 @@ class NameLink:
 
     def __init__(self, md: ArrayDevice) -> None:
         self._md = md
-        self._has_conflict = False
+        self._is_name_taken = False
         self._lock = threading.Lock()
 
     def create(self) -> None:
         """Create the link unless udev has done so. Warn if it points to another array."""
         device = self._md.dev / self._md.dir.name
         with self._lock:
-            if not self._make() and self._path.resolve() != device.resolve():
-                self._has_conflict = True
+            if not self._try_create() and self._path.resolve() != device.resolve():
+                self._is_name_taken = True
                 log.warning(
                     "array %s: %s is the local array %s on this host; use %s",
                     *(self._md.name, self._path, self._path.resolve(), device),
                 )
 
     @property
-    def has_conflict(self) -> bool:
-        return self._has_conflict
+    def is_name_taken(self) -> bool:
+        return self._is_name_taken
 
-    def claim_if_free(self) -> None:
+    def create_if_name_freed(self) -> None:
         """Create the link if the plain md array that owned the name has stopped. Call this
         periodically: udev deletes the link a little after that stop, even if it is ours by then."""
         with self._lock, suppress(OSError, SysfsError):
-            if self._has_conflict and self._make():
+            if self._is_name_taken and self._try_create():
                 self._md.dir.write("../uevent", "change")  # systemd learns the name from udev.
 
     def remove(self) -> None:
         with self._lock:
-            self._has_conflict = False
+            self._is_name_taken = False
             if self._path.is_symlink() and os.readlink(self._path) == self._target:
                 self._path.unlink(missing_ok=True)
 
@@ -56,7 +56,7 @@ class NameLink:
     def _target(self) -> str:
         return f"../{self._md.dir.name}"
 
-    def _make(self) -> bool:
+    def _try_create(self) -> bool:
         """Create the link. Return False if the name already leads to a device."""
         if self._path.exists():
             return False

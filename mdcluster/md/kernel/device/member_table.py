@@ -12,9 +12,9 @@ from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.driver import DriverError, MemberStatus
 from mdcluster.md.kernel.device.array_device import (
     DISK_TIMEOUT_S,
+    DISK_UNRESPONSIVE_AFTER_S,
     MD_TIMEOUT_S,
     POLL_S,
-    UNRESPONSIVE_S,
     ArrayDevice,
 )
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
@@ -53,19 +53,19 @@ class MemberTable:
     @property
     def writes_in_flight(self) -> int:
         members = (
-            m for m in self.members.values() if not (m.gate and (m.failed or m.held_at_gate))
+            m for m in self.members.values() if not (m.gate and (m.failed or m.gate_holds_io))
         )
         return sum(m.dir.writes_in_flight for m in members if "faulty" not in m.dir.flags)
 
     @property
-    def in_outage(self) -> bool:
+    def has_path_outage(self) -> bool:
         return any(member.has_path_outage for member in self.members.values())
 
     @property
     def io_waits_at_gate(self) -> bool:
         """Whether an error gate holds I/O until a path or this node's I/O lease returns."""
         gates = (member.gate for member in self.members.values())
-        return self.in_outage or any(gate and gate.state.paused for gate in gates)
+        return self.has_path_outage or any(gate and gate.state.paused for gate in gates)
 
     @property
     def waits_for_devices(self) -> bool:
@@ -78,8 +78,8 @@ class MemberTable:
 
     def why_members_cannot_change(self) -> str:
         """Return why a change of members would block, or ''. The reason is a pending failure, or a
-        member that has completed none of its requests for `UNRESPONSIVE_S`."""
-        end_s = time.monotonic() + UNRESPONSIVE_S
+        member that has completed none of its requests for `DISK_UNRESPONSIVE_AFTER_S`."""
+        end_s = time.monotonic() + DISK_UNRESPONSIVE_AFTER_S
         before = {member: member.dir.completed_requests for member in self.members.values()}
         while True:
             silent = [
@@ -110,9 +110,9 @@ class MemberTable:
         return bool(self.pending_failure()) or self.waits_for_devices
 
     @property
-    def is_quiet(self) -> bool:
+    def is_idle_and_healthy(self) -> bool:
         """Whether no failure is pending, md is retrying no request, and no write is in flight."""
-        return not self.pending_failure() and self.md.thread_idle and not self.writes_in_flight
+        return not self.pending_failure() and self.md.raid_thread_idle and not self.writes_in_flight
 
     @property
     def vacant_roles(self) -> frozenset[int]:
@@ -120,29 +120,29 @@ class MemberTable:
         return frozenset(range(self.md.geometry.raid_disks)) - in_use
 
     @property
-    def with_role(self) -> list[AttachedMember]:
+    def members_with_role(self) -> list[AttachedMember]:
         return [m for m in self.members.values() if m.entry.role >= 0 and not m.failed]
 
     @property
-    def in_sync(self) -> list[AttachedMember]:
+    def in_sync_members(self) -> list[AttachedMember]:
         return [m for m in self.members.values() if m.committed_in_sync and not m.failed]
 
     @property
-    def recovering(self) -> list[AttachedMember]:
+    def recovering_members(self) -> list[AttachedMember]:
         """The members that have a role and get writes, but are not yet committed as in sync."""
-        return [m for m in self.with_role if not m.committed_in_sync]
+        return [m for m in self.members_with_role if not m.committed_in_sync]
 
     def add(self, member: AttachedMember) -> None:
         """Add a member. The mapping is replaced, because other threads read it without a lock."""
         member.dir.enable_iostats()
         if member.gate is not None:
-            member.gate.mirrors = partial(self._mirrors, member)
+            member.gate.list_mirrors = partial(self._mirrors, member)
             member.gate.is_last_copy = partial(self._is_last_copy_in_md, member)
             member.gate.on_member_failing = lambda: self.on_member_failing()  # noqa: PLW0108 - late binding
         self.members = {**self.members, member.device: member}
 
     def _mirrors(self, member: AttachedMember) -> list[list[Disk]]:
-        good = [m for m in self.in_sync if m is not member]
+        good = [m for m in self.in_sync_members if m is not member]
         groups = (group for group in self.md.geometry.mirror_sets if member.entry.role in group)
         return [[m.disk for m in good if m.entry.role in group] for group in groups]
 
@@ -160,13 +160,13 @@ class MemberTable:
         if member and member.gate and self.gates:
             self.gates.remove(member.gate)
 
-    def attached(self, device: DeviceId) -> AttachedMember:
+    def require_member(self, device: DeviceId) -> AttachedMember:
         member = self.members.get(device)
         if member is None:
             raise DriverError(f"array {self.md.name}: device {device} is not attached on this node")
         return member
 
-    def in_sync_besides(self, member: AttachedMember) -> list[AttachedMember]:
+    def other_in_sync_members(self, member: AttachedMember) -> list[AttachedMember]:
         """Return the other members that md considers in sync, even if no commit says so yet."""
         others = [m for m in self.members.values() if m is not member and not m.failed]
         return [m for m in others if "in_sync" in m.dir.flags]
@@ -177,32 +177,39 @@ class MemberTable:
         member.failed = self.was_degraded = True
 
     @property
-    def failed_with_blocked_writes(self) -> list[AttachedMember]:
+    def failed_members_with_blocked_writes(self) -> list[AttachedMember]:
         """Failed members that may hold the only copy of a write that is still blocked. md will
         acknowledge that write (raid1.c, raid1_end_write_request: R1BIO_Uptodate stays set)."""
-        return [*self.failed_since_unblock, *(m for m in self.in_sync if "faulty" in m.dir.flags)]
+        return [
+            *self.failed_since_unblock,
+            *(m for m in self.in_sync_members if "faulty" in m.dir.flags),
+        ]
 
-    def is_last_good(self, member: AttachedMember) -> bool:
+    def is_last_in_sync_copy(self, member: AttachedMember) -> bool:
         """Return whether `member` has the only in-sync copy of some data."""
-        good = {m.entry.role for m in self.in_sync if m is not member and "in_sync" in m.dir.flags}
+        good = {
+            m.entry.role
+            for m in self.in_sync_members
+            if m is not member and "in_sync" in m.dir.flags
+        }
         return member.committed_in_sync and any(
             member.entry.role in roles and roles.isdisjoint(good)
             for roles in self.md.geometry.mirror_sets
         )
 
     @property
-    def has_single_copy(self) -> bool:
-        return any(self.is_last_good(member) for member in self.members.values())
+    def lacks_redundancy(self) -> bool:
+        return any(self.is_last_in_sync_copy(member) for member in self.members.values())
 
     @property
-    def wants_gates(self) -> bool:
+    def uses_error_gates(self) -> bool:
         """Whether members get error gates. A read-only array has no writes to protect."""
         return self.gates is not None and self.gates.enabled and not self.md.read_only
 
     @property
-    def ungated(self) -> list[AttachedMember]:
+    def ungated_members(self) -> list[AttachedMember]:
         members = self.members.values()
-        return [m for m in members if self.wants_gates and not m.gate and not m.failed]
+        return [m for m in members if self.uses_error_gates and not m.gate and not m.failed]
 
     @property
     def unknown_devices(self) -> list[MemberDir]:

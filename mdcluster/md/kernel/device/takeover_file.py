@@ -21,7 +21,7 @@ FILE_BYTES_MAX: Final = 64 * 1024
 @dataclass(frozen=True, slots=True)
 class TakeoverFile:
     """The contents of one array's takeover file. `members` maps kernel names to (device number,
-    UUID, path). For the error gates named in `gated`, the number and path describe the disk below.
+    UUID, path). For the error gates named in `gate_names`, the number and path describe the disk below.
     `TakeoverState`, `MemberTable` and `AttachedMember` explain the other fields."""
 
     array: ArrayId
@@ -29,7 +29,7 @@ class TakeoverFile:
     read_only: bool
     members: Mapping[str, tuple[tuple[int, int], DeviceId, str]]
     full_sync: bool = False
-    gated: tuple[str, ...] = ()
+    gate_names: tuple[str, ...] = ()
     failed_since_unblock: tuple[DeviceId, ...] = ()
     blocked_for_other: tuple[DeviceId, ...] = ()
 
@@ -38,13 +38,13 @@ def write_takeover_file(path: Path, notes: TakeoverFile) -> None:
     text = json.dumps(
         {
             # Format 2 makes a daemon from before error gates refuse to take over the array.
-            "format": 2 if notes.gated else 1,
+            "format": 2 if notes.gate_names else 1,
             "array": notes.array,
             "slot_offset_sectors": notes.slot_offset_sectors,
             "read_only": notes.read_only,
             "members": notes.members,
             "copies_all": notes.full_sync,
-            "gated": notes.gated,
+            "gated": notes.gate_names,
             "just_failed": notes.failed_since_unblock,
             "standing_in": notes.blocked_for_other,
         }
@@ -66,14 +66,14 @@ def read_takeover_file(path: Path) -> TakeoverFile | None:
             raise DriverError(
                 f"{path} was written by a newer version of mdcluster; install that version again"
             )
-        return _parsed(raw)
+        return _from_json(raw)
     except FileNotFoundError:
         return None
     except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
         raise DriverError(f"{path}: cannot read the record of a running array: {error}") from None
 
 
-def _parsed(raw: Any) -> TakeoverFile:
+def _from_json(raw: Any) -> TakeoverFile:
     members = {
         str(name): ((int(major), int(minor)), DeviceId(str(device)), str(path))
         for name, ((major, minor), device, path) in raw["members"].items()

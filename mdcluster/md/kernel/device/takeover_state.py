@@ -18,7 +18,9 @@ class TakeoverState:
     full_sync: bool = False
     """Whether md's next sync ignores the bitmap (`fullsync` in raid1.c and raid10.c). It is True
     from the moment a disk gets a new role until a sync completes."""
-    grown: bool = False  # The array has grown, and this host has not resynced the new space.
+    has_unsynced_growth: bool = (
+        False  # The array has grown, and this host has not resynced the new space.
+    )
     _write_lock: threading.Lock = field(default_factory=threading.Lock)
 
     @property
@@ -38,7 +40,7 @@ class TakeoverState:
             self.slot_offset_sectors,
             self.md.read_only,
             {m.dir.name: (m.disk_number, m.device, m.path) for m in members},
-            self.full_sync or self.grown,
+            self.full_sync or self.has_unsynced_growth,
             tuple(m.dir.name for m in members if m.gate),
             tuple(m.device for m in self.table.failed_since_unblock),
             tuple(m.device for m in members if m.blocked_for_other),
@@ -51,5 +53,5 @@ class TakeoverState:
 
     def mark_resynced(self) -> None:
         """Record that md has completed a resync, so that its next sync follows the bitmap."""
-        self.full_sync = self.grown = False
+        self.full_sync = self.has_unsynced_growth = False
         self.save()

@@ -20,7 +20,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import ERROR_GATE_PREFIX, attribute, write_cache_mode
+from mdcluster.blockdev import ERROR_GATE_PREFIX, read_attribute, write_cache_mode
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.error_gates.state import GatePosition
 from mdcluster.md.kernel.linux.dm import DmDevice, DmError
@@ -28,31 +28,33 @@ from mdcluster.md.kernel.linux.sysfs import SYS
 
 REMOVE_WAIT_S: Final = 3.0
 """How long to wait for programs to close an error gate's device before it is removed."""
-SUSPEND_SETTLE_S: Final = 0.01
+DM_SUSPEND_START_WAIT_S: Final = 0.01
 """The time that a starting dm suspend needs to block new I/O after it clears `queue_if_no_path`."""
 
 
 class GateDevice:
-    """The device-mapper devices of one error gate. They are named after `member`, the disk's major
+    """The device-mapper devices of one error gate. They are named after `disk_major_minor`, the disk's major
     and minor number, which is unique because a disk belongs to at most one array."""
 
-    def __init__(self, member: tuple[int, int]) -> None:
-        self.member = member
-        name = f"{ERROR_GATE_PREFIX}{member[0]}_{member[1]}"
+    def __init__(self, disk_major_minor: tuple[int, int]) -> None:
+        self.disk_major_minor = disk_major_minor
+        name = f"{ERROR_GATE_PREFIX}{disk_major_minor[0]}_{disk_major_minor[1]}"
         self._gate = DmDevice(name)
         self._park = DmDevice(f"{name}-park")  # where I/O waits during an outage
         self._linear_shim = DmDevice(f"{name}-path")  # hides a SCSI device handler from multipath
-        self._main_path = self._park_path = ""  # the two paths of the multipath table, MAJOR:MINOR
+        self._main_path = self._park_device_path = (
+            ""  # the two paths of the multipath table, MAJOR:MINOR
+        )
         self._sectors = 0
-        self.number = (0, 0)
+        self.major_minor = (0, 0)
 
     @property
     def path(self) -> str:
-        return f"/dev/dm-{self.number[1]}"
+        return f"/dev/dm-{self.major_minor[1]}"
 
     @property
     def member_is_gone(self) -> bool:
-        return not _sysfs(_major_minor(self.member)).exists()
+        return not _sysfs_dir(_major_minor(self.disk_major_minor)).exists()
 
     def create(self, member_path: str) -> None:
         """Create an open error gate, replacing any that an earlier array has left on this disk."""
@@ -63,41 +65,43 @@ class GateDevice:
             raise DriverError(f"{member_path} cannot be used: {error.strerror}") from None
         self._sectors = self.member_sectors
         try:
-            self._park_path = self._create_linear(self._park)
+            self._park_device_path = self._create_linear(self._park)
             self._gate.create(self._uuid(self._gate))
-            self.number = self._gate.status().number
+            self.major_minor = self._gate.status().number
             self.load_table()
         except DriverError:
             self.remove()
             raise
 
     def load_device_numbers(self) -> None:
-        self.number = self._gate.status().number
-        self._sectors = int(attribute(_sysfs(_major_minor(self.number)), "size") or 0)
-        self._park_path = _major_minor(self._park.status().number)
+        self.major_minor = self._gate.status().number
+        self._sectors = int(read_attribute(_sysfs_dir(_major_minor(self.major_minor)), "size") or 0)
+        self._park_device_path = _major_minor(self._park.status().number)
         self._main_path = _major_minor(
-            self._linear_shim.status().number if self._linear_shim.exists() else self.member
+            self._linear_shim.status().number
+            if self._linear_shim.exists()
+            else self.disk_major_minor
         )
 
-    def adopt(self, *, faulty: bool) -> GatePosition:
+    def take_over(self, *, faulty: bool) -> GatePosition:
         """Take over an earlier daemon's error gate, and return whether it is open, closed or
         failing I/O. `faulty` means that md has already failed the member."""
         self.load_device_numbers()
         table = self._gate.status(table=True)
         queues = "queue_if_no_path" in table.fields
-        if table.suspended:  # The earlier daemon was killed in `pass_errors`.
+        if table.suspended:  # The earlier daemon was killed in `retry_and_pass_errors`.
             self.load_table()
         elif faulty and not queues:
             self.fail_parked_io()
-            return GatePosition.ERROR
+            return GatePosition.FAIL_IO
         elif not queues or self.failed_paths()[0]:
             self.close()
             self._gate.message("queue_if_no_path")
             if self._park.status().target == "error":
-                self._reset_park()
+                self._reset_park_device()
             return GatePosition.CLOSED
         self.open(retry=False)  # The earlier daemon may have died halfway through `open`.
-        self.unpark()
+        self.resume_parked_io()
         return GatePosition.OPEN
 
     def remove(self, *, deferred: bool = True) -> None:
@@ -115,12 +119,12 @@ class GateDevice:
     def _create_linear(self, device: DmDevice) -> str:
         if not device.exists():
             device.create(self._uuid(device))
-            device.set_table(self._sectors, "linear", f"{_major_minor(self.member)} 0")
+            device.set_table(self._sectors, "linear", f"{_major_minor(self.disk_major_minor)} 0")
         return _major_minor(device.status().number)
 
     def _uuid(self, device: DmDevice) -> str:
         """Return a UUID like those of LVM's internal volumes, which LVM, blkid and fdisk skip."""
-        major, minor = self.member
+        major, minor = self.disk_major_minor
         kind = "gate" if device is self._gate else device.name.rpartition("-")[2]
         return f"LVM-{f'mdcluster{major:04}{minor:07}':0<64}-{kind}"
 
@@ -130,13 +134,14 @@ class GateDevice:
         """Return whether each dm-multipath path has failed: (direct, through the park device)."""
         words = self._gate.status().fields
         main, park = (
-            words[words.index(path) + 1] == "F" for path in (self._main_path, self._park_path)
+            words[words.index(path) + 1] == "F"
+            for path in (self._main_path, self._park_device_path)
         )
         return main, park
 
     def close(self) -> None:
         """Fail both dm-multipath paths, so that new requests queue instead of reaching the disk."""
-        self._gate.message(f"fail_path {self._park_path}")
+        self._gate.message(f"fail_path {self._park_device_path}")
         self._gate.message(f"fail_path {self._main_path}")
 
     def open(self, *, retry: bool) -> None:
@@ -145,36 +150,36 @@ class GateDevice:
         self._gate.message(f"reinstate_path {self._main_path}")
         self._gate.message("switch_group 1")
         if not retry:
-            self._gate.message(f"fail_path {self._park_path}")
+            self._gate.message(f"fail_path {self._park_device_path}")
 
     def fail_io(self) -> None:
         """Make all I/O fail, except for requests already waiting in the suspended park device."""
         self.close()
         self._gate.message("fail_if_no_path")
 
-    def park(self) -> None:
-        """Send queued I/O to wait in the dm-linear device `_park`. Call `suspend_park` first."""
-        self._gate.message(f"reinstate_path {self._park_path}")
+    def park_queued_io(self) -> None:
+        """Send queued I/O to wait in the dm-linear device `_park`. Call `suspend_park_device` first."""
+        self._gate.message(f"reinstate_path {self._park_device_path}")
 
     # --- calls that may wait for the member's I/O ----------------------------------------------
 
     @property
     def retry_in_flight(self) -> bool:
-        return attribute(_sysfs(self._park_path), "inflight").split() != ["0", "0"]
+        return read_attribute(_sysfs_dir(self._park_device_path), "inflight").split() != ["0", "0"]
 
-    def suspend_park(self) -> None:
+    def suspend_park_device(self) -> None:
         self._park.suspend()
 
-    def enable_auto_park(self) -> None:
+    def prepare_for_no_daemon(self) -> None:
         """Prepare to run without a daemon: after a path error, I/O is parked and uses no CPU."""
-        self.suspend_park()
-        self.park()
+        self.suspend_park_device()
+        self.park_queued_io()
 
     def disable_auto_park(self) -> None:
-        self._gate.message(f"fail_path {self._park_path}")
-        self.unpark()
+        self._gate.message(f"fail_path {self._park_device_path}")
+        self.resume_parked_io()
 
-    def unpark(self) -> None:
+    def resume_parked_io(self) -> None:
         self._park.resume()
 
     def fail_parked_io(self) -> None:
@@ -182,68 +187,75 @@ class GateDevice:
         if self._park.status().suspended:
             self._park.set_table(self._sectors or 1, "error")
 
-    def pass_errors(self) -> None:
+    def retry_and_pass_errors(self) -> None:
         """Retry the delayed requests once, give md their results, and open the error gate. The gate
         is suspended meanwhile, because new requests would fail while it has no working path."""
         with ThreadPoolExecutor(1) as pool:
             suspending = pool.submit(self._gate.suspend)
             while not suspending.done() and self._has_queue_if_no_path():
                 time.sleep(0.002)
-            wait([suspending], timeout=SUSPEND_SETTLE_S)
-            self.unpark()
+            wait([suspending], timeout=DM_SUSPEND_START_WAIT_S)
+            self.resume_parked_io()
             suspending.result()
         self.load_table()
 
     @property
     def member_sectors(self) -> int:
-        return int(attribute(_sysfs(_major_minor(self.member)), "size") or 0)
+        return int(read_attribute(_sysfs_dir(_major_minor(self.disk_major_minor)), "size") or 0)
 
     @property
     def is_smaller_than_disk(self) -> bool:
-        return self.member_sectors > int(attribute(_sysfs(_major_minor(self.number)), "size") or 0)
+        return self.member_sectors > int(
+            read_attribute(_sysfs_dir(_major_minor(self.major_minor)), "size") or 0
+        )
 
     @property
     def drops_flushes(self) -> bool:
         """Whether the error gate drops flushes that the disk needs. A device-mapper device keeps
         the cache mode that its disk had when the table was loaded."""
         modes = [
-            write_cache_mode(_sysfs(_major_minor(number))) for number in (self.member, self.number)
+            write_cache_mode(_sysfs_dir(_major_minor(number)))
+            for number in (self.disk_major_minor, self.major_minor)
         ]
         return modes == ["write back", "write through"]
 
     def reload(self) -> None:
         """Pick up the disk's size and cache mode. The error gate must be open, with no writes."""
         self._sectors = self.member_sectors
-        self._reset_park()
+        self._reset_park_device()
         if self._linear_shim.exists():
-            self._linear_shim.set_table(self._sectors, "linear", f"{_major_minor(self.member)} 0")
+            self._linear_shim.set_table(
+                self._sectors, "linear", f"{_major_minor(self.disk_major_minor)} 0"
+            )
         self.load_table()
 
     def _has_queue_if_no_path(self) -> bool:
         return "queue_if_no_path" in self._gate.status(table=True).fields
 
-    def _reset_park(self) -> None:
-        self._park.set_table(self._sectors, "linear", f"{_major_minor(self.member)} 0")
+    def _reset_park_device(self) -> None:
+        self._park.set_table(self._sectors, "linear", f"{_major_minor(self.disk_major_minor)} 0")
 
     def load_table(self) -> None:
         if self._park.status().target == "error":
-            self._reset_park()
+            self._reset_park_device()
         # dm-multipath would apply a SCSI device handler (ALUA) to both paths, and refuse the table.
-        shim = self._linear_shim.exists() or _has_device_handler(_sysfs(_major_minor(self.member)))
+        shim = self._linear_shim.exists() or _has_device_handler(
+            _sysfs_dir(_major_minor(self.disk_major_minor))
+        )
         self._main_path = (
-            self._create_linear(self._linear_shim) if shim else _major_minor(self.member)
+            self._create_linear(self._linear_shim) if shim else _major_minor(self.disk_major_minor)
         )
         groups = " ".join(
-            f"round-robin 0 1 1 {path} 1" for path in (self._main_path, self._park_path)
+            f"round-robin 0 1 1 {path} 1" for path in (self._main_path, self._park_device_path)
         )
         features = "3 queue_if_no_path queue_mode bio"
         self._gate.set_table(self._sectors, "multipath", f"{features} 0 2 1 {groups}")
-        self._gate.message(f"fail_path {self._park_path}")
+        self._gate.message(f"fail_path {self._park_device_path}")
 
 
 def remove_unused_gates() -> None:
     """Remove the error gates of arrays that were stopped without a daemon. They lock the disks."""
-    names = {attribute(device, "dm/name"): device for device in SYS.glob("block/dm-*")}
+    names = {read_attribute(device, "dm/name"): device for device in SYS.glob("block/dm-*")}
     for name in names:
         major, _, minor = name.removeprefix(ERROR_GATE_PREFIX).removesuffix("-park").partition("_")
         if name.startswith(ERROR_GATE_PREFIX) and name.endswith("-park"):
@@ -264,13 +276,13 @@ def _try_remove(device: DmDevice) -> bool:
 
 
 def _has_device_handler(device: Path) -> bool:
-    disk = device / ".." if attribute(device, "partition") else device
-    return attribute(disk, "device/dh_state") not in ("", "detached")
+    disk = device / ".." if read_attribute(device, "partition") else device
+    return read_attribute(disk, "device/dh_state") not in ("", "detached")
 
 
 def _major_minor(number: tuple[int, int]) -> str:
     return f"{number[0]}:{number[1]}"
 
 
-def _sysfs(number: str) -> Path:
+def _sysfs_dir(number: str) -> Path:
     return SYS / "dev/block" / number

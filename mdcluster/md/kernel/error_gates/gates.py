@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.error_gates.device import GateDevice
 from mdcluster.md.kernel.error_gates.state import (
-    INHERITED_PHASES,
+    INITIAL_PHASE_BY_POSITION,
     GateEvent,
     GatePhase,
     GatePolicy,
@@ -33,10 +33,10 @@ from mdcluster.workers import monotonic_ms
 
 log = logging.getLogger(__name__)
 
-TICK_S: Final = 0.25
+PROBE_INTERVAL_S: Final = 0.25
 """While an error gate is closed, the time between test reads of its disk, and between retries."""
-_TOTAL_OUTAGE_TICK_S: Final = 1.0
-"""Replaces `TICK_S` once no disk has answered for `_TOTAL_OUTAGE_AFTER_S`, to save CPU time."""
+_TOTAL_OUTAGE_PROBE_INTERVAL_S: Final = 1.0
+"""Replaces `PROBE_INTERVAL_S` once no disk has answered for `_TOTAL_OUTAGE_AFTER_S`, to save CPU time."""
 _TOTAL_OUTAGE_AFTER_S: Final = 2.0
 MODULES: Final = ("dm_multipath", "dm_round_robin")
 
@@ -46,7 +46,7 @@ class Disk(NamedTuple):
     number: tuple[int, int]
 
 
-Mirrors = Callable[[], Sequence[Sequence[Disk]]]
+ListMirrors = Callable[[], Sequence[Sequence[Disk]]]
 """A function that lists, for each part of a member's data, the other disks that have a copy."""
 
 
@@ -82,14 +82,16 @@ def is_reachable(disk: Disk) -> bool:
 class _Probe:
     """A background test of whether a disk can be read, with one request at a time."""
 
-    def __init__(self, disk: Disk, retry_ms: int, done: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self, disk: Disk, retry_ms: int, on_done: Callable[[], None] = lambda: None
+    ) -> None:
         self.reachability = Reachability()
-        self._disk, self._retry_ms, self._done = disk, retry_ms, done
-        self._busy = False
+        self._disk, self._retry_ms, self._on_done = disk, retry_ms, on_done
+        self._is_reading = False
 
     def poll(self) -> Reachability:
-        if not self._busy:
-            self._busy = True
+        if not self._is_reading:
+            self._is_reading = True
             threading.Thread(target=self._read, name="probe", daemon=True).start()
         return self.reachability
 
@@ -98,33 +100,33 @@ class _Probe:
         self.reachability.record(
             began_ms, monotonic_ms(), answered=answered, retry_ms=self._retry_ms
         )
-        self._busy = False
-        self._done()
+        self._is_reading = False
+        self._on_done()
 
 
 class ErrorGate:
-    """One member's error gate. `MemberTable.add` sets its callbacks: `mirrors`, `is_last_copy`, and
+    """One member's error gate. `MemberTable.add` sets its callbacks: `list_mirrors`, `is_last_copy`, and
     `on_member_failing`, which is called when the member's failure should be proposed."""
 
     def __init__(
-        self, disk: Disk, device: GateDevice, policy: GatePolicy, applied_position: GatePosition
+        self, disk: Disk, device: GateDevice, policy: GatePolicy, dm_position: GatePosition
     ) -> None:
         self.disk, self.device = disk, device
-        self.state = GateState(policy, INHERITED_PHASES[applied_position])
-        self.mirrors: Mirrors = lambda: [[]]
+        self.state = GateState(policy, INITIAL_PHASE_BY_POSITION[dm_position])
+        self.list_mirrors: ListMirrors = lambda: [[]]
         self.is_last_copy: Callable[[], bool] = lambda: False
         self.on_member_failing: Callable[[], None] = lambda: None
-        self.report_count = 0
+        self.failure_report_count = 0
         self.path_errors = 0
-        self._applied_position = applied_position
+        self._dm_position = dm_position
         self._parked = False  # I/O waits in the park device.
         self._probe = _Probe(disk, policy.retry_ms)
         self._lock = threading.Lock()  # guards `state` and dm messages; never held across I/O
-        self._position_lock = threading.Lock()
+        self._dm_change_lock = threading.Lock()
         self._wake = threading.Event()
         self._has_thread = False
         self._in_total_outage = False
-        self._unmanaged = False
+        self._stopped_managing = False
 
     @property
     def phase(self) -> GatePhase:
@@ -139,7 +141,7 @@ class ErrorGate:
     def handle(self, event: GateEvent) -> None:
         """Apply `event`. If it closes the error gate or fails I/O, that is done on return."""
         with self._lock:
-            if self._unmanaged or not self.state.apply(event, monotonic_ms()):
+            if self._stopped_managing or not self.state.apply(event, monotonic_ms()):
                 return
             self.path_errors += event is GateEvent.PATH_ERROR
             self._close_if_required()
@@ -148,13 +150,13 @@ class ErrorGate:
     def check_paths(self) -> None:
         """Close the error gate and start retrying if dm-multipath has failed a path in use."""
         with self._lock:
-            if self._unmanaged or self._applied_position not in (
+            if self._stopped_managing or self._dm_position not in (
                 GatePosition.OPEN,
                 GatePosition.RETRY,
             ):
                 return
             main, park = self.device.failed_paths()
-            if not (main or (park and self._applied_position is GatePosition.RETRY)):
+            if not (main or (park and self._dm_position is GatePosition.RETRY)):
                 return
         self.begin_outage()
 
@@ -165,19 +167,19 @@ class ErrorGate:
 
     def _close_if_required(self) -> None:
         position = self.state.position
-        if self._unmanaged or self._applied_position in (
+        if self._stopped_managing or self._dm_position in (
             position,
             GatePosition.PASS_ERRORS,
-            GatePosition.ERROR,
+            GatePosition.FAIL_IO,
         ):
             return
         if position is GatePosition.CLOSED:
             self.device.close()
-        elif position is GatePosition.ERROR:
+        elif position is GatePosition.FAIL_IO:
             self.device.fail_io()
         else:
             return
-        self._applied_position, self._parked = position, False
+        self._dm_position, self._parked = position, False
 
     def wake_thread(self) -> None:
         with self._lock:
@@ -189,19 +191,19 @@ class ErrorGate:
     def stop_reporting_failure(self) -> None:
         """Keep retrying I/O, but never ask to fail the member, as this node leaves the array."""
         with self._lock:
-            self.state.failure_reported, self.state.leaving = False, True
+            self.state.failure_reported, self.state.is_leaving_array = False, True
 
     def stop_managing(self) -> None:
         """Ignore all further events, and leave the device-mapper devices as they are."""
         with self._lock:
-            self._unmanaged = True
+            self._stopped_managing = True
             self.state = GateState(self.state.policy, GatePhase.RELEASED)
 
     # --- calls that may wait for the member's I/O ----------------------------------------------
 
     def pause(self, on: bool) -> None:
         with self._lock:
-            if self._unmanaged or self.state.paused == on:
+            if self._stopped_managing or self.state.paused == on:
                 return
             self.state.paused = on
             self._close_if_required()
@@ -213,63 +215,60 @@ class ErrorGate:
 
     def reload(self) -> None:
         """Pick up the disk's new size. Suspend all writes first, since an error may reach md."""
-        with self._position_lock:
-            if (
-                self.phase is not GatePhase.IN_USE
-                or self._applied_position is not GatePosition.OPEN
-            ):
+        with self._dm_change_lock:
+            if self.phase is not GatePhase.IN_USE or self._dm_position is not GatePosition.OPEN:
                 raise DriverError(f"{self.disk.path}: its error gate is closed, and cannot grow")
             self._replace_table(self.device.reload)
         self.check_paths()
 
-    def release(self) -> None:
+    def fail_io_for_good(self) -> None:
         """Fail all waiting and future I/O of the member. `state.py` says when that is safe."""
         self.handle(GateEvent.COMMITTED_FAULTY)
         self.handle(GateEvent.FAULTY_ON_ALL_NODES)
 
-    def proposal_refused(self) -> None:
+    def on_failure_proposal_refused(self) -> None:
         with self._lock:
-            self.state.proposal_refused(monotonic_ms())
+            self.state.on_failure_proposal_refused(monotonic_ms())
 
     def _apply_position(self) -> None:
         """Make the device-mapper devices pass, delay or fail I/O, as `state.position` requires."""
-        with self._position_lock:
+        with self._dm_change_lock:
             position = self.state.position
-            if self._unmanaged:
+            if self._stopped_managing:
                 return
-            if position is GatePosition.ERROR:
+            if position is GatePosition.FAIL_IO:
                 self.device.fail_parked_io()
-            elif self._applied_position is GatePosition.ERROR:
+            elif self._dm_position is GatePosition.FAIL_IO:
                 self._replace_table(self.device.load_table)
             elif position is GatePosition.CLOSED:
-                self._park()
+                self._park_queued_io()
             elif position is GatePosition.PASS_ERRORS:
-                self._park()
+                self._park_queued_io()
                 if self._parked:
-                    self._replace_table(self.device.pass_errors)
-                    self.handle(GateEvent.ERRORS_PASSED)
-            elif position is not self._applied_position:
+                    self._replace_table(self.device.retry_and_pass_errors)
+                    self.handle(GateEvent.ERRORS_PASSED_TO_MD)
+            elif position is not self._dm_position:
                 self._open(position)
 
     def _replace_table(self, load_table: Callable[[], None]) -> None:
         """Replace the dm table. Errors can reach md meanwhile, so this is safe only while writes
         are suspended, or if the member has the only copy and therefore cannot be failed."""
         with self._lock:
-            self._applied_position = GatePosition.PASS_ERRORS
+            self._dm_position = GatePosition.PASS_ERRORS
         try:
             load_table()
         finally:
             with self._lock:
-                self._applied_position, self._parked = GatePosition.OPEN, False
+                self._dm_position, self._parked = GatePosition.OPEN, False
                 self._close_if_required()
 
-    def _park(self) -> None:
+    def _park_queued_io(self) -> None:
         if self._parked or self.device.retry_in_flight:
             return
-        self.device.suspend_park()
+        self.device.suspend_park_device()
         with self._lock:
-            if self._applied_position is GatePosition.CLOSED:
-                self.device.park()
+            if self._dm_position is GatePosition.CLOSED:
+                self.device.park_queued_io()
                 self._parked = True
 
     def _open(self, position: GatePosition) -> None:
@@ -277,10 +276,10 @@ class ErrorGate:
             if self.state.position is not position:
                 return
             if position is GatePosition.RETRY:
-                self.device.park()
+                self.device.park_queued_io()
             self.device.open(retry=position is GatePosition.RETRY)
-            self._applied_position, self._parked = position, False
-        self.device.unpark()
+            self._dm_position, self._parked = position, False
+        self.device.resume_parked_io()
 
     def _run(self) -> None:
         mirrors: dict[Disk, _Probe] = {}
@@ -291,15 +290,17 @@ class ErrorGate:
             phase = self.phase
             try:
                 self._apply_position()
-                self._step(mirrors)
+                self._probe_and_advance(mirrors)
             except DriverError as error:
-                if str(error) != problem and not self._unmanaged:
+                if str(error) != problem and not self._stopped_managing:
                     problem = str(error)
                     log.error("%s: its error gate: %s", self.disk.path, error)
             else:
                 problem = ""
             with self._lock:
-                if self._unmanaged or (self.phase is phase and not problem and self._is_idle()):
+                if self._stopped_managing or (
+                    self.phase is phase and not problem and self._is_idle()
+                ):
                     self._has_thread = False
                     return
             answered = any(
@@ -307,7 +308,9 @@ class ErrorGate:
             )
             is_long = self.phase is GatePhase.OUTAGE and self.phase_age_s >= _TOTAL_OUTAGE_AFTER_S
             self._in_total_outage = is_long and not answered
-            self._wake.wait(_TOTAL_OUTAGE_TICK_S if self._in_total_outage else TICK_S)
+            self._wake.wait(
+                _TOTAL_OUTAGE_PROBE_INTERVAL_S if self._in_total_outage else PROBE_INTERVAL_S
+            )
 
     def _on_probe_done(self) -> None:
         """Retry I/O at once if the disk answers after a total outage, or if errors now go to md."""
@@ -322,40 +325,40 @@ class ErrorGate:
     def _is_idle(self) -> bool:
         if self.state.in_outage or self.phase is GatePhase.FAILING:
             return False
-        closed = self._applied_position is GatePosition.CLOSED
-        return self._applied_position is self.state.position and (self._parked or not closed)
+        closed = self._dm_position is GatePosition.CLOSED
+        return self._dm_position is self.state.position and (self._parked or not closed)
 
-    def _step(self, mirrors: dict[Disk, _Probe]) -> None:
+    def _probe_and_advance(self, mirrors: dict[Disk, _Probe]) -> None:
         if self.phase in (GatePhase.OUTAGE, GatePhase.FAILING):
             own, gone = self._probe.poll(), self.device.member_is_gone
-            self._report_if_due(own, mirrors)
+            self._report_failure_if_due(own, mirrors)
             event = self.state.event_after_probe(
                 monotonic_ms(), own, is_last=self.is_last_copy(), gone=gone
             )
-            if event is GateEvent.GIVE_UP:
+            if event is GateEvent.LAST_COPY_UNREACHABLE:
                 log.error("%s has the last copy and is unreachable; I/O fails", self.disk.path)
-            is_early = event is GateEvent.PROBE_ANSWERED and self.phase_age_s < TICK_S
+            is_early = event is GateEvent.PROBE_ANSWERED and self.phase_age_s < PROBE_INTERVAL_S
             if event is not None and not is_early:
                 self.handle(event)
         elif self.phase is GatePhase.RETRYING:
-            done = self._applied_position is GatePosition.RETRY and not self.device.retry_in_flight
+            done = self._dm_position is GatePosition.RETRY and not self.device.retry_in_flight
             self.check_paths()
-            if done and self.phase is GatePhase.RETRYING and self.phase_age_s >= TICK_S:
+            if done and self.phase is GatePhase.RETRYING and self.phase_age_s >= PROBE_INTERVAL_S:
                 log.info("%s: I/O works again", self.disk.path)
                 self.handle(GateEvent.RETRY_SUCCEEDED)
         else:
             self.check_paths()  # A path error may have been missed during the dm table swap.
 
-    def _report_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
+    def _report_failure_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
         retry_ms = self.state.policy.retry_ms
         mirrors = [
             [probes.setdefault(disk, _Probe(disk, retry_ms)).poll() for disk in group]
-            for group in self.mirrors()
+            for group in self.list_mirrors()
         ]
         with self._lock:
             if not self.state.should_propose_failure(monotonic_ms(), own, mirrors):
                 return
-            self.report_count += 1
+            self.failure_report_count += 1
             self.state.failure_reported = True
         self.on_member_failing()
 
@@ -377,10 +380,10 @@ class ErrorGates:
         device.create(disk.path)
         return self._watch(ErrorGate(disk, device, self.policy, GatePosition.OPEN))
 
-    def adopt(self, disk: Disk, *, faulty: bool) -> ErrorGate:
+    def take_over(self, disk: Disk, *, faulty: bool) -> ErrorGate:
         """Take over an earlier daemon's error gate. `faulty` means md has failed the member."""
         device = GateDevice(disk.number)
-        gate = self._watch(ErrorGate(disk, device, self.policy, device.adopt(faulty=faulty)))
+        gate = self._watch(ErrorGate(disk, device, self.policy, device.take_over(faulty=faulty)))
         gate.check_paths()
         gate.wake_thread()
         return gate
@@ -403,7 +406,7 @@ class ErrorGates:
             gate.stop_managing()
             with suppress(DriverError):
                 if is_open and not gate.device.retry_in_flight:
-                    gate.device.enable_auto_park()
+                    gate.device.prepare_for_no_daemon()
 
     def _watch(self, gate: ErrorGate) -> ErrorGate:
         with self._lock:

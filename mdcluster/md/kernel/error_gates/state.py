@@ -39,9 +39,9 @@ class GateEvent(Enum):
     PATH_ERROR = auto()
     PROBE_ANSWERED = auto()
     RETRY_SUCCEEDED = auto()
-    PASS_ERRORS = auto()
-    ERRORS_PASSED = auto()
-    GIVE_UP = auto()
+    LAST_COPY_REJECTS_IO = auto()
+    ERRORS_PASSED_TO_MD = auto()
+    LAST_COPY_UNREACHABLE = auto()
     COMMITTED_IN_USE = auto()
     COMMITTED_FAULTY = auto()
     FAULTY_ON_ALL_NODES = auto()
@@ -52,55 +52,61 @@ class GatePosition(Enum):
     CLOSED = auto()
     RETRY = auto()
     PASS_ERRORS = auto()  # The I/O is retried once, and its errors reach md.
-    ERROR = auto()
+    FAIL_IO = auto()
 
 
-_ON_COMMITTED_FAULTY = {GateEvent.COMMITTED_FAULTY: GatePhase.ISOLATED}
-_ON_LAST_COPY = {
-    GateEvent.PASS_ERRORS: GatePhase.PASSING_ERRORS,
-    GateEvent.GIVE_UP: GatePhase.FAILING,
+_COMMITTED_FAULTY_TRANSITION = {GateEvent.COMMITTED_FAULTY: GatePhase.ISOLATED}
+_LAST_COPY_TRANSITIONS = {
+    GateEvent.LAST_COPY_REJECTS_IO: GatePhase.PASSING_ERRORS,
+    GateEvent.LAST_COPY_UNREACHABLE: GatePhase.FAILING,
 }
 TRANSITIONS: Final[dict[GatePhase, dict[GateEvent, GatePhase]]] = {
-    GatePhase.IN_USE: {GateEvent.PATH_ERROR: GatePhase.OUTAGE, **_ON_COMMITTED_FAULTY},
+    GatePhase.IN_USE: {GateEvent.PATH_ERROR: GatePhase.OUTAGE, **_COMMITTED_FAULTY_TRANSITION},
     GatePhase.OUTAGE: {
         GateEvent.PROBE_ANSWERED: GatePhase.RETRYING,
-        **_ON_LAST_COPY,
-        **_ON_COMMITTED_FAULTY,
+        **_LAST_COPY_TRANSITIONS,
+        **_COMMITTED_FAULTY_TRANSITION,
     },
     GatePhase.RETRYING: {
         GateEvent.PATH_ERROR: GatePhase.OUTAGE,
         GateEvent.RETRY_SUCCEEDED: GatePhase.IN_USE,
-        **_ON_COMMITTED_FAULTY,
+        **_COMMITTED_FAULTY_TRANSITION,
     },
-    GatePhase.PASSING_ERRORS: {GateEvent.ERRORS_PASSED: GatePhase.IN_USE, **_ON_COMMITTED_FAULTY},
-    GatePhase.FAILING: {GateEvent.PROBE_ANSWERED: GatePhase.IN_USE, **_ON_COMMITTED_FAULTY},
-    GatePhase.INHERITED: {GateEvent.COMMITTED_IN_USE: GatePhase.OUTAGE, **_ON_COMMITTED_FAULTY},
+    GatePhase.PASSING_ERRORS: {
+        GateEvent.ERRORS_PASSED_TO_MD: GatePhase.IN_USE,
+        **_COMMITTED_FAULTY_TRANSITION,
+    },
+    GatePhase.FAILING: {GateEvent.PROBE_ANSWERED: GatePhase.IN_USE, **_COMMITTED_FAULTY_TRANSITION},
+    GatePhase.INHERITED: {
+        GateEvent.COMMITTED_IN_USE: GatePhase.OUTAGE,
+        **_COMMITTED_FAULTY_TRANSITION,
+    },
     GatePhase.ISOLATED: {GateEvent.FAULTY_ON_ALL_NODES: GatePhase.RELEASED},
     GatePhase.RELEASED: {},
 }
-POSITIONS: Final = {
+POSITION_BY_PHASE: Final = {
     GatePhase.IN_USE: GatePosition.OPEN,
     GatePhase.OUTAGE: GatePosition.CLOSED,
     GatePhase.RETRYING: GatePosition.RETRY,
     GatePhase.PASSING_ERRORS: GatePosition.PASS_ERRORS,
-    GatePhase.FAILING: GatePosition.ERROR,
+    GatePhase.FAILING: GatePosition.FAIL_IO,
     GatePhase.INHERITED: GatePosition.CLOSED,
     GatePhase.ISOLATED: GatePosition.CLOSED,
-    GatePhase.RELEASED: GatePosition.ERROR,
+    GatePhase.RELEASED: GatePosition.FAIL_IO,
 }
-INHERITED_PHASES: Final = {
+INITIAL_PHASE_BY_POSITION: Final = {
     GatePosition.OPEN: GatePhase.IN_USE,
     GatePosition.CLOSED: GatePhase.INHERITED,
-    GatePosition.ERROR: GatePhase.RELEASED,
+    GatePosition.FAIL_IO: GatePhase.RELEASED,
 }
 
 
 @dataclass(frozen=True, slots=True)
 class GatePolicy:
-    """The settings `[policy] path_retry_ms` and `no_path`. `queue` means `no_path = "queue"`."""
+    """The settings `[policy] path_retry_ms` and `no_path`. `queue_if_no_path` means `no_path = "queue"`."""
 
     retry_ms: int = 5000
-    queue: bool = True
+    queue_if_no_path: bool = True
 
 
 @dataclass(slots=True)
@@ -133,12 +139,14 @@ class GateState:
     retried: bool = False  # The delayed I/O has been retried since the path error, and failed.
     failure_reported: bool = False  # The member's failure has been proposed to the cluster.
     pass_errors_until_ms: int = 0
-    leaving: bool = False  # This node is leaving the array, so it must not ask to fail the member.
+    is_leaving_array: bool = (
+        False  # This node is leaving the array, so it must not ask to fail the member.
+    )
     paused: bool = False  # This node has no I/O lease.
 
     @property
     def position(self) -> GatePosition:
-        position = POSITIONS[self.phase]
+        position = POSITION_BY_PHASE[self.phase]
         flows = position in (GatePosition.OPEN, GatePosition.RETRY, GatePosition.PASS_ERRORS)
         return GatePosition.CLOSED if self.paused and flows else position
 
@@ -172,9 +180,9 @@ class GateState:
             refuses = is_over and self.retried and own.has_answered_for(retry_ms)
             if answers and (refuses or now_ms < self.pass_errors_until_ms):
                 self.pass_errors_until_ms = now_ms + PASS_ERRORS_WINDOW_MS
-                return GateEvent.PASS_ERRORS
-            if is_over and not answers and (gone or not self.policy.queue):
-                return GateEvent.GIVE_UP
+                return GateEvent.LAST_COPY_REJECTS_IO
+            if is_over and not answers and (gone or not self.policy.queue_if_no_path):
+                return GateEvent.LAST_COPY_UNREACHABLE
         return GateEvent.PROBE_ANSWERED if answers else None
 
     def should_propose_failure(
@@ -190,12 +198,16 @@ class GateState:
             or now_ms < self.outage_start_ms + retry_ms
         ):
             return False
-        if self.leaving or not all(mirrors) or (own.has_answered_for(0) and not self.retried):
+        if (
+            self.is_leaving_array
+            or not all(mirrors)
+            or (own.has_answered_for(0) and not self.retried)
+        ):
             return False
         answered = all(any(one.has_answered_for(retry_ms) for one in group) for group in mirrors)
-        return answered or not self.policy.queue
+        return answered or not self.policy.queue_if_no_path
 
-    def proposal_refused(self, now_ms: int) -> None:
+    def on_failure_proposal_refused(self, now_ms: int) -> None:
         """Wait `path_retry_ms` again, as the cluster has refused to fail the only copy."""
         if self.failure_reported:
             self.failure_reported, self.outage_start_ms = False, now_ms

@@ -16,7 +16,7 @@ log = logging.getLogger(__name__)
 
 IN_CLOSE: Final = 0x18
 IN_IGNORED: Final = 0x8000
-DEADLINE_MS: Final = 1000
+CALLBACK_DEADLINE_MS: Final = 1000
 _EVENT: Final = struct.Struct("=iIII")  # struct inotify_event: wd, mask, cookie, len (always 0)
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -27,7 +27,7 @@ class CloseWatch:
     def __init__(self) -> None:
         self._fd = -1
         self._callbacks: dict[int, Callable[[], None]] = {}
-        self._due: set[int] = set()
+        self._pending_watches: set[int] = set()
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._workers = Workers(ARRAYS_MAX)
 
@@ -48,7 +48,7 @@ class CloseWatch:
         self._schedule(number)
 
     def close(self) -> None:
-        self._due.clear()
+        self._pending_watches.clear()
         if self._fd >= 0:
             asyncio.get_running_loop().remove_reader(self._fd)
             os.close(self._fd)
@@ -64,15 +64,15 @@ class CloseWatch:
                         self._schedule(one)
 
     def _schedule(self, number: int) -> None:
-        self._due.add(number)
+        self._pending_watches.add(number)
         if number not in self._tasks:
             self._tasks[number] = asyncio.create_task(self._run(number))
 
     async def _run(self, number: int) -> None:
         try:
-            while number in self._due and (callback := self._callbacks.get(number)):
-                self._due.discard(number)
+            while number in self._pending_watches and (callback := self._callbacks.get(number)):
+                self._pending_watches.discard(number)
                 with suppress(IoTimeoutError, OSError):  # A timed-out callback keeps running.
-                    await self._workers.run(f"close {number}", DEADLINE_MS, callback)
+                    await self._workers.run(f"close {number}", CALLBACK_DEADLINE_MS, callback)
         finally:
             del self._tasks[number]

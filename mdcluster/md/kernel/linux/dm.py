@@ -9,12 +9,12 @@ from typing import Final, NamedTuple
 
 from mdcluster.md.driver import DriverError
 
-CONTROL: Final = "/dev/mapper/control"
+CONTROL_PATH: Final = "/dev/mapper/control"
 
 _BUFFER_BYTES: Final = 1024
 """`fcntl.ioctl` releases Python's global interpreter lock only for buffers up to this size."""
 _HEADER: Final = struct.Struct("=3IIIIiIIIQ128s129s7x")
-_TARGET: Final = struct.Struct("=QQiI16s")
+_TARGET_SPEC: Final = struct.Struct("=QQiI16s")
 _IOCTL_BASE: Final = 3 << 30 | _HEADER.size << 16 | 0xFD << 8
 _CREATE, _REMOVE, _SUSPEND, _LOAD, _STATUS, _MESSAGE, _ARM_POLL = 3, 4, 6, 9, 12, 14, 16
 _SUSPENDED, _TABLE, _SKIP_LOCKFS, _NOFLUSH, _DEFERRED = 1 << 1, 1 << 4, 1 << 10, 1 << 11, 1 << 17
@@ -47,7 +47,9 @@ class DmDevice:
     def set_table(self, sectors: int, target: str, arguments: str = "") -> None:
         """Replace the table and resume. Waits for the I/O that is in flight below the device."""
         text = arguments.encode() + bytes(8 - len(arguments) % 8)
-        table = _TARGET.pack(0, sectors, 0, _TARGET.size + len(text), target.encode()) + text
+        table = (
+            _TARGET_SPEC.pack(0, sectors, 0, _TARGET_SPEC.size + len(text), target.encode()) + text
+        )
         _call(_LOAD, self.name, table, targets=1)
         self.resume()
 
@@ -66,8 +68,8 @@ class DmDevice:
         *_, start, targets, _, flags, _, _, number, _, _ = _HEADER.unpack_from(reply)
         target, text = b"", b""
         if targets:
-            target = _TARGET.unpack_from(reply, start)[4].rstrip(b"\0")
-            text = reply[start + _TARGET.size :].partition(b"\0")[0]
+            target = _TARGET_SPEC.unpack_from(reply, start)[4].rstrip(b"\0")
+            text = reply[start + _TARGET_SPEC.size :].partition(b"\0")[0]
         device = (os.major(number), os.minor(number))
         return DmStatus(device, bool(flags & _SUSPENDED), target.decode(), text.decode().split())
 
@@ -91,9 +93,9 @@ class DmDevice:
 
 def open_control() -> int:
     try:
-        return os.open(CONTROL, os.O_RDWR | os.O_CLOEXEC)
+        return os.open(CONTROL_PATH, os.O_RDWR | os.O_CLOEXEC)
     except OSError as error:
-        raise DmError(CONTROL, error) from None
+        raise DmError(CONTROL_PATH, error) from None
 
 
 def arm_poll(fd: int) -> None:

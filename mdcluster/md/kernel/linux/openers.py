@@ -15,7 +15,7 @@ from mdcluster.md.kernel import _helper, _syscalls
 
 
 class Opener(NamedTuple):
-    text: str
+    description: str
     is_persistent: bool  # False for a process, which may be a brief probe by udev.
 
 
@@ -33,7 +33,7 @@ def find_opener(device: str, sysfs: Path) -> Opener | None:
         with suppress(OSError):
             if os.fsdecode(backing.read_bytes()).strip() in nodes:
                 return Opener(f"it backs {backing.parts[-3]}", is_persistent=True)
-    own = _helper.own_pids()
+    own = _helper.daemon_and_helper_pids()
     for link in iglob("/proc/[0-9]*/fd/*"):
         pid = int(link.split("/")[2])
         with suppress(OSError):  # Use readlink, since stat would hang on a dead network mount.

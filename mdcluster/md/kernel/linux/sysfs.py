@@ -24,7 +24,7 @@ SYS: Final = Path("/sys")
 READ_BYTES_MAX: Final = 1 << 16
 """A read size above any kernel's page size. sysfs returns at most one page."""
 
-_UNREACHABLE: Final = frozenset(
+_UNREACHABLE_STATES: Final = frozenset(
     ("blocked", "created-blocked", "offline", "transport-offline", "resetting", "connecting")
 )
 """The states in which a SCSI disk (scsi_sysfs.c) or an NVMe controller cannot be reached."""
@@ -117,23 +117,23 @@ class MemberDir:
     @property
     def unacknowledged_bad_blocks(self) -> tuple[tuple[int, int], ...]:
         """The (first sector, length) of each error for which md still blocks writes."""
-        return _extents(self.read("unacknowledged_bad_blocks"))
+        return _parse_extents(self.read("unacknowledged_bad_blocks"))
 
     @property
     def bad_blocks(self) -> tuple[tuple[int, int], ...]:
         """The (first sector, length) of each range that md avoids, acknowledged or not."""
-        return _extents(self.read("bad_blocks"))
+        return _parse_extents(self.read("bad_blocks"))
 
     @property
     def errors(self) -> int:
         """The number of read errors that md has corrected by rewriting the block from a mirror."""
-        return _number(self.read("errors"))
+        return _parse_number(self.read("errors"))
 
     @property
     def recovery_start_sectors(self) -> int | None:
         """The sector below which the member's data is valid, or None if all of it is valid."""
         text = self.read("recovery_start")
-        return None if text == "none" else _number(text)
+        return None if text == "none" else _parse_number(text)
 
     @property
     def block_dir(self) -> Path:
@@ -193,7 +193,7 @@ class MemberDir:
         return self.sectors_transferred > 0 or (self.block_dir / "dm").exists()
 
     def _read_counters(self, attribute: str) -> list[int]:
-        return _numbers(_cached_join(self.block_dir, attribute))
+        return _read_numbers(_cached_join(self.block_dir, attribute))
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,13 +222,13 @@ class ArrayDir:
 
     @property
     def suspended_sectors(self) -> tuple[int, int]:
-        return _number(self.read("suspend_lo")), _number(self.read("suspend_hi"))
+        return _parse_number(self.read("suspend_lo")), _parse_number(self.read("suspend_hi"))
 
     @property
     def resync_start_sectors(self) -> int | None:
         """The sector below which all members are equal, or None if they are equal everywhere."""
         text = self.read("resync_start")
-        return None if text == "none" else _number(text)
+        return None if text == "none" else _parse_number(text)
 
     @property
     def sync_completed_sectors(self) -> int | None:
@@ -238,24 +238,24 @@ class ArrayDir:
 
     @property
     def has_io_in_flight(self) -> bool:
-        return any(_numbers(self.path.parent / "inflight"))
+        return any(_read_numbers(self.path.parent / "inflight"))
 
     @property
     def writes_in_flight(self) -> int:
-        return sum(_numbers(self.path.parent / "inflight")[1:])
+        return sum(_read_numbers(self.path.parent / "inflight")[1:])
 
     @property
     def request_counts(self) -> tuple[list[int], list[int]]:
         """The applications' completed [reads, writes], and their [reads, writes] in flight."""
-        stat = [*_numbers(_cached_join(self.path, "../stat")), *[0] * 9]
-        in_flight = [*_numbers(self.path.parent / "inflight"), 0, 0] if stat[8] else [0, 0]
+        stat = [*_read_numbers(_cached_join(self.path, "../stat")), *[0] * 9]
+        in_flight = [*_read_numbers(self.path.parent / "inflight"), 0, 0] if stat[8] else [0, 0]
         return [stat[0], stat[4]], in_flight[:2]
 
     @property
     def write_count(self) -> int | None:
         """The number of writes that md has completed, or None if statistics are switched off."""
-        counted = _numbers(_cached_join(self.path, "../stat"))
-        if counted and any(_numbers(_cached_join(self.path, "../queue/iostats"))):
+        counted = _read_numbers(_cached_join(self.path, "../stat"))
+        if counted and any(_read_numbers(_cached_join(self.path, "../queue/iostats"))):
             return counted[4]
         return None
 
@@ -306,27 +306,27 @@ def _has_no_path(block: Path) -> bool:
         return all(map(_has_no_path, below))
     for directory in (block, block / ".."):
         with suppress(SysfsError):
-            return read_attribute(directory / "device/state") in _UNREACHABLE
+            return read_attribute(directory / "device/state") in _UNREACHABLE_STATES
         with suppress(SysfsError):  # For multipath NVMe, `device` is the subsystem.
             if (directory / "device/subsysnqn").exists():
                 return "live" not in map(read_attribute, directory.glob("device/nvme*/state"))
     return False
 
 
-def _numbers(path: Path) -> list[int]:
+def _read_numbers(path: Path) -> list[int]:
     """Return the numbers in an attribute, or an empty list if the device is gone."""
     try:
-        return [_number(word) for word in read_attribute(path).split()]
+        return [_parse_number(word) for word in read_attribute(path).split()]
     except SysfsError as error:
         if error.errno != errno.ENOENT:
             raise
         return []
 
 
-def _number(text: str) -> int:
+def _parse_number(text: str) -> int:
     return int(text) if text.strip().isdecimal() else 0
 
 
-def _extents(text: str) -> tuple[tuple[int, int], ...]:
+def _parse_extents(text: str) -> tuple[tuple[int, int], ...]:
     words = (line.split() for line in text.splitlines())
     return tuple((int(w[0]), int(w[1])) for w in words if len(w) == 2 and "".join(w).isdecimal())

@@ -26,9 +26,9 @@ class WriteAdmission:
     takeover: TakeoverState
     writes_allowed: bool = False
     activation_lock: threading.Lock = field(default_factory=threading.Lock)
-    early_release_lock: threading.Lock = field(default_factory=threading.Lock)
+    brief_block_lock: threading.Lock = field(default_factory=threading.Lock)
     """Held while a failed member is briefly `blocked`, so that no one sees a new failure in it."""
-    _postponed: dict[str, Callable[[], None]] = field(default_factory=dict)
+    _postponed_steps: dict[str, Callable[[], None]] = field(default_factory=dict)
 
     @property
     def why_writes_wait(self) -> str:
@@ -44,18 +44,18 @@ class WriteAdmission:
             self.writes_allowed = True
             # Keep writes blocked if a member has just failed and its mirror is unreachable: a write
             # may exist only on the failed member. `ArrayWatcher` unblocks once the mirror is back.
-            if not (self.table.failed_since_unblock and self.table.in_outage):
-                self._admit()
-        for name, step in list(self._postponed.items()):
+            if not (self.table.failed_since_unblock and self.table.has_path_outage):
+                self._unblock_writes()
+        for name, step in list(self._postponed_steps.items()):
             self.run_or_postpone(name, step)
 
-    def _admit(self) -> None:
+    def _unblock_writes(self) -> None:
         """Unblock all writes. The members that have just failed are out of date from now on."""
         if self.table.failed_since_unblock:
             self.table.failed_since_unblock = ()
             self.takeover.save()
         for member in self.table.members.values():
-            member.rescued_ranges.clear()
+            member.copied_from_failed_mirror.clear()
         if not self.md.rejects_writes:
             self.md.dir.write("array_state", "active")
 
@@ -64,7 +64,7 @@ class WriteAdmission:
         with self.activation_lock:
             waits = self.writes_allowed and not self.md.rejects_writes and self.md.write_pending
             if waits and not self.table.pending_failure():
-                self._admit()
+                self._unblock_writes()
 
     def end_write_pending_while_suspended(self) -> None:
         """End write-pending. This is safe, as the caller has suspended and drained all writes."""
@@ -78,12 +78,12 @@ class WriteAdmission:
         try:
             step()
         except WritesBlockedError:
-            self._postponed[name] = step
+            self._postponed_steps[name] = step
         else:
-            self._postponed.pop(name, None)
+            self._postponed_steps.pop(name, None)
 
     def raise_if_writes_blocked(self) -> None:
-        with self.early_release_lock:
+        with self.brief_block_lock:
             why = self.table.pending_failure() or self.why_writes_wait
         if why:
             raise WritesBlockedError(f"array {self.md.name}: failure pending: {why}")

@@ -29,34 +29,36 @@ class BadBlocks:
         self.unreadable = unreadable
 
     def add_to_all_members(self, spans: Ranges) -> None:
-        for member in self.table.with_role:
-            self._acknowledge(member, self._to_device_sectors(member, spans))
+        for member in self.table.members_with_role:
+            self._add_acknowledged_blocks(member, self._to_device_sectors(member, spans))
 
     def add_to_member(self, member: AttachedMember) -> None:
         """Add the unreadable ranges to a new member's bad blocks, before md can read the member."""
-        self._acknowledge(member, self._to_device_sectors(member, self.unreadable))
+        self._add_acknowledged_blocks(member, self._to_device_sectors(member, self.unreadable))
 
     @property
     def has_bad_blocks(self) -> bool:
         """Whether any bad blocks are known. md must not run a sync then, because it would skip
         those blocks and block the target member."""
-        return bool(self.unreadable) or any(m.dir.bad_blocks for m in self.table.with_role)
+        return bool(self.unreadable) or any(m.dir.bad_blocks for m in self.table.members_with_role)
 
     def members_with_stale_entries(self) -> list[AttachedMember]:
         """Return the members whose bad block lists include blocks that are readable again."""
-        in_sync = (m for m in self.table.with_role if m.committed_in_sync)
+        in_sync = (m for m in self.table.members_with_role if m.committed_in_sync)
         good = (m for m in in_sync if not m.dir.unacknowledged_bad_blocks)
         return [
             m
             for m in good
             if ranges.difference(
-                _ranges(m.dir.bad_blocks), self._to_device_sectors(m, self.unreadable)
+                _extents_to_ranges(m.dir.bad_blocks), self._to_device_sectors(m, self.unreadable)
             )
         ]
 
-    def overwritten_unreadable(self) -> Ranges:
+    def rewritten_bad_ranges(self) -> Ranges:
         listed = [
-            (m, _ranges(m.dir.bad_blocks)) for m in self.table.with_role if m.committed_in_sync
+            (m, _extents_to_ranges(m.dir.bad_blocks))
+            for m in self.table.members_with_role
+            if m.committed_in_sync
         ]
         return tuple(
             span
@@ -72,19 +74,19 @@ class BadBlocks:
         window = self.sync_window
         if window is None:
             return False
-        for member in self.table.with_role:
+        for member in self.table.members_with_role:
             with suppress(DriverError):  # The member is being removed.
                 # With `max_read_errors` at 0, md repairs no application read. Any counted repair
                 # therefore comes from the sync, and is harmless.
                 if member.dir.errors and self.md.dir.read("max_read_errors") == "0":
                     member.dir.write("errors", 0)
-                blocked = _ranges(member.dir.unacknowledged_bad_blocks)
+                blocked = _extents_to_ranges(member.dir.unacknowledged_bad_blocks)
                 was_read = blocked and "write_error" not in member.dir.flags
-                if was_read and not self.table.is_last_good(member):
+                if was_read and not self.table.is_last_in_sync_copy(member):
                     in_window = ranges.intersection(
                         blocked, self._to_device_sectors(member, (window,))
                     )
-                    self._acknowledge(member, in_window)
+                    self._add_acknowledged_blocks(member, in_window)
         return True
 
     def _to_device_sectors(self, member: AttachedMember, spans: Ranges) -> Ranges:
@@ -98,10 +100,10 @@ class BadBlocks:
         )
 
     @staticmethod
-    def _acknowledge(member: AttachedMember, extents: Ranges) -> None:
+    def _add_acknowledged_blocks(member: AttachedMember, extents: Ranges) -> None:
         for lo, hi in extents:
             member.dir.write("bad_blocks", f"{lo} {hi - lo}")
 
 
-def _ranges(extents: tuple[tuple[int, int], ...]) -> Ranges:
+def _extents_to_ranges(extents: tuple[tuple[int, int], ...]) -> Ranges:
     return ranges.union((first, first + length) for first, length in extents)

@@ -22,19 +22,19 @@ class Bitmap:
         other nodes suspend writes there. While a role is vacant, they suspend every window anyway
         (`core/leader/sync/job.py`). While a new member recovers, md does not use the bitmap."""
         assert self.slot is not None
-        if not all(m.entry.bitmap_covered for m in self.table.recovering):
+        if not all(m.entry.bitmap_covered for m in self.table.recovering_members):
             return
         if self.takeover.full_sync and not self.table.vacant_roles:
             self.slot.set(0, self.md.geometry.array_sectors)
         elif self.table.was_degraded:
-            self.slot.resync_own_bits()
+            self.slot.mark_dirty_for_resync()
 
     def configure(self, slot_offset_sectors: int, *, has_header: bool, fresh: bool = False) -> None:
         """Prepare the slot and md's bitmap settings. The caller then writes `bitmap/location`."""
         self.slot = LocalBitmapSlot(self, slot_offset_sectors, has_header=has_header)
         for member in self.table.members.values():
             if not member.failed:
-                self.slot.convert_on_member(member.path, fresh=fresh)
+                self.slot.convert_format_on_member(member.path, fresh=fresh)
         if not has_header:
             put = self.md.dir.write
             put("bitmap/metadata", "external")

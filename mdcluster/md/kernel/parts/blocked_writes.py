@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.md.kernel.device.array_device import POLL_S, SAMPLE_GAP_S, ArrayDevice
+from mdcluster.md.kernel.device.array_device import POLL_S, RECHECK_DELAY_S, ArrayDevice
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.parts.userspace_copy import (
@@ -21,7 +21,7 @@ from mdcluster.md.kernel.parts.userspace_copy import (
     failed_write_ranges,
 )
 
-REPORT_AGAIN_S: Final = 1.0
+FAILURE_REPORT_RETRY_S: Final = 1.0
 """The pause before a member's failure is reported again, if rewriting its failed writes fails."""
 EXTENTS_PER_PAGE: Final = 128
 """The number of entries of md's bad block list that always fit into one sysfs read (a page)."""
@@ -33,11 +33,11 @@ class BlockedWrites:
     table: MemberTable
     _md_wait_count: int = 0  # how many sysfs writes may be stuck in md behind failed writes
     # The cluster has failed these members, so writes that failed only on them may be unblocked.
-    _unblockable_members: set[DeviceId] = field(default_factory=set)
+    _committed_faulty_members: set[DeviceId] = field(default_factory=set)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     @contextmanager
-    def md_waiting(self) -> Iterator[None]:
+    def md_may_wait_for_writes(self) -> Iterator[None]:
         """Mark a sysfs write during which md may wait for failed writes while it holds its lock."""
         with self._lock:
             self._md_wait_count += 1
@@ -47,10 +47,10 @@ class BlockedWrites:
             with self._lock:
                 self._md_wait_count -= 1
                 if not self._md_wait_count:
-                    self._unblockable_members.clear()
+                    self._committed_faulty_members.clear()
 
     @property
-    def md_waits(self) -> bool:
+    def md_awaits_failed_writes(self) -> bool:
         return self._md_wait_count > 0
 
     def unblock(self, failed: Iterable[DeviceId]) -> None:
@@ -58,9 +58,9 @@ class BlockedWrites:
         Only writing "active" works without md's lock. md then acknowledges each write that any
         in-sync member has, so a member that stays in use first gets the writes that it missed."""
         failed = frozenset(failed)
-        while self.add_unblockable(failed):
+        while self.allow_unblock_for(failed):
             if self._may_unblock():
-                time.sleep(SAMPLE_GAP_S)
+                time.sleep(RECHECK_DELAY_S)
                 if (
                     self._md_wait_count
                     and self._may_unblock()
@@ -69,24 +69,26 @@ class BlockedWrites:
                     self.md.dir.write("array_state", "active")
             time.sleep(POLL_S)
 
-    def add_unblockable(self, failed: Iterable[DeviceId]) -> bool:
+    def allow_unblock_for(self, failed: Iterable[DeviceId]) -> bool:
         """If md may be awaiting failed writes, let `unblock` cover `failed` too and return True."""
         with self._lock:
             if self._md_wait_count:
-                self._unblockable_members.update(failed)
+                self._committed_faulty_members.update(failed)
             return self._md_wait_count > 0
 
     def _may_unblock(self) -> bool:
         others = [
-            m for m in self.table.members.values() if m.device not in self._unblockable_members
+            m for m in self.table.members.values() if m.device not in self._committed_faulty_members
         ]
         # Ignore errors of a last copy: the `unblock` call for them may be stuck behind md's lock.
         others = [
-            m for m in others if not (self.table.is_last_good(m) or self._failed_on_every_copy(m))
+            m
+            for m in others
+            if not (self.table.is_last_in_sync_copy(m) or self._failed_on_every_copy(m))
         ]
         return (
             not self.table.pending_failure_of(others)
-            and self.md.thread_idle
+            and self.md.raid_thread_idle
             and not self.table.writes_in_flight
         )
 
@@ -103,7 +105,7 @@ class BlockedWrites:
             for m in self.table.members.values()
             if m is not member and m.entry.role in groups[0] and "in_sync" in m.dir.flags
         ]
-        if not mirrors or any(m.device not in self._unblockable_members for m in mirrors):
+        if not mirrors or any(m.device not in self._committed_faulty_members for m in mirrors):
             return False
         return all(
             any(start <= lo and hi <= end for start, end in ranges)
@@ -118,7 +120,7 @@ class BlockedWrites:
 
     def _last_copies_with_errors(self) -> list[AttachedMember]:
         refusing = [m for m in self.table.members.values() if self.table.pending_failure_of([m])]
-        return [m for m in refusing if self.table.is_last_good(m)]
+        return [m for m in refusing if self.table.is_last_in_sync_copy(m)]
 
     def _copy_all_missed_writes(self, members: Iterable[AttachedMember]) -> bool:
         """Copy to these members the writes that they missed. Return False if some may be left."""
@@ -131,7 +133,10 @@ class BlockedWrites:
 
     def _has_mirror(self, member: AttachedMember) -> bool:
         """Return whether a write that `member` refused may have succeeded on a mirror."""
-        mirrors = (*self.table.in_sync_besides(member), *self.table.failed_with_blocked_writes)
+        mirrors = (
+            *self.table.other_in_sync_members(member),
+            *self.table.failed_members_with_blocked_writes,
+        )
         others, role = {m.entry.role for m in mirrors}, member.entry.role
         return any(
             role in group and not group.isdisjoint(others) for group in self.md.geometry.mirror_sets
@@ -145,6 +150,6 @@ class BlockedWrites:
             copy_missed_writes(self.table, member, refused)
         except MemberIoError:
             member.set_in_transition(True)
-            time.sleep(REPORT_AGAIN_S)
+            time.sleep(FAILURE_REPORT_RETRY_S)
             member.set_in_transition(False)
             raise

@@ -43,7 +43,7 @@ class Freezer:
     def _freeze(self) -> None:
         """Write "frozen" until no sync runs. Linux 6.1 misses a sync thread that is just starting
         (md.c, action_store), and that thread would copy as soon as `sync_max` is raised again."""
-        with self.blocked_writes.md_waiting():
+        with self.blocked_writes.md_may_wait_for_writes():
             set_writable(self.md.dir.path / "sync_action", True)
             self.md.dir.write("sync_action", "frozen")
             timeout_s = DISK_TIMEOUT_S if self.table.waits_for_disk_or_failure else MD_TIMEOUT_S
@@ -77,13 +77,13 @@ class Freezer:
             self._frozen = frozen
             raise
 
-    def suspend_refreeze(self) -> None:
+    def disable_refreeze(self) -> None:
         """Keep `refreeze` from stopping the sync that the driver is about to start."""
         self.refreeze()
         with self._refreeze_lock:
             self._frozen = False
 
-    def start_action(self, action: str) -> None:
+    def start_sync_action(self, action: str) -> None:
         """Write `action` to `sync_action`, then make that file read-only until `freeze`."""
         self.md.dir.write("sync_action", action)
         set_writable(self.md.dir.path / "sync_action", False)

@@ -29,7 +29,7 @@ BIT_CLEAR_DELAY_S: Final = 5
 """The minimum time without a write before md clears a bit (`bitmap/time_base`)."""
 
 
-class _Parts(Protocol):
+class _ArrayParts(Protocol):
     md: ArrayDevice
     table: MemberTable
     reads: ReadPolicy
@@ -38,7 +38,7 @@ class _Parts(Protocol):
 class LocalBitmapSlot:
     """This node's bitmap, at `offset_sectors` on each member. Linux 6.18 and up need a header."""
 
-    def __init__(self, array: _Parts, offset_sectors: int, *, has_header: bool) -> None:
+    def __init__(self, array: _ArrayParts, offset_sectors: int, *, has_header: bool) -> None:
         self.offset_sectors = offset_sectors
         self._array = array
         self._chunk_sectors = array.md.state.bitmap_chunk_sectors
@@ -52,7 +52,7 @@ class LocalBitmapSlot:
                 self._array_sectors, self._chunk_sectors, self._size_bytes, BIT_CLEAR_DELAY_S
             )
 
-    def covers_size(self, size_sectors: int) -> bool:
+    def is_large_enough_for(self, size_sectors: int) -> bool:
         """Return whether the slot is large enough if md uses `size_sectors` of each member."""
         geometry = replace(self._array.md.geometry, size_sectors=size_sectors)
         return raw.slot_bytes(geometry.array_sectors, self._chunk_sectors) <= self._size_bytes
@@ -69,7 +69,7 @@ class LocalBitmapSlot:
     def size_sectors(self) -> int:
         return self._size_bytes // SECTOR
 
-    def convert_on_member(self, path: str, *, fresh: bool = False) -> None:
+    def convert_format_on_member(self, path: str, *, fresh: bool = False) -> None:
         """Convert one member's bitmap slot to this kernel's format. `fresh` clears all its bits."""
         at_bytes = self.offset_sectors * SECTOR
         if self._header and self._chunk_count > 8 * (self._size_bytes - len(self._header)):
@@ -91,12 +91,12 @@ class LocalBitmapSlot:
 
     def load(self) -> None:
         """Read the bitmap slot before md starts. md will resync every chunk that it finds set."""
-        self._mark(self._read_union(self.offset_sectors))
+        self._add_resync_bits(self._read_union(self.offset_sectors))
         self.write_union_to_members()  # md reads just one copy, and never rewrites a set bit.
 
     def write_union_to_members(self) -> None:
         """Write the union of our bitmap's copies to all members. md must set no bit meanwhile."""
-        found = self._read(self.offset_sectors)
+        found = self._read_copies(self.offset_sectors)
         wanted = raw.union(filter(None, found.values()))
         at_bytes = self.offset_sectors * SECTOR
         try:
@@ -129,11 +129,13 @@ class LocalBitmapSlot:
         )
 
     def _is_on_disk(self, bits: bytes) -> bool:
-        found = raw.union(filter(None, self._read(self.offset_sectors).values()))
+        found = raw.union(filter(None, self._read_copies(self.offset_sectors).values()))
         merged = raw.union((found, bits))
-        return raw.count(merged, self._chunk_count) == raw.count(found, self._chunk_count)
+        return raw.count_set_bits(merged, self._chunk_count) == raw.count_set_bits(
+            found, self._chunk_count
+        )
 
-    def resync_own_bits(self) -> None:
+    def mark_dirty_for_resync(self) -> None:
         """Flag all dirty chunks of our bitmap for resync. They cover the writes a member missed."""
         self.merge([self.offset_sectors])
 
@@ -142,7 +144,7 @@ class LocalBitmapSlot:
         have bits that md cleared on the other members although this member missed the flush, and
         the member may since have lost those writes from its cache."""
         try:
-            theirs = self._bits_on(path, self.offset_sectors)
+            theirs = self._read_member_bits(path, self.offset_sectors)
         except MetadataError as error:
             raise DriverError(f"array {self._array.md.name}: its bitmap slot: {error}") from error
         if theirs is None:
@@ -167,18 +169,18 @@ class LocalBitmapSlot:
             bytes(self._resync_bits), hi, self._chunk_sectors, lo_sectors=lo_sectors
         )
 
-    def next_to_copy(self, from_sectors: int) -> int | None:
+    def next_sector_to_copy(self, from_sectors: int) -> int | None:
         return next((lo for lo, _ in self.ranges_to_copy(from_sectors, self._array_sectors)), None)
 
     def next_dirty_sector(self, from_sectors: int) -> int | None:
         return next((lo for lo, _ in self.dirty_ranges(from_sectors, self._array_sectors)), None)
 
     def dirty_ranges(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
-        bits = raw.union(filter(None, self._read(self.offset_sectors).values()))
+        bits = raw.union(filter(None, self._read_copies(self.offset_sectors).values()))
         hi = min(hi_sectors, self._array_sectors)
         return raw.sector_extents(bits, hi, self._chunk_sectors, lo_sectors=lo_sectors)
 
-    def _mark(self, bits: bytes) -> None:
+    def _add_resync_bits(self, bits: bytes) -> None:
         for first, end in raw.extents(bits, self._chunk_count):
             raw.set_range(self._resync_bits, first, end)
 
@@ -198,25 +200,25 @@ class LocalBitmapSlot:
 
     def _read_union(self, offset_sectors: int) -> bytes:
         """Return the union of a slot's copies, or all ones if any copy has a bad sector."""
-        found = self._read(offset_sectors)
+        found = self._read_copies(offset_sectors)
         if bad := [path for path, bits in found.items() if bits is None]:
             log.warning(UNREADABLE_SLOT_WARNING, self._array.md.name, bad[0], offset_sectors)
             return b"\xff" * self._size_bytes
         return raw.union(filter(None, found.values()))
 
-    def _read(self, offset_sectors: int) -> dict[str, bytes | None]:
+    def _read_copies(self, offset_sectors: int) -> dict[str, bytes | None]:
         """Return each member's copy of a bitmap slot, by path. Recovering members count too: if a
         host lost its in-sync members, its last writes and their bits may be on no other disk."""
         members = self._array.table.members.values()
         paths = [m.path for m in members if m.entry.role >= 0 and not m.failed]
         try:
-            return {path: self._bits_on(path, offset_sectors) for path in paths}
+            return {path: self._read_member_bits(path, offset_sectors) for path in paths}
         except MetadataError as error:
             raise DriverError(
                 f"array {self._array.md.name}: bitmap slot at sector {offset_sectors}: {error}"
             ) from error
 
-    def _bits_on(self, path: str, offset_sectors: int) -> bytes | None:
+    def _read_member_bits(self, path: str, offset_sectors: int) -> bytes | None:
         """Read one member's copy of a slot. Return None for a bad sector, and raise MetadataError
         if the superblock cannot be read either."""
         with DeviceReader(path) as reader:

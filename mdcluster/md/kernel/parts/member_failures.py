@@ -46,7 +46,7 @@ class MemberFailures:
     bitmap: Bitmap  # unused; kept so that the constructor stays compatible
     refused_writes: int = 0  # how often writes failed for good because the only copy rejected them
 
-    def close_gates_of_dropped(self, state: ArrayState) -> None:
+    def close_dropped_members_gates(self, state: ArrayState) -> None:
         """Close the error gates of members that `state` has dropped, without waiting. Two kinds of
         member are left to `fail`: one that md needs until its replacement is in sync, and one that
         `--split` removes, which must still get the writes in flight."""
@@ -56,27 +56,27 @@ class MemberFailures:
             if member.gate is None:
                 continue
             needed = member.committed_in_sync and (
-                member.entry.role in replaced or self.table.is_last_good(member)
+                member.entry.role in replaced or self.table.is_last_in_sync_copy(member)
             )
             if member.device in in_use:
                 member.gate.handle(GateEvent.COMMITTED_IN_USE)
             elif member.gate_phase is GatePhase.INHERITED or not (
-                needed or state.is_split(member.device)
+                needed or state.is_snapshot_member(member.device)
             ):
                 member.gate.handle(GateEvent.COMMITTED_FAULTY)
 
     def fail(self, device: DeviceId, drain_s: float) -> None:
         """Stop using a member. Its error gate closes, and `unblock` later sets it faulty in md. A
         member without an error gate is set faulty here, once its writes have drained, `drain_s` has
-        passed, or `stop_waiting_for` has ended the wait."""
-        member = self.table.attached(device)
+        passed, or `stop_waiting_for_io` has ended the wait."""
+        member = self.table.require_member(device)
         if member.failed and "faulty" in member.dir.flags:
             return
         if self.md.read_only:
             read_only.fail_member(self.md, member)
             self.reads.apply()
             return
-        if self.table.is_last_good(member):
+        if self.table.is_last_in_sync_copy(member):
             raise MemberLostError(
                 f"array {self.md.name}: {member.path} is the last good member, it cannot be failed"
             )
@@ -88,14 +88,14 @@ class MemberFailures:
         self.takeover.save()
         member.set_in_transition(False)
         # Stop the sync even if md has already failed the member. The sync thread may be waiting for
-        # a failed write, and `stop_waiting_for` can end that wait only while this method runs.
+        # a failed write, and `stop_waiting_for_io` can end that wait only while this method runs.
         if self.freezer.syncing:
             self.freezer.freeze()
         if "faulty" in member.dir.flags:
             return
         if member.gate_phase is GatePhase.ISOLATED and member.entry.role >= 0:
             self.md.dir.write(
-                "max_read_errors", READ_ERRORS_MAX if self.table.has_single_copy else 0
+                "max_read_errors", READ_ERRORS_MAX if self.table.lacks_redundancy else 0
             )
             return
         if member.entry.role >= 0:
@@ -103,7 +103,7 @@ class MemberFailures:
             end_s = time.monotonic() + drain_s
             while self._may_have_writes_in_flight(member) and time.monotonic() < end_s:
                 time.sleep(POLL_S)
-        self.md.set_faulty(member.md_number)
+        self.md.set_faulty(member.md_major_minor)
         self.reads.set_read_error_policy()
 
     def _block_writes(self, member: AttachedMember) -> None:
@@ -112,13 +112,13 @@ class MemberFailures:
         member.dir.write("state", "blocked")
         copies = self.md.geometry.copies
         if self.md.state.level == 10 and member.entry.role >= copies:
-            first = (m for m in self.table.with_role if m.entry.role < copies)
+            first = (m for m in self.table.members_with_role if m.entry.role < copies)
             if other := next(first, None):
                 other.blocked_for_other = True
                 self.takeover.save()
                 other.dir.write("state", "blocked")
 
-    def _clear_blocked_for_other(self) -> None:
+    def _clear_proxy_blocked_flags(self) -> None:
         for member in self.table.members.values():
             if member.blocked_for_other:
                 if "faulty" not in member.dir.flags and not member.dir.unacknowledged_bad_blocks:
@@ -131,7 +131,7 @@ class MemberFailures:
         the error gate or set `blocked`. `ArrayWatcher` then tells the cluster."""
         if member.gate and not is_reachable(member.disk):
             member.gate.begin_outage()
-        elif not self.table.is_last_good(member):
+        elif not self.table.is_last_in_sync_copy(member):
             member.blocked_for_other = False
             self._block_writes(member)
 
@@ -144,67 +144,71 @@ class MemberFailures:
         waits = unknown or member_dir.writes_in_flight > 0
         return waits and "faulty" not in member_dir.flags
 
-    def stop_waiting_for(self, failed: frozenset[DeviceId], *, applied_everywhere: bool) -> None:
+    def stop_waiting_for_io(self, failed: frozenset[DeviceId], *, applied_everywhere: bool) -> None:
         """End waits for failed members' I/O. `applied_everywhere` means that no node uses them."""
         members = [m for m in self.table.members.values() if m.device in failed]
-        may_release = partial(_may_release, applied_everywhere=applied_everywhere)
+        may_release = partial(_may_fail_gated_io, applied_everywhere=applied_everywhere)
         gated = [m for m in members if m.gate and may_release(m.gate)]
-        if self.blocked_writes.md_waits:  # Under md's lock, a new `faulty` flag would block writes.
-            self.release_awaited_gates(failed, applied_everywhere=applied_everywhere)
+        if (
+            self.blocked_writes.md_awaits_failed_writes
+        ):  # Under md's lock, a new `faulty` flag would block writes.
+            self.fail_io_that_md_awaits(failed, applied_everywhere=applied_everywhere)
             if applied_everywhere or gated:
                 self.blocked_writes.unblock(failed)
             return
         for member in members:
             if member in gated:
-                self._release_early(member)
+                self._fail_gated_io_early(member)
             elif (
                 member.failed
-                and not member.held_at_gate
+                and not member.gate_holds_io
                 and self._may_have_writes_in_flight(member)
             ):
-                self.md.set_faulty(member.md_number)
+                self.md.set_faulty(member.md_major_minor)
 
-    def release_awaited_gates(
+    def fail_io_that_md_awaits(
         self, failed: frozenset[DeviceId], *, applied_everywhere: bool
     ) -> None:
         """Fail the I/O held at these members' error gates, if md awaits that I/O under its lock."""
-        for member in list(self.table.members.values()) if self.blocked_writes.md_waits else ():
+        for member in (
+            list(self.table.members.values()) if self.blocked_writes.md_awaits_failed_writes else ()
+        ):
             gate = member.gate
             if (
                 gate
                 and member.device in failed
-                and _may_release(gate, applied_everywhere=applied_everywhere)
+                and _may_fail_gated_io(gate, applied_everywhere=applied_everywhere)
             ):
-                gate.release()
+                gate.fail_io_for_good()
 
-    def _release_early(self, member: AttachedMember) -> None:
+    def _fail_gated_io_early(self, member: AttachedMember) -> None:
         """Fail the I/O held at an error gate now, since a call ahead of `unblock` waits for it."""
-        with self.admission.early_release_lock:
-            if not self.table.is_last_good(member):
+        with self.admission.brief_block_lock:
+            if not self.table.is_last_in_sync_copy(member):
                 self.table.mark_failed(member)
                 self.takeover.save()
-            self._release_gate(member)
+            self._set_faulty_and_fail_io(member)
             if "faulty" in member.dir.flags:
                 member.dir.write("state", "-write_error")
                 member.dir.write("state", "-blocked")
 
-    def _release_gate(self, member: AttachedMember) -> None:
+    def _set_faulty_and_fail_io(self, member: AttachedMember) -> None:
         """Set the member faulty, then make its error gate fail the waiting writes. In this order md
         does not retry them sector by sector. If a mirror is failing too, the order is reversed, so
         that md records the missed writes."""
         assert member.gate is not None
         if any(m.has_path_outage for m in self.table.members.values() if m is not member):
-            member.gate.release()
+            member.gate.fail_io_for_good()
             end_s = time.monotonic() + GATE_RELEASE_DELAY_S
             while member.dir.writes_in_flight and time.monotonic() < end_s:
                 time.sleep(POLL_S)
         try:
-            if "faulty" not in member.dir.flags and not self.table.is_last_good(member):
-                self.md.set_faulty(member.md_number)
-            if self.table.recovering and "faulty" in member.dir.flags:
-                _forbid_rewrites(member)
+            if "faulty" not in member.dir.flags and not self.table.is_last_in_sync_copy(member):
+                self.md.set_faulty(member.md_major_minor)
+            if self.table.recovering_members and "faulty" in member.dir.flags:
+                _disable_read_repair(member)
         finally:
-            member.gate.release()
+            member.gate.fail_io_for_good()
 
     def unblock(self, device: DeviceId) -> None:
         """Clear md's `blocked` flag of a member. Writes that the only copy rejected now fail. md's
@@ -214,11 +218,11 @@ class MemberFailures:
         if member is None:
             return
         if member.gate and member.failed:
-            self._release_gate(member)
+            self._set_faulty_and_fail_io(member)
             self.reads.set_read_error_policy()
         status = status_of(member)
         blocks_writes = not status.faulty and (status.blocked or status.unacknowledged_errors)
-        if blocks_writes and not self.table.is_last_good(member):
+        if blocks_writes and not self.table.is_last_in_sync_copy(member):
             raise DriverError(
                 f"array {self.md.name}: {member.path} is not faulty; its writes stay blocked"
             )
@@ -226,11 +230,11 @@ class MemberFailures:
             self.table.mark_failed(member)
             self.reads.set_read_error_policy()
             if member.gate:
-                member.gate.release()
+                member.gate.fail_io_for_good()
         if not status.faulty:
             self.refused_writes += status.unacknowledged_errors > 0
             if member.gate:
-                member.gate.proposal_refused()
+                member.gate.on_failure_proposal_refused()
             # Before Linux 6.7, the sysfs writes below need md's lock, so end md's wait first.
             self.blocked_writes.unblock_last_copy()
             self._fail_diverged_mirrors(member)
@@ -239,7 +243,7 @@ class MemberFailures:
         member.dir.write("state", "-write_error")
         member.dir.write("state", "-blocked")
         member.unblock_count += 1
-        self._clear_blocked_for_other()
+        self._clear_proxy_blocked_flags()
 
     def _fail_diverged_mirrors(self, last: AttachedMember) -> None:
         """Fail the recovering mirrors of `last`, which may have a write that `last` rejected. A
@@ -249,7 +253,7 @@ class MemberFailures:
         roles = {
             x for group in self.md.geometry.mirror_sets if last.entry.role in group for x in group
         }
-        for member in self.table.recovering:
+        for member in self.table.recovering_members:
             if member.entry.role in roles and "in_sync" not in member.dir.flags:
                 self.report_io_error(member)
 
@@ -265,7 +269,7 @@ class MemberFailures:
                 return
 
 
-def _forbid_rewrites(faulty: AttachedMember) -> None:
+def _disable_read_repair(faulty: AttachedMember) -> None:
     """Set `failfast` on the faulty member. Without it, md would answer a read error by writing to a
     recovering mirror (handle_read_error), which could undo another host's write. Use a thread,
     because setting the flag needs md's lock, whose holder may be waiting at this error gate."""
@@ -279,7 +283,7 @@ def _forbid_rewrites(faulty: AttachedMember) -> None:
     thread.join(GATE_RELEASE_DELAY_S)
 
 
-def _may_release(gate: ErrorGate, *, applied_everywhere: bool) -> bool:
+def _may_fail_gated_io(gate: ErrorGate, *, applied_everywhere: bool) -> bool:
     """Return whether md may see the errors of a member that the cluster has failed. Other nodes
     have closed their error gates, and with `applied_everywhere` have also applied the commit."""
     if gate.phase is GatePhase.ISOLATED:

@@ -14,20 +14,20 @@ from mdcluster.core.model import ranges
 from mdcluster.core.model.ranges import Ranges
 
 KMSG: Final = "/dev/kmsg"
-RECENT_US: Final = 60_000_000
+RECORD_AGE_MAX_US: Final = 60_000_000
 """Kernel log records that are this much older than the newest record are ignored."""
-REQUEST_SECTORS: Final = 8 * 2048
+ASSUMED_READ_SECTORS: Final = 8 * 2048
 """The assumed length of a failed read, since md logs only its first sector."""
-_RECORD: Final = re.compile(r"[0-7],\d+,(\d+),[^;]*;(.*)")  # 0 to 7: the kernel's own messages
+_KMSG_RECORD: Final = re.compile(r"[0-7],\d+,(\d+),[^;]*;(.*)")  # 0 to 7: the kernel's own messages
 
 
 def failed_reads(records: Iterable[str], array: str, member: str) -> Ranges:
     """Return the array sectors of recent failed reads. `array` and `member` are kernel names."""
     report = re.compile(rf"md/raid10?:{re.escape(array)}: {member}: rescheduling sector (\d+)")
-    lines = [(int(found[1]), found[2]) for found in map(_RECORD.match, records) if found]
-    recent = (text for at_us, text in lines if lines[-1][0] - at_us <= RECENT_US)
+    lines = [(int(found[1]), found[2]) for found in map(_KMSG_RECORD.match, records) if found]
+    recent = (text for at_us, text in lines if lines[-1][0] - at_us <= RECORD_AGE_MAX_US)
     starts = (int(found[1]) for found in map(report.match, recent) if found)
-    return ranges.union((start, start + REQUEST_SECTORS) for start in starts)
+    return ranges.union((start, start + ASSUMED_READ_SECTORS) for start in starts)
 
 
 def kernel_log() -> Iterator[str]:

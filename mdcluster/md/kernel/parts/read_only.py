@@ -28,7 +28,7 @@ def block_reads(table: MemberTable) -> None:
 def fail_member(md: ArrayDevice, member: AttachedMember) -> None:
     """Fail a member, even if no other member has its data."""
     member.failed = True
-    set_faulty(md, member.dir, member.md_number)
+    set_faulty(md, member.dir, member.md_major_minor)
 
 
 def set_faulty(md: ArrayDevice, member_dir: MemberDir, number: tuple[int, int]) -> None:

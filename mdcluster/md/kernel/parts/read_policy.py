@@ -61,7 +61,7 @@ class ReadPolicy:
     @property
     def uses_failfast(self) -> bool:
         """Whether members have md's `failfast` flag, so that even a sync read error fails them."""
-        return self._ignores_max_read_errors and not self.table.has_single_copy
+        return self._ignores_max_read_errors and not self.table.lacks_redundancy
 
     @property
     def _ignores_max_read_errors(self) -> bool:
@@ -73,10 +73,10 @@ class ReadPolicy:
         """Make a read error fail the member, since md's rewrite from a mirror (raid1.c,
         fix_read_error) could undo another host's write. If some data has only one copy, keep md's
         default instead, because failing that copy would make md refuse all writes."""
-        alone = self.table.has_single_copy
+        alone = self.table.lacks_redundancy
         self.md.dir.write("max_read_errors", READ_ERRORS_MAX if alone else 0)
         for member in self.table.members.values():
-            # A faulty member keeps the `failfast` flag that `_forbid_rewrites` has set.
+            # A faulty member keeps the `failfast` flag that `_disable_read_repair` has set.
             if not (member.failed and "faulty" in member.dir.flags):
                 member.set_flag(
                     "failfast", "failfast", on=self._ignores_max_read_errors and not alone

@@ -56,16 +56,16 @@ class MemberRoles:
             self._detach(member_dir, number)
             self._wait_until_closed(path)
         if self.bitmap.slot is not None:
-            self.bitmap.slot.convert_on_member(path)
+            self.bitmap.slot.convert_format_on_member(path)
         member = AttachedMember(
             entry, path, number, member_dir, committed_in_sync=entry.state is MemberState.IN_SYNC
         )
-        if self.table.gates and self.table.wants_gates and self.table.gates.may_create():
+        if self.table.gates and self.table.uses_error_gates and self.table.gates.may_create():
             for unknown in filter(_is_gate, self.table.unknown_devices):
                 self._remove_unknown_device(unknown)
             member.gate = self.table.gates.create(Disk(path, number))
-            member.dir = member_dir = self.md.member_dir(member.md_number)
-        number = member.md_number
+            member.dir = member_dir = self.md.member_dir(member.md_major_minor)
+        number = member.md_major_minor
         try:
             self.md.dir.write("new_dev", f"{number[0]}:{number[1]}")
             member_dir.write("offset", entry.data_offset_sectors)
@@ -87,10 +87,12 @@ class MemberRoles:
     def reattach(self, member: AttachedMember) -> None:
         """Detach and attach a member, to give it an error gate or an empty bad block list. Writes
         are suspended meanwhile. If this daemon dies in between, the next daemon adds the member."""
-        if self.table.is_last_good(member) or not is_reachable(member.disk):
+        if self.table.is_last_in_sync_copy(member) or not is_reachable(member.disk):
             return
         with self.ranges.all_suspended():
-            self.md.wait_until(lambda: self.table.is_quiet, "md did not finish its writes")
+            self.md.wait_until(
+                lambda: self.table.is_idle_and_healthy, "md did not finish its writes"
+            )
             member.set_in_transition(True)
             problem = ""
             while not self._is_reattached(member):  # Never give up, or it would miss writes.
@@ -111,7 +113,7 @@ class MemberRoles:
     def _attach_again(self, member: AttachedMember) -> None:
         if self.table.members.get(member.device) is member:
             if member.entry.role >= 0:
-                self.md.set_faulty(member.md_number)
+                self.md.set_faulty(member.md_major_minor)
                 member.dir.write("state", "-blocked")
                 self.admission.end_write_pending_while_suspended()
             self._detach(member.dir, member.disk_number)
@@ -122,14 +124,14 @@ class MemberRoles:
 
     def _wait_until_closed(self, path: str) -> None:
         """Wait until md's work queue has closed a removed disk, so an error gate can open it."""
-        if self.table.wants_gates:
+        if self.table.uses_error_gates:
             self.md.wait_until(
                 lambda: not _is_open_exclusively(path), f"md did not let go of {path}"
             )
 
     def remove(self, device: DeviceId) -> None:
         """Remove a faulty member or a spare. While writes are blocked, `activate` does it later."""
-        member = self.table.attached(device)
+        member = self.table.require_member(device)
         if member.entry.role >= 0 and not member.failed and "faulty" not in member.dir.flags:
             raise DriverError(f"array {self.md.name}: {member.path} is in use, fail it first")
         self.admission.run_or_postpone(f"remove {device}", partial(self._remove, member))
@@ -137,11 +139,11 @@ class MemberRoles:
     def _remove(self, member: AttachedMember) -> None:
         if member not in self.table.members.values():
             return
-        if member.held_at_gate and member.entry.role >= 0:
+        if member.gate_holds_io and member.entry.role >= 0:
             self.admission.raise_if_writes_blocked()
         with self.ranges.suspended_if_md_drains():
             member.set_in_transition(member.entry.role < 0)  # Do not report a spare as failed.
-            self._detach(member.dir, member.md_number)
+            self._detach(member.dir, member.md_major_minor)
         self.table.remove(member.device)
         self.takeover.save()
 
@@ -191,7 +193,7 @@ class MemberRoles:
             if spare is not None and member.dir.slot < 0:
                 member.entry = before  # Keep it as a spare. Removal would wait for blocked writes.
             elif member.dir.slot < 0:
-                self._detach(member.dir, member.md_number)
+                self._detach(member.dir, member.md_major_minor)
                 self.table.remove(entry.device)
                 self.takeover.save()
             raise
@@ -224,7 +226,7 @@ class MemberRoles:
     def mark_in_sync(self, devices: Iterable[DeviceId]) -> None:
         """Mark recovered members as in sync, so that reads may use them. All writes are suspended
         meanwhile. If a member failure is blocking writes, `activate` does this later."""
-        members = [self.table.attached(device) for device in devices]
+        members = [self.table.require_member(device) for device in devices]
         for member in members:
             if member.failed or member.entry.role < 0:
                 what = "failed" if member.failed else "a spare"
@@ -240,7 +242,7 @@ class MemberRoles:
             for member in fresh:
                 read_only.make_readable(self.reads, member)
         elif fresh:
-            with self.ranges.all_suspended(), self._hiding_replaced(fresh):
+            with self.ranges.all_suspended(), self._ignoring_replaced_members(fresh):
                 self.set_recovery_start(fresh, None)
                 self._finish_recovery(fresh)
         for member in members:
@@ -249,10 +251,10 @@ class MemberRoles:
         self.reads.apply()
 
     @contextmanager
-    def _hiding_replaced(self, fresh: Iterable[AttachedMember]) -> Iterator[None]:
+    def _ignoring_replaced_members(self, fresh: Iterable[AttachedMember]) -> Iterator[None]:
         """Keep `ArrayWatcher` from reporting the old members that md fails after a `--replace`."""
         roles = {m.entry.role for m in fresh if m.entry.replacement}
-        replaced = [m for m in self.table.in_sync if m.entry.role in roles]
+        replaced = [m for m in self.table.in_sync_members if m.entry.role in roles]
         for member in replaced:
             member.set_in_transition(True)
         try:
@@ -290,7 +292,7 @@ class MemberRoles:
         """Take a member out of its role temporarily. The caller must suspend all writes."""
         member.set_in_transition(True)
         try:
-            self.md.set_faulty(member.md_number)
+            self.md.set_faulty(member.md_major_minor)
             member.dir.write("state", "-blocked")
             if self.admission.writes_allowed:
                 self.md.dir.write("array_state", "active")
@@ -304,16 +306,18 @@ class MemberRoles:
             member.set_in_transition(False)
 
     @contextmanager
-    def setting_bits(self) -> Iterator[None]:
+    def guard_bitmap_update(self) -> Iterator[None]:
         """Protect recovering members while the caller sets bitmap bits. Setting bits lowers
         `resync_start`, above which a raid1 reads its first member. Since Linux 6.9 that may be a
         recovering member (raid1.c, choose_first_rdev), so such members briefly lose their roles. In
         a degraded array they also get a full copy of the bitmap, because one of them may be the
         only member left when the missing member returns."""
-        exposed = [m for m in self.table.recovering if not m.entry.replacement]
+        exposed = [m for m in self.table.recovering_members if not m.entry.replacement]
         if self.md.state.level != 1 or self.md.is_linux_6_1:
             exposed = []
-        shared = self.bitmap.slot if self.table.recovering and self.table.vacant_roles else None
+        shared = (
+            self.bitmap.slot if self.table.recovering_members and self.table.vacant_roles else None
+        )
         if not exposed and shared is None:
             yield
             return
@@ -364,11 +368,11 @@ class MemberRoles:
     def _finish_recovery(self, members: Iterable[AttachedMember]) -> None:
         """Run an empty recovery, so that md marks `members` as in sync and does nothing else."""
         self.prevent_auto_recovery()
-        self.freezer.suspend_refreeze()
+        self.freezer.disable_refreeze()
         with self._spares_detached(), self.reads.resync_start_cleared():
             try:
                 self.md.dir.write("sync_max", "max")
-                self.freezer.start_action("recover")
+                self.freezer.start_sync_action("recover")
                 self.md.wait_until(
                     lambda: all("in_sync" in m.dir.flags for m in members),
                     "md did not activate a recovered member",

@@ -4,9 +4,9 @@ import time
 from dataclasses import dataclass, replace
 from functools import partial
 
-from mdcluster.blockdev import attribute
+from mdcluster.blockdev import read_attribute
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.device.array_device import SAMPLE_GAP_S, ArrayDevice, run_in_thread
+from mdcluster.md.kernel.device.array_device import RECHECK_DELAY_S, ArrayDevice, run_in_thread
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.device.takeover_state import TakeoverState
@@ -93,8 +93,10 @@ class ArrayShape:
             for member in self.table.members.values():
                 member.dir.write("size", size_sectors // 2)
         elif self.bitmap.slot is not None and self.table.was_degraded:
-            self.bitmap.slot.resync_own_bits()
-        self.takeover.grown = self.takeover.grown or size_sectors > self.md.state.size_sectors
+            self.bitmap.slot.mark_dirty_for_resync()
+        self.takeover.has_unsynced_growth = (
+            self.takeover.has_unsynced_growth or size_sectors > self.md.state.size_sectors
+        )
         self.takeover.save()
         with self.ranges.all_suspended():
             self.md.dir.write("component_size", size_sectors // 2)
@@ -110,13 +112,15 @@ class ArrayShape:
             x for x in gates if x.device.is_smaller_than_disk or x.device.drops_flushes
         ]:
             with self.ranges.all_suspended():
-                self.md.wait_until(lambda: self.table.is_quiet, "md did not finish its writes")
+                self.md.wait_until(
+                    lambda: self.table.is_idle_and_healthy, "md did not finish its writes"
+                )
                 for gate in outdated:
                     gate.reload()
 
     def _capacity_sectors(self, member: AttachedMember) -> int:
         disk = self.md.root / "dev/block" / f"{member.disk_number[0]}:{member.disk_number[1]}"
-        now = int(attribute(disk, "size") or 0) - member.entry.data_offset_sectors
+        now = int(read_attribute(disk, "size") or 0) - member.entry.data_offset_sectors
         return max(now, member.entry.data_size_sectors)
 
     def _check_size(self, size_sectors: int) -> None:
@@ -127,7 +131,9 @@ class ArrayShape:
             why = "a sync is running"
         elif small:
             why = f"{small[0].path} has {self._capacity_sectors(small[0])}"
-        elif self.bitmap.slot is not None and not self.bitmap.slot.covers_size(size_sectors):
+        elif self.bitmap.slot is not None and not self.bitmap.slot.is_large_enough_for(
+            size_sectors
+        ):
             why = "its bitmap slot does not cover that size"
         if why:
             raise DriverError(
@@ -140,9 +146,9 @@ class ArrayShape:
             raise DriverError(f"array {self.md.name}: cannot change its bitmap during a sync")
         with self.ranges.all_suspended():
             # Look for failed writes: a raid1 counts them as drained, and a new bitmap lacks them.
-            for gap_s in (0, SAMPLE_GAP_S):
+            for gap_s in (0, RECHECK_DELAY_S):
                 time.sleep(gap_s)
-                self.md.wait_until(lambda: self.md.thread_idle, "md did not finish its writes")
+                self.md.wait_until(lambda: self.md.raid_thread_idle, "md did not finish its writes")
                 self.admission.raise_if_writes_blocked()
             try:
                 if slot_offset_sectors < 0:
@@ -161,10 +167,10 @@ class ArrayShape:
         """Set `bitmap/location`, which md refuses while frozen (md-bitmap.c, location_store). The
         array is unfrozen meanwhile, but `sync_max` keeps md from copying."""
         self.roles.prevent_auto_recovery()
-        self.freezer.suspend_refreeze()
+        self.freezer.disable_refreeze()
         with self.reads.resync_start_cleared():
             try:
-                self.freezer.start_action("idle")
+                self.freezer.start_sync_action("idle")
                 self.table.retry_while_busy(partial(self.md.dir.write, "bitmap/location", location))
             finally:
                 self.freezer.freeze()

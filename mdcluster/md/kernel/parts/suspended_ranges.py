@@ -52,7 +52,7 @@ class SuspendedRanges:
                 ):
                     self._wait_for_unblock(timeout_s)  # A member may fail between sysfs writes.
                     with (
-                        self.blocked_writes.md_waiting()
+                        self.blocked_writes.md_may_wait_for_writes()
                         if kernel_version() < (6, 7)
                         else nullcontext()
                     ):
@@ -60,13 +60,13 @@ class SuspendedRanges:
                 done = wanted
 
     def _wait_for_unblock(self, timeout_s: float) -> None:
-        while self.table.in_outage and not self.table.pending_failure():
+        while self.table.has_path_outage and not self.table.pending_failure():
             time.sleep(10 * POLL_S)  # Linux 6.1 would await the gate's delayed I/O under md's lock.
         problem = "failure pending: not every node has applied it"
         self.md.wait_until(lambda: not self.table.pending_failure(), problem, timeout_s)
 
     @property
-    def is_as_requested(self) -> bool:
+    def is_request_applied(self) -> bool:
         lo, hi = self._target_range()
         current_lo, current_hi = self.md.dir.suspended_sectors
         return (current_lo, current_hi) == (lo, hi) or (lo >= hi and current_lo >= current_hi)
@@ -98,7 +98,7 @@ class SuspendedRanges:
         if self.table.pending_failure() or not self._move_lock.acquire(blocking=False):
             return False
         try:
-            return self.is_as_requested
+            return self.is_request_applied
         finally:
             self._move_lock.release()
 

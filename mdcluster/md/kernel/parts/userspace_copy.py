@@ -25,7 +25,7 @@ from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import MetadataError
 from mdcluster.metadata.superblock import SECTOR
 
-STEP_SECTORS: Final = 2048
+COPY_STEP_SECTORS: Final = 2048
 _CopyLocation = tuple[AttachedMember, int]
 """A member, and a sector of its data area."""
 
@@ -56,8 +56,8 @@ def copy_range(
     Return the number of sectors processed, the number that REPAIR or CHECK found different, and the
     ranges that no member could supply. Raise MemberIoError if a member's I/O fails.
     """
-    written = table.with_role
-    targets = table.recovering if kind is SyncKind.RECOVER else written
+    written = table.members_with_role
+    targets = table.recovering_members if kind is SyncKind.RECOVER else written
     copied = different = 0
     unreadable: Ranges = ()
     for piece in _split_pieces(table.geometry.pieces(*span)):
@@ -87,7 +87,7 @@ def copy_range(
 
 
 def is_readable(table: MemberTable, span: Range) -> bool:
-    good = {m.entry.role: m for m in table.in_sync}
+    good = {m.entry.role: m for m in table.in_sync_members}
     for piece in _split_pieces(table.geometry.pieces(*span)):
         source = next((copy for copy in piece.copies if copy.role in good), None)
         if source is None:
@@ -134,7 +134,7 @@ def _salvage_piece(
         and ranges.difference(found.unreadable, known_unreadable)
     ):
         return found
-    writes = list(zip(sources, found.writes, strict=True))
+    writes = list(zip(sources, found.rewrites_per_copy, strict=True))
     writes += [
         (place, ranges_for_recovering_member(lo, found, kind, PAGE_SECTORS)) for place in recovering
     ]
@@ -168,7 +168,7 @@ def copy_missed_writes(
     In a raid10 whose disk count is no multiple of its copies, a member that has the only copy of
     some data stays in use after a write error, and md would acknowledge writes that it lacks.
     `refused` lists (first, length) in device sectors. Raise MemberIoError if they still fail. A
-    failed mirror misses later writes, so each range is copied from it once (`rescued_ranges`)."""
+    failed mirror misses later writes, so each range is copied from it once (`copied_from_failed_mirror`)."""
     start = member.entry.data_offset_sectors
     for first, length in refused:
         lo, hi = first - start, first - start + length
@@ -176,11 +176,11 @@ def copy_missed_writes(
             offsets = {copy.role: copy.offset_sectors for copy in piece.copies}
             at = offsets.get(member.entry.role, hi)
             begin, end = max(lo, at), min(hi, at + piece.length_sectors)
-            sources = [m for m in table.in_sync_besides(member) if m.entry.role in offsets]
+            sources = [m for m in table.other_in_sync_members(member) if m.entry.role in offsets]
             if begin >= end:
                 continue
             if not sources:
-                for mirror in table.failed_with_blocked_writes:
+                for mirror in table.failed_members_with_blocked_writes:
                     if mirror is not member and mirror.entry.role in offsets:
                         _copy_from_failed_mirror(
                             table, member, mirror, (begin, end), offsets[mirror.entry.role] - at
@@ -205,7 +205,7 @@ def _copy_from_failed_mirror(
     if mirror not in table.members.values():
         raise MemberIoError(f"{mirror.path} was removed, and may have a write that waits", member)
     refused = [(lo - shift, hi - shift) for lo, hi in failed_write_ranges(mirror)]
-    for lo, hi in ranges.difference([span], refused + member.rescued_ranges):
+    for lo, hi in ranges.difference([span], refused + member.copied_from_failed_mirror):
         data = _read(mirror, lo + shift, hi - lo)
         try:
             _write(member, lo, data, lambda: None)
@@ -214,7 +214,7 @@ def _copy_from_failed_mirror(
             # record for a faulty member. This error is then harmless if both copies are equal.
             if _read(member, lo, hi - lo) != data or flush_disk(member.path, member.disk_number):
                 raise
-        member.rescued_ranges.append((lo, hi))
+        member.copied_from_failed_mirror.append((lo, hi))
 
 
 def failed_write_ranges(member: AttachedMember) -> list[tuple[int, int]]:
@@ -228,9 +228,9 @@ def failed_write_ranges(member: AttachedMember) -> list[tuple[int, int]]:
 
 def _split_pieces(pieces: Iterable[Piece]) -> Iterator[Piece]:
     for piece in pieces:
-        for past in range(0, piece.length_sectors, STEP_SECTORS):
+        for past in range(0, piece.length_sectors, COPY_STEP_SECTORS):
             lo = piece.lo_sectors + past
-            hi = min(lo + STEP_SECTORS, piece.hi_sectors)
+            hi = min(lo + COPY_STEP_SECTORS, piece.hi_sectors)
             copies = tuple(replace(c, offset_sectors=c.offset_sectors + past) for c in piece.copies)
             yield Piece(lo, hi, copies)
 
