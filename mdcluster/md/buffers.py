@@ -72,5 +72,6 @@ def _pooled_buffer_type(size_log2: int) -> Any:
     """Mix `_PooledBuffer` into a ctypes array, as memoryview rejects plain classes before 3.12."""
     free_list: list[mmap.mmap] = []
     _free_lists.append(free_list)
-    fields = {"free": free_list, "free_max": min(_FREE_BUFFERS_MAX, _FREE_MAX_BYTES >> size_log2)}
+    free_list_max = min(_FREE_BUFFERS_MAX, _FREE_MAX_BYTES >> size_log2)
+    fields = {"free_list": free_list, "free_list_max": free_list_max}
     return type("Loan", (ctypes.c_ubyte * (1 << size_log2), _PooledBuffer), fields)

@@ -382,7 +382,7 @@ def fill(base):
 base = Path(sys.argv[1])
 journal = store.Store.open(base, fresh=True)
 journal.append([store.StartRecord(1, 1)])
-for term in range(1, 3 * store.COMPACT_RECORDS):
+for term in range(1, 3 * store.COMPACT_AFTER_RECORDS):
     fill(base)
     journal.append([store.HardStateRecord(HardState(term, None))])
 assert journal.compactions >= 3
