@@ -75,7 +75,10 @@ def _option_row(option: Option) -> str:
     if option.note:
         text = option.note if option.support is OptionSupport.REFUSED else f"{text}; {option.note}"
     text = ". ".join([text, *_refusal_sentences(option)])
-    return f"| {_names_cell(option)} | {_modes_cell(option)} | {option.support} | {_escape_cell(text)} |\n"
+    return (
+        f"| {_names_cell(option)} | {_modes_cell(option)} | {option.support} | "
+        f"{_escape_cell(text)} |\n"
+    )
 
 
 def _refusal_sentences(option: Option) -> Iterator[str]:

@@ -32,7 +32,7 @@ _COMMANDS = {
 
 
 class SupportBundle:
-    """Builds the files of `mdcadm --report`. `snapshot` returns the node and array statuses."""
+    """Builds the files of `mdcadm --report`. `get_statuses` returns the node and array statuses."""
 
     def __init__(
         self,

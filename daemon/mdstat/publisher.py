@@ -40,8 +40,8 @@ REFRESH_TIMEOUT_MS: Final = 15_000
 class MdstatCopy:
     """Maintains the daemon's version of /proc/mdstat. Call `run`, and `close` after cancelling it.
 
-    `source` returns the cluster's arrays. `bind` is the kernel's file to mount over, if any. With
-    `has_error_gates`, a child process reads the kernel's file, since the read can hang."""
+    `get_arrays` returns the cluster's arrays. `bind` is the kernel's file to mount over, if any.
+    With `has_error_gates`, a child process reads the kernel's file, since the read can hang."""
 
     def __init__(
         self,
@@ -147,7 +147,7 @@ class MdstatCopy:
 
 
 class _KernelFile:
-    """The kernel's mdstat, which exists while md is loaded. `bound_copy` gets mounted over it."""
+    """The kernel's mdstat, which exists while md is loaded. `bind_mounted_copy` covers it."""
 
     def __init__(self, path: Path, bind_mounted_copy: Path | None, *, reads_in_child: bool) -> None:
         self._reads_in_child = reads_in_child

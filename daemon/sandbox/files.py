@@ -68,7 +68,8 @@ def _check_path(root: Path) -> None:
         )
     if len(bytes(root)) > ROOT_PATH_MAX_BYTES:
         raise ConfigError(
-            f"{root} is too long for Unix sockets; choose a path of at most {ROOT_PATH_MAX_BYTES} bytes"
+            f"{root} is too long for Unix sockets; choose a path of at most "
+            f"{ROOT_PATH_MAX_BYTES} bytes"
         )
 
 

@@ -152,8 +152,8 @@ def _require_no_state(state_dir: Path) -> None:
     if others:
         raise IdentityError(
             f"{state_dir} holds state ({', '.join(map(ascii, others[:5]))}) but no identity file "
-            f"{IDENTITY_FILE!r}; restore it from a backup, or move all of {state_dir} away to join as "
-            "a new node"
+            f"{IDENTITY_FILE!r}; restore it from a backup, or move all of {state_dir} away to "
+            "join as a new node"
         )
 
 

@@ -454,8 +454,9 @@ def safety_proof_text(timing: Timing) -> list[str]:
         f"io_lease_usable_ms = {timing.io_lease_usable_ms}: io_lease_ms minus drift.",
         "watchdog_fence_ms: none, there is no watchdog; a silent node needs another fencing method."
         if fence_ms is None
-        else f"watchdog_fence_ms = {fence_ms}: io_lease_ms + grace_ms + {WATCHDOG_TIMEOUTS_TO_RESET} x "
-        "watchdog_ms (a late keepalive, the kernel's keepalive at process exit, the reset) + "
+        else f"watchdog_fence_ms = {fence_ms}: io_lease_ms + grace_ms + "
+        f"{WATCHDOG_TIMEOUTS_TO_RESET} x watchdog_ms "
+        "(a late keepalive, the kernel's keepalive at process exit, the reset) + "
         "device_timeout_ms, plus drift of both clocks, since the node's last request.",
         f"landed_ms = {timing.write_settle_ms}: device_timeout_ms plus drift; the time for which a "
         "stopped host's writes can still reach the disks.",

@@ -31,7 +31,7 @@ class _StatusResult:
 
 
 class AgentMonitor:
-    """Asks the fence agent whether the `connected` peers are on. `term` gives the current term."""
+    """Asks the fence agent whether the `connected_nodes` are on. `term` gives the current term."""
 
     def __init__(
         self,

@@ -151,7 +151,7 @@ def _read_incarnations(fd: int) -> list[tuple[str, str]]:
 
 
 def _append_incarnation(fd: int, incarnation: Incarnation) -> None:
-    """Add `incarnation` to the lock file, which is trimmed to `LOCK_FILE_LINES_KEPT` now and then."""
+    """Add `incarnation` to the lock file, and at times trim it to `LOCK_FILE_LINES_KEPT`."""
     line = f"mdcluster-life 1 {incarnation.node} {incarnation.boot_id}\n".encode()
     incarnations = _read_incarnations(fd)
     if len(incarnations) < 2 * LOCK_FILE_LINES_KEPT:

@@ -32,9 +32,9 @@ async def run_bounded(
 ) -> RunResult:
     """Run a program with `stdin` (at most `INPUT_MAX_BYTES` bytes) on its standard input.
 
-    The program's process group is killed if the output exceeds `OUTPUT_MAX_BYTES`, the deadline passes or
-    the caller is cancelled. `redact` filters the output quoted in `RunResult.summary`. Raise
-    `OSError` if the program cannot be started.
+    The program's process group is killed if the output exceeds `OUTPUT_MAX_BYTES`, the deadline
+    passes or the caller is cancelled. `redact` filters the output quoted in `RunResult.summary`.
+    Raise `OSError` if the program cannot be started.
     """
     source, (output, sink) = _pipe_containing(stdin), os.pipe()
     try:

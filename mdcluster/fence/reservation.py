@@ -3,7 +3,7 @@
 A reserved member accepts I/O only from registered hosts, and a preempted host does not register
 again (see `registrations.py`). The fence is confirmed when the node is locked out of all members
 that it may use, and its earlier writes were aborted or have had `write_settle_ms` to land. A
-lockout counts only while the member has stayed reserved. `PreemptionTargets.preemption_stages` sets the order.
+lockout counts only while the member has stayed reserved. `preemption_stages` sets the order.
 """
 
 import asyncio
@@ -51,7 +51,7 @@ async def _assume_host_up(_name: str) -> bool:
 class ReservationFence:
     """Fences a node by preempting its reservation key on the members.
 
-    `host_up` returns whether a node's kernel answers, and `rebooted` whether its next boot was
+    `is_host_up` says whether a node's kernel answers, and `has_rebooted` whether its next boot was
     seen. `abort` selects PREEMPT AND ABORT. If None, it is used on the devices where it is safe.
     """
 

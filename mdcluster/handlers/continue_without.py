@@ -106,7 +106,10 @@ class ContinueWithoutRequest:
 
     def _refuse_unchecked_member(self, device: DeviceId, why: str) -> None:
         if device in self._array_by_in_sync_member and not self._force:
-            cause = f"cannot verify that this node is up to date on {self._array_by_in_sync_member[device]}: {why}"
+            cause = (
+                "cannot verify that this node is up to date on "
+                f"{self._array_by_in_sync_member[device]}: {why}"
+            )
             hint = f"use --force only if {self._peer_name} has not run alone since both were up"
             raise RequestError(Reason(Code.NEEDS_FORCE, cause, hint))
 

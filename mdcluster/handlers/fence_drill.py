@@ -27,7 +27,7 @@ SILENCE_MAX_S = 3600
 
 class FenceDrill:
     """Tests fencing by making a node stop answering. `limit_ms` returns the time allowed, or None
-    without fencing. `fall_silent` drops this node's protocol messages for a number of seconds."""
+    without fencing. `drop_messages_for` drops this node's protocol messages for some seconds."""
 
     def __init__(
         self,

@@ -33,7 +33,7 @@ HEALTH_INTERVAL_MAX_S: Final = PEER_WAITS_EXPIRY_S / 3
 
 
 class HealthMonitor:
-    """Rates the arrays' health. `disk_waits` returns the problems of the state directory's disk."""
+    """Rates the arrays' health. `state_disk_waits` returns the state directory's disk problems."""
 
     def __init__(
         self,

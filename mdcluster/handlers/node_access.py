@@ -26,7 +26,7 @@ PROGRESS_INTERVAL_S: Final = 0.25
 
 
 class NodeAccess:
-    """Gives handlers the core's state (`view`; `view_without_waits` omits the costly waits) and the driver.
+    """Gives handlers the driver and the core's state (`view`, or the cheaper `view_without_waits`).
     `default_scope` says whether starts and stops default to this node or the whole cluster."""
 
     def __init__(

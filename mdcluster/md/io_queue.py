@@ -83,7 +83,7 @@ class IoGroup:
 class IoQueue:
     """The request queue of one member. Call its methods only from the event loop.
 
-    `on_late_write` gets a future that resolves when a timed-out write returns. `before_batch` gets
+    `on_write_timeout` gets a future for the return of a timed-out write. `before_batch` gets
     whether an AIO batch has writes, and may raise OSError to have its requests run one by one.
     """
 

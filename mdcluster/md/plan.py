@@ -1,7 +1,7 @@
 """Planning of the driver calls (*steps*) that bring a local array to its committed state.
 
 The number of roles and the size change before the members do. A reshape is committed on a state
-that every node has applied, so all nodes renumber the roles alike (`mdcluster.core.rules.check_reshape`).
+that every node has applied, so all nodes renumber the roles alike (`mdcluster.core.rules.reshape`).
 
 The order of the member steps keeps a good member in the array at all times. Recovered members are
 marked in sync first. A new member is added before others are failed and removed, unless one of them

@@ -40,7 +40,7 @@ class PartialRead(bytes):
 
 
 class SalvageResult(NamedTuple):
-    """The data merged from all mirrors. `rewrites_per_copy` lists the ranges to rewrite on each mirror."""
+    """The data merged from all mirrors, and the ranges to rewrite on each mirror."""
 
     data: bytes
     unreadable: Ranges

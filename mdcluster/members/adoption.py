@@ -195,9 +195,9 @@ def _member_problems(members: Sequence[PlainMember], newest: PlainMember) -> Ite
             )
         if one.bitmap_and_bad_blocks.bad_blocks:
             yield (
-                f"{path} has {one.bitmap_and_bad_blocks.bad_blocks} entries in its bad block log, which "
-                "would be lost; replace the device under mdadm first, or discard them with mdadm "
-                "--assemble --update=force-no-bbl"
+                f"{path} has {one.bitmap_and_bad_blocks.bad_blocks} entries in its bad block "
+                "log, which would be lost; replace the device under mdadm first, or discard them "
+                "with mdadm --assemble --update=force-no-bbl"
             )
         yield from _size_problems(one)
 

@@ -97,7 +97,7 @@ def encode_bitmap_header(head: BitmapHeader) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class BitmapAndBadBlocks:
-    """`bitmap_dirty` means that md's bitmap calls for a resync. `bad_blocks` counts logged bad ranges."""
+    """`bitmap_dirty` means that md's bitmap asks for a resync. `bad_blocks` counts log entries."""
 
     bitmap_dirty: bool = False
     bad_blocks: int = 0

@@ -437,9 +437,8 @@ def _parse_head(path: Path, data: bytes) -> tuple[int, int]:
         written_by = head[2].decode() if head[2] else "0.1.0"
         raise StoreError(
             f"{path} has format {int(head[1])} (mdcluster {written_by}); "
-            f"this is mdcluster {VERSION}, which reads formats {FIRST_FEATURE_LEVEL} to {NEWEST_FORMAT}. "
-            "Nothing was changed: install the "
-            "version that wrote it"
+            f"this is mdcluster {VERSION}, which reads formats {FIRST_FEATURE_LEVEL} to "
+            f"{NEWEST_FORMAT}. Nothing was changed: install the version that wrote it"
         )
     return int(head[1]), head.end()
 

@@ -83,7 +83,7 @@ def waits_to_share(waits: Iterable[WaitInfo]) -> tuple[WaitInfo, ...]:
 
 
 class HealthAssessment:
-    """Rates health from this node's waits (`local`) and its peers' waits (`peer_waits`, by node name).
+    """Rates health from this node's waits (`local`) and from `peer_waits` (by node name).
 
     No recommended command uses the `missing_disks`, which this node no longer finds.
     """

@@ -386,7 +386,7 @@ def detail(
 
 
 def details(view: NodeView, local_state: LocalState, speeds: SyncSpeeds) -> list[ArrayDetail]:
-    """Return the details of all arrays, leaving `named_waits` empty."""
+    """Return the details of all arrays, leaving `waiting` empty."""
     versions = commit_versions(view)
     return [_detail(view, local_state, state, speeds, versions) for state in array_states(view)]
 

@@ -163,7 +163,7 @@ def bitmap(text: str) -> str:
 
 NO_HOMEHOST_VALUES: Final = ("any", "<none>", "<ignore>", "")
 NODES_MAX: Final = 32
-"""The most nodes that an array has room for. This equals `parse_metadata_version.layout.MAX_NODES`."""
+"""The most nodes that an array has room for. This equals `metadata.layout.MAX_NODES`."""
 
 
 def superblock_name(name: str, homehost: str | None, array: str) -> str:

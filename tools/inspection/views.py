@@ -1,4 +1,4 @@
-"""The `superblock`, `checkpoint` and `ring_report` subcommands of `mdcinspect`."""
+"""The `superblock`, `checkpoint` and `rings` subcommands of `mdcinspect`."""
 
 from mdcluster.metadata import examine
 from mdcluster.metadata.cluster_area import AreaHeader, NodeEntry

@@ -36,7 +36,7 @@ class AlertChannels(NamedTuple):
 
 
 class AlertSender:
-    """Delivers alerts. The `mdstat` callback supplies the array status for the end of each mail."""
+    """Delivers alerts. `get_mdstat_text` supplies the array status for the end of each mail."""
 
     def __init__(
         self, channels: AlertChannels, host: str, get_mdstat_text: Callable[[], str], output: Output

@@ -21,7 +21,7 @@ _TERMIOS_CC_INDEX: Final = 6
 
 class Screen:
     """A context manager that takes over the terminal and always restores it on exit.
-    Key presses are read from `keys`, which is ignored unless it is a terminal."""
+    Key presses are read from `keyboard`, which is ignored unless it is a terminal."""
 
     def __init__(self, out: TextIO, keyboard: TextIO) -> None:
         self._console = Console(file=out, highlight=False, markup=False, emoji=False)
@@ -59,7 +59,7 @@ class Screen:
         return [] if self._keyboard is None else [self._keyboard]
 
     def quit_pressed(self) -> bool:
-        """Return whether a quit key was pressed. Call this only when `input_streams` is readable."""
+        """Return whether a quit key was pressed. Call this only if `input_streams` is readable."""
         assert self._keyboard is not None
         try:
             pressed = os.read(self._keyboard.fileno(), 256)

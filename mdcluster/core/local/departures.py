@@ -105,8 +105,8 @@ class Departures:
         may_lack_commits: bool = False,
     ) -> None:
         """`quiesce` stops all resync I/O and returns whether it has ended. `join_epoch_in` returns
-        the number of this node's current join of an array, or 0. `may_lack_commits` means that a commit
-        unknown to this daemon may list this incarnation as running an array."""
+        the number of this node's current join of an array, or 0. `may_lack_commits` means that a
+        commit unknown to this daemon may list this incarnation as running an array."""
         self._env = env
         self._quiesce = quiesce
         self._join_epoch_in = join_epoch_in

@@ -61,7 +61,7 @@ class Replica:
     """Stores and applies commits on one node, whether or not the node is the writer.
 
     `applied_hook` gets each entry applied here, and `unblocked_hook` each state that all nodes have
-    applied. An array for which `stays_out` is true is not run, even if a commit lists this node.
+    applied. If `has_left_array` is true, the array is not run, even if a commit lists this node.
     """
 
     def __init__(

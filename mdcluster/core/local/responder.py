@@ -36,8 +36,8 @@ class RoundResponder:
         is_member_in_use: Callable[[ArrayId, DeviceId], bool],
         spectator: Callable[[], bool],
     ) -> None:
-        """`is_member_in_use` returns whether md still uses a member or blocks writes for it. `spectator`
-        returns whether clusterips lists this node as a spectator, even if it still has a vote."""
+        """`is_member_in_use` says whether md uses a member or blocks writes for it. `spectator`
+        says whether clusterips lists this node as a spectator, even if it still has a vote."""
         self._env = env
         self._is_member_in_use = is_member_in_use
         self._spectator = spectator

@@ -70,7 +70,7 @@ class Suspensions:
         one_node_at_a_time: bool = False,
         has_unique_serials: Callable[[], bool] = lambda: True,
     ) -> None:
-        """`has_unique_serials` returns whether writers give every request a new serial (level 3 on)."""
+        """`has_unique_serials` returns whether every request gets a new serial (level 3 on)."""
         self._has_unique_serials = has_unique_serials
         self._env = env
         self._one_node_at_a_time = one_node_at_a_time

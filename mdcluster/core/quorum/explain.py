@@ -12,7 +12,7 @@ from mdcluster.core.quorum.witness import WitnessVoter
 
 
 class Shortfall(NamedTuple):
-    """How many more `missing_hosts` a quorum needs, with text for `mdcadm --why` on cause and remedy."""
+    """How many more hosts a quorum needs, with text for `mdcadm --why` on cause and remedy."""
 
     missing_hosts: int
     cause: str = ""

@@ -17,7 +17,7 @@ REPORT_INTERVAL_MS = 60_000
 
 
 class BadSectors:
-    """Reads around an array's bad sectors, and calls `report` to have the cluster repair them."""
+    """Reads around an array's bad sectors, and asks the cluster to fix them (`request_repair`)."""
 
     def __init__(
         self, members: MemberSet, unreadable: Ranges, request_repair: Callable[[Ranges], None]

@@ -169,7 +169,7 @@ class SlotBitmap:
             due = self._clearable_bits()
             if not raw.count_set_bits(due) or not await self._flush_before_clear():
                 return
-            # Chunks written while `_flush_before_clear` flushed stay dirty, as they may not be durable.
+            # Chunks written during `_flush_before_clear` may not be durable, so they stay dirty.
             for first, end in raw.extents(_bitwise_and(due, self._clearable_bits())):
                 raw.clear_range(self._idle_bits, first, end)
                 raw.clear_range(self._bits, first, end)

@@ -46,7 +46,7 @@ class AttachedMember:
     blocked: bool = False
     unacknowledged_errors: int = 0
     failure_reported: bool = False
-    bad_ranges: Ranges = ()  # the member sectors whose reads have failed since `bad_ranges_since_ms`
+    bad_ranges: Ranges = ()  # member sectors whose reads have failed since `bad_ranges_since_ms`
     bad_ranges_since_ms: int = 0
 
     @property
@@ -66,7 +66,7 @@ class MemberSet:
     """The attached members of one array.
 
     `report_failure` is called once per failed member, and `on_failure` when a member with a role is
-    dropped. `report_refusal` reports, rate-limited, errors such as ENOSPC of the last good member.
+    dropped. `report_rejected_io` reports, rate-limited, errors like the last good member's ENOSPC.
     """
 
     def __init__(

@@ -93,7 +93,7 @@ class _RunningArray:
 
 class KernelDriver:
     """The `MdDriver` for the kernel's md. It needs root, and belongs to one event loop.
-    `gate_check` checks the write gate before md may copy. `suspend_deadline_ms` limits the time to
+    `check_write_gate` is called before md may copy. `suspend_deadline_ms` limits the time to
     change a suspended range, and `write_deadline_ms` any other call. Both are extended, up to
     `DISK_TIMEOUT_S`, while md waits for a disk. `gates=None` disables error gates."""
 
@@ -852,8 +852,8 @@ def _slow_disk_deadline_extender(target: KernelArray) -> Callable[[], bool]:
 
 
 def _range_move_deadline_extender(target: KernelArray) -> Callable[[], bool]:
-    """Like `_slow_disk_deadline_extender`, but also extend while a failed write blocks a range move. On a
-    timeout the writer would have the next node move its range, and two blocked nodes deadlock."""
+    """Like `_slow_disk_deadline_extender`, but also extend while a failed write blocks a range
+    move. A timeout makes the writer ask the next node to move, and two blocked nodes deadlock."""
     end_s = time.monotonic() + DISK_TIMEOUT_S
     return lambda: (
         target.table.io_waits_at_gate

@@ -324,14 +324,20 @@ def failed_writes_wait(array: TrialArray) -> str:
         first = array.start_writes(FAILING_OFFSETS[:1], b"f")
         _await_failure(array)
     _expect_blocked(array, first, late)
-    return f"{FAILING_WRITE_COUNT} of {FAILING_WRITE_COUNT} failing writes waited until the member was unblocked"
+    return (
+        f"{FAILING_WRITE_COUNT} of {FAILING_WRITE_COUNT} failing writes waited until the member "
+        "was unblocked"
+    )
 
 
 def gate_holds_errors(array: TrialArray) -> str:
     """Check that an error gate holds failed writes even if the bitmap write fails first."""
     array.disks.set_faults(1, Fault(0, array.disks.sectors, writes_fail=True))
     _expect_blocked(array, array.start_writes(FAILING_OFFSETS, b"f"))
-    return f"{FAILING_WRITE_COUNT} of {FAILING_WRITE_COUNT} writes waited behind a failing bitmap write"
+    return (
+        f"{FAILING_WRITE_COUNT} of {FAILING_WRITE_COUNT} writes waited behind a failing "
+        "bitmap write"
+    )
 
 
 def _await_failure(array: TrialArray) -> None:
@@ -347,8 +353,8 @@ def _expect_blocked(trial_array: TrialArray, *batches: ParallelWrites) -> None:
     time.sleep(OBSERVATION_TIME_S)
     if early := FAILING_WRITE_COUNT - sum(writes.pending_count for writes in batches):
         raise UnexpectedBehaviourError(
-            f"{early} of {FAILING_WRITE_COUNT} writes that failed on one member returned before the member was "
-            "unblocked"
+            f"{early} of {FAILING_WRITE_COUNT} writes that failed on one member returned before "
+            "the member was unblocked"
         )
     resolve_failures(array)
     end_s = time.monotonic() + TIMEOUT_S

@@ -65,7 +65,7 @@ class Fault:
 
 
 class TrialDisks:
-    """A set of empty test disks. If they are `can_inject_faults`, `set_faults` can inject faults."""
+    """A set of empty test disks. `set_faults` requires `can_inject_faults`."""
 
     def __init__(
         self, folder: Path, count: int, sectors: int, *, can_inject_faults: bool = True

@@ -103,7 +103,7 @@ class StreamSocket:
         return count
 
     def _until_readable(self) -> "asyncio.Future[None]":
-        """Wait for input. Unlike `loop_device.sock_recv_into`, leave the socket in the loop's selector."""
+        """Wait for input. Unlike `loop.sock_recv_into`, leave the socket in the loop's selector."""
         if not self._reader_registered:
             self._reader_registered = True
             self._loop.add_reader(self._sock.fileno(), self._on_readable)

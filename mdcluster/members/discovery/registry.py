@@ -45,7 +45,7 @@ class DeviceRegistry:
     """The paths of this host's devices, by device UUID. Use it from a single event loop.
 
     `patterns` is the `[driver] members` setting, and `path_cache` is a file of last known paths.
-    `in_use` returns the members that md has open. A cloned disk is never mistaken for such a
+    `disks_in_use` returns the members that md has open. A cloned disk is never mistaken for such a
     member, even if the original is unreadable or gone.
     """
 

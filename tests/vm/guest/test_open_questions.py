@@ -146,7 +146,8 @@ def test_a_full_list_of_bad_blocks_lets_writes_through(make: Make, level: int) -
     assert bench.second_member.dir.flags >= {"faulty", "blocked"}
     soon = [offset for offset in writes.acknowledged_offsets if offset < 8 * CHUNK]
     print_figure(
-        f"raid{level}, list full: {len(writes.acknowledged_offsets) - len(soon)} of 8 late ones through"
+        f"raid{level}, list full: {len(writes.acknowledged_offsets) - len(soon)} of 8 "
+        "late ones through"
     )
     assert writes.acknowledged_offsets
     # Heal the disk, or md would slowly retry each write sector by sector.

@@ -157,7 +157,7 @@ class Commits:
         self._unblocked_versions: dict[
             str, CommitVersion
         ] = {}  # the versions that `_cached_digest` covers
-        # For each node, the value of `_unblocked_versions` when its heartbeat last showed it up to date.
+        # This holds `_unblocked_versions` as of each node's last up-to-date heartbeat.
         self._unblocked_by_node: dict[NodeId, dict[str, CommitVersion]] = {}
 
     # --- start and end of a term ----------------------------------------------------------
@@ -656,7 +656,7 @@ class Commits:
         )
         if incarnation is not None and incarnation not in self._detector.fenced:
             if node in self._detector.suspects:
-                return  # the node seems dead, and `pipeline.sent` will show it never got the commit
+                return  # the node seems dead; `sent_versions` will show it never got the commit
             pipeline.sent_versions[incarnation] = entry.version
         on_members = self._stable_state.versions_on_members.get(pipeline.key, ZERO_VERSION)
         progress = self.applied.progress_of_others(

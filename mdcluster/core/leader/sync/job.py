@@ -66,7 +66,7 @@ STUCK_RETRY_MS = 60_000
 class SyncJob:
     """One sync operation, which the writer of `term` runs from `start_sectors` to the end.
 
-    `other_nodes` are the other unfenced incarnations that run the array. `propose` submits a change, and
+    `others` are the other unfenced incarnations that run the array. `propose` submits a change, and
     must tolerate repeats. `BitmapPlan` and `SuspendCoordinator` explain the other arguments."""
 
     def __init__(
@@ -105,7 +105,7 @@ class SyncJob:
         if self._slots_to_zero:
             self._synced_to = 0  # dead nodes may have left dirty chunks in the part already synced
         self._mismatch_sectors = state.mismatched_sectors if scrubs else 0  # total found so far
-        self._unreadable_ranges: Ranges = ()  # the unreadable sectors found in the range under repair
+        self._unreadable_ranges: Ranges = ()  # those found in the range under repair
         self._checkpoints = CheckpointSchedule(env, sync.position_sectors)
 
         self._coordinator = SuspendCoordinator(
@@ -295,7 +295,7 @@ class SyncJob:
 
     def on_joined(self, incarnation: Incarnation) -> None:
         """Make a joining incarnation suspend the current window before the next copy. The node may
-        write at once, so callers `pause` and await `is_fully_paused` before they commit its join."""
+        write at once, so callers `pause` and await `is_fully_paused` before committing its join."""
         if not self.done:
             self._coordinator.add_node(incarnation)
 
@@ -394,7 +394,7 @@ class SyncJob:
             return
         self._awaits_merge = False
         if self.kind is SyncKind.RECOVER and not self._bitmap.skips_clean_chunks:
-            self._start_copying()  # a full recovery copies everything; the merge was for a later re-add
+            self._start_copying()  # a full recovery copies all; the merge was for a later re-add
             return
         self._set_start_position(event.next_dirty_sectors)
         if self.kind is SyncKind.RESYNC and self._synced_to < self._full_copy_from:
@@ -554,7 +554,7 @@ class SyncJob:
             self._copy(self._copy_ahead_to)
         else:
             self._advance()
-        self._checkpoint_if_due()  # comes last, so that suspended writes do not wait for the journal
+        self._checkpoint_if_due()  # comes last, so suspended writes do not wait for the journal
 
     def _record_unreadable(self, event: SyncReached, hi: int) -> str:
         """Propose newly found unreadable sectors. Return why the window must be redone, or ''."""

@@ -1,6 +1,6 @@
 """The writer's requests to suspend ranges, and the nodes' confirmations.
 
-A sync relies on `confirmed` to mean that no other node writes in the window.
+A sync relies on `all_confirmed` to mean that no other node writes in the window.
 
 * Serials increase with each request, also across the syncs of one writer. So a delayed or duplicate
   request cannot undo a later one.
@@ -26,7 +26,7 @@ from mdcluster.core.rules.geometry import range_to_suspend
 
 class SuspendCoordinator:
     """Sends one sync's suspend requests, converting md's sync positions to array sectors.
-    `serial_suspend` returns whether a node's kernel can hang while it moves a suspended range. Such
+    `must_take_turns` says whether a node's kernel can hang while it moves a suspended range. Such
     nodes get their requests one at a time."""
 
     def __init__(

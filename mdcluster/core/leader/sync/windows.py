@@ -77,7 +77,7 @@ class WindowPacer:
     used, because disk load varies. While no node writes (`array_idle`), windows are much larger.
 
     A `background` sync leaves the disks to applications most of the time. Since reads are not
-    detected, it pauses half of the time even while no node writes. An `optional` sync restores no
+    detected, it pauses half of the time even while no node writes. A scrub (`is_scrub`) restores no
     redundancy, so it also pauses while the writer's host is short of CPU time."""
 
     def __init__(

@@ -21,8 +21,8 @@ CLUSTER_MEMBERS_MAX = ARRAYS_PER_MESSAGE_MAX * MEMBERS_MAX
 def array_limit_refusal(cluster: ClusterState, arrays: int) -> str:
     if arrays > ARRAYS_PER_MESSAGE_MAX and cluster.level < MANY_ARRAYS_FEATURE_LEVEL:
         cause = (
-            f"more than {ARRAYS_PER_MESSAGE_MAX} arrays need feature level {MANY_ARRAYS_FEATURE_LEVEL}, "
-            f"and the cluster is at {cluster.level}"
+            f"more than {ARRAYS_PER_MESSAGE_MAX} arrays need feature level "
+            f"{MANY_ARRAYS_FEATURE_LEVEL}, and the cluster is at {cluster.level}"
         )
         return Reason(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
     if cluster.witness is not None and (why := witness_limit_refusal(arrays)):

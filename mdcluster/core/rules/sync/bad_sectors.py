@@ -89,9 +89,9 @@ def unreadable_limit_problem(unreadable: Ranges) -> str:
     ):
         return ""
     return (
-        f"more than {UNREADABLE_RANGES_MAX} ranges or {UNREADABLE_MAX_SECTORS // 2048} MiB are unreadable "
-        "on every member; overwrite those that --detail lists, or stop the array and copy the "
-        "failing disk with ddrescue"
+        f"more than {UNREADABLE_RANGES_MAX} ranges or {UNREADABLE_MAX_SECTORS // 2048} MiB are "
+        "unreadable on every member; overwrite those that --detail lists, or stop the array and "
+        "copy the failing disk with ddrescue"
     )
 
 

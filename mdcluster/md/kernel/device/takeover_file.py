@@ -21,7 +21,7 @@ FILE_BYTES_MAX: Final = 64 * 1024
 @dataclass(frozen=True, slots=True)
 class TakeoverFile:
     """The contents of one array's takeover file. `members` maps kernel names to (device number,
-    UUID, path). For the error gates named in `gate_names`, the number and path describe the disk below.
+    UUID, path). For the error gates in `gate_names`, the number and path describe the disk below.
     `TakeoverState`, `MemberTable` and `AttachedMember` explain the other fields."""
 
     array: ArrayId

@@ -33,7 +33,7 @@ DM_SUSPEND_START_WAIT_S: Final = 0.01
 
 
 class GateDevice:
-    """The device-mapper devices of one error gate. They are named after `disk_major_minor`, the disk's major
+    """The device-mapper devices of one error gate. They are named after the disk's major
     and minor number, which is unique because a disk belongs to at most one array."""
 
     def __init__(self, disk_major_minor: tuple[int, int]) -> None:
@@ -158,7 +158,7 @@ class GateDevice:
         self._gate.message("fail_if_no_path")
 
     def park_queued_io(self) -> None:
-        """Send queued I/O to wait in the dm-linear device `_park`. Call `suspend_park_device` first."""
+        """Park queued I/O in the dm-linear device `_park`. Call `suspend_park_device` first."""
         self._gate.message(f"reinstate_path {self._park_device_path}")
 
     # --- calls that may wait for the member's I/O ----------------------------------------------

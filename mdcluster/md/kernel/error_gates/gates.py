@@ -36,7 +36,7 @@ log = logging.getLogger(__name__)
 PROBE_INTERVAL_S: Final = 0.25
 """While an error gate is closed, the time between test reads of its disk, and between retries."""
 _TOTAL_OUTAGE_PROBE_INTERVAL_S: Final = 1.0
-"""Replaces `PROBE_INTERVAL_S` once no disk has answered for `_TOTAL_OUTAGE_AFTER_S`, to save CPU time."""
+"""Replaces `PROBE_INTERVAL_S` to save CPU time once no disk answers for `_TOTAL_OUTAGE_AFTER_S`."""
 _TOTAL_OUTAGE_AFTER_S: Final = 2.0
 MODULES: Final = ("dm_multipath", "dm_round_robin")
 
@@ -105,8 +105,8 @@ class _Probe:
 
 
 class ErrorGate:
-    """One member's error gate. `MemberTable.add` sets its callbacks: `list_mirrors`, `is_last_copy`, and
-    `on_member_failing`, which is called when the member's failure should be proposed."""
+    """One member's error gate. `MemberTable.add` sets its callbacks: `list_mirrors`,
+    `is_last_copy`, and `on_member_failing`, which is called to propose the member's failure."""
 
     def __init__(
         self, disk: Disk, device: GateDevice, policy: GatePolicy, dm_position: GatePosition

@@ -103,7 +103,7 @@ INITIAL_PHASE_BY_POSITION: Final = {
 
 @dataclass(frozen=True, slots=True)
 class GatePolicy:
-    """The settings `[policy] path_retry_ms` and `no_path`. `queue_if_no_path` means `no_path = "queue"`."""
+    """The settings `[policy] path_retry_ms` and `no_path` ("queue" sets `queue_if_no_path`)."""
 
     retry_ms: int = 5000
     queue_if_no_path: bool = True

@@ -168,7 +168,7 @@ def copy_missed_writes(
     In a raid10 whose disk count is no multiple of its copies, a member that has the only copy of
     some data stays in use after a write error, and md would acknowledge writes that it lacks.
     `refused` lists (first, length) in device sectors. Raise MemberIoError if they still fail. A
-    failed mirror misses later writes, so each range is copied from it once (`copied_from_failed_mirror`)."""
+    failed mirror misses later writes, so it gives a range once (`copied_from_failed_mirror`)."""
     start = member.entry.data_offset_sectors
     for first, length in refused:
         lo, hi = first - start, first - start + length
