@@ -311,6 +311,7 @@ NAMES = {
         Writer.try_give_word=try_complete_transfer
     """,
     "compat.handler": """
+        NodeVerbHandler=PerNodeRequestHandler
         FOLLOW_UP_S=handlers.proposals:TAKE_EFFECT_TIMEOUT_S
         HEALTH_PAUSE_MAX_S=handlers.health_monitor:HEALTH_INTERVAL_MAX_S
         HEALTH_S=handlers.health_monitor:HEALTH_INTERVAL_S
@@ -1365,6 +1366,7 @@ NAMES = {
         MemberDir.unacknowledged=unacknowledged_bad_blocks
     """,
     "md.kernel.parts.admission": """
+        WriteAdmission.__init__(_postponed=_postponed_steps)
         Admission=WriteAdmission PendingError=WritesBlockedError
         WriteAdmission.activated=writes_allowed
         WriteAdmission.answer_while_suspended=end_write_pending_while_suspended
@@ -1385,7 +1387,7 @@ NAMES = {
     """,
     "md.kernel.parts.blocked_writes": """
         EXTENTS_SHOWN=EXTENTS_PER_PAGE REFUSED_S=FAILURE_REPORT_RETRY_S
-        BlockedWrites.__init__(_waits=_md_wait_count,_may_go=_unblockable_members)
+        BlockedWrites.__init__(_waits=_md_wait_count,_may_go=_committed_faulty_members)
         BlockedWrites.add_failed=allow_unblock_for BlockedWrites.complete=copy_missed_writes
         BlockedWrites.md_waiting=md_may_wait_for_writes
         BlockedWrites.md_waits=md_awaits_failed_writes BlockedWrites.release=unblock
