@@ -89,11 +89,7 @@ def _run(words: list[str], output: Output) -> int:
 
 def _run_action(command: Command, output: Output) -> int:
     action = ACTIONS[command.action]
-    if (
-        command.action == "activate"
-        and command.has_option("timeout")
-        and not command.has_option("dry-run")
-    ):
+    if command.action == "activate" and command.has("timeout") and not command.has("dry-run"):
         action = ACTIVATE_WITH_TIMEOUT
     if action.call_style is CallStyle.NOTHING:
         return int(action.load_function()(command, output))

@@ -1910,7 +1910,7 @@ NAMES = {
     "tools.cli.command": """
         KEYWORDS=DEVICE_KEYWORDS LONE_ACTIONS=DEVICELESS_ACTIONS Plea=HelpRequest
         SCOPED_ACTIONS=OPTIONAL_ARRAY_ACTIONS Command.__init__(given=options) Command.given=options
-        Command.has=has_option Command.names=named_devices Command.only=with_steps
+        Command.names=named_devices Command.only=with_steps
         Command.parts=split_by_action Command.places=daemon_paths Command.words=to_argv
         HelpRequest.what=option Step.place=daemon_path Step.word=typed_name
     """,

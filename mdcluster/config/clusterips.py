@@ -12,14 +12,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from mdcluster.config import errors
 from mdcluster.config.address import DEFAULT_PORT, Address, AddressError, parse_address
-from mdcluster.config.errors import (
-    ERRORS_MAX,
-    ClusterFileError,
-    ConfigProblem,
-    NoAddressError,
-    SelfNotFoundError,
-)
 from mdcluster.config.keytext import KEY_CHARS, decode_key
 from mdcluster.config.sites import SITE_NAME, SITE_NAME_DESCRIPTION
 from mdcluster.files import read_bounded
@@ -87,7 +81,7 @@ def load_cluster_file(path: Path | str = CLUSTER_FILE) -> ClusterFile:
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else str(error)
         text = f"cannot be read: {why}; expected one node per line, see man 5 clusterips"
-        raise ClusterFileError([ConfigProblem(str(path), 0, 0, text)]) from None
+        raise errors.ClusterFileError([errors.ConfigProblem(str(path), 0, 0, text)]) from None
     return parse_cluster_file(data, str(path))
 
 
@@ -126,11 +120,11 @@ def find_own_line(
     if len(found) == 1:
         return found[0]
     if found:
-        raise SelfNotFoundError(
+        raise errors.SelfNotFoundError(
             f"several lines of clusterips match this machine: {_format_nodes(found)}; select one "
             f"with --name, for example --name {found[0].name}"
         )
-    raise NoAddressError(
+    raise errors.NoAddressError(
         "no line of clusterips has an address of this machine "
         f"({_join_truncated(sorted(local))}); it lists {_format_nodes(cluster_file.nodes)}; "
         "add a line, or select one with --name"
@@ -146,7 +140,7 @@ def _find_node_by_name(cluster_file: ClusterFile, name: str) -> NodeLine:
     for node in cluster_file.nodes:
         if node.name.lower() == name.lower():
             return node
-    raise SelfNotFoundError(
+    raise errors.SelfNotFoundError(
         f"no line of clusterips is named {name!r}{did_you_mean(name, cluster_file.nodes)}; "
         f"it lists {_format_nodes(cluster_file.nodes)}"
     )
@@ -205,7 +199,7 @@ class _Parser:
 
     def __init__(self, file: str) -> None:
         self._file = file
-        self._errors: list[ConfigProblem] = []
+        self._errors: list[errors.ConfigProblem] = []
         self._nodes: list[NodeLine] = []
         self._line_by_address: dict[Address, int] = {}
         self._line_by_name: dict[str, int] = {}
@@ -217,12 +211,12 @@ class _Parser:
         if not self._errors:
             self._check_across_lines()
         if self._errors:
-            raise ClusterFileError(self._errors[:ERRORS_MAX])
+            raise errors.ClusterFileError(self._errors[: errors.ERRORS_MAX])
         return ClusterFile(tuple(self._nodes), tuple(_warnings(self._file, self._nodes)))
 
     def _add_error(self, line: int, column: int, text: str) -> None:
-        if len(self._errors) < ERRORS_MAX:
-            self._errors.append(ConfigProblem(self._file, line, column, text))
+        if len(self._errors) < errors.ERRORS_MAX:
+            self._errors.append(errors.ConfigProblem(self._file, line, column, text))
 
     def _lines(self, data: bytes | str) -> Iterator[str]:
         raw = data.encode("utf-8", "surrogatepass") if isinstance(data, str) else data

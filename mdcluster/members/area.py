@@ -25,14 +25,8 @@ from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, NodeId
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.core.rules.old_copies import min_current_version
+from mdcluster.members import errors
 from mdcluster.members.discovery.device_scan import ExclusiveLock, identity_of, lock_exclusive
-from mdcluster.members.errors import (
-    AdoptedByOtherClusterError,
-    MembersError,
-    NewerCommitError,
-    OldCopyError,
-    WrongDeviceError,
-)
 from mdcluster.members.forks import refuse_fork
 from mdcluster.members.leave_records import RECORDS_OFFSET_BYTES
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
@@ -83,11 +77,11 @@ def check_commit_write(write: CommitWrite) -> None:
     """Raise MembersError if the commit cannot be written at all, so that no member is blamed."""
     require_uuid(write.cluster.uuid, "cluster")
     if write.cluster.voter(write.me) is None:
-        raise MembersError(f"node {write.me} is not a voter, so it has no commit ring")
+        raise errors.MembersError(f"node {write.me} is not a voter, so it has no commit ring")
     area_layout(write.state)
     size = len(encode_ring_payload(write.entry))
     if size > rings.PAYLOAD_BYTES_MAX:
-        raise MembersError(
+        raise errors.MembersError(
             f"array {write.state.name}: its state of {size} bytes is too large for a commit record"
         )
     for member in write.state.writable:
@@ -195,7 +189,7 @@ def _create_or_update_area(
     header = proof.header
     if header is not None and header.cluster_uuid != cluster:
         if not proof.has_nonce:
-            raise AdoptedByOtherClusterError(
+            raise errors.AdoptedByOtherClusterError(
                 f"{path} belongs to another cluster ({header.cluster_uuid})"
             )
         header = None
@@ -205,7 +199,9 @@ def _create_or_update_area(
     if state.active or not (proof.has_nonce and member.state is MemberState.IN_SYNC):
         _refuse_old_copy(path, member, proof.superblock, write)
     if header is not None and header.area != area_layout(state):
-        raise MembersError(f"{path}: its cluster area {header.area} does not match the array's")
+        raise errors.MembersError(
+            f"{path}: its cluster area {header.area} does not match the array's"
+        )
     if header is None:
         header = _fresh_header(member, write)
         guarded = proof.superblock is not None and proof.superblock.has_guard_bit
@@ -237,7 +233,7 @@ def _verify(path: str, member: Member, write: CommitWrite) -> VerifiedMember:
     array, device = require_uuid(write.state.uuid, "array"), require_uuid(member.device, "device")
     proof = verify_member(path, array, device)
     if proof.plain_md_problem:
-        raise WrongDeviceError(f"{path}: {proof.plain_md_problem}")
+        raise errors.WrongDeviceError(f"{path}: {proof.plain_md_problem}")
     return proof
 
 
@@ -247,7 +243,7 @@ def _is_plain_md_member(proof: VerifiedMember) -> bool:
 
 def _refuse_newer_superblock(path: str, superblock: Superblock | None, write: CommitWrite) -> None:
     if superblock is not None and superblock.events > write.entry.version.events:
-        raise NewerCommitError(
+        raise errors.NewerCommitError(
             f"{path}: its superblock has events {superblock.events}, newer than the commit "
             f"{write.entry.version.events} to be written: this cluster has lost commits (were "
             "state directories restored from backups? See TROUBLESHOOTING.md, Lost quorum)"
@@ -267,7 +263,7 @@ def _refuse_old_copy(
     if newest < least:  # A deposed writer may have reverted the superblock, so check the rings.
         newest = max(newest, CommitVersion(*read_member(path).newest_version))
     if newest < least:
-        raise OldCopyError(
+        raise errors.OldCopyError(
             f"{path} is an old copy: its newest commit has events {newest.events}, expected at "
             f"least {least.events}"
         )
@@ -429,6 +425,6 @@ def probe_member(path: str, array: UUID, device: UUID, node: UUID) -> str:
             own.write(at, block)
             if reader.read(at, BLOCK) != block:
                 return f"{path}: read-back verification failed at byte {at}"
-    except (MembersError, MetadataError) as error:
+    except (errors.MembersError, MetadataError) as error:
         return str(error)
     return ""

@@ -15,19 +15,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 from uuid import UUID
 
-from mdcluster.metadata import bitmap, layout
-from mdcluster.metadata.errors import (
-    BadChecksumError,
-    DamagedError,
-    DeviceLocation,
-    MetadataError,
-    NewerFormatError,
-    NoAreaError,
-    TooLargeError,
-    TooSmallError,
-    TornError,
-    UnsupportedError,
-)
+from mdcluster.metadata import bitmap, errors, layout
 from mdcluster.metadata.layout import HEADER_BYTES, MAX_NODES, RECORD_BYTES, RECORDS_PER_LANE
 from mdcluster.metadata.superblock import BLOCK
 
@@ -96,8 +84,10 @@ def digest(*parts: bytes) -> bytes:
 def _encode_name(text: str, what: str) -> bytes:
     raw = text.encode("utf-8", "surrogateescape")
     if len(raw) > NAME_BYTES:
-        raise TooLargeError(
-            DeviceLocation("cluster area"), f"{what} {text!r}", f"at most {NAME_BYTES} bytes fit"
+        raise errors.TooLargeError(
+            errors.DeviceLocation("cluster area"),
+            f"{what} {text!r}",
+            f"at most {NAME_BYTES} bytes fit",
         )
     return raw
 
@@ -109,8 +99,10 @@ def _decode_name(raw: bytes) -> str:
 def encode_header(header: AreaHeader) -> bytes:
     """Return the header's 4096 bytes. Raise `TooLargeError` if a count or value does not fit."""
     if len(header.nodes) > MAX_NODES:
-        raise TooLargeError(
-            DeviceLocation("cluster area"), f"{len(header.nodes)} nodes", f"at most {MAX_NODES} fit"
+        raise errors.TooLargeError(
+            errors.DeviceLocation("cluster area"),
+            f"{len(header.nodes)} nodes",
+            f"at most {MAX_NODES} fit",
         )
     area = header.area
     try:
@@ -136,8 +128,8 @@ def encode_header(header: AreaHeader) -> bytes:
         table = b"".join(_encode_node(node) for node in header.nodes)
         generation = struct.pack("<Q", header.generation)
     except struct.error as exc:
-        raise TooLargeError(
-            DeviceLocation("cluster area"), f"header field out of range: {exc}"
+        raise errors.TooLargeError(
+            errors.DeviceLocation("cluster area"), f"header field out of range: {exc}"
         ) from exc
     body = (head.ljust(_NODE_TABLE_AT, b"\0") + table).ljust(_HEADER_TAIL_AT, b"\0") + generation
     return body + digest(body)
@@ -165,26 +157,26 @@ def new_area_writes(header: AreaHeader) -> Iterator[tuple[int, bytes]]:
     yield area.header_offset_bytes(header.copy_index), encode_header(header)
 
 
-def decode_header(raw: bytes, location: DeviceLocation) -> AreaHeader:
+def decode_header(raw: bytes, location: errors.DeviceLocation) -> AreaHeader:
     """Decode one copy of the cluster area's header. `location` is for error messages.
 
     Raise `NoAreaError`, `UnsupportedError`, `TornError`, `BadChecksumError` or `TooSmallError`.
     """
     if len(raw) < HEADER_BYTES:
-        raise TooSmallError(
+        raise errors.TooSmallError(
             location,
             f"{len(raw)} bytes are too few for a header",
             f"{HEADER_BYTES} bytes are needed",
         )
     raw = raw[:HEADER_BYTES]
     if raw[:8] != HEADER_MAGIC:
-        raise NoAreaError(
+        raise errors.NoAreaError(
             location, "no cluster area header", "the array was not created or adopted by a cluster"
         )
     _verify_checksum(raw, location, "header of the cluster area")
     fields = dict(zip(_HEADER_FIELD_NAMES, _HEADER.unpack_from(raw), strict=True))
     if fields["version"] != VERSION:
-        raise NewerFormatError(
+        raise errors.NewerFormatError(
             location,
             f"cluster area of version {fields['version']}",
             f"this program knows version {VERSION}; upgrade mdcluster on this node",
@@ -192,7 +184,9 @@ def decode_header(raw: bytes, location: DeviceLocation) -> AreaHeader:
     return _build_header(fields, raw, location)
 
 
-def _build_header(fields: dict[str, Any], raw: bytes, location: DeviceLocation) -> AreaHeader:
+def _build_header(
+    fields: dict[str, Any], raw: bytes, location: errors.DeviceLocation
+) -> AreaHeader:
     area = layout.AreaLayout(
         layout.AREA_OFFSET_BYTES, fields["rings"], fields["slots"], fields["slot_bytes"]
     )
@@ -200,10 +194,12 @@ def _build_header(fields: dict[str, Any], raw: bytes, location: DeviceLocation) 
     known = (RECORD_BYTES, RECORDS_PER_LANE, layout.LANES_PER_RING, area.size_bytes)
     nodes, chunk_sectors = fields["nodes"], fields["chunk_sectors"]
     if shape != known or not _is_valid_layout(area) or nodes > MAX_NODES:
-        raise UnsupportedError(location, f"cluster area with an unknown layout {shape}, {area}")
+        raise errors.UnsupportedError(
+            location, f"cluster area with an unknown layout {shape}, {area}"
+        )
     covered = fields["covered_sectors"]
     if not chunk_sectors or bitmap.chunk_count(covered, chunk_sectors) > 8 * area.slot_bytes:
-        raise UnsupportedError(
+        raise errors.UnsupportedError(
             location,
             f"bitmap slots of {area.slot_bytes} bytes for {covered} sectors in chunks of "
             f"{chunk_sectors}",
@@ -231,19 +227,19 @@ def _is_valid_layout(area: layout.AreaLayout) -> bool:
     )
 
 
-def _verify_checksum(raw: bytes, location: DeviceLocation, what: str) -> None:
+def _verify_checksum(raw: bytes, location: errors.DeviceLocation, what: str) -> None:
     """For a bad checksum, raise `TornError` if the write was partial, else `BadChecksumError`."""
     (head_generation,) = struct.unpack_from("<Q", raw, 16)
     tail_generation, stored = _HEADER_TAIL.unpack_from(raw, _HEADER_TAIL_AT)
     if stored == digest(raw[:-DIGEST_BYTES]):
         return
     if head_generation != tail_generation:
-        raise TornError(
+        raise errors.TornError(
             location,
             f"{what} is torn (begins as generation {head_generation}, ends as {tail_generation})",
             "the other copy is used; the next writer repairs it",
         )
-    raise BadChecksumError(
+    raise errors.BadChecksumError(
         location,
         f"{what} has a wrong checksum",
         "the other copy is used; the next writer repairs it",
@@ -273,7 +269,7 @@ def may_belong_to_member(copies: Sequence[bytes], array: UUID, device: UUID) -> 
 
 def newest_header(
     copies: Sequence[bytes], path: str
-) -> tuple[AreaHeader | None, tuple[MetadataError, ...]]:
+) -> tuple[AreaHeader | None, tuple[errors.MetadataError, ...]]:
     """Return the newest valid one of a cluster area's headers, and the errors of the other copies.
 
     An empty item of `copies` is skipped, because the caller has reported its read error. If no
@@ -281,17 +277,17 @@ def newest_header(
     second header write, so a blank copy then counts as damage.
     """
     good: list[AreaHeader] = []
-    bad: list[MetadataError] = []
+    bad: list[errors.MetadataError] = []
     for number, raw in enumerate(copies):
-        location = DeviceLocation(path, layout.AREA_OFFSET_BYTES + number * HEADER_BYTES)
+        location = errors.DeviceLocation(path, layout.AREA_OFFSET_BYTES + number * HEADER_BYTES)
         if not raw:
             continue
         try:
             good.append(decode_header(raw, location))
-        except MetadataError as exc:
+        except errors.MetadataError as exc:
             bad.append(exc)
     newest = max(good, key=lambda header: header.generation, default=None)
-    blank = [exc for exc in bad if isinstance(exc, NoAreaError)]
+    blank = [exc for exc in bad if isinstance(exc, errors.NoAreaError)]
     if newest is None:
         return None, tuple(blank[:1] if len(blank) == len(bad) else bad)
     bad = [exc for exc in bad if exc not in blank]
@@ -300,8 +296,8 @@ def newest_header(
     return newest, tuple(bad)
 
 
-def _missing_copy_error(location: DeviceLocation) -> DamagedError:
-    return DamagedError(
+def _missing_copy_error(location: errors.DeviceLocation) -> errors.DamagedError:
+    return errors.DamagedError(
         location,
         "one of the two cluster area headers is missing",
         "the other, possibly older, copy is used; the next change of the node table restores it",

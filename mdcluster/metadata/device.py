@@ -20,13 +20,7 @@ from contextlib import suppress
 from typing import Final, Self, TypeVar
 from uuid import uuid4
 
-from mdcluster.metadata.errors import (
-    DeviceError,
-    DeviceLocation,
-    TooSmallError,
-    UnstableReadError,
-    WriteRejectedError,
-)
+from mdcluster.metadata import errors
 from mdcluster.metadata.superblock import BLOCK
 
 BLKGETSIZE64: Final = 0x80081272  # linux/fs.h, _IOR(0x12, 114, size_t)
@@ -105,7 +99,7 @@ def _size_bytes(fd: int) -> int:
     raise OSError(errno.EINVAL, "neither a block device nor a regular file")
 
 
-def _device_error(location: DeviceLocation, action: str, exc: OSError) -> DeviceError:
+def _device_error(location: errors.DeviceLocation, action: str, exc: OSError) -> errors.DeviceError:
     advice = {
         errno.ENOENT: "check the path",
         errno.EACCES: "run as root or as the owner of the device",
@@ -117,7 +111,7 @@ def _device_error(location: DeviceLocation, action: str, exc: OSError) -> Device
     rejected = exc.errno == errno.EROFS or (
         action == "write" and exc.errno in WRITE_REJECTED_ERRNOS
     )
-    kind = WriteRejectedError if rejected else DeviceError
+    kind = errors.WriteRejectedError if rejected else errors.DeviceError
     return kind(location, f"cannot {action}: {exc.strerror or exc}", advice)
 
 
@@ -130,22 +124,22 @@ class _Device:
             )
         except (OSError, ValueError) as exc:  # A null byte in the path raises `ValueError`.
             cause = exc if isinstance(exc, OSError) else OSError(errno.EINVAL, str(exc))
-            raise _device_error(DeviceLocation(path), "open it", cause) from exc
+            raise _device_error(errors.DeviceLocation(path), "open it", cause) from exc
         try:
             self.size_bytes = _size_bytes(self._fd)
         except OSError as exc:
             self.close()
-            raise _device_error(DeviceLocation(path), "determine its size", exc) from exc
+            raise _device_error(errors.DeviceLocation(path), "determine its size", exc) from exc
 
     def close(self) -> None:
         fd, self._fd = self._fd, -1
         if fd >= 0:
             os.close(fd)
 
-    def _require_size(self, end_bytes: int, location: DeviceLocation) -> None:
+    def _require_size(self, end_bytes: int, location: errors.DeviceLocation) -> None:
         if end_bytes > self.size_bytes:
             what = f"device ends at byte {self.size_bytes}"
-            raise TooSmallError(location, what, f"{end_bytes} bytes are needed")
+            raise errors.TooSmallError(location, what, f"{end_bytes} bytes are needed")
 
     def __enter__(self) -> Self:
         return self
@@ -167,7 +161,9 @@ class DeviceReader(_Device):
         try:
             return int.from_bytes(fcntl.ioctl(self._fd, BLKSSZGET, bytes(4)), sys.byteorder)
         except OSError as exc:
-            raise _device_error(DeviceLocation(self.path), "determine its block size", exc) from exc
+            raise _device_error(
+                errors.DeviceLocation(self.path), "determine its block size", exc
+            ) from exc
 
     def read(self, offset_bytes: int, length_bytes: int) -> bytes:
         """Return exactly the requested bytes, read from the device and not from the page cache.
@@ -175,7 +171,7 @@ class DeviceReader(_Device):
         Raise `TooSmallError` beyond the end of the device, `DeviceError` if the read fails, and
         `ValueError` for more than `READ_BYTES_MAX` bytes.
         """
-        location = DeviceLocation(self.path, offset_bytes)
+        location = errors.DeviceLocation(self.path, offset_bytes)
         if offset_bytes < 0 or not 0 <= length_bytes <= READ_BYTES_MAX:
             raise ValueError(f"cannot read {length_bytes} bytes at {offset_bytes}")
         self._require_size(offset_bytes + length_bytes, location)
@@ -184,7 +180,7 @@ class DeviceReader(_Device):
         raw = self._read_aligned(lo, hi - lo, location)
         piece = raw[offset_bytes - lo : offset_bytes - lo + length_bytes]
         if len(piece) < length_bytes:
-            raise DeviceError(
+            raise errors.DeviceError(
                 location, f"read {len(piece)} of {length_bytes} bytes", "it has shrunk"
             )
         if self._read_hash is not None:
@@ -198,7 +194,7 @@ class DeviceReader(_Device):
             raise unstable
         return result
 
-    def try_read_stable(self, read: Callable[[], T]) -> tuple[T, UnstableReadError | None]:
+    def try_read_stable(self, read: Callable[[], T]) -> tuple[T, errors.UnstableReadError | None]:
         """Repeat `read` until two consecutive runs read equal bytes, to exclude a concurrent write.
 
         Return the last result, together with an error if no two of `READ_ATTEMPTS` runs agreed.
@@ -211,8 +207,8 @@ class DeviceReader(_Device):
                 return again, None
             result, last = again, now
             time.sleep(REREAD_PAUSE_S * 2**attempt)
-        unstable = UnstableReadError(
-            DeviceLocation(self.path),
+        unstable = errors.UnstableReadError(
+            errors.DeviceLocation(self.path),
             f"the metadata changed during each of {READ_ATTEMPTS} reads",
             "the array is being updated continuously; the output may mix different commits",
         )
@@ -226,7 +222,7 @@ class DeviceReader(_Device):
             self._read_hash = None
 
     def _read_aligned(
-        self, offset_bytes: int, length_bytes: int, location: DeviceLocation
+        self, offset_bytes: int, length_bytes: int, location: errors.DeviceLocation
     ) -> bytes:
         if not length_bytes:
             return b""
@@ -278,7 +274,7 @@ class DeviceWriter(_Device):
     def _write(self, offset_bytes: int, data: bytes, unit_bytes: int) -> None:
         if offset_bytes < 0 or offset_bytes % unit_bytes or len(data) % unit_bytes or not data:
             raise ValueError(f"write of {len(data)} bytes at {offset_bytes} is not aligned")
-        location = DeviceLocation(self.path, offset_bytes)
+        location = errors.DeviceLocation(self.path, offset_bytes)
         self._require_size(offset_bytes + len(data), location)
         with mmap.mmap(-1, len(data)) as buffer:
             buffer[:] = data
@@ -286,7 +282,7 @@ class DeviceWriter(_Device):
                 self._write_all(view, offset_bytes, location, unit_bytes)
 
     def _write_all(
-        self, view: memoryview, offset_bytes: int, location: DeviceLocation, unit_bytes: int
+        self, view: memoryview, offset_bytes: int, location: errors.DeviceLocation, unit_bytes: int
     ) -> None:
         done = 0
         while done < len(view):
@@ -297,7 +293,7 @@ class DeviceWriter(_Device):
             except OSError as exc:
                 raise _device_error(location.offset_by(done), "write", exc) from exc
             if step % unit_bytes or not step:
-                raise DeviceError(
+                raise errors.DeviceError(
                     location.offset_by(done),
                     f"wrote only {step} bytes",
                     "the block there may be torn",

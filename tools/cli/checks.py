@@ -62,7 +62,7 @@ def _check_supported(command: Command) -> None:
 
 def _check_node_scope(command: Command) -> None:
     """Refuse `--local` or `--all-nodes` with an action that has no choice of nodes."""
-    given = [name for name in ("local", "all-nodes") if command.has_option(name)]
+    given = [name for name in ("local", "all-nodes") if command.has(name)]
     if len(given) > 1:
         raise UsageError("--local and --all-nodes contradict each other: give one of them")
     if not given or command.mode is Mode.ASSEMBLE:
@@ -75,23 +75,20 @@ def _check_node_scope(command: Command) -> None:
 
 
 def _check_option_conflicts(command: Command) -> None:
-    formats = [name for name in ("brief", "export", "json") if command.has_option(name)]
-    if len(formats) > 1 and command.has_option("json"):
+    formats = [name for name in ("brief", "export", "json") if command.has(name)]
+    if len(formats) > 1 and command.has("json"):
         raise UsageError(f"--{formats[0]} and --json contradict each other: give one of them")
     actions = {step.action for step in command.steps}
     for name in ("brief", "export"):
-        if (
-            command.has_option(name)
-            and OPTIONS[command.action].support is OptionSupport.MDCADM_ONLY
-        ):
+        if command.has(name) and OPTIONS[command.action].support is OptionSupport.MDCADM_ONLY:
             raise UsageError(f"--{name} is only meaningful with --detail or --examine")
-    if command.has_option("dry-run") and not _is_change(command, actions):
+    if command.has("dry-run") and not _is_change(command, actions):
         raise UsageError("--dry-run is only meaningful with a change")
-    if command.has_option("json") and len(command.split_by_action()) > 1:
+    if command.has("json") and len(command.split_by_action()) > 1:
         raise UsageError("--json prints one document: give one action")
-    if command.has_option("readonly") and command.has_option("readwrite"):
+    if command.has("readonly") and command.has("readwrite"):
         raise UsageError("Cannot set both readonly and readwrite")
-    if command.has_option("run") and command.has_option("stop"):
+    if command.has("run") and command.has("stop"):
         raise UsageError("Cannot both Stop and Run an array")
 
 
@@ -111,11 +108,11 @@ def _check_misc(command: Command) -> None:
     if action == "sync-speed":
         values.speed_kib(command.options[action])
     if action in MISC_ACTIONS and not device:
-        if action in ("examine", "adopt") and not command.has_option("scan"):
+        if action in ("examine", "adopt") and not command.has("scan"):
             raise UsageError(f"No devices to {action}")
         if action in _ALL_ARRAYS_BY_DEFAULT:
             return
-        if not command.has_option("scan") or action not in _SCAN_ACTIONS:
+        if not command.has("scan") or action not in _SCAN_ACTIONS:
             raise UsageError("No devices given.")
     if action == "split":
         _check_split(command)
@@ -134,7 +131,7 @@ def _check_misc(command: Command) -> None:
 
 
 def _check_split(command: Command) -> None:
-    if len(command.steps) > 2 or not command.has_option("name"):
+    if len(command.steps) > 2 or not command.has("name"):
         raise UsageError("--split takes an array and a name: --split ARRAY --name=SNAP [MEMBER]")
     values.check_new_name(values.array_name(command.options["name"]))
 
@@ -162,7 +159,7 @@ def _check_misc_options(command: Command, action: str) -> None:
     ):
         if name in _TOLERATED_OPTIONS and OPTIONS[action].support is not OptionSupport.MDCADM_ONLY:
             continue
-        if command.has_option(name) and action not in actions:
+        if command.has(name) and action not in actions:
             fitting = " or ".join(f"--{one}" for one in actions)
             raise UsageError(f"--{name} is only meaningful with {fitting}")
     for name, check_value in (
@@ -170,7 +167,7 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("action", values.parse_sync_action),
     ):
         # `--examine` accepts any `--metadata`, as it can run the real mdadm, except with `--json`.
-        if command.has_option(name) and (action != "examine" or command.has_option("json")):
+        if command.has(name) and (action != "examine" or command.has("json")):
             check_value(command.options[name])
 
 
@@ -245,11 +242,11 @@ def _check_assemble(command: Command) -> None:
     for name, check in (("uuid", values.uuid), ("metadata", values.parse_metadata_version)):
         if name in given:
             check(given[name])
-    if command.has_option("no-degraded") and not command.has_option("scan"):
+    if command.has("no-degraded") and not command.has("scan"):
         raise UsageError("--no-degraded not meaningful without a --scan assembly.", 1)
-    if command.has_option("no-degraded") and command.has_option("run"):
+    if command.has("no-degraded") and command.has("run"):
         raise UsageError("--no-degraded and --run contradict each other: give one of them")
-    if command.has_option("scan"):
+    if command.has("scan"):
         command.steps = tuple(
             Step("array", values.array_name(step.device)) for step in command.steps
         )
@@ -261,7 +258,7 @@ def _check_assemble(command: Command) -> None:
 
 def _check_manage(command: Command) -> None:
     others = ("stop", "run", "readonly", "readwrite")
-    if not command.steps and not any(map(command.has_option, others)):
+    if not command.steps and not any(map(command.has, others)):
         raise UsageError(f"nothing to do with {command.array}: give --add, --remove or --fail")
     words = {word for keywords in DEVICE_KEYWORDS.values() for word in keywords} | {"missing"}
     for step in command.steps:
@@ -349,9 +346,9 @@ def _refuse_duplicates(devices: Sequence[str]) -> None:
 
 def _check_monitor(command: Command) -> None:
     given = command.options
-    if not command.steps and not command.has_option("scan"):
+    if not command.steps and not command.has("scan"):
         raise UsageError("Cannot monitor: need --scan or at least one device", 1)
-    if command.has_option("pid-file") and not command.has_option("daemonise"):
+    if command.has("pid-file") and not command.has("daemonise"):
         raise UsageError("Cannot write a pid file when not in daemon mode", 1)
     if "delay" in given:
         values.parse_count(given["delay"], "seconds", 1, digits_max=6)

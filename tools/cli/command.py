@@ -67,7 +67,7 @@ class Command:
         self.verbosity = verbosity
         self.fence_ack_abbreviated = False  # `--fence-ack` was typed as the misleading `--fence`.
 
-    def has_option(self, name: str) -> bool:
+    def has(self, name: str) -> bool:
         return name in self.options
 
     @property
@@ -113,7 +113,7 @@ class Command:
     @property
     def brief(self) -> bool:
         """Whether output is brief. As in mdadm.c, `--scan` implies `--brief` without `-vv`."""
-        return self.has_option("brief") or (self.has_option("scan") and self.verbosity < 2)
+        return self.has("brief") or (self.has("scan") and self.verbosity < 2)
 
 
 class HelpRequest(NamedTuple):

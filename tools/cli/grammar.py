@@ -255,7 +255,7 @@ class _Parser:
             self._check_action_has_device()
         command = Command(self.mode, tuple(self.steps), self.options, self.verbosity)
         command.fence_ack_abbreviated = self.fence_ack_abbreviated
-        scan = self.mode is Mode.ASSEMBLE and command.has_option("scan")
+        scan = self.mode is Mode.ASSEMBLE and command.has("scan")
         if self.mode in _SINGLE_ARRAY_MODES and not scan:
             if not self.steps:
                 raise UsageError("an md device must be given in this mode")

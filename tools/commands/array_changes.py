@@ -31,7 +31,7 @@ def split(runner: ChangeRunner) -> None:
     command = runner.command
     array, name = map(values.array_name, (command.devices[0], command.options["name"]))
     member = "".join(command.daemon_paths[1:])
-    args = SplitArgs(new_proposal_id(), array, name, member, command.has_option("force"))
+    args = SplitArgs(new_proposal_id(), array, name, member, command.has("force"))
     with runner.reporting_refusals(array=array):
         reply = runner.send(Verb.SPLIT, args)
         text = f"split snapshot {name} off {array_path(array)}"
@@ -54,9 +54,7 @@ def resolve_fork(runner: ChangeRunner, step: Step) -> None:
     try:
         reply = runner.send_step(step, keep=path)
     except RefusedError as error:
-        if error.code != Code.NEEDS_FORCE or not (
-            runner.command.has_option("force") or runner.dry_run
-        ):
+        if error.code != Code.NEEDS_FORCE or not (runner.command.has("force") or runner.dry_run):
             raise
         runner.output.info(loss := error.refusal.cause)
         reply = runner.send_step(step, keep=path, force=True)
@@ -70,7 +68,7 @@ def forget(runner: ChangeRunner, step: Step) -> None:
     try:
         request(runner, step)
     except RefusedError as error:  # Older daemons reject `force`, so it is sent only if needed.
-        if error.code != Code.NEEDS_FORCE or not runner.command.has_option("force"):
+        if error.code != Code.NEEDS_FORCE or not runner.command.has("force"):
             raise
         request(runner, step, force=True)
 

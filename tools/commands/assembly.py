@@ -29,7 +29,7 @@ from mdcluster.tools.output import Output, array_path
 
 def assemble(runner: ChangeRunner) -> None:
     runner.check_home_cluster()
-    if not runner.command.has_option("scan"):
+    if not runner.command.has("scan"):
         _check_name_matches_device(runner)
     selector = AssemblySelector(runner.command, runner.client, runner.output)
     for name in selector.arrays_to_start():
@@ -47,12 +47,12 @@ def _start(runner: ChangeRunner, array: str, devices: tuple[str, ...], run: bool
         new_proposal_id(),
         array,
         devices,
-        values.uuid(command.options["uuid"]) if command.has_option("uuid") else None,
-        command.has_option("force"),
-        run or command.has_option("run"),
-        command.has_option("readonly") and command.mode is Mode.ASSEMBLE,
+        values.uuid(command.options["uuid"]) if command.has("uuid") else None,
+        command.has("force"),
+        run or command.has("run"),
+        command.has("readonly") and command.mode is Mode.ASSEMBLE,
         scope=scope_of(command),
-        run_after_wait=command.has_option("run-after-wait"),
+        run_after_wait=command.has("run-after-wait"),
     )
     reply = runner.send(Verb.ASSEMBLE, args)
     text = f"{array_path(array)} started" if runner.dry_run else started_text(array, reply)
@@ -60,7 +60,7 @@ def _start(runner: ChangeRunner, array: str, devices: tuple[str, ...], run: bool
 
 
 def stop(runner: ChangeRunner, step: Step) -> None:
-    target = array_path(step.device) + " on this node" * runner.command.has_option("local")
+    target = array_path(step.device) + " on this node" * runner.command.has("local")
     reply = runner.send_step(step, scope=scope_of(runner.command))
     runner.report_step(step, reply, f"stopped {target}", f"stop {target}")
 
@@ -100,7 +100,7 @@ class AssemblySelector:
     def arrays_to_start(self) -> list[str]:
         """Return the arrays to start. A bare `--scan` selects all stopped, non-exclusive arrays."""
         command, given = self._command, self._command.options
-        if not command.has_option("scan"):
+        if not command.has("scan"):
             return [command.array]
         if command.steps:
             return list(command.devices)
@@ -125,9 +125,7 @@ class AssemblySelector:
         command = self._command
         if command.array and command.steps:
             return name, command.daemon_paths
-        if (command.array or command.steps) and not (
-            command.has_option("uuid") or command.has_option("name")
-        ):
+        if (command.array or command.steps) and not (command.has("uuid") or command.has("name")):
             return self._resolve_by_device(name)
         for array in self._arrays if self._config_limits_selection else ():
             if name in (array.name, array.uuid, values.without_host(array.set_name)):
@@ -180,9 +178,9 @@ class AssemblySelector:
 
 
 def scope_of(command: Command) -> Scope | None:
-    if command.has_option("local"):
+    if command.has("local"):
         return Scope.NODE
-    return Scope.CLUSTER if command.has_option("all-nodes") else None
+    return Scope.CLUSTER if command.has("all-nodes") else None
 
 
 def _assemble_refusal(text: str) -> RefusedError:

@@ -33,7 +33,7 @@ class ChangeRunner:
         self.command = command
         self.client = client
         self.output = output
-        self.dry_run = command.has_option("dry-run")
+        self.dry_run = command.has("dry-run")
         self.results: list[dict[str, object]] = []
         self.exit_code = 0
         self._last_wait_text = ""
@@ -45,7 +45,7 @@ class ChangeRunner:
             with self.reporting_refusals(array=self.command.array):
                 self._run_action(self.command.action)
         finally:
-            if self.command.has_option("json"):
+            if self.command.has("json"):
                 self.output.print_json({"results": self.results})
         return self.exit_code
 
@@ -70,7 +70,7 @@ class ChangeRunner:
     def send_step(self, step: Step, **fields: object) -> Reply:
         """Send the daemon the request for `step.action`, with `fields` as further arguments."""
         action = ACTIONS[step.action]
-        fields |= {flag.replace("-", "_"): self.command.has_option(flag) for flag in action.flags}
+        fields |= {flag.replace("-", "_"): self.command.has(flag) for flag in action.flags}
         if action.subject:
             fields[action.subject] = step.daemon_path if action.subject == "device" else step.device
         make_args: Callable[..., Args] = ARGS[Verb(action.verb)]
@@ -96,7 +96,7 @@ class ChangeRunner:
             from mdcluster.tools.render import dry_run  # noqa: PLC0415
 
             result |= {"state": "planned", "plan": reply.data}
-            if self.command.has_option("json"):
+            if self.command.has("json"):
                 return
             actions = actions or (dry_run.describe_request(verb, **subject),)
             self.output.print(dry_run.summary(reply.data, actions))

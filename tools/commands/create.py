@@ -16,7 +16,7 @@ def create(runner: ChangeRunner) -> None:
     try:
         reply = runner.send(Verb.CREATE, args)
     except RefusedError as error:
-        cannot_ask = args.force or args.run or runner.dry_run or runner.command.has_option("json")
+        cannot_ask = args.force or args.run or runner.dry_run or runner.command.has("json")
         if cannot_ask or error.code != Code.NEEDS_CONFIRMATION:
             raise
         _confirm(runner, error.refusal)
@@ -50,11 +50,11 @@ def create_args(command: Command) -> CreateArgs:
         bitmap=values.bitmap_kind(given),
         bitmap_chunk_sectors=values.bitmap_chunk_sectors(bitmap_chunk) if bitmap_chunk else None,
         uuid=values.uuid(given["uuid"]) if "uuid" in given else None,
-        assume_clean=command.has_option("assume-clean"),
-        exclusive=command.has_option("exclusive"),
+        assume_clean=command.has("assume-clean"),
+        exclusive=command.has("exclusive"),
         write_mostly=tuple(step.daemon_path for step in command.steps if step.write_mostly),
-        force=command.has_option("force"),
-        run=command.has_option("run"),
+        force=command.has("force"),
+        run=command.has("run"),
         data_offset_sectors=(
             values.data_offset(given["data-offset"]) if "data-offset" in given else None
         ),
@@ -67,7 +67,7 @@ def create_args(command: Command) -> CreateArgs:
 def adopt(runner: ChangeRunner) -> None:
     command = runner.command
     name, devices = command.options.get("name"), " ".join(command.devices)
-    args = AdoptArgs(new_proposal_id(), command.daemon_paths, name, command.has_option("force"))
+    args = AdoptArgs(new_proposal_id(), command.daemon_paths, name, command.has("force"))
     with runner.reporting_refusals(devices=devices):
         reply = runner.send(Verb.ADOPT, args)
         text = "adopted." if reply.data is None or runner.dry_run else started_text("", reply)

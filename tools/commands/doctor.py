@@ -48,7 +48,7 @@ def run(command: Command, client: Client, output: Output) -> int:
     if output.is_terminal:
         output.info("examining all nodes")
     found = diagnose(client)
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json(found)
     else:
         output.print(diagnosis_text(found))

@@ -30,7 +30,7 @@ class PowerTestResult(NamedTuple):
 
 def run(command: Command, client: Client, output: Output) -> int:
     path = command.options.get("config", str(SETTINGS_FILE))
-    agent = load_settings(path, required=command.has_option("config")).fence.agent
+    agent = load_settings(path, required=command.has("config")).fence.agent
     if agent is None:
         raise MdclusterError(f"{path} has no [fence.agent]; mdcadm --doctor tests the rest")
     fence = AgentFence(agent, 0, read_agent_metadata=True)
@@ -38,7 +38,7 @@ def run(command: Command, client: Client, output: Output) -> int:
         raise MdclusterError(refusal)
     nodes = queries.status(client).nodes
     voters = [node for node in nodes if node.role is not NodeRole.SPECTATOR]
-    daemons = {} if command.has_option("config") else collect_checkups(client.path, voters)
+    daemons = {} if command.has("config") else collect_checkups(client.path, voters)
     for name, found in daemons.items():
         if not isinstance(found, NodeCheckup):
             output.error(f"the daemon on {name} was not tested: {found}")
@@ -52,10 +52,10 @@ def run(command: Command, client: Client, output: Output) -> int:
         result = _test_node(agent, fence, node)
         problem = result.problem or next(why_peers_cannot_fence(node.name, daemons), "")
         results.append(result._replace(problem=problem))
-        if not command.has_option("json"):
+        if not command.has("json"):
             verdict = f"FAILED: {problem}" if problem else "ok"
             output.print(f"{result.node}: power {result.power}: {verdict}\n")
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json({"results": results})
     return int(failed or any(result.problem for result in results))
 

@@ -12,7 +12,7 @@ from mdcluster.tools.output import array_path
 
 def grow(runner: ChangeRunner) -> None:
     _check_level(runner)
-    if runner.command.has_option("bitmap") or runner.command.has_option("bitmap-chunk"):
+    if runner.command.has("bitmap") or runner.command.has("bitmap-chunk"):
         _set_bitmap(runner, runner.command.options)
         return
     args = grow_args(runner.command)
@@ -49,7 +49,7 @@ def grow_args(command: Command) -> GrowArgs:
         size_sectors=size,
         size_max="size" in given and size is None,
         devices=command.daemon_paths,
-        force=command.has_option("force"),
+        force=command.has("force"),
     )
 
 

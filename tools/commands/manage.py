@@ -18,10 +18,10 @@ def manage(runner: ChangeRunner) -> None:
     command = runner.command
     if command.steps:
         _change_members(runner, command.array)
-        if command.has_option("test") and not runner.results:
+        if command.has("test") and not runner.results:
             runner.exit_code = 2
             return
-    for action in filter(command.has_option, ("run", "readonly", "readwrite", "stop")):
+    for action in filter(command.has, ("run", "readonly", "readwrite", "stop")):
         ACTIONS[action].load_function()(runner, Step(action, command.array))
 
 
@@ -37,11 +37,9 @@ def manage_args(command: Command) -> ManageArgs:
     added = [step for step in command.steps if step.action in ("add", "add-spare", "re-add")]
     flagged = tuple(step.daemon_path for step in added if step.write_mostly)
     cleared = tuple(step.daemon_path for step in added if step.write_mostly is False)
-    if command.has_option("write-mostly") and not (
-        flagged and all(x.startswith("/") for x in flagged)
-    ):
+    if command.has("write-mostly") and not (flagged and all(x.startswith("/") for x in flagged)):
         raise values.UsageError("--write-mostly must precede the paths of devices to add or re-add")
-    force = command.has_option("force")
+    force = command.has("force")
     return ManageArgs(new_proposal_id(), command.array, tuple(steps), force, flagged, cleared)
 
 
@@ -93,7 +91,7 @@ def _change_members(runner: ChangeRunner, array: str) -> None:
 
 def _confirm_add(runner: ChangeRunner, args: ManageArgs, refusal: Reason) -> bool:
     only_adds = all(step.verb in (Verb.ADD, Verb.ATTACH) for step in args.steps)
-    may_ask = os.isatty(0) and not (runner.dry_run or runner.command.has_option("json"))
+    may_ask = os.isatty(0) and not (runner.dry_run or runner.command.has("json"))
     if refusal.code != Code.NEEDS_CONFIRMATION or not (only_adds and may_ask):
         return False
     return bool(runner.output.ask(refusal.cause, "Overwrite and add? "))

@@ -10,10 +10,10 @@ from mdcluster.witness.initialize import check_device, initialize
 def run(command: Command, output: Output) -> int:
     if len(command.steps) != 1:
         raise UsageError("--init-quorum-disk takes one device")
-    path, force = command.steps[0].device, command.has_option("force")
+    path, force = command.steps[0].device, command.has("force")
     result = {"action": "init_quorum_disk", "device": path}
     try:
-        if command.has_option("dry-run"):
+        if command.has("dry-run"):
             check_device(path, force=force)
             result |= {"state": "planned", "text": f"{path} would become a quorum disk"}
         else:
@@ -24,6 +24,6 @@ def run(command: Command, output: Output) -> int:
     except MdclusterError as error:
         result |= {"state": "refused", "text": str(error), "code": error.refusal.code}
         output.error(str(error))
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json({"results": [result]})
     return int(result["state"] == "refused")

@@ -81,7 +81,7 @@ def run(command: Command, path: str, output: Output) -> int:
         output.error(f"not ready after {timeout_s:g} s: {describe_wait(wait)}")
     if not waiting:
         notifier.notify("STATUS=ready")
-    if command.has_option("json"):
+    if command.has("json"):
         waited_ms = int((time.monotonic() - began_s) * 1000)
         output.print_json({"ready": not waiting, "waited_ms": waited_ms, "waiting": waiting})
     return int(bool(waiting))
@@ -134,14 +134,14 @@ def activate(command: Command, path: str, output: Output) -> int:
             result |= {"state": "refused", "text": text, "code": code}
             output.error(text)
         results.append(result)
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json({"results": results})
     return int(any(result["state"] != "done" for result in results))
 
 
 def _activate(name: str, command: Command, path: str, waiting: Callable[[str], None]) -> None:
     while True:
-        migrate, after_wait = command.has_option("migrate"), command.has_option("run-after-wait")
+        migrate, after_wait = command.has("migrate"), command.has("run-after-wait")
         args = ActivateArgs(new_proposal_id(), name, migrate, run_after_wait=after_wait)
         has_lease = False
         try:

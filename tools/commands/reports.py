@@ -27,29 +27,27 @@ def detail(command: Command, client: Client, output: Output) -> int:
 
     code, found = 0, []
     typed = {s.device: s.typed_name for s in command.steps if s.typed_name.startswith("/dev/")}
-    for name in _selected_arrays(command.steps, client, include_stopped=command.has_option("json")):
+    for name in _selected_arrays(command.steps, client, include_stopped=command.has("json")):
         try:
-            array = client.query(
-                Verb.DETAIL, ArrayArgs(name, command.has_option("test")), ArrayDetail
-            )
+            array = client.query(Verb.DETAIL, ArrayArgs(name, command.has("test")), ArrayDetail)
         except RefusedError as error:
             output.error(str(error))
-            code |= EXIT_TEST_ERROR if command.has_option("test") else 1
+            code |= EXIT_TEST_ERROR if command.has("test") else 1
             continue
         found.append(array)
-        if command.has_option("test"):
+        if command.has("test"):
             code |= printer.test_exit_code(array)
-        if command.has_option("json"):
+        if command.has("json"):
             continue
-        if command.has_option("export"):
+        if command.has("export"):
             output.print(printer.export_text(array))
         elif command.brief:
             output.print(
-                printer.brief_text(array, command.verbosity > 0, command.has_option("no-devices"))
+                printer.brief_text(array, command.verbosity > 0, command.has("no-devices"))
             )
         else:
             output.print(printer.detail_text(array, typed.get(name, "")))
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json({"arrays": found})
     return code
 
@@ -77,7 +75,7 @@ def mdstat(command: Command, client: Client, output: Output) -> int:
     from mdcluster.control import mdstat_text as printer  # noqa: PLC0415
 
     data = client.query(Verb.MDSTAT, NoArgs(), MdstatData)
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json(data)
     else:
         output.print(printer.mdstat(data.arrays))
@@ -89,11 +87,11 @@ def cluster(command: Command, client: Client, output: Output) -> int:
     from mdcluster.tools.render.health import health_problems  # noqa: PLC0415
 
     status = queries.status(client)
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json(status)
     else:
         output.print(cluster_text(status, output))
-    if not command.has_option("test"):
+    if not command.has("test"):
         return 0
     found = [*health_problems(status, queries.arrays(client))]
     for _, text in found:
@@ -115,7 +113,7 @@ def why(command: Command, client: Client, output: Output) -> int:
         found = (w for w in data.waiting if w.subject in wanted or w.cause in _CLUSTER_WIDE_CAUSES)
         problems = tuple(wait for wait in data.problems if wait.subject in wanted)
         data = data._replace(waiting=tuple(found), problems=problems)
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json(data)
     else:
         output.print(why_text(data))
@@ -134,7 +132,7 @@ def wait(command: Command, client: Client, output: Output) -> int:
             continue
         results.append({"array": name, "waited": waited})
         code |= 0 if waited else 1
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json({"results": results})
     return code
 
@@ -167,7 +165,7 @@ def wait_clean(command: Command, client: Client, output: Output) -> int:
     for name in names:
         if name not in known:
             output.error(Reason(Code.NOT_FOUND, f"no array {name} in this cluster"))
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json({"results": [{"array": n, "clean": True} for n in names if n in known]})
     return 0 if known.issuperset(names) else EXIT_WAIT_ERROR
 
@@ -181,11 +179,11 @@ def check_timing(command: Command, output: Output) -> int:
     from mdcluster.fence.stall import describe_stall, longest_stall_ms  # noqa: PLC0415
 
     path = command.options.get("config", str(SETTINGS_FILE))
-    settings = load_settings(path, required=command.has_option("config"))
+    settings = load_settings(path, required=command.has("config"))
     timing, fencing = settings.timing, list(describe_fencing(settings))
     stall_ms = longest_stall_ms(settings, metadata_of(settings.fence.agent))
     proof_lines, broken = safety_proof_text(timing), violations(timing)
-    if command.has_option("json"):
+    if command.has("json"):
         report = {"timing": timing, "proof": proof_lines, "fencing": fencing}
         output.print_json({**report, "violations": broken, "longest_stall_ms": stall_ms})
     else:
@@ -201,7 +199,7 @@ def history(command: Command, client: Client, output: Output) -> int:
     found = printer.fetch(client)
     if command.named_devices:
         found = printer.filter_by_arrays(found, command.named_devices)
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json(found)
     else:
         output.print(printer.history_text(found))
@@ -211,6 +209,6 @@ def history(command: Command, client: Client, output: Output) -> int:
 def failure_exit_code(command: Command) -> int:
     """Return the exit code for a command that failed as a whole, for example without a daemon."""
     actions = {step.action for step in command.steps}
-    if "doctor" in actions or (command.has_option("test") and actions & {"detail", "cluster"}):
+    if "doctor" in actions or (command.has("test") and actions & {"detail", "cluster"}):
         return EXIT_TEST_ERROR
     return EXIT_WAIT_ERROR if actions and actions <= {"wait", "wait-clean"} else 1

@@ -39,14 +39,14 @@ def run(command: Command, client: Client, output: Output) -> int:
         for name in _started_arrays(client):
             try:
                 state, text = _check_if_due(
-                    name, days, client, output, dry_run=command.has_option("dry-run")
+                    name, days, client, output, dry_run=command.has("dry-run")
                 )
             except RefusedError as error:
                 state, text = "failed", f"not checked: {error}"
             report = output.error if state in ("failed", "mismatches") else output.info
             report(f"{array_path(name)}: {text}")
             results.append({"array": name, "state": state, "text": text})
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json({"writer": status.writer, "results": results})
     return int(any(result["state"] == "failed" for result in results))
 

@@ -37,7 +37,7 @@ def run(command: Command, client: Client, output: Output) -> int:
     for node, why in missing.items():
         output.error(f"the report lacks {node}: {why}")
     output.info(f"wrote {path}; it has host names and addresses, but no keys or passwords")
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json({"file": path, "missing": [*missing]})
     return int(bool(missing))
 

@@ -15,16 +15,7 @@ from mdcluster.core.rules.statecheck import validate
 from mdcluster.errors import MdclusterError
 from mdcluster.members.records import ENTRY_CODEC
 from mdcluster.members.superblocks import build_superblock
-from mdcluster.metadata import scan
-from mdcluster.metadata.errors import (
-    DamagedError,
-    DeviceLocation,
-    ForkedError,
-    MetadataError,
-    StaleError,
-    UnfinishedError,
-    UnsupportedError,
-)
+from mdcluster.metadata import errors, scan
 from mdcluster.metadata.rings import RingRecord, record_offset_bytes
 from mdcluster.metadata.scan import ArrayMembers
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES, Superblock
@@ -37,7 +28,7 @@ _IGNORED_FIELDS: Final = frozenset({"utime"})
 class RingCommit:
     """A commit read from a commit ring."""
 
-    where: DeviceLocation
+    where: errors.DeviceLocation
     record: RingRecord
     entry: Entry | None  # None if this program cannot decode the record
     problem: str = ""  # why the decoded array state is invalid, or ""
@@ -62,11 +53,11 @@ def _decode_commit(device: scan.ScannedDevice, record: RingRecord) -> RingCommit
     return RingCommit(_record_location(device, record), record, entry, "".join(problems[:1]))
 
 
-def _record_location(device: scan.ScannedDevice, record: RingRecord) -> DeviceLocation:
+def _record_location(device: scan.ScannedDevice, record: RingRecord) -> errors.DeviceLocation:
     assert device.header is not None
     area = device.header.area
     at = record_offset_bytes(area, record.voter_index, record.lane, record.index)
-    return DeviceLocation(device.path, at)
+    return errors.DeviceLocation(device.path, at)
 
 
 def _decode_entry(record: RingRecord) -> Entry | None:
@@ -83,13 +74,13 @@ def newest_commit(array: ArrayMembers) -> RingCommit | None:
     return max(found, key=lambda one: (one.record.version, one.array is not None), default=None)
 
 
-def check_commit_states(commits: Sequence[RingCommit]) -> Iterator[MetadataError]:
+def check_commit_states(commits: Sequence[RingCommit]) -> Iterator[errors.MetadataError]:
     """Report commits that are undecodable, invalid, or stored under the wrong key or version."""
     for commit in commits:
         record, entry = commit.record, commit.entry
         if entry is None:
             text = f"the state of commit {record.version} cannot be read by this version"
-            yield UnsupportedError(
+            yield errors.UnsupportedError(
                 commit.where, text, "use the mdcinspect version that matches the daemons"
             )
         elif (entry.key, entry.version) != (record.entry_key, CommitVersion(*record.version)):
@@ -97,19 +88,19 @@ def check_commit_states(commits: Sequence[RingCommit]) -> Iterator[MetadataError
                 f"commit {record.version} of {record.entry_key} holds the state of {entry.key} at "
                 f"{(entry.version.term, entry.version.seq)}"
             )
-            yield DamagedError(commit.where, text, "do not trust this voter's ring")
+            yield errors.DamagedError(commit.where, text, "do not trust this voter's ring")
         elif commit.problem:
             text = f"commit {record.version} holds an invalid state: {commit.problem}"
-            yield DamagedError(commit.where, text, "do not trust this voter's ring")
+            yield errors.DamagedError(commit.where, text, "do not trust this voter's ring")
 
 
-def check_conflicts(commits: Sequence[RingCommit]) -> Iterator[MetadataError]:
+def check_conflicts(commits: Sequence[RingCommit]) -> Iterator[errors.MetadataError]:
     """Report commits that have the same (term, seq) but different states."""
     first: dict[tuple[str, tuple[int, int]], RingCommit] = {}
     for commit in commits:
         other = first.setdefault((commit.record.entry_key, commit.record.version), commit)
         if _comparable_state(commit) != _comparable_state(other):
-            yield ForkedError(
+            yield errors.ForkedError(
                 commit.where,
                 f"commit {commit.record.version} of {commit.record.entry_key} differs from the "
                 f"copy at {other.where}",
@@ -123,7 +114,7 @@ def _comparable_state(commit: RingCommit) -> object:
     return commit.record.payload if commit.entry is None else commit.entry.state
 
 
-def check_superblock_ahead(device: scan.ScannedDevice) -> Iterator[MetadataError]:
+def check_superblock_ahead(device: scan.ScannedDevice) -> Iterator[errors.MetadataError]:
     """Report a superblock newer than the member's commit rings, which are always written first."""
     one, header = device.superblock, device.header
     if one is None or header is None or not one.has_guard_bit:
@@ -132,25 +123,25 @@ def check_superblock_ahead(device: scan.ScannedDevice) -> Iterator[MetadataError
         (r.version for ring in device.rings for r in ring.records_of("array")), default=(0, 0)
     )
     if newest < (one.term, one.seq):
-        yield StaleError(
-            DeviceLocation(device.path, SUPER_OFFSET_BYTES),
+        yield errors.StaleError(
+            errors.DeviceLocation(device.path, SUPER_OFFSET_BYTES),
             f"superblock of commit {(one.term, one.seq)}, the newest in the rings is {newest}",
             "a ring was damaged or restored from an old copy; the next commit updates it",
         )
 
 
-def check_superblock_behind(device: scan.ScannedDevice) -> Iterator[MetadataError]:
+def check_superblock_behind(device: scan.ScannedDevice) -> Iterator[errors.MetadataError]:
     one = device.superblock
     if one is None or not one.has_guard_bit or device.newest_version <= (one.term, one.seq):
         return
-    yield UnfinishedError(
-        DeviceLocation(device.path, SUPER_OFFSET_BYTES),
+    yield errors.UnfinishedError(
+        errors.DeviceLocation(device.path, SUPER_OFFSET_BYTES),
         f"superblock of commit {(one.term, one.seq)}, a ring has {device.newest_version}",
         "a write was interrupted or delayed; the next writer rewrites it",
     )
 
 
-def check_superblocks_match(array: ArrayMembers) -> Iterator[MetadataError]:
+def check_superblocks_match(array: ArrayMembers) -> Iterator[errors.MetadataError]:
     """Report each superblock that differs from what the writer would build from its commit."""
     known: dict[tuple[int, int], ArrayState] = {}
     for device in array.all_members:
@@ -166,23 +157,27 @@ def check_superblocks_match(array: ArrayMembers) -> Iterator[MetadataError]:
             yield from _check_superblock(device.path, one, state)
 
 
-def _check_superblock(path: str, one: Superblock, state: ArrayState) -> Iterator[MetadataError]:
-    location, at = DeviceLocation(path, SUPER_OFFSET_BYTES), CommitVersion(one.term, one.seq)
+def _check_superblock(
+    path: str, one: Superblock, state: ArrayState
+) -> Iterator[errors.MetadataError]:
+    location, at = errors.DeviceLocation(path, SUPER_OFFSET_BYTES), CommitVersion(one.term, one.seq)
     member = state.member(DeviceId(str(one.device_uuid)))
     if member is None or member.state is MemberState.FAULTY:
         what = "does not list this device" if member is None else "lists this device as faulty"
         text = f"superblock of commit {(one.term, one.seq)}, which {what}"
-        yield DamagedError(location, text, "it was copied from elsewhere")
+        yield errors.DamagedError(location, text, "it was copied from elsewhere")
         return
     try:
         made = build_superblock(state, at, member, one.utime)
     except MdclusterError as error:
         text = f"cannot derive a superblock from commit {(one.term, one.seq)}: {error}"
-        yield DamagedError(location, text, "do not trust the ring that contains it")
+        yield errors.DamagedError(location, text, "do not trust the ring that contains it")
         return
     if differing := differing_fields(one, made):
         text = f"superblock does not match its commit {(one.term, one.seq)}: {', '.join(differing)}"
-        yield DamagedError(location, text, "something else wrote it; the next commit replaces it")
+        yield errors.DamagedError(
+            location, text, "something else wrote it; the next commit replaces it"
+        )
 
 
 def differing_fields(one: Superblock, other: Superblock) -> list[str]:

@@ -40,16 +40,16 @@ def run(command: Command, path: str, output: Output) -> int:
     conf = mdadmconf.load_monitor_conf(command.options.get("config"))
     program = command.options.get("program", conf.program)
     mail = command.options.get("mail", conf.mail)
-    channels = AlertChannels(program, mail, conf.mail_from, command.has_option("syslog"))
-    if command.has_option("scan") and not channels.any_enabled and not command.has_option("json"):
+    channels = AlertChannels(program, mail, conf.mail_from, command.has("syslog"))
+    if command.has("scan") and not channels.any_enabled and not command.has("json"):
         output.error("No mail address or alert command - not monitoring.")
         return 1
-    if not command.has_option("oneshot"):
+    if not command.has("oneshot"):
         signal.signal(signal.SIGTERM, lambda *_: _exit_now(command))
-    if command.has_option("daemonise") and (code := _daemonise(command, output)) is not None:
+    if command.has("daemonise") and (code := _daemonise(command, output)) is not None:
         return code
     monitor = _Monitor(command, conf, channels, path, output)
-    if command.has_option("oneshot"):
+    if command.has("oneshot"):
         return monitor.run_once()
     try:
         return monitor.run()
@@ -71,20 +71,20 @@ class _Monitor:
         given = command.options
         self._socket_path = socket_path
         self._output = output
-        self._json = command.has_option("json")
+        self._json = command.has("json")
         self._print_alerts = not channels.any_enabled or self._json
         self._poll_interval_s = int(given.get("delay", conf.delay_s or DEFAULT_POLL_S))
         self._detector = AlertDetector(
             MonitorOptions(
                 frozenset(command.named_devices),
-                command.has_option("scan"),
+                command.has("scan"),
                 int(given.get("increment", REBUILD_STEP_PERCENT)),
                 conf.spares,
-                command.has_option("test"),
+                command.has("test"),
             )
         )
         keep_ms = 1000 * (max(self._poll_interval_s, 30) + 30)
-        self._outbox = Outbox(keep_ms, every_node_sends=command.has_option("everywhere"))
+        self._outbox = Outbox(keep_ms, every_node_sends=command.has("everywhere"))
         self._sender = AlertSender(channels, host_name(), self._mdstat_text, output)
         self._client = Client(socket_path, reconnect_timeout_s=0)
         self._last_poll: ClusterPoll | None = None
@@ -144,7 +144,7 @@ def _exit_now(command: Command) -> NoReturn:
 
 
 def _remove_pid_file(command: Command) -> None:
-    if command.has_option("pid-file"):
+    if command.has("pid-file"):
         with suppress(OSError):
             os.unlink(command.options["pid-file"])
 

@@ -47,7 +47,7 @@ def run(command: Command, path: str, output: Output) -> int:
     signal.signal(signal.SIGHUP, _exit_on_signal)
     watch = _Watch(path)
     try:
-        if command.has_option("json"):
+        if command.has("json"):
             watch.print_on_change(output, watch.json_line)
         elif not output.is_terminal or os.environ.get("TERM", "dumb") == "dumb":
             watch.print_on_change(output, watch.snapshot_text)

@@ -37,12 +37,12 @@ def run(command: Command, output: Output) -> int:
     """
     paths = [path for path in command.devices if path]
     if not paths:
-        if not command.has_option("scan"):
+        if not command.has("scan"):
             raise UsageError("No devices to examine")
         paths = _all_devices(command.options.get("config"))
     members = [scan.read_member(path, with_rings=False) for path in paths]
     forks = _fork_errors(members)
-    if command.has_option("json"):
+    if command.has("json"):
         found = [replace(m, problems=(*m.problems, *forks.get(m.path, ()))) for m in members]
         return _print_members(found, command, output)
     code = 0
@@ -94,7 +94,7 @@ def _print_members(members: list[scan.ScannedDevice], command: Command, output: 
         if device.superblock is None and not skipped:
             output.error(_no_superblock_message(device))
     good = [one for one in found if one is not None]
-    if command.has_option("json"):
+    if command.has("json"):
         pairs = zip(members, found, strict=True)
         output.print_json({"members": [_as_json(device, one) for device, one in pairs]})
     elif command.brief:
@@ -107,7 +107,7 @@ def _print_members(members: list[scan.ScannedDevice], command: Command, output: 
 
 def _skip_silently(device: scan.ScannedDevice, command: Command) -> bool:
     if any(isinstance(problem, errors.DeviceError) for problem in device.problems):
-        return command.has_option("scan")
+        return command.has("scan")
     return command.brief
 
 
@@ -153,7 +153,7 @@ def examine_member(scanned_device: scan.ScannedDevice) -> ExaminedMember | None:
 
 def _print_member(one: ExaminedMember, command: Command, output: Output) -> None:
     device = one.member
-    if command.has_option("export"):
+    if command.has("export"):
         output.print(examine.export_text(one.superblock))
         return
     host, owner = socket.gethostname(), _md_cluster_name(one)

@@ -65,7 +65,7 @@ def run(command: Command, output: Output) -> int:
             code = 1
         else:
             found.append(one)
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json({"bitmaps": [_as_json(one) for one in found]})
         return code
     for one in found:

@@ -32,7 +32,7 @@ def examine_with_mdadm(command: Command, paths: Sequence[str], output: Output) -
         ran = subprocess.run([program, *part.to_argv()], env=env, capture_output=True, check=False)
     except (OSError, UsageError):
         return None
-    export = command.has_option("export") and not command.brief
+    export = command.has("export") and not command.brief
     for raw in ran.stdout.splitlines():
         line = "\t".join(map(printable, raw.decode(errors="surrogateescape").split("\t")))
         if not export:

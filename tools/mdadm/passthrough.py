@@ -208,10 +208,10 @@ def _line_matches_cluster(line: ArrayLine, known: frozenset[str]) -> bool:
 def _may_pass_incremental(command: Command) -> bool:
     """Return whether mdadm may run `--incremental`. For a cluster member the command must fail,
     so that udev's rules leave the device to the daemon."""
-    if command.has_option("scan"):
+    if command.has("scan"):
         return not _cluster_kernel_arrays()  # mdadm's scan could start half-built cluster arrays.
     for word in command.devices:
-        gone = command.has_option("fail") or command.has_option("remove")
+        gone = command.has("fail") or command.has("remove")
         if gone and _is_used_by_cluster(os.path.basename(word)):
             return False
         if why_may_be_clustered(word) or _is_cluster_array(_kernel_name(word)):

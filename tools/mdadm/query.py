@@ -41,7 +41,7 @@ def query(command: Command, output: Output) -> int:
         except (OSError, ValueError) as error:
             if (found := _query_cluster_array(path, command)) is not None:
                 documents.append(_query_json(path, found[0], None, None))
-                output.print("" if command.has_option("json") else found[1])
+                output.print("" if command.has("json") else found[1])
                 continue
             why = error.strerror if isinstance(error, OSError) else str(error)
             output.error(f"cannot open {path}: {why}")
@@ -51,9 +51,9 @@ def query(command: Command, output: Output) -> int:
         one = _superblock(path, output)
         activity, user = _member_state_and_array(path, one, number, command)
         documents.append(_query_json(path, array, one, user))
-        if not command.has_option("json"):
+        if not command.has("json"):
             output.print(_query_text(path, array, one, activity, user))
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json({"devices": documents})
     return code
 
@@ -219,9 +219,9 @@ def badblocks(command: Command, output: Output) -> int:
             continue
         listed = None if extents is None else [list(extent) for extent in extents]
         documents.append({"device": printable(path), "extents_sectors": listed})
-        if not command.has_option("json"):
+        if not command.has("json"):
             output.print(_bad_blocks_text(printable(path), one, extents))
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json({"members": documents})
     return code
 

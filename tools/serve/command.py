@@ -54,19 +54,19 @@ def run(command: Command, path: str, output: Output) -> int:
     address = _parse_listen_address(command.options.get("listen", ""))
     tls = _tls_options(command)
     config = command.options.get("config", SETTINGS_FILE)
-    wait_ms = load_settings(config, required=command.has_option("config")).policy.degraded_wait_ms
+    wait_ms = load_settings(config, required=command.has("config")).policy.degraded_wait_ms
     with Client(path, silence_timeout_s=KEEPALIVE_S + 2, reconnect_timeout_s=0) as daemon:
         array = queries.detail(daemon, command.named_devices[0])
         check_servable(array, queries.status(daemon))
         uri = f"{'nbds' if tls else 'nbd'}://{Address(address.host)}:{address.port}/{array.name}"
-        report = StatusReporter(array.name, uri, output, as_json=command.has_option("json"))
+        report = StatusReporter(array.name, uri, output, as_json=command.has("json"))
         try:
             with _lock(Path(path).parent, array):
                 listen(address).close()
                 qemu.check_can_start(tls)
                 if not tls:
                     output.info(f"without --tls-creds, anyone who reaches {uri} can use the array")
-                if command.has_option("dry-run"):
+                if command.has("dry-run"):
                     report("dry_run", "would serve the array here; nothing was changed")
                     return 0
                 for number in (signal.SIGTERM, signal.SIGHUP):
@@ -99,7 +99,7 @@ def _parse_listen_address(text: str) -> Address:
 
 
 def _tls_options(command: Command) -> list[str]:
-    if not command.has_option("tls-creds"):
+    if not command.has("tls-creds"):
         return []
     directory = command.options["tls-creds"]
     if not os.path.isdir(directory):

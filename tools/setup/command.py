@@ -23,10 +23,10 @@ def run(command: Command, output: Output) -> int:
             plan = _plan(command, sessions, output)
             report["plan"] = {title: rows for title, rows in plan.sections.items() if rows}
             report["steps"] = [step.text for step in plan.steps]
-            if not command.has_option("json"):
+            if not command.has("json"):
                 output.print(_plan_text(report["plan"], report["steps"]))
                 output.out.flush()
-            if command.has_option("dry-run"):
+            if command.has("dry-run"):
                 report["state"] = "planned"
             else:
                 _confirm(command, output)
@@ -38,13 +38,13 @@ def run(command: Command, output: Output) -> int:
     except KeyboardInterrupt:
         output.error("interrupted; run the same command again to finish")
         return 130
-    if command.has_option("json"):
+    if command.has("json"):
         output.print_json(report)
     return int(report["state"] == "failed")
 
 
 def _plan(command: Command, sessions: Sessions, output: Output) -> SetupPlan:
-    specs, force = parse_hosts(command.named_devices), command.has_option("force")
+    specs, force = parse_hosts(command.named_devices), command.has("force")
     requested = requested_settings(command.options)
     if command.action == "remove-node" and specs[0].target != command.named_devices[0]:
         raise UsageError("--remove-node takes only the node's name")
@@ -65,9 +65,9 @@ def _plan_text(sections: dict[str, list[str]], steps: list[str]) -> str:
 
 
 def _confirm(command: Command, output: Output) -> None:
-    if command.has_option("yes"):
+    if command.has("yes"):
         return
-    if command.has_option("json") or not sys.stdin.isatty():
+    if command.has("json") or not sys.stdin.isatty():
         raise SetupError("nothing was changed; add --yes to carry out the plan")
     if not output.ask("replaced files are kept as *.bak", "Continue? (y/n) "):
         raise SetupError("nothing was changed")
@@ -81,7 +81,7 @@ def _execute(plan: SetupPlan, report: dict[str, Any], command: Command, output: 
     output.info("running the doctor")
     answer = json.loads(plan.doctor_host.run_mdcadm("--doctor", "--json", codes=(0, 1, 2)))
     report["doctor"] = found = from_json(doctor.Diagnosis, answer, "the doctor")
-    if not command.has_option("json"):
+    if not command.has("json"):
         output.print(doctor.diagnosis_text(found))
         output.out.flush()
     if found.exit_code > 1:

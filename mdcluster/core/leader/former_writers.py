@@ -16,15 +16,7 @@ reused. These rules keep late writes away from such disks:
 from mdcluster.core.effects import NEVER
 from mdcluster.core.env import Env
 from mdcluster.core.liveness.failure_detector import FailureDetector
-from mdcluster.core.model.changes import (
-    AddMember,
-    AdoptArray,
-    Change,
-    CreateArray,
-    EraseDevice,
-    ForgetWriter,
-    ReleaseArray,
-)
+from mdcluster.core.model import changes
 from mdcluster.core.model.cures import NODE, Hint, mdcadm
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.core.quorum.stable_state import StableState
@@ -48,8 +40,10 @@ class FormerWriters:
     def on_confirmed_dead(self, incarnation: Incarnation) -> None:
         self.on_heartbeat(incarnation, writing=False)
 
-    def next_step(self) -> ForgetWriter | None:
-        return next(map(ForgetWriter, filter(self._is_done_writing, self._former_writers)), None)
+    def next_step(self) -> changes.ForgetWriter | None:
+        return next(
+            map(changes.ForgetWriter, filter(self._is_done_writing, self._former_writers)), None
+        )
 
     @property
     def possibly_writing(self) -> list[Incarnation]:
@@ -64,10 +58,10 @@ class FormerWriters:
         incarnations = self._reported_writing.intersection(self.possibly_writing)
         return {x for x in incarnations if not self._detector.is_silent(x)}
 
-    def wait_reason(self, change: Change) -> str:
-        if isinstance(change, ReleaseArray | EraseDevice):
+    def wait_reason(self, change: changes.Change) -> str:
+        if isinstance(change, changes.ReleaseArray | changes.EraseDevice):
             return self.fence_silent_writers(self.possibly_writing)
-        if isinstance(change, CreateArray | AdoptArray | AddMember):
+        if isinstance(change, changes.CreateArray | changes.AdoptArray | changes.AddMember):
             return self.fence_silent_writers(
                 [x for x in self.possibly_writing if x not in self.answering]
             )

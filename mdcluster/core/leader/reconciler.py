@@ -19,17 +19,8 @@ from mdcluster.core.leader.sync.writer_choice import (
 )
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.local.replica import Replica
+from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState, BitmapMode
-from mdcluster.core.model.changes import (
-    BeginSync,
-    CompactRoles,
-    CompleteResize,
-    CompleteSplit,
-    EndIncarnation,
-    ForgetArray,
-    TransferWriter,
-    TrustBitmap,
-)
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, CLUSTER_KEY, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.geometry import needs_sync
@@ -136,12 +127,14 @@ class Reconciler:
             self._syncs.check_quiesced(state.uuid)  # `--activate` may be waiting for a sync to end
         if state.released and pipeline.committed is not None:
             self._syncs.drop_job(state.uuid)
-            forget = ForgetArray(state.uuid, pipeline.committed.version, state.last_sync_serial)
+            forget = changes.ForgetArray(
+                state.uuid, pipeline.committed.version, state.last_sync_serial
+            )
             if self._commits.evaluator.may_forget(forget):
                 self._commits.propose_internal(forget)
         for incarnation in state.running:
             if incarnation in self._detector.fenced:
-                self._commits.propose_internal(EndIncarnation(state.uuid, incarnation))
+                self._commits.propose_internal(changes.EndIncarnation(state.uuid, incarnation))
         if state.active:
             self._joins.reconcile(state, able)
         if not self._detector.all_reported(state):
@@ -163,20 +156,20 @@ class Reconciler:
     def _propose_reshape_or_sync(self, state: ArrayState) -> None:
         """Propose the next reshape or sync step. Call this only when all commits are applied."""
         if state.old_size_sectors is not None:
-            self._commits.propose_internal(CompleteResize(state.uuid))
+            self._commits.propose_internal(changes.CompleteResize(state.uuid))
             return
         if state.bitmap is BitmapMode.PENDING:
-            self._commits.propose_internal(TrustBitmap(state.uuid))
+            self._commits.propose_internal(changes.TrustBitmap(state.uuid))
             return
         if state.snapshot is not None and state.is_splitting:
-            self._commits.propose_internal(CompleteSplit(state.uuid, state.snapshot.uuid))
+            self._commits.propose_internal(changes.CompleteSplit(state.uuid, state.snapshot.uuid))
         if must_compact_roles(state):
             self._memory.repairs.defer(state.uuid)
             if may_compact_roles(state) and self._env.now_ms >= self._memory.next_compact_roles_ms:
                 self._memory.next_compact_roles_ms = (
                     self._env.now_ms + self._env.timing.heartbeat_ms
                 )
-                self._commits.propose_internal(CompactRoles(state.uuid))
+                self._commits.propose_internal(changes.CompactRoles(state.uuid))
                 return
         kind, runs_here = needs_sync(state), self._replica.runs(state)
         enabled = self._env.config.limits.repair_after_crash
@@ -196,7 +189,7 @@ class Reconciler:
             return
         if state.sync is None and kind is not None and state.active and not state.sync_blocked:
             self._syncs.begun.add((state.uuid, state.last_sync_serial + 1))
-            self._commits.propose_internal(BeginSync(state.uuid, kind))
+            self._commits.propose_internal(changes.BeginSync(state.uuid, kind))
         elif state.sync is not None and state.uuid not in self._syncs.jobs:
             self._syncs.start(state)
 
@@ -215,4 +208,4 @@ class Reconciler:
         target = self._detector.successor(self._stable_state.cluster, able)
         if target is not None:
             self._next_transfer_ms = self._env.now_ms + WRITER_TRANSFER_WAIT_MS
-            self._commits.propose_internal(TransferWriter(target))
+            self._commits.propose_internal(changes.TransferWriter(target))

@@ -34,17 +34,8 @@ from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
+from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.changes import (
-    ArrayChange,
-    Checkpoint,
-    FailMember,
-    FailureKind,
-    ForgetArray,
-    StartArray,
-    StopArray,
-    TransferWriter,
-)
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import (
     ARRAYS_PER_MESSAGE_MAX,
@@ -314,7 +305,7 @@ class WriterTerm:
     def on_propose(self, sender: Incarnation, msg: messages.Propose) -> None:
         change, fenced = msg.change, self.detector.is_fenced_or_preempted(sender)
         cut_off = fenced or self._connections.has_fence_action(sender.node)
-        if cut_off and isinstance(change, FailMember):
+        if cut_off and isinstance(change, changes.FailMember):
             return  # the fence itself may have caused the sender's I/O errors
         if msg.term != self._stable_state.term:
             return  # the proposal is from another term, whose writer may have refused it
@@ -322,19 +313,21 @@ class WriterTerm:
         if self.is_failure_from_fenced_node(sender, msg):
             self.commits.answer(proposal, "refused", "this node no longer runs the array")
             return
-        if isinstance(change, ArrayChange) and Policy.REFUSED_DURING_SYNC in policy_of(change):
+        if isinstance(change, changes.ArrayChange) and Policy.REFUSED_DURING_SYNC in policy_of(
+            change
+        ):
             self._memory.repairs.defer(change.array)
         self.commits.propose(proposal)  # this can end the term, but only for `AdoptArray`
-        if isinstance(change, FailMember):
+        if isinstance(change, changes.FailMember):
             self.rounds.interrupt_for_failure(change.array)
             self.syncs.failure_proposed(change.array)
-        elif isinstance(change, StartArray):
+        elif isinstance(change, changes.StartArray):
             self.joins.reset_backoff(change.array)
 
     def is_failure_from_fenced_node(self, sender: Incarnation, msg: messages.Propose) -> bool:
         """Return whether `msg` is an I/O error of a node that an earlier writer may have fenced. If
         that node also lost its storage session, it gets plain errors, not reservation conflicts."""
-        if not (self._env.config.uses_reservations and isinstance(msg.change, FailMember)):
+        if not (self._env.config.uses_reservations and isinstance(msg.change, changes.FailMember)):
             return False
         state = self._stable_state.array(msg.change.array)
         automatic = msg.proposal.startswith(f"{sender.boot_id}:")  # by the daemon, not a user
@@ -357,17 +350,19 @@ class WriterTerm:
         if state.sync_only:
             name = self._env.name_of(state.running[0].node)
             return f"{state.name}: waiting for {name} to interrupt its sync and stop the array"
-        if isinstance(proposal.change, ForgetArray) and commits.has_own_start_or_stop(pipeline):
+        if isinstance(proposal.change, changes.ForgetArray) and commits.has_own_start_or_stop(
+            pipeline
+        ):
             return f"{state.name}: waiting for the array to stop"
         return ""
 
     def start_round(self, pipeline: Pipeline, proposal: Proposal) -> bool:
         """Start the proposal's round, if it needs one. `Commits` is told when the round ends."""
-        if isinstance(proposal.change, TransferWriter):
+        if isinstance(proposal.change, changes.TransferWriter):
             return self._begin_transfer(proposal.change)
         state = committed_state(pipeline)
         me, change = self._env.me, proposal.change
-        stops_here = isinstance(change, StopArray) and change.node == me.node
+        stops_here = isinstance(change, changes.StopArray) and change.node == me.node
         stops_here |= me in nodes_to_stop(state, change)
         if is_activation(proposal.change, state):
             return self._begin_activation(pipeline, proposal)
@@ -422,11 +417,11 @@ class WriterTerm:
     def may_unblock(self, state: ArrayState) -> bool:
         return self.syncs.may_unblock(state)
 
-    def progress(self, state: ArrayState) -> Checkpoint | None:  # of the sync
+    def progress(self, state: ArrayState) -> changes.Checkpoint | None:  # of the sync
         return self.syncs.pending_checkpoint(state)
 
     def superblock_failed(
-        self, state: ArrayState, device: DeviceId, why: str, kind: FailureKind | None
+        self, state: ArrayState, device: DeviceId, why: str, kind: changes.FailureKind | None
     ) -> None:
         """Report a failed superblock write, and propose to fail the member.
 
@@ -444,9 +439,9 @@ class WriterTerm:
     # --- transferring the writer role ------------------------------------------------------
 
     def transfer_to(self, node: NodeId) -> None:
-        self.commits.propose_internal(TransferWriter(node))
+        self.commits.propose_internal(changes.TransferWriter(node))
 
-    def _begin_transfer(self, change: TransferWriter) -> bool:
+    def _begin_transfer(self, change: changes.TransferWriter) -> bool:
         """Close the write gate and stop all syncs. `Transfer` is sent after the last write ends."""
         if change.target == self._env.me.node:
             return False

@@ -33,16 +33,9 @@ Shutdown:
 from collections.abc import Callable, Iterator
 from enum import Enum, auto
 
+from mdcluster.core import events
 from mdcluster.core.effects import LeaveArray, ShutdownComplete
 from mdcluster.core.env import Env
-from mdcluster.core.events import (
-    AdoptedElsewhere,
-    ArrayInUse,
-    ArrayLeft,
-    MemberFailed,
-    MembersOverwritten,
-    StoppedUncleanly,
-)
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
@@ -126,7 +119,7 @@ class Departures:
         self._uncommitted_leaves: dict[ArrayId, LeaveRecord] = {}
         self.leave_records: dict[ArrayId, LeaveRecord] = {}  # uncommitted stops by past daemons
         # For each array, the last I/O request that a member rejected, and the time in ms.
-        self._last_io_errors: dict[ArrayId, tuple[MemberFailed, int]] = {}
+        self._last_io_errors: dict[ArrayId, tuple[events.MemberFailed, int]] = {}
         self._overwritten: dict[ArrayId, dict[DeviceId, str]] = {}  # signs of writes by outsiders
         self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # for a member's `FailMember`
         self.may_save_leave_records: Callable[[], bool] = lambda: False
@@ -134,14 +127,14 @@ class Departures:
 
     # --- local member failures --------------------------------------------------------------
 
-    def member_failed(self, ev: MemberFailed) -> None:
+    def member_failed(self, ev: events.MemberFailed) -> None:
         self._replica.note_failed(ev.array, ev.device)
         self._env.notify("member_failed", array=ev.array, device=ev.device, why=ev.why)
         if ev.kind is FailureKind.REFUSED:
             self._last_io_errors[ev.array] = ev, self._env.now_ms
         self.propose_failure(ev.array, ev.device, ev.why, ev.kind)
 
-    def members_overwritten(self, ev: MembersOverwritten) -> None:
+    def members_overwritten(self, ev: events.MembersOverwritten) -> None:
         """Propose to fail overwritten members. The event repeats, so a refusal needs no retry."""
         known, state = self._overwritten.pop(ev.array, {}), self._replica.newest_state(ev.array)
         if (
@@ -222,11 +215,11 @@ class Departures:
 
     # --- leaving an array -------------------------------------------------------------------
 
-    def stopped_uncleanly(self, ev: StoppedUncleanly) -> None:
+    def stopped_uncleanly(self, ev: events.StoppedUncleanly) -> None:
         if ev.array not in self.left:
             self.leave(ev.array, UNCLEAN_STOP, rejoin=Rejoin.AT_ONCE)
 
-    def on_adopted_elsewhere(self, ev: AdoptedElsewhere) -> None:
+    def on_adopted_elsewhere(self, ev: events.AdoptedElsewhere) -> None:
         state = self._replica.newest_state(ev.array)
         listed = state is not None and self._env.me in state.running
         if ev.array in self._replica.running or (listed and ev.array not in self.left):
@@ -276,7 +269,7 @@ class Departures:
             self._departure_committed.discard(state.uuid)
             self.propose_departure(state.uuid, record.join_epoch, clean=record.clean)
 
-    def array_left(self, ev: ArrayLeft) -> None:
+    def array_left(self, ev: events.ArrayLeft) -> None:
         clean = ev.clean and not self._replica.failures_pending(ev.array)
         me, applied = self._env.me, self._replica.states.get(ev.array)
         # Use the applied state's `join_epoch`, since the number of an uncommitted join may recur.
@@ -291,7 +284,7 @@ class Departures:
         if ev.array in self._prepared or not self._replica.is_released(ev.array):
             self.propose_departure(ev.array, self._join_epoch_in(ev.array), clean=clean)
 
-    def array_in_use(self, ev: ArrayInUse) -> None:
+    def array_in_use(self, ev: events.ArrayInUse) -> None:
         """Cancel the departure from an array that is in use, so that it outlives the daemon."""
         self._leaving.discard(ev.array)
         self.left.pop(ev.array, None)
@@ -371,7 +364,7 @@ class Departures:
                     )
                     yield Wait(array, WaitCause.MEMBER, text, (device,), ends)
 
-    def _io_error_wait(self, ev: MemberFailed) -> Wait:
+    def _io_error_wait(self, ev: events.MemberFailed) -> Wait:
         text = f"requests fail on {self._env.name}: the last copy refuses them ({ev.why})"
         ends = (
             "none has failed for a minute; check the disk for a full thin pool or write protection"

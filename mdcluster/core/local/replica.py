@@ -21,24 +21,9 @@ node has stopped using that member:
 import hashlib
 from collections.abc import Callable, Iterable
 
-from mdcluster.core.effects import (
-    Apply,
-    FailEarly,
-    LeaveArray,
-    ResumeWrites,
-    SampleMemberStates,
-    UnblockMembers,
-)
+from mdcluster.core import effects, messages
 from mdcluster.core.env import Env
 from mdcluster.core.events import Applied, MemberStatesSampled
-from mdcluster.core.messages import (
-    ApplyAck,
-    ApplyEntry,
-    PeerProgress,
-    Replicate,
-    ReplicateAck,
-    UnblockWrites,
-)
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone
 from mdcluster.core.model.ids import (
@@ -123,16 +108,16 @@ class Replica:
 
     # --- storing entries -----------------------------------------------------------------
 
-    def on_replicate(self, sender: NodeId, msg: Replicate) -> None:
+    def on_replicate(self, sender: NodeId, msg: messages.Replicate) -> None:
         if self._stable_state.store(msg.entry):
             self._ack(sender, msg)
 
-    def _ack(self, sender: NodeId, msg: Replicate) -> None:
-        self._env.send(sender, ReplicateAck(msg.term, msg.entry.key, msg.entry.version))
+    def _ack(self, sender: NodeId, msg: messages.Replicate) -> None:
+        self._env.send(sender, messages.ReplicateAck(msg.term, msg.entry.key, msg.entry.version))
 
     # --- applying commits ----------------------------------------------------------------
 
-    def on_apply(self, sender: NodeId, msg: ApplyEntry) -> None:
+    def on_apply(self, sender: NodeId, msg: messages.ApplyEntry) -> None:
         """Store and apply a committed entry, which supersedes all older ones. A spectator stores it
         too, because its acknowledgement counts as a stored copy if it becomes a voter."""
         entry = msg.entry
@@ -161,15 +146,19 @@ class Replica:
             if entry.key not in self.apply_errors and entry.key not in self._leaving:
                 self.send_apply_ack(sender, entry.key, msg.term, "", under_way=under_way.version)
 
-    def _fail_members_early(self, state: ArrayState | ClusterState, progress: PeerProgress) -> None:
+    def _fail_members_early(
+        self, state: ArrayState | ClusterState, progress: messages.PeerProgress
+    ) -> None:
         """Let md complete writes that a failed member blocks, unless another node lags behind. That
         member may not be faulty in `state`: it may be removed, re-added or the last good one."""
-        if not isinstance(state, ArrayState) or progress is PeerProgress.BEHIND:
+        if not isinstance(state, ArrayState) or progress is messages.PeerProgress.BEHIND:
             return
         failed = (*_faulty_devices(state), *self._removed_devices(state))
         if failed or self.failures_pending(state.uuid):
             self._env.emit(
-                FailEarly(state.uuid, failed, applied_everywhere=progress is PeerProgress.DONE)
+                effects.FailEarly(
+                    state.uuid, failed, applied_everywhere=progress is messages.PeerProgress.DONE
+                )
             )
 
     def _removed_devices(self, new: ArrayState) -> list[DeviceId]:
@@ -187,7 +176,7 @@ class Replica:
         if entry.key == CLUSTER_KEY or self._has_left_array(entry.key):
             self.on_applied(Applied(entry.key, entry.version, ""))
         else:
-            self._env.emit(Apply(entry))
+            self._env.emit(effects.Apply(entry))
 
     def note_tombstones(self, tombstones: tuple[Tombstone, ...]) -> list[ArrayId]:
         new = [g for g in tombstones if self._tombstones.get(g.array, ZERO_VERSION) < g.version]
@@ -206,7 +195,7 @@ class Replica:
         array = tombstone.array
         state = self.states.get(array)
         if state is not None and state.running:
-            self._env.emit(LeaveArray(array))
+            self._env.emit(effects.LeaveArray(array))
         for versions in (self.applied, self.unblocked_versions, self._may_unblock_up_to):
             versions.pop(array, None)
         self.apply_errors.pop(array, None)
@@ -259,7 +248,7 @@ class Replica:
         return changed
 
     def _ack_applied(self, writer: NodeId, key: str, term: int) -> None:
-        self._env.send(writer, ApplyAck(term, key, self.applied[key], ""))
+        self._env.send(writer, messages.ApplyAck(term, key, self.applied[key], ""))
 
     def send_apply_ack(
         self,
@@ -271,7 +260,7 @@ class Replica:
         under_way: CommitVersion = ZERO_VERSION,
     ) -> None:
         applied = self.applied.get(key, ZERO_VERSION)
-        self._env.send(writer, ApplyAck(term, key, applied, problem, under_way))
+        self._env.send(writer, messages.ApplyAck(term, key, applied, problem, under_way))
 
     @property
     def digest(self) -> int:
@@ -429,7 +418,7 @@ class Replica:
             return blocking
         return blocking | set(_faulty_devices(state))
 
-    def on_unblock_writes(self, msg: UnblockWrites) -> None:
+    def on_unblock_writes(self, msg: messages.UnblockWrites) -> None:
         if msg.early:
             if msg.version >= self.applied.get(msg.key, ZERO_VERSION) > ZERO_VERSION:
                 self._unblock_members(msg.key)
@@ -477,17 +466,17 @@ class Replica:
             blocking -= done
             self._begin_unblocking(state.uuid, done)
         elif started:
-            self._env.emit(ResumeWrites(state.uuid))
+            self._env.emit(effects.ResumeWrites(state.uuid))
 
     def _begin_unblocking(self, array: ArrayId, devices: set[DeviceId]) -> None:
         self._clean_samples[array] = 0
-        self._env.emit(UnblockMembers(array, tuple(sorted(devices))))
+        self._env.emit(effects.UnblockMembers(array, tuple(sorted(devices))))
         self._sample_member_states(array)
 
     def _sample_member_states(self, array: ArrayId) -> None:
         self._env.timers.cancel((TIMER, array))
         self._samples_in_flight[array] = self._samples_in_flight.get(array, 0) + 1
-        self._env.emit(SampleMemberStates(array))
+        self._env.emit(effects.SampleMemberStates(array))
 
     def on_sampled(self, ev: MemberStatesSampled) -> None:
         """Resume writes once two successive samples show no blocked member, or sample again."""
@@ -499,7 +488,7 @@ class Replica:
         waits = self._blocking_members.get(ev.array) or ev.array in self._newly_started_arrays
         if clean >= 2 and not waits:
             del self._clean_samples[ev.array]
-            self._env.emit(ResumeWrites(ev.array))
+            self._env.emit(effects.ResumeWrites(ev.array))
             return
         self._env.set_timer_in((TIMER, ev.array), MEMBER_SAMPLE_INTERVAL_MS)
 

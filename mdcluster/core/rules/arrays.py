@@ -19,48 +19,8 @@ from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
+from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState, SyncKind
-from mdcluster.core.model.changes import (
-    AddMember,
-    AddRunningNode,
-    AdoptArray,
-    ArrayChange,
-    BeginSync,
-    BumpEventCount,
-    CancelRepair,
-    CancelScrub,
-    Checkpoint,
-    CompactRoles,
-    CompleteFence,
-    CompleteResize,
-    CompleteSplit,
-    CreateArray,
-    DeferFence,
-    EndIncarnation,
-    EndSync,
-    FailMember,
-    ForgetSnapshot,
-    NoteBadSectors,
-    RaiseBlockSize,
-    ReAddMember,
-    ReleaseArray,
-    RemoveMember,
-    RemoveRunningNode,
-    ReplaceMember,
-    RestoreSuperblocks,
-    SetBitmap,
-    SetExclusive,
-    SetPaused,
-    SetRaidDisks,
-    SetReadonly,
-    SetSites,
-    SetSize,
-    SetSnapshotReader,
-    SplitMember,
-    StartArray,
-    StopArray,
-    TrustBitmap,
-)
 from mdcluster.core.model.cures import (
     DEVICE,
     Hint,
@@ -132,7 +92,7 @@ class _ChangeContext:
 
 def apply_change(
     state: ArrayState | None,
-    change: ArrayChange,
+    change: changes.ArrayChange,
     *,
     others: Iterable[ArrayState],
     prepared: tuple[Incarnation, ...] = (),
@@ -150,9 +110,9 @@ def apply_change(
     """
     context = _ChangeContext(tuple(others), prepared, force, on_members, level)
     result: ArrayState | str
-    if isinstance(change, CreateArray):
+    if isinstance(change, changes.CreateArray):
         result = _create(state, change, context)
-    elif isinstance(change, AdoptArray):
+    elif isinstance(change, changes.AdoptArray):
         result = _adopt(state, change, context)
     elif state is None:
         result = Reason(
@@ -182,7 +142,7 @@ def apply_change(
 
 
 def _create(
-    state: ArrayState | None, change: CreateArray, context: _ChangeContext
+    state: ArrayState | None, change: changes.CreateArray, context: _ChangeContext
 ) -> ArrayState | str:
     if state is not None:
         return f"cannot create {change.name!r}: UUID {change.array} belongs to array {state.name}"
@@ -191,7 +151,7 @@ def _create(
 
 
 def _adopt(
-    state: ArrayState | None, change: AdoptArray, context: _ChangeContext
+    state: ArrayState | None, change: changes.AdoptArray, context: _ChangeContext
 ) -> ArrayState | str:
     if state is not None and resolves_fork(change):
         return keep_other_half(state, change, context.others)
@@ -200,7 +160,9 @@ def _adopt(
     return problem or _with_running_nodes(change.state, context.prepared)
 
 
-def _start(state: ArrayState, change: StartArray, context: _ChangeContext) -> ArrayState | str:
+def _start(
+    state: ArrayState, change: changes.StartArray, context: _ChangeContext
+) -> ArrayState | str:
     if change.readonly and state.running and not state.readonly:
         return Hint(f"{state.name} is already running; run ", mdcadm("--readonly", state.name))
     if change.sync_only and (state.active or not unowned.is_unowned(state, context.level)):
@@ -218,7 +180,9 @@ def _start(state: ArrayState, change: StartArray, context: _ChangeContext) -> Ar
     return _with_running_nodes(started, context.prepared)
 
 
-def _stop(state: ArrayState, change: StopArray, context: _ChangeContext) -> ArrayState | str:
+def _stop(
+    state: ArrayState, change: changes.StopArray, context: _ChangeContext
+) -> ArrayState | str:
     everywhere = change.node is None and context.level >= unowned.UNOWNED_SYNC_FEATURE_LEVEL
     if everywhere and state.exclusive and not state.kept_stopped:
         state = replace(state, kept_stopped=True)
@@ -230,14 +194,16 @@ def _stop(state: ArrayState, change: StopArray, context: _ChangeContext) -> Arra
     return mark_stopped_on(state, change.node)
 
 
-def _set_exclusive(state: ArrayState, change: SetExclusive, context: _ChangeContext) -> ArrayState:
+def _set_exclusive(
+    state: ArrayState, change: changes.SetExclusive, context: _ChangeContext
+) -> ArrayState:
     for incarnation in nodes_to_stop(state, change):
         state = _without_running_node(state, incarnation)
     return state if change.on == state.exclusive else replace(state, exclusive=change.on)
 
 
 def _restore_superblocks(
-    state: ArrayState, change: RestoreSuperblocks, context: _ChangeContext
+    state: ArrayState, change: changes.RestoreSuperblocks, context: _ChangeContext
 ) -> ArrayState | str:
     if state.running:
         return Reason(
@@ -250,7 +216,7 @@ def _restore_superblocks(
 
 
 def _raise_block_size(
-    state: ArrayState, change: RaiseBlockSize, context: _ChangeContext
+    state: ArrayState, change: changes.RaiseBlockSize, context: _ChangeContext
 ) -> ArrayState:
     larger = change.block_bytes > state.block_bytes
     return replace(state, block_bytes=change.block_bytes) if larger else state
@@ -263,7 +229,7 @@ _BITMAP_RESYNC_REFUSAL = (
 )
 
 
-def _paused_or_readonly_refusal(state: ArrayState, change: ArrayChange) -> str:
+def _paused_or_readonly_refusal(state: ArrayState, change: changes.ArrayChange) -> str:
     if not (state.sync_blocked and Policy.CAUSES_SYNC in policy_of(change)):
         return ""
     if state.readonly:
@@ -272,7 +238,7 @@ def _paused_or_readonly_refusal(state: ArrayState, change: ArrayChange) -> str:
 
 
 def _set_readonly(
-    state: ArrayState, change: SetReadonly, context: _ChangeContext
+    state: ArrayState, change: changes.SetReadonly, context: _ChangeContext
 ) -> ArrayState | str:
     if change.on == state.readonly:
         return state
@@ -292,7 +258,9 @@ def _set_readonly(
     return replace(state, readonly=change.on)
 
 
-def _set_paused(state: ArrayState, change: SetPaused, context: _ChangeContext) -> ArrayState | str:
+def _set_paused(
+    state: ArrayState, change: changes.SetPaused, context: _ChangeContext
+) -> ArrayState | str:
     if change.on == (state.paused_since_s > 0):
         return state
     if change.on and is_resyncing_dead_nodes(state):
@@ -392,7 +360,7 @@ def _restart_recoveries(state: ArrayState) -> ArrayState:
 
 
 def _remove_running_node(
-    state: ArrayState, change: RemoveRunningNode, context: _ChangeContext
+    state: ArrayState, change: changes.RemoveRunningNode, context: _ChangeContext
 ) -> ArrayState | str:
     return (
         _without_running_node(state, change.incarnation)
@@ -401,7 +369,9 @@ def _remove_running_node(
     )
 
 
-def _matches_join_epoch(state: ArrayState, change: RemoveRunningNode | EndIncarnation) -> bool:
+def _matches_join_epoch(
+    state: ArrayState, change: changes.RemoveRunningNode | changes.EndIncarnation
+) -> bool:
     """Return whether the incarnation runs the array and has not restarted it since the proposal."""
     slot = state.slot_of(change.incarnation)
     same_epoch = not change.join_epoch or (
@@ -438,7 +408,7 @@ def _as_orphaned_slot(slot: BitmapSlot) -> BitmapSlot:
 
 
 def _end_incarnation(
-    state: ArrayState, change: EndIncarnation, context: _ChangeContext
+    state: ArrayState, change: changes.EndIncarnation, context: _ChangeContext
 ) -> ArrayState | str:
     if not _matches_join_epoch(state, change):
         return state
@@ -491,7 +461,7 @@ LAST_COPY_LOST_HINT = last_copy_lost_hint("ARRAY")
 
 
 def _fail_member(
-    state: ArrayState, change: FailMember, context: _ChangeContext
+    state: ArrayState, change: changes.FailMember, context: _ChangeContext
 ) -> ArrayState | str:
     member = state.member(change.device)
     if member is None:
@@ -535,12 +505,12 @@ def _fail_member(
 
 
 def _defer_fence(
-    state: ArrayState, change: DeferFence, context: _ChangeContext
+    state: ArrayState, change: changes.DeferFence, context: _ChangeContext
 ) -> ArrayState | str:
     if change.incarnation not in state.running:
         return state
     for member in (m for m in state.writable if m.device in change.devices):
-        failure = FailMember(state.uuid, member.device, "", io_error=True, site_loss=True)
+        failure = changes.FailMember(state.uuid, member.device, "", io_error=True, site_loss=True)
         failed = _fail_member(state, failure, context)
         if isinstance(failed, str):
             return failed
@@ -549,12 +519,12 @@ def _defer_fence(
 
 
 def _split_member(
-    state: ArrayState, change: SplitMember, context: _ChangeContext
+    state: ArrayState, change: changes.SplitMember, context: _ChangeContext
 ) -> ArrayState | str:
     snapshot = snapshots.new_snapshot(state, change, context.others, context.force)
     if isinstance(snapshot, str):
         return snapshot
-    failed = _fail_member(state, FailMember(state.uuid, change.device, "split"), context)
+    failed = _fail_member(state, changes.FailMember(state.uuid, change.device, "split"), context)
     return failed if isinstance(failed, str) else replace(failed, snapshot=snapshot)
 
 
@@ -563,7 +533,9 @@ def _reserve_dirty_slots(state: ArrayState) -> ArrayState:
     return replace(state, reserved_slots=tuple(sorted(dirty | {*state.reserved_slots})))
 
 
-def _remove(state: ArrayState, change: RemoveMember, context: _ChangeContext) -> ArrayState | str:
+def _remove(
+    state: ArrayState, change: changes.RemoveMember, context: _ChangeContext
+) -> ArrayState | str:
     member = state.member(change.device)
     if member is None:
         return _no_such_device(state, change.device, "remove")
@@ -574,7 +546,9 @@ def _remove(state: ArrayState, change: RemoveMember, context: _ChangeContext) ->
                 f"(it is {member.state.label}); ",
                 run_first(state.name, "--fail", change.device),
             )
-        failed = _fail_member(state, FailMember(state.uuid, change.device, "removed"), context)
+        failed = _fail_member(
+            state, changes.FailMember(state.uuid, change.device, "removed"), context
+        )
         if isinstance(failed, str):
             return failed
         state, member = failed, replace(member, bitmap_covered=False)
@@ -583,7 +557,7 @@ def _remove(state: ArrayState, change: RemoveMember, context: _ChangeContext) ->
     return replace(state, members=left, removed=removed[-state.raid_disks :])
 
 
-def _add(state: ArrayState, change: AddMember, context: _ChangeContext) -> ArrayState | str:
+def _add(state: ArrayState, change: changes.AddMember, context: _ChangeContext) -> ArrayState | str:
     new = change.member
     present = state.member(new.device)
     if present is not None:
@@ -616,7 +590,9 @@ def _unused_device_number(state: ArrayState) -> int:
     return next(number for number in range(DEVICE_NUMBERS_MAX) if number not in used)
 
 
-def _re_add(state: ArrayState, change: ReAddMember, context: _ChangeContext) -> ArrayState | str:
+def _re_add(
+    state: ArrayState, change: changes.ReAddMember, context: _ChangeContext
+) -> ArrayState | str:
     former = state.removed_member(change.device)
     member = state.member(change.device) or former
     refused = f"{state.name}: --re-add of {change.path or change.device} is not possible"
@@ -653,7 +629,9 @@ def _is_failed_by_io_error(state: ArrayState, device: DeviceId) -> bool:
     return member is not None and member.io_error
 
 
-def _replace(state: ArrayState, change: ReplaceMember, context: _ChangeContext) -> ArrayState | str:
+def _replace(
+    state: ArrayState, change: changes.ReplaceMember, context: _ChangeContext
+) -> ArrayState | str:
     new = replacement_for(state, change)
     if isinstance(new, str):
         return new
@@ -741,42 +719,48 @@ def _free_unneeded_slots(state: ArrayState) -> ArrayState:
 
 
 _HANDLERS: dict[type, Callable[[ArrayState, Any, _ChangeContext], ArrayState | str]] = {
-    StartArray: _start,
-    StopArray: _stop,
-    SetExclusive: _set_exclusive,
-    SetReadonly: _set_readonly,
-    SetPaused: _set_paused,
-    ReleaseArray: lambda state, _, context: release_array(state, context.force),
-    FailMember: _fail_member,
-    RemoveMember: _remove,
-    AddMember: _add,
-    ReAddMember: _re_add,
-    ReplaceMember: _replace,
-    SplitMember: _split_member,
-    CompleteSplit: lambda state, change, _: snapshots.complete_split(state, change),
-    SetSnapshotReader: lambda state, change, _: snapshots.set_snapshot_reader(state, change),
-    ForgetSnapshot: lambda state, *_: snapshots.without_snapshot(state),
-    AddRunningNode: lambda state, change, _: _with_running_nodes(state, (change.incarnation,)),
-    RemoveRunningNode: _remove_running_node,
-    EndIncarnation: _end_incarnation,
-    BeginSync: lambda state, change, _: begin_sync(state, change),
-    Checkpoint: lambda state, change, _: note_checkpoint(state, change),
-    EndSync: lambda state, change, _: end_sync(state, change),
-    CancelScrub: lambda state, *_: cancel_scrub(state),
-    BumpEventCount: lambda state, *_: state,
-    RestoreSuperblocks: _restore_superblocks,
-    SetRaidDisks: lambda state, change, context: set_raid_disks(state, change, context.force),
-    SetSize: lambda state, change, _: set_size(state, change),
-    CompleteResize: lambda state, *_: complete_resize(state),
-    SetBitmap: lambda state, change, _: set_bitmap(state, change),
-    TrustBitmap: lambda state, *_: trust_bitmap(state),
-    CancelRepair: lambda state, *_: crash_repair.cancel_repair(state),
-    NoteBadSectors: lambda state, change, _: bad_sectors.note_bad_sectors(state, change),
-    RaiseBlockSize: _raise_block_size,
-    DeferFence: _defer_fence,
-    CompleteFence: lambda state, change, _: site_loss.complete_fence(state, change),
-    CompactRoles: lambda state, *_: (
+    changes.StartArray: _start,
+    changes.StopArray: _stop,
+    changes.SetExclusive: _set_exclusive,
+    changes.SetReadonly: _set_readonly,
+    changes.SetPaused: _set_paused,
+    changes.ReleaseArray: lambda state, _, context: release_array(state, context.force),
+    changes.FailMember: _fail_member,
+    changes.RemoveMember: _remove,
+    changes.AddMember: _add,
+    changes.ReAddMember: _re_add,
+    changes.ReplaceMember: _replace,
+    changes.SplitMember: _split_member,
+    changes.CompleteSplit: lambda state, change, _: snapshots.complete_split(state, change),
+    changes.SetSnapshotReader: lambda state, change, _: snapshots.set_snapshot_reader(
+        state, change
+    ),
+    changes.ForgetSnapshot: lambda state, *_: snapshots.without_snapshot(state),
+    changes.AddRunningNode: lambda state, change, _: _with_running_nodes(
+        state, (change.incarnation,)
+    ),
+    changes.RemoveRunningNode: _remove_running_node,
+    changes.EndIncarnation: _end_incarnation,
+    changes.BeginSync: lambda state, change, _: begin_sync(state, change),
+    changes.Checkpoint: lambda state, change, _: note_checkpoint(state, change),
+    changes.EndSync: lambda state, change, _: end_sync(state, change),
+    changes.CancelScrub: lambda state, *_: cancel_scrub(state),
+    changes.BumpEventCount: lambda state, *_: state,
+    changes.RestoreSuperblocks: _restore_superblocks,
+    changes.SetRaidDisks: lambda state, change, context: set_raid_disks(
+        state, change, context.force
+    ),
+    changes.SetSize: lambda state, change, _: set_size(state, change),
+    changes.CompleteResize: lambda state, *_: complete_resize(state),
+    changes.SetBitmap: lambda state, change, _: set_bitmap(state, change),
+    changes.TrustBitmap: lambda state, *_: trust_bitmap(state),
+    changes.CancelRepair: lambda state, *_: crash_repair.cancel_repair(state),
+    changes.NoteBadSectors: lambda state, change, _: bad_sectors.note_bad_sectors(state, change),
+    changes.RaiseBlockSize: _raise_block_size,
+    changes.DeferFence: _defer_fence,
+    changes.CompleteFence: lambda state, change, _: site_loss.complete_fence(state, change),
+    changes.CompactRoles: lambda state, *_: (
         compact_roles(state) if re_add.may_compact_roles(state) else state
     ),
-    SetSites: lambda state, change, _: site_placement.set_sites(state, change),
+    changes.SetSites: lambda state, change, _: site_placement.set_sites(state, change),
 }

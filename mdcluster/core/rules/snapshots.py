@@ -8,20 +8,8 @@ the array as faulty, which protects it from other arrays and from `--zero-superb
 from collections.abc import Iterable
 from dataclasses import replace
 
+from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState, BitmapMode, MemberState, Snapshot
-from mdcluster.core.model.changes import (
-    ArrayChange,
-    CompleteSplit,
-    ForgetSnapshot,
-    ReAddMember,
-    ReleaseArray,
-    RemoveMember,
-    SetBitmap,
-    SetRaidDisks,
-    SetSize,
-    SetSnapshotReader,
-    SplitMember,
-)
 from mdcluster.core.model.cures import NODE, Hint, run_first
 from mdcluster.core.model.ids import NODES_MAX, ArrayId
 from mdcluster.core.model.reasons import Code, Reason, prefixed
@@ -39,7 +27,7 @@ _NO_SUCH_SNAPSHOT = Reason(Code.NOT_FOUND, "the snapshot no longer exists")
 
 
 def new_snapshot(
-    state: ArrayState, change: SplitMember, others: Iterable[ArrayState], force: bool
+    state: ArrayState, change: changes.SplitMember, others: Iterable[ArrayState], force: bool
 ) -> Snapshot | str:
     member, context = state.member(change.device), f"cannot split {state.name}"
     if problem := name_problem(change.name):
@@ -80,13 +68,18 @@ def snapshot_conflict(snapshot: Snapshot) -> Reason:
     return Reason(Code.CONFLICT, cause, end_snapshot_hint(snapshot))
 
 
-def snapshot_refusal(state: ArrayState, change: ArrayChange, force: bool) -> str:
-    if isinstance(change, ReAddMember | ForgetSnapshot) and change.snapshot is not None:
+def snapshot_refusal(state: ArrayState, change: changes.ArrayChange, force: bool) -> str:
+    if (
+        isinstance(change, changes.ReAddMember | changes.ForgetSnapshot)
+        and change.snapshot is not None
+    ):
         return _snapshot_end_problem(state, change.snapshot, force)
-    takes = isinstance(change, ReAddMember | RemoveMember) and state.is_snapshot_member(
-        change.device
+    takes = isinstance(
+        change, changes.ReAddMember | changes.RemoveMember
+    ) and state.is_snapshot_member(change.device)
+    reshapes = isinstance(
+        change, changes.ReleaseArray | changes.SetSize | changes.SetRaidDisks | changes.SetBitmap
     )
-    reshapes = isinstance(change, ReleaseArray | SetSize | SetRaidDisks | SetBitmap)
     if state.snapshot is not None and (takes or reshapes):
         return prefixed(state.name, snapshot_conflict(state.snapshot))
     return ""
@@ -108,14 +101,14 @@ def assignable_roles(state: ArrayState) -> tuple[int, ...]:
     return tuple(role for role in vacant_roles(state) if role != reserved)
 
 
-def complete_split(state: ArrayState, change: CompleteSplit) -> ArrayState:
+def complete_split(state: ArrayState, change: changes.CompleteSplit) -> ArrayState:
     snapshot = state.snapshot
     if snapshot is None or snapshot.uuid != change.snapshot or snapshot.ready:
         return state
     return replace(state, snapshot=replace(snapshot, ready=True, pause_ms=change.pause_ms))
 
 
-def set_snapshot_reader(state: ArrayState, change: SetSnapshotReader) -> ArrayState | str:
+def set_snapshot_reader(state: ArrayState, change: changes.SetSnapshotReader) -> ArrayState | str:
     snapshot = state.snapshot
     if snapshot is None or snapshot.uuid != change.snapshot:
         return _NO_SUCH_SNAPSHOT if change.on else state

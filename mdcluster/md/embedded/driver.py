@@ -117,7 +117,7 @@ class EmbeddedDriver:
             )
 
     def activity(self, array: ArrayId) -> ActivitySample:
-        assembled_array = self._get_assembled_array(array)
+        assembled_array = self._get_array(array)
         return ActivitySample(
             assembled_array.server.counts.copy() if assembled_array.server else RequestCounts(),
             {m.entry.device: copy(m.io.counters) for m in assembled_array.array.members},
@@ -207,7 +207,7 @@ class EmbeddedDriver:
 
     async def run(self, array: ArrayId) -> None:
         """Start the array's NBD server, unless it is running or the array exposes no data."""
-        assembled_array = self._get_assembled_array(array)
+        assembled_array = self._get_array(array)
         if assembled_array.server is not None or not assembled_array.array.visible_sectors:
             return
         served = assembled_array.array
@@ -222,7 +222,7 @@ class EmbeddedDriver:
 
     async def set_read_only(self, array: ArrayId, on: bool) -> None:
         """Set or clear read-only mode. NBD clients see the new flag when they next connect."""
-        assembled_array = self._get_assembled_array(array)
+        assembled_array = self._get_array(array)
         if on and not assembled_array.array.admin_read_only:
             _refuse_if_in_use(assembled_array)
         assembled_array.array.admin_read_only = on
@@ -231,7 +231,7 @@ class EmbeddedDriver:
             assembled_array.sync = None
 
     async def why_in_use(self, array: ArrayId) -> str:
-        assembled_array = self._get_assembled_array(array)
+        assembled_array = self._get_array(array)
         if assembled_array.array.members.failure_pending and not assembled_array.array.is_spectator:
             await asyncio.sleep(
                 STOP_DRAIN_TIMEOUT_S
@@ -243,7 +243,7 @@ class EmbeddedDriver:
         return ""
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
-        assembled_array = self._get_assembled_array(array)
+        assembled_array = self._get_array(array)
         if not force:
             _refuse_if_in_use(assembled_array)
         return await self._shut_down(array, assembled_array)
@@ -286,7 +286,7 @@ class EmbeddedDriver:
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
         """Set a member faulty and interrupt any sync. Only a spectator may fail its last copy."""
-        assembled_array = self._get_assembled_array(array)
+        assembled_array = self._get_array(array)
         failed = assembled_array.array.members.fail(
             device, even_last=assembled_array.array.is_spectator
         )
@@ -301,17 +301,17 @@ class EmbeddedDriver:
         """Do nothing, because `fail` never waits in this driver."""
 
     async def unblock(self, array: ArrayId, device: DeviceId) -> None:
-        self._get_assembled_array(array).array.members.unblock(device)
+        self._get_array(array).array.members.unblock(device)
 
     async def activate(self, array: ArrayId) -> None:
-        self._get_assembled_array(array).array.members.activate()
+        self._get_array(array).array.members.activate()
 
     async def remove(self, array: ArrayId, device: DeviceId) -> None:
-        await self._get_assembled_array(array).array.members.remove(device)
+        await self._get_array(array).array.members.remove(device)
 
     async def add(self, array: ArrayId, member: Member, path: str) -> None:
         """Attach a member. Raise DriverError if it is unsuitable or has a timed-out write."""
-        assembled_array = self._get_assembled_array(array)
+        assembled_array = self._get_array(array)
         target = assembled_array.array
         if assembled_array.sync is not None:
             assembled_array.sync.interrupt()
@@ -326,7 +326,7 @@ class EmbeddedDriver:
             raise
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
-        members = self._get_assembled_array(array).array.members
+        members = self._get_array(array).array.members
         for member in members:
             if members.is_last_good(member) and member.io.is_gone:
                 return LAST_COPY_GONE_MESSAGE.format(member.io.path)
@@ -336,28 +336,28 @@ class EmbeddedDriver:
 
     async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:  # sets in_sync
         for device in devices:
-            self._get_assembled_array(array).array.members.mark_in_sync(device)
+            self._get_array(array).array.members.mark_in_sync(device)
 
     # --- reshaping ----------------------------------------------------------------------------
 
     async def set_raid_disks(self, array: ArrayId, raid_disks: int) -> None:
         self._refuse_during_sync(array, "its number of members")
-        await self._get_assembled_array(array).array.set_raid_disks(raid_disks)
+        await self._get_array(array).array.set_raid_disks(raid_disks)
 
     async def set_size(self, array: ArrayId, size_sectors: int, visible_sectors: int) -> None:
         """Resize the array. NBD clients see the new size only when they reconnect."""
-        if size_sectors != self._get_assembled_array(array).array.geometry.size_sectors:
+        if size_sectors != self._get_array(array).array.geometry.size_sectors:
             self._refuse_during_sync(array, "its size")
-        await self._get_assembled_array(array).array.set_size(size_sectors, visible_sectors)
+        await self._get_array(array).array.set_size(size_sectors, visible_sectors)
 
     async def set_bitmap(
         self, array: ArrayId, slot_offset_sectors: int, chunk_sectors: int = 0
     ) -> None:
         self._refuse_during_sync(array, "its bitmap")
-        await self._get_assembled_array(array).array.set_bitmap(slot_offset_sectors, chunk_sectors)
+        await self._get_array(array).array.set_bitmap(slot_offset_sectors, chunk_sectors)
 
     def _refuse_during_sync(self, array: ArrayId, what: str) -> None:
-        assembled_array = self._get_assembled_array(array)
+        assembled_array = self._get_array(array)
         if assembled_array.sync is not None:
             raise DriverError(
                 f"array {assembled_array.array.name}: {what} cannot change during a "
@@ -367,30 +367,30 @@ class EmbeddedDriver:
     # --- suspended ranges, read selection and bitmaps -----------------------------------------
 
     async def set_unreadable(self, array: ArrayId, unreadable: Ranges) -> None:
-        self._get_assembled_array(array).array.bad_sectors.set_unreadable(unreadable)
+        self._get_array(array).array.bad_sectors.set_unreadable(unreadable)
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         """Suspend writes to [lo, hi), and wait for those in flight unless a failure blocks them."""
-        tracker = self._get_assembled_array(array).array.writes
+        tracker = self._get_array(array).array.writes
         tracker.suspend(lo_sectors, hi_sectors)
         if lo_sectors < hi_sectors:
             await tracker.drain()
 
     def write_count(self, array: ArrayId) -> int | None:
-        return self._get_assembled_array(array).array.writes.admitted_count
+        return self._get_array(array).array.writes.admitted_count
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:  # suspends all writes
-        tracker = self._get_assembled_array(array).array.writes
+        tracker = self._get_array(array).array.writes
         tracker.all_suspended = on
         tracker.wake_waiters()
         if on:
             await tracker.drain()
 
     def avoid_reads(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
-        self._get_assembled_array(array).array.avoided_members = frozenset(devices)
+        self._get_array(array).array.avoided_members = frozenset(devices)
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
-        self._get_assembled_array(array).array.reads_pinned = on
+        self._get_array(array).array.reads_pinned = on
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
         self._read_leases[array] = until_ms
@@ -423,7 +423,7 @@ class EmbeddedDriver:
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
         """Start a sync. Raise DriverError if read-only, already syncing or recovery is due."""
-        assembled_array, target = self._get_assembled_array(array), self._writable_array(array)
+        assembled_array, target = self._get_array(array), self._writable_array(array)
         if assembled_array.sync is not None:
             raise DriverError(
                 f"array {target.name}: a {assembled_array.sync.kind} was already started"
@@ -450,15 +450,13 @@ class EmbeddedDriver:
         assembled_array.sync = SyncCopier(target, kind, position_sectors, self._gate_check, find)
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> SyncStep:
-        sync = self._get_assembled_array(array).sync
+        sync = self._get_array(array).sync
         if sync is None:
-            raise DriverError(
-                f"array {self._get_assembled_array(array).array.name}: no sync was started"
-            )
+            raise DriverError(f"array {self._get_array(array).array.name}: no sync was started")
         return await sync.copy_up_to(hi_sectors)
 
     async def stop_sync(self, array: ArrayId) -> None:
-        assembled_array = self._get_assembled_array(array)
+        assembled_array = self._get_array(array)
         sync = assembled_array.sync
         if sync is not None:
             await sync.stop()
@@ -466,7 +464,7 @@ class EmbeddedDriver:
                 assembled_array.sync = None
 
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
-        assembled_array = self._get_assembled_array(array)
+        assembled_array = self._get_array(array)
         if assembled_array.sync is not None:
             return assembled_array.sync.next_dirty(from_sectors)
         return next_dirty(assembled_array.array, from_sectors)
@@ -474,7 +472,7 @@ class EmbeddedDriver:
     # --- queries ------------------------------------------------------------------------------
 
     def status(self, array: ArrayId) -> ArrayStatus:
-        assembled_array = self._get_assembled_array(array)
+        assembled_array = self._get_array(array)
         target, sync = assembled_array.array, assembled_array.sync
         return ArrayStatus(
             array=array,
@@ -502,19 +500,19 @@ class EmbeddedDriver:
 
     def backend(self, array: ArrayId) -> EmbeddedArray:
         """Return the array as a `BlockBackend`, for I/O from this process without NBD."""
-        return self._get_assembled_array(array).array
+        return self._get_array(array).array
 
     def listen(self, events: DriverEvents) -> None:
         self._listeners.append(events)
 
-    def _get_assembled_array(self, array: ArrayId) -> _AssembledArray:
+    def _get_array(self, array: ArrayId) -> _AssembledArray:
         assembled_array = self._arrays.get(array)
         if assembled_array is None:
             raise DriverError(f"array {array} is not assembled on this node")
         return assembled_array
 
     def _writable_array(self, array: ArrayId) -> EmbeddedArray:
-        target = self._get_assembled_array(array).array
+        target = self._get_array(array).array
         if target.read_only:
             raise DriverError(f"array {target.name} is read-only on this node")
         return target

@@ -24,17 +24,8 @@ from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules.sync.bad_sectors import range_in_repair
 from mdcluster.core.rules.sync.crash_repair import is_repairing
+from mdcluster.md import driver as md
 from mdcluster.md.activity import ActivitySample, RequestCounts
-from mdcluster.md.driver import (
-    LAST_COPY_GONE_MESSAGE,
-    ArrayBusyError,
-    ArrayStatus,
-    BadSectorEvents,
-    DriverError,
-    DriverEvents,
-    HungError,
-    SyncStep,
-)
 from mdcluster.md.io_counters import IoCounters, disk_counters
 from mdcluster.md.kernel.array import CLOSE_RETRY_S, CLOSE_WAIT_S, METADATA_TYPE, KernelArray
 from mdcluster.md.kernel.array_watcher import ArrayWatcher, FailureCallback
@@ -116,7 +107,7 @@ class KernelDriver:
         self._arrays: dict[ArrayId, _RunningArray] = {}
         self._read_leases: dict[ArrayId, int] = {}
         self._unknown_arrays: tuple[ArrayDir, ...] = ()
-        self._listeners: list[DriverEvents] = []
+        self._listeners: list[md.DriverEvents] = []
         self._unstarted_watchers: list[ArrayWatcher] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._poll_thread = PollThread()
@@ -168,7 +159,7 @@ class KernelDriver:
                 continue
             notes = read_takeover_file(self._takeover_dir / f"{array_dir.name}.json")
             if notes is None:
-                raise DriverError(
+                raise md.DriverError(
                     f"the kernel runs cluster array {array_dir.name}, but {self._takeover_dir} "
                     f"has no record of it; stop it (mdadm --stop /dev/{array_dir.name})"
                 )
@@ -237,12 +228,12 @@ class KernelDriver:
         read_only: bool,
     ) -> None:
         if state.uuid in self._arrays:
-            raise DriverError(f"array {state.name} is already assembled")
+            raise md.DriverError(f"array {state.name} is already assembled")
         read_only = read_only or slot_offset_sectors < 0
         try:
             array = self._new_array(state, read_only)
         except GeometryError as error:
-            raise DriverError(f"array {state.name} cannot be assembled: {error}") from error
+            raise md.DriverError(f"array {state.name} cannot be assembled: {error}") from error
         await self._run_in_worker(
             array, lambda: _assemble(array, paths, slot_offset_sectors, self._sysfs_root)
         )
@@ -266,7 +257,7 @@ class KernelDriver:
 
         def notify(found: Ranges, device: DeviceId | None) -> None:
             for listener in list(self._listeners):
-                if isinstance(listener, BadSectorEvents):
+                if isinstance(listener, md.BadSectorEvents):
                     listener.bad_sectors(array, found, device)
 
         return ArrayWatcher(
@@ -331,7 +322,7 @@ class KernelDriver:
         running = self._running_array(array)
         target = running.array
         if not force and target.table.pending_failure():
-            raise ArrayBusyError(
+            raise md.ArrayBusyError(
                 f"array {target.md.name}: a member failure has not been applied on every node yet"
             )
         if running.sync is not None:
@@ -347,7 +338,7 @@ class KernelDriver:
             try:
                 clean = await self._run_in_worker(target, stop)
                 break
-            except ArrayBusyError as error:
+            except md.ArrayBusyError as error:
                 if not force:
                     raise
                 if retry_s == STOP_RETRY_S:
@@ -370,7 +361,7 @@ class KernelDriver:
             target.pause_gates(False)
         try:
             return target.stop(timeout_s)
-        except ArrayBusyError:
+        except md.ArrayBusyError:
             target.pause_gates(running.paused)
             raise
 
@@ -380,7 +371,7 @@ class KernelDriver:
             self._suspend_in_background(running.array)
         try:
             return await self._run_in_worker(running.array, running.array.fail_all_io)
-        except DriverError as error:
+        except md.DriverError as error:
             log.error("array %s: cannot make its I/O fail: %s", running.array.md.name, error)
             return False
 
@@ -396,7 +387,7 @@ class KernelDriver:
             return
         try:
             await self._suspend_all_writes(target, True)
-        except DriverError as error:
+        except md.DriverError as error:
             # A warning is enough, because md's write-pending state blocks the writes too.
             log.warning("array %s: %s", running.array.md.name, error)
 
@@ -499,7 +490,7 @@ class KernelDriver:
                 await self._run_in_worker(
                     target, partial(target.roles.reattach, member), REATTACH_DEADLINE_MS
                 )
-            except DriverError as error:
+            except md.DriverError as error:
                 log.warning("%s could not be attached again yet: %s", member.path, error)
                 return
 
@@ -518,7 +509,7 @@ class KernelDriver:
         target = self._running_array(array).array
         for member in [*target.table.members.values()]:
             if target.table.is_last_in_sync_copy(member) and member.is_gone:
-                return LAST_COPY_GONE_MESSAGE.format(member.path)
+                return md.LAST_COPY_GONE_MESSAGE.format(member.path)
         if target.md.is_linux_6_1 and not reshape:
             return ""
         key = f"members of {target.md.dir.name}"  # A separate thread, so other calls need not wait.
@@ -553,7 +544,7 @@ class KernelDriver:
         # A range change would wait for blocked writes, and before Linux 6.7 hold md's lock too.
         why = target.admission.why_writes_wait
         if why and not empty:
-            raise DriverError(f"array {target.md.name}: {why}")
+            raise md.DriverError(f"array {target.md.name}: {why}")
         if not why:  # While md blocks writes, the suspended range is left for `activate` to set.
             await self._apply_suspended_range(target)
 
@@ -602,9 +593,9 @@ class KernelDriver:
             )
         except IoTimeoutError as error:
             if why := target.table.pending_failure() or target.admission.why_writes_wait:
-                raise DriverError(f"array {target.md.name}: failure pending: {why}") from None
+                raise md.DriverError(f"array {target.md.name}: failure pending: {why}") from None
             if not await self._wait_for_timed_out_call(key):
-                raise HungError(
+                raise md.HungError(
                     f"array {target.md.name}: md hung while moving a suspended range: {error}"
                 ) from None
             await self._apply_suspended_range(target)
@@ -630,7 +621,7 @@ class KernelDriver:
         async def logged() -> None:
             try:
                 await suspending
-            except DriverError as error:
+            except md.DriverError as error:
                 log.error("array %s: cannot suspend all writes: %s", target.md.name, error)
 
         task = asyncio.create_task(logged())
@@ -664,7 +655,7 @@ class KernelDriver:
     async def _try_block_reads(self, target: KernelArray) -> None:
         try:
             await self._block_reads(target)
-        except (DriverError, IoTimeoutError, OSError) as error:
+        except (md.DriverError, IoTimeoutError, OSError) as error:
             log.error("array %s: cannot block its reads: %s", target.md.name, error)
 
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
@@ -698,21 +689,25 @@ class KernelDriver:
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
         running, target = self._running_array(array), self._writable_array(array)
         if running.sync is not None:
-            raise DriverError(f"array {target.md.name}: a {running.sync.kind} was already started")
+            raise md.DriverError(
+                f"array {target.md.name}: a {running.sync.kind} was already started"
+            )
         if not 0 <= position_sectors <= target.md.geometry.size_sectors:
-            raise DriverError(f"array {target.md.name}: invalid sync position {position_sectors}")
+            raise md.DriverError(
+                f"array {target.md.name}: invalid sync position {position_sectors}"
+            )
         sync = KernelSync(target, kind, position_sectors, self._check_write_gate)
         sync.is_crash_repair = running.is_crash_repair
         await self._run_in_worker(target, sync.start)
         running.sync = sync
 
-    async def limit_sync(self, array: ArrayId, hi_sectors: int) -> SyncStep:
+    async def limit_sync(self, array: ArrayId, hi_sectors: int) -> md.SyncStep:
         return await self.slide_sync(array, hi_sectors, 0)
 
-    async def slide_sync(self, array: ArrayId, hi_sectors: int, lead_sectors: int) -> SyncStep:
+    async def slide_sync(self, array: ArrayId, hi_sectors: int, lead_sectors: int) -> md.SyncStep:
         sync = self._running_array(array).sync
         if sync is None:
-            raise DriverError(
+            raise md.DriverError(
                 f"array {self._running_array(array).array.md.name}: no sync was started"
             )
         key = f"copying of {self._running_array(array).array.md.dir.name}"
@@ -736,7 +731,7 @@ class KernelDriver:
         except IoTimeoutError as error:
             if not await self._wait_for_timed_out_call(target.md.dir.name):
                 text = f"array {target.md.name}: md hung while stopping a sync: {error}"
-                raise HungError(text) from None
+                raise md.HungError(text) from None
             await self._run_in_worker(target, sync.stop)
 
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
@@ -747,12 +742,12 @@ class KernelDriver:
 
     # --- status ----------------------------------------------------------------------------------
 
-    def status(self, array: ArrayId) -> ArrayStatus:
+    def status(self, array: ArrayId) -> md.ArrayStatus:
         running = self._running_array(array)
         target, sync = running.array, running.sync
         lo, hi = target.md.suspended_sectors
         members = target.table.members.values()
-        return ArrayStatus(
+        return md.ArrayStatus(
             array=array,
             members=target.table.member_statuses(),
             write_pending=target.md.write_pending or any(m.gate_holds_io for m in members),
@@ -808,7 +803,7 @@ class KernelDriver:
     def arrays(self) -> tuple[ArrayId, ...]:
         return tuple(self._arrays)
 
-    def listen(self, events: DriverEvents) -> None:
+    def listen(self, events: md.DriverEvents) -> None:
         """Add a listener. Inherited arrays are watched only from now on, so no report is lost."""
         self._listeners.append(events)
         watchers, self._unstarted_watchers = self._unstarted_watchers, []
@@ -821,13 +816,13 @@ class KernelDriver:
     def _running_array(self, array: ArrayId) -> _RunningArray:
         running = self._arrays.get(array)
         if running is None:
-            raise DriverError(f"array {array} is not assembled on this node")
+            raise md.DriverError(f"array {array} is not assembled on this node")
         return running
 
     def _writable_array(self, array: ArrayId) -> KernelArray:
         target = self._running_array(array).array
         if target.md.read_only or target.md.rejects_writes:
-            raise DriverError(f"array {target.md.name} is read-only on this node")
+            raise md.DriverError(f"array {target.md.name} is read-only on this node")
         return target
 
     async def _run_in_worker(
@@ -891,7 +886,7 @@ def _load_modules() -> None:
         try:
             subprocess.run(["modprobe", module], check=True, capture_output=True, timeout=30)
         except (OSError, subprocess.SubprocessError) as error:
-            raise DriverError(
+            raise md.DriverError(
                 f"the kernel module {module} cannot be loaded: {error}; the driver needs md with"
                 " raid1 and raid10 (CONFIG_BLK_DEV_MD, CONFIG_MD_RAID1, CONFIG_MD_RAID10)"
             ) from None

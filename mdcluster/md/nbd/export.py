@@ -12,19 +12,6 @@ from typing import Final, Protocol, runtime_checkable
 
 from mdcluster.md.buffers import aligned_buffer
 from mdcluster.md.nbd import protocol as proto
-from mdcluster.md.nbd.protocol import (
-    BlockSizes,
-    Command,
-    Export,
-    ExportFlag,
-    HandshakeFlag,
-    Info,
-    NbdProtocolError,
-    Option,
-    OptionHeader,
-    OptionReply,
-    Request,
-)
 from mdcluster.md.nbd.socket import StreamSocket
 
 _ZEROES: Final = aligned_buffer(1 << 20).toreadonly()  # O_DIRECT writes can use it without a copy
@@ -83,21 +70,21 @@ class NbdExport:
     backend: BlockBackend
     align_bytes: int
 
-    def describe(self) -> Export:
+    def describe(self) -> proto.Export:
         flags = (
-            ExportFlag.HAS_FLAGS
-            | ExportFlag.SEND_FLUSH
-            | ExportFlag.SEND_FUA
-            | ExportFlag.SEND_TRIM
-            | ExportFlag.SEND_WRITE_ZEROES
-            | ExportFlag.CAN_MULTI_CONN
+            proto.ExportFlag.HAS_FLAGS
+            | proto.ExportFlag.SEND_FLUSH
+            | proto.ExportFlag.SEND_FUA
+            | proto.ExportFlag.SEND_TRIM
+            | proto.ExportFlag.SEND_WRITE_ZEROES
+            | proto.ExportFlag.CAN_MULTI_CONN
         )
         if self.backend.read_only:
-            flags |= ExportFlag.READ_ONLY
-        return Export(self.backend.size_bytes, flags)
+            flags |= proto.ExportFlag.READ_ONLY
+        return proto.Export(self.backend.size_bytes, flags)
 
     async def execute(
-        self, request: Request, payload: memoryview, wanted: Callable[[], bool]
+        self, request: proto.Request, payload: memoryview, wanted: Callable[[], bool]
     ) -> bytes | memoryview:
         """Run a request and return any data read. `wanted()` is False once the client is gone."""
         backend = self.backend
@@ -111,15 +98,15 @@ class NbdExport:
             raise OSError(error, os.strerror(error))
         offset_bytes, length_bytes = request.offset_bytes, request.length_bytes
         fua = bool(request.flags & proto.FUA)
-        if request.command == Command.FLUSH:
+        if request.command == proto.Command.FLUSH:
             await backend.flush()
         elif length_bytes == 0:
             return b""
-        elif request.command == Command.READ:
+        elif request.command == proto.Command.READ:
             return await self._read(offset_bytes, length_bytes)
-        elif request.command == Command.WRITE:
+        elif request.command == proto.Command.WRITE:
             await backend.write(offset_bytes, payload, fua=fua, wanted=wanted)
-        elif request.command == Command.WRITE_ZEROES:
+        elif request.command == proto.Command.WRITE_ZEROES:
             await self._write_zeroes(offset_bytes, length_bytes, fua=fua, wanted=wanted)
         else:
             if isinstance(backend, DiscardingBackend):
@@ -162,67 +149,75 @@ class Negotiation:
         for _ in range(_HANDSHAKE_OPTIONS_MAX):
             option = proto.decode_option(await stream.receive(proto.OPTION_HEADER_BYTES))
             if option.length_bytes > proto.OPTION_MAX_BYTES:
-                raise NbdProtocolError(
+                raise proto.NbdProtocolError(
                     f"option {option.option} with {option.length_bytes} bytes of data"
                 )
             data = await stream.receive(option.length_bytes)
-            if option.option == Option.EXPORT_NAME:
+            if option.option == proto.Option.EXPORT_NAME:
                 await self._answer_export_name(proto.decode_name(data), flags)
                 return True
-            if option.option == Option.ABORT:
+            if option.option == proto.Option.ABORT:
                 with suppress(ConnectionError):  # The client may close before it reads the ACK.
-                    await self._reply(option, OptionReply.ACK)
+                    await self._reply(option, proto.OptionReply.ACK)
                 return False
             if await self._answer(option, data):
                 return True
-        raise NbdProtocolError(f"more than {_HANDSHAKE_OPTIONS_MAX} options")
+        raise proto.NbdProtocolError(f"more than {_HANDSHAKE_OPTIONS_MAX} options")
 
-    async def _answer_export_name(self, name: str, flags: HandshakeFlag) -> None:
+    async def _answer_export_name(self, name: str, flags: proto.HandshakeFlag) -> None:
         if not self._serves_export(name):
-            raise NbdProtocolError(f"there is no export {name!r}")  # EXPORT_NAME has no error reply
-        padding = b"" if flags & HandshakeFlag.NO_ZEROES else bytes(proto.EXPORT_PADDING_BYTES)
+            raise proto.NbdProtocolError(
+                f"there is no export {name!r}"
+            )  # EXPORT_NAME has no error reply
+        padding = (
+            b"" if flags & proto.HandshakeFlag.NO_ZEROES else bytes(proto.EXPORT_PADDING_BYTES)
+        )
         await self._stream.send(self._export.describe().pack(), padding)
 
-    async def _answer(self, option: OptionHeader, data: bytes) -> bool:
-        if option.option == Option.LIST:
+    async def _answer(self, option: proto.OptionHeader, data: bytes) -> bool:
+        if option.option == proto.Option.LIST:
             await self._answer_list(option, data)
-        elif option.option in (Option.INFO, Option.GO):
-            return await self._answer_info(option, data) and option.option == Option.GO
+        elif option.option in (proto.Option.INFO, proto.Option.GO):
+            return await self._answer_info(option, data) and option.option == proto.Option.GO
         else:
-            await self._reply(option, OptionReply.ERR_UNSUP)
+            await self._reply(option, proto.OptionReply.ERR_UNSUP)
         return False
 
-    async def _answer_list(self, option: OptionHeader, data: bytes) -> None:
+    async def _answer_list(self, option: proto.OptionHeader, data: bytes) -> None:
         if data:
-            await self._reply(option, OptionReply.ERR_INVALID, b"LIST takes no data")
+            await self._reply(option, proto.OptionReply.ERR_INVALID, b"LIST takes no data")
             return
-        await self._reply(option, OptionReply.SERVER, proto.encode_server_name(self._export.name))
-        await self._reply(option, OptionReply.ACK)
+        await self._reply(
+            option, proto.OptionReply.SERVER, proto.encode_server_name(self._export.name)
+        )
+        await self._reply(option, proto.OptionReply.ACK)
 
-    async def _answer_info(self, option: OptionHeader, data: bytes) -> bool:
+    async def _answer_info(self, option: proto.OptionHeader, data: bytes) -> bool:
         try:
             wanted = proto.decode_info_request(data)
-        except NbdProtocolError as error:
-            await self._reply(option, OptionReply.ERR_INVALID, str(error).encode())
+        except proto.NbdProtocolError as error:
+            await self._reply(option, proto.OptionReply.ERR_INVALID, str(error).encode())
             return False
         if not self._serves_export(wanted.name):
             text = f"no such export; this socket serves {self._export.name!r}"
-            await self._reply(option, OptionReply.ERR_UNKNOWN, text.encode())
+            await self._reply(option, proto.OptionReply.ERR_UNKNOWN, text.encode())
             return False
-        export = proto.encode_info(Info.EXPORT, self._export.describe().pack())
-        await self._reply(option, OptionReply.INFO, export)
-        if Info.NAME in wanted.info_types:
-            name = proto.encode_info(Info.NAME, self._export.name.encode())
-            await self._reply(option, OptionReply.INFO, name)
-        if Info.BLOCK_SIZE in wanted.info_types:
-            sizes = BlockSizes(
+        export = proto.encode_info(proto.Info.EXPORT, self._export.describe().pack())
+        await self._reply(option, proto.OptionReply.INFO, export)
+        if proto.Info.NAME in wanted.info_types:
+            name = proto.encode_info(proto.Info.NAME, self._export.name.encode())
+            await self._reply(option, proto.OptionReply.INFO, name)
+        if proto.Info.BLOCK_SIZE in wanted.info_types:
+            sizes = proto.BlockSizes(
                 self._export.align_bytes, max(_PREFERRED_BLOCK_BYTES, self._export.align_bytes)
             )
-            await self._reply(option, OptionReply.INFO, sizes.pack())
-        await self._reply(option, OptionReply.ACK)
+            await self._reply(option, proto.OptionReply.INFO, sizes.pack())
+        await self._reply(option, proto.OptionReply.ACK)
         return True
 
-    async def _reply(self, option: OptionHeader, reply: OptionReply, data: bytes = b"") -> None:
+    async def _reply(
+        self, option: proto.OptionHeader, reply: proto.OptionReply, data: bytes = b""
+    ) -> None:
         await self._stream.send(proto.encode_option_reply(option.option, reply, data))
 
     def _serves_export(self, name: str) -> bool:

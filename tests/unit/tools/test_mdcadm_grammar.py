@@ -161,10 +161,10 @@ def test_grow_mode(line: str, asked: tuple[object, ...]) -> None:
 
 def test_assemble_mode() -> None:
     command = parse("-AR /dev/md/x a b -u " + UUID)
-    assert (command.array, command.devices, command.has_option("run")) == ("x", ("a", "b"), True)
+    assert (command.array, command.devices, command.has("run")) == ("x", ("a", "b"), True)
     assert parse("--assemble --scan").steps == ()
     assert parse("-As x y").devices == ("x", "y")
-    assert parse("-A x -f").has_option("force")
+    assert parse("-A x -f").has("force")
     assert parse(f"-As --uuid={UUID}").options["uuid"] == UUID
 
 

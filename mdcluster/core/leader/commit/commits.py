@@ -56,21 +56,8 @@ from mdcluster.core.messages import (
     ReplicateAck,
     UnblockWrites,
 )
-from mdcluster.core.model import refusal_texts
+from mdcluster.core.model import changes, refusal_texts
 from mdcluster.core.model.array import ArrayState, LeaveRecord
-from mdcluster.core.model.changes import (
-    ArrayChange,
-    BumpEventCount,
-    Change,
-    Checkpoint,
-    ClusterChange,
-    EndIncarnation,
-    FailureKind,
-    ForgetArray,
-    ReleaseArray,
-    StartArray,
-    StopArray,
-)
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone
 from mdcluster.core.model.cures import cures_of
 from mdcluster.core.model.features import tag_of
@@ -106,7 +93,7 @@ class CommitHooks(Protocol):
     former_writers: FormerWriters
     upgrade: UpgradeReconciler
 
-    def progress(self, state: ArrayState) -> Checkpoint | None: ...  # of a sync
+    def progress(self, state: ArrayState) -> changes.Checkpoint | None: ...  # of a sync
     def keeps_quorum(self, voters: ClusterState) -> bool: ...
     def stop_unowned_sync(self, proposal: Proposal) -> str: ...
     def start_round(self, pipeline: Pipeline, proposal: Proposal) -> bool: ...
@@ -114,7 +101,7 @@ class CommitHooks(Protocol):
     def on_ready(self) -> None: ...
     def seek_write_path(self, state: ArrayState, version: CommitVersion) -> bool: ...
     def superblock_failed(
-        self, state: ArrayState, device: DeviceId, why: str, kind: FailureKind | None
+        self, state: ArrayState, device: DeviceId, why: str, kind: changes.FailureKind | None
     ) -> None: ...
     def is_harmless(self, state: ArrayState, incarnation: Incarnation) -> bool: ...  # cannot write
     def may_unblock(self, state: ArrayState) -> bool: ...
@@ -178,7 +165,7 @@ class Commits:
 
     # --- proposals ------------------------------------------------------------------------
 
-    def propose_internal(self, change: Change) -> None:
+    def propose_internal(self, change: changes.Change) -> None:
         """Propose a change on the writer's own behalf, unless an equal change is pending."""
         pipeline = self.pipelines.get(entry_key_of(change))
         if pipeline is None or self.is_pending(pipeline, change):
@@ -196,7 +183,7 @@ class Commits:
         proposals = [*pipeline.queue, pipeline.proposal, *applied, *pipeline.awaiting_tombstone]
         return [a for a in proposals if a is not None]
 
-    def is_pending(self, pipeline: Pipeline, change: Change) -> bool:
+    def is_pending(self, pipeline: Pipeline, change: changes.Change) -> bool:
         return any(a.change == change for a in self._pending_proposals(pipeline))
 
     def has_own_start_or_stop(self, pipeline: Pipeline) -> bool:
@@ -205,7 +192,7 @@ class Commits:
             for proposal in self._pending_proposals(pipeline)
             if proposal.origin is None
         )
-        return any(isinstance(change, StartArray | StopArray) for change in own)
+        return any(isinstance(change, changes.StartArray | changes.StopArray) for change in own)
 
     def has_pending(self, pipeline: Pipeline, kind: type) -> bool:
         return any(isinstance(a.change, kind) for a in self._pending_proposals(pipeline))
@@ -247,7 +234,7 @@ class Commits:
         """Detect a retry of a proposal that succeeded before its array was forgotten."""
         if entry_key_of(proposal.change) == CLUSTER_KEY:
             return False
-        if pipeline is None and isinstance(proposal.change, ReleaseArray):
+        if pipeline is None and isinstance(proposal.change, changes.ReleaseArray):
             return (
                 tombstone_version(self._stable_state.cluster, proposal.change.array) != ZERO_VERSION
             )
@@ -328,7 +315,7 @@ class Commits:
             else:
                 self._commit_proposal(pipeline, ())
 
-    def _wait_reason(self, pipeline: Pipeline, change: Change) -> str:
+    def _wait_reason(self, pipeline: Pipeline, change: changes.Change) -> str:
         why = self.evaluator.why_await_apply(pipeline, change)
         return why or self._hooks.former_writers.wait_reason(change)
 
@@ -343,7 +330,7 @@ class Commits:
         self,
         pipeline: Pipeline,
         running_nodes: tuple[Incarnation, ...],
-        first: Iterable[ArrayChange] = (),
+        first: Iterable[changes.ArrayChange] = (),
     ) -> bool:
         """Commit the proposal whose round succeeded. Return False if revalidation refuses it."""
         pipeline.stage = Stage.IDLE
@@ -362,7 +349,7 @@ class Commits:
         self,
         pipeline: Pipeline,
         running_nodes: tuple[Incarnation, ...],
-        first: Iterable[ArrayChange] = (),
+        first: Iterable[changes.ArrayChange] = (),
     ) -> bool:
         proposal = pipeline.proposal
         assert proposal is not None
@@ -403,9 +390,11 @@ class Commits:
             return accept_old_copies(state, proposal.outdated_members, version)
         return expire_old_copies(state, self._stable_state.version_on_members(state.uuid))
 
-    def _proposal_ids_to_keep(self, change: Change) -> tuple[str, ...]:
+    def _proposal_ids_to_keep(self, change: changes.Change) -> tuple[str, ...]:
         """For `ForgetArray`, return the array's last proposal IDs, so retries are recognised."""
-        pipeline = self.pipelines.get(change.array) if isinstance(change, ForgetArray) else None
+        pipeline = (
+            self.pipelines.get(change.array) if isinstance(change, changes.ForgetArray) else None
+        )
         if pipeline is None or pipeline.committed is None:
             return ()
         pending = [
@@ -777,8 +766,8 @@ class Commits:
     def _refresh_array(self, pipeline: Pipeline) -> None:
         state = committed_state(pipeline)
         in_use = isinstance(state, ArrayState) and state.running and not state.readonly
-        if in_use and not self.has_pending(pipeline, BumpEventCount):
-            self.propose_internal(BumpEventCount(ArrayId(pipeline.key)))
+        if in_use and not self.has_pending(pipeline, changes.BumpEventCount):
+            self.propose_internal(changes.BumpEventCount(ArrayId(pipeline.key)))
         else:
             self._rewrite_superblocks(pipeline)
 
@@ -923,13 +912,15 @@ class Commits:
 
 def _end_incarnation_is_next(pipeline: Pipeline) -> bool:
     """Return whether `EndIncarnation` commits next, which will write the superblocks anyway."""
-    ends_incarnation = bool(pipeline.queue) and isinstance(pipeline.queue[0].change, EndIncarnation)
+    ends_incarnation = bool(pipeline.queue) and isinstance(
+        pipeline.queue[0].change, changes.EndIncarnation
+    )
     return ends_incarnation and len(pipeline.unapplied) < UNAPPLIED_COMMITS_MAX
 
 
 def _is_still_queued(proposal: Proposal, pipeline: Pipeline) -> bool:
     """Return whether the proposal is queued, and is not a `ReleaseArray` (which counts as done)."""
-    return proposal in pipeline.queue and not isinstance(proposal.change, ReleaseArray)
+    return proposal in pipeline.queue and not isinstance(proposal.change, changes.ReleaseArray)
 
 
 def _removed_devices(
@@ -940,5 +931,5 @@ def _removed_devices(
     return frozenset(m.device for m in before.members if after.member(m.device) is None)
 
 
-def entry_key_of(change: Change) -> str:
-    return CLUSTER_KEY if isinstance(change, ClusterChange) else change.array
+def entry_key_of(change: changes.Change) -> str:
+    return CLUSTER_KEY if isinstance(change, changes.ClusterChange) else change.array

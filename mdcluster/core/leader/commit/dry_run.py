@@ -14,16 +14,8 @@ from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal, Stage
 from mdcluster.core.leader.commit.round_planner import RoundPlanner, StartPlan
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.messages import DryRun, DryRunReply
+from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.changes import (
-    AdoptArray,
-    Change,
-    CreateArray,
-    DryRunPlan,
-    PlannedChange,
-    StartArray,
-    StopArray,
-)
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import cures_of
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation
@@ -32,7 +24,7 @@ from mdcluster.core.model.waits import Wait
 from mdcluster.core.rules.arrays import Refused
 from mdcluster.core.rules.sync.unowned import needs_stopped_array, reported_state
 
-DryRunCallback = Callable[[DryRunPlan | str], None]  # a string is the reason for a refusal
+DryRunCallback = Callable[[changes.DryRunPlan | str], None]  # a string is the reason for a refusal
 
 
 class DryRunner:
@@ -53,7 +45,7 @@ class DryRunner:
 
     def on_dry_run(self, sender: Incarnation, msg: DryRun) -> None:
 
-        def send_reply(found: DryRunPlan | str) -> None:
+        def send_reply(found: changes.DryRunPlan | str) -> None:
             plan, refusal = (None, found) if isinstance(found, str) else (found, "")
             code = reason_of(refusal, Code.CONFLICT).code if refusal else ""
             reply = DryRunReply(msg.term, msg.proposal, str(refusal), plan, code, cures_of(refusal))
@@ -66,7 +58,7 @@ class DryRunner:
             send_reply(Reason(Code.INVALID, "a request can change only one array"))
         elif refusal := self._commits.capacity_refusal(pipeline):
             send_reply(refusal)
-        elif isinstance(first, StartArray):
+        elif isinstance(first, changes.StartArray):
             self._plan_array_start(pipeline, proposals, first, send_reply)
         else:
             send_reply(self._plan(pipeline, proposals))
@@ -75,7 +67,7 @@ class DryRunner:
         self,
         pipeline: Pipeline | None,
         proposals: list[Proposal],
-        change: StartArray,
+        change: changes.StartArray,
         done: DryRunCallback,
     ) -> None:
         state = pipeline.committed.state if pipeline and pipeline.committed else None
@@ -109,11 +101,11 @@ class DryRunner:
 
     def _plan(
         self, pipeline: Pipeline | None, proposals: list[Proposal], result: StartPlan | None = None
-    ) -> DryRunPlan | str:
+    ) -> changes.DryRunPlan | str:
         """Evaluate the changes in sequence, each on the state that its predecessors produce."""
         pipeline = pipeline or Pipeline(entry_key_of(proposals[0].change) if proposals else "")
         states: dict[str, ArrayState | ClusterState] = {}
-        made: list[Change] = list(result.failures) if result else []
+        made: list[changes.Change] = list(result.failures) if result else []
         steps = []
         for proposal in proposals:
             key = entry_key_of(proposal.change)
@@ -130,39 +122,39 @@ class DryRunner:
             steps.append(step)
             states[key] = step.after
             made.append(proposal.change)
-        return DryRunPlan(tuple(steps), tuple(self._wait_reasons(pipeline, proposals)))
+        return changes.DryRunPlan(tuple(steps), tuple(self._wait_reasons(pipeline, proposals)))
 
     def _plan_change(
         self,
         pipeline: Pipeline,
         proposal: Proposal,
         before: ArrayState | ClusterState | None,
-        made: list[Change],
+        made: list[changes.Change],
         result: StartPlan | None,
-    ) -> PlannedChange | str:
+    ) -> changes.PlannedChange | str:
         if (stop := self._required_stop(proposal.change)) is not None:
             made = [stop, *made]
             before = reported_state(before) if isinstance(before, ArrayState) else before
         state = before if isinstance(before, ArrayState) else None
         kind, participants = self._planner.required_round(proposal.change, state) or ("", set())
         running_nodes = result.nodes if result else ()
-        if isinstance(proposal.change, CreateArray | AdoptArray):
+        if isinstance(proposal.change, changes.CreateArray | changes.AdoptArray):
             running_nodes = tuple(sorted(participants))
         after = self._commits.evaluator.evaluate(pipeline, proposal, running_nodes, made)
         if isinstance(after, Refused):
             early = self._commits.evaluator.why_await_apply(pipeline, proposal.change)
             return Reason(Code.BUSY, early) if early else after.why
         must = {x for s in (before, after) if isinstance(s, ArrayState) for x in s.running}
-        return PlannedChange(
+        return changes.PlannedChange(
             before, after, str(kind), tuple(sorted(participants)), tuple(sorted(must))
         )
 
-    def _required_stop(self, change: Change) -> StopArray | None:
+    def _required_stop(self, change: changes.Change) -> changes.StopArray | None:
         """If the array runs only for a sync, return the stop that must precede the change."""
         pipeline = self._commits.pipelines.get(getattr(change, "array", ""))
         state = committed_state(pipeline) if pipeline else None
         if isinstance(state, ArrayState) and state.sync_only and needs_stopped_array(change):
-            return StopArray(state.uuid, state.running[0].node)
+            return changes.StopArray(state.uuid, state.running[0].node)
         return None
 
     def _wait_reasons(self, pipeline: Pipeline, proposals: list[Proposal]) -> list[str]:

@@ -8,16 +8,7 @@ have the same node UUID.
 from dataclasses import replace
 from hashlib import blake2b
 
-from mdcluster.core.model.changes import (
-    AddVoter,
-    BindVoter,
-    ForgetArray,
-    ForgetWriter,
-    RemoveVoter,
-    SetRestart,
-    SetWitness,
-    VoterChange,
-)
+from mdcluster.core.model import changes
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import (
@@ -47,23 +38,23 @@ def bootstrap_entry(proposal: ClusterState, names: dict[NodeId, str], seed: str)
     return Entry(CLUSTER_KEY, ZERO_VERSION, ClusterState(uuid, proposal.name, voters))
 
 
-def change_voters(state: ClusterState, change: VoterChange) -> ClusterState | Refused:
-    if isinstance(change, AddVoter):
+def change_voters(state: ClusterState, change: changes.VoterChange) -> ClusterState | Refused:
+    if isinstance(change, changes.AddVoter):
         return _add_voter(state, change)
-    if isinstance(change, RemoveVoter):
+    if isinstance(change, changes.RemoveVoter):
         return _remove_voter(state, change)
-    if isinstance(change, SetWitness):
+    if isinstance(change, changes.SetWitness):
         return _set_witness(state, change)
     return _record_voter_uuid(state, change)
 
 
-def _set_witness(state: ClusterState, change: SetWitness) -> ClusterState | Refused:
+def _set_witness(state: ClusterState, change: changes.SetWitness) -> ClusterState | Refused:
     if not is_single_step(state.witness, change.witness):
         return Refused("the witness gains or loses one vote at a time")
     return state if change.witness == state.witness else replace(state, witness=change.witness)
 
 
-def _add_voter(state: ClusterState, change: AddVoter) -> ClusterState | Refused:
+def _add_voter(state: ClusterState, change: changes.AddVoter) -> ClusterState | Refused:
     present = state.voter_named(change.name)
     if present is not None:
         return _with_voter(state, replace(present, priority=change.priority))
@@ -78,7 +69,7 @@ def _add_voter(state: ClusterState, change: AddVoter) -> ClusterState | Refused:
     return replace(state, voters=voters)
 
 
-def _remove_voter(state: ClusterState, change: RemoveVoter) -> ClusterState | Refused:
+def _remove_voter(state: ClusterState, change: changes.RemoveVoter) -> ClusterState | Refused:
     if state.voter_named(change.name) is None:
         return state
     if len(state.voters) == 1:
@@ -86,7 +77,7 @@ def _remove_voter(state: ClusterState, change: RemoveVoter) -> ClusterState | Re
     return replace(state, voters=tuple(v for v in state.voters if v.name != change.name))
 
 
-def _record_voter_uuid(state: ClusterState, change: BindVoter) -> ClusterState | Refused:
+def _record_voter_uuid(state: ClusterState, change: changes.BindVoter) -> ClusterState | Refused:
     voter = state.voter_named(change.name)
     if voter is None:
         return Refused(
@@ -119,7 +110,7 @@ def _clear_voter_uuid(state: ClusterState, voter: Voter) -> ClusterState | Refus
     return _with_voter(state, replace(voter, node=None))
 
 
-def forget_array(state: ClusterState, change: ForgetArray) -> ClusterState:
+def forget_array(state: ClusterState, change: changes.ForgetArray) -> ClusterState:
     """Add a tombstone that voids the array's entries. A full list drops its oldest tombstone."""
     if any(g.array == change.array and g.version >= change.version for g in state.tombstones):
         return state
@@ -133,13 +124,13 @@ def with_writer(
     cluster: ClusterState, incarnation: Incarnation, finished: Incarnation | None = None
 ) -> ClusterState:
     """Add `incarnation` to `cluster.writers`. Drop `finished`, whose writes have all landed."""
-    if cluster.level < ForgetWriter.SINCE:
+    if cluster.level < changes.ForgetWriter.SINCE:
         return cluster
     others = (one for one in cluster.writers if one not in (incarnation, finished))
     return replace(cluster, writers=(*others, incarnation)[-2 * NODES_MAX :])
 
 
-def with_restart(cluster: ClusterState, change: SetRestart) -> ClusterState:
+def with_restart(cluster: ClusterState, change: changes.SetRestart) -> ClusterState:
     """Record or cancel an announced restart. Ignore a late proposal from an earlier daemon."""
     new = change.restart
     old = cluster.restart_of(new.incarnation)
