@@ -52,8 +52,6 @@ class NodeConfig:
 
 @dataclass(frozen=True, slots=True)
 class StoredState:
-    """The contents of a node's journal when its daemon starts."""
-
     hard_state: HardState
     entries: Collection[Entry] = ()
     on_members: Mapping[str, CommitVersion] = field(default_factory=dict)  # as in `PersistEntry`

@@ -55,14 +55,13 @@ class PersistEntry:
 class AccessWitness:
     """Write `record` and `snapshot` to the witness, if given, and then read all nodes' records.
 
-    `fetch` also reads the snapshot with the highest term. This effect does not wait for the
-    journal, and ends with `WitnessAccessed`.
+    This effect does not wait for the journal, and ends with `WitnessAccessed`.
     """
 
     witness: NodeId
     record: WitnessRecord | None
     snapshot: WitnessSnapshot | None
-    fetch: bool  # also read the newest snapshot of all entries
+    fetch: bool  # also read the snapshot of all entries that has the highest term
 
 
 @dataclass(frozen=True, slots=True)
@@ -356,8 +355,6 @@ class Fence:
 
 @dataclass(frozen=True, slots=True)
 class ClientReply:
-    """Tell a local client the status of its proposal."""
-
     proposal: str  # the proposal's ID
     state: str  # 'done', 'refused' or 'waiting' (another reply will follow)
     text: str  # the reason for `state`

@@ -64,8 +64,6 @@ class ClusteripsChanged:
 
 @dataclass(frozen=True, slots=True)
 class KeysRevoked:
-    """The set of nodes whose authentication keys this node rejects has changed."""
-
     names: frozenset[str]
 
 

@@ -339,8 +339,6 @@ class ConfirmFence:
 
 @dataclass(frozen=True, slots=True)
 class NodeProfile:
-    """The sender's program version and configured timings, sent to every peer."""
-
     TAG: ClassVar[str] = "Profile"
     SINCE: ClassVar[int] = 3
     term: U32

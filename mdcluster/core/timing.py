@@ -440,7 +440,6 @@ def violations(timing: Timing) -> list[str]:
 
 
 def safety_proof_text(timing: Timing) -> list[str]:
-    """Return the safety argument for these timings as readable text, one line per step."""
     low, high = allowed_range("drift_ppm")
     if not low <= timing.drift_ppm <= high:
         return _out_of_limits(timing)

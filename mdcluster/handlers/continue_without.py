@@ -59,9 +59,7 @@ class ContinueWithoutRequest:
                     write_continue_without_mark, path, cluster, view.me.node, view.term + 1
                 )
                 await self._run_on_member(device, path, write)
-        await self._refuse_if_outdated(
-            paths
-        )  # Check again, in case the peer is running the same command.
+        await self._refuse_if_outdated(paths)  # Recheck: the peer may be running this command too.
         return PeerWaived(self.peer, view.term)
 
     async def _find_members(self) -> dict[str, DeviceId]:

@@ -63,5 +63,4 @@ def nodes_to_confirm(node_name: str, view: NodeView) -> tuple[list[NodeId], str]
 
 
 def _writing_incarnations(view: NodeView, nodes: list[NodeId]) -> set[Incarnation]:
-    """Return the incarnations of these nodes that may still write to a member."""
     return {x for x in views.writing_incarnations(view) if x.node in nodes}

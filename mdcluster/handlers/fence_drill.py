@@ -46,9 +46,7 @@ class FenceDrill:
         view = self._view()
         if view.cluster.voter(caller) is None:
             raise MdclusterError("only a voter may start a drill")
-        if (
-            view.role == views.WRITER_ROLE
-        ):  # With a witness, a silent writer would fence the others.
+        if view.role == views.WRITER_ROLE:  # With a witness, a silent writer would fence its peers.
             raise MdclusterError(Hint("it is the writer; ", run_first("--transfer", NODE)))
         observe.notify("drill_started", {"by": views.node_names(view)[caller]})
         self._drop_messages_for(min(int(seconds), SILENCE_MAX_S))
@@ -84,7 +82,6 @@ class FenceDrill:
         return f"{name} was fenced after {time.monotonic() - began_s:.0f} s"
 
     def _validate_and_get_limit_s(self, view: NodeView, node: NodeId) -> int:
-        """Return the drill's time limit in seconds. Raise RequestError if the drill cannot run."""
         name, quorum, limit_ms = (
             views.node_names(view)[node],
             views.quorum_of(view),

@@ -36,7 +36,6 @@ from mdcluster.runtime.effects.snapshots import LocalSnapshots
 from mdcluster.status import dry_run, views
 
 CACHED_REQUESTS_MAX: Final = 256
-"""The number of recent requests whose changes are cached for retries."""
 TAKE_EFFECT_TIMEOUT_S = 20.0
 """How long a command waits for a second commit that completes it, such as this node's join."""
 

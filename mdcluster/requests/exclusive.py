@@ -46,7 +46,6 @@ def deactivation_note(request: ChangeRequest, view: NodeView) -> str:
 
 
 def with_local_owner(requests: Changes, view: NodeView) -> Changes:
-    """Amend the changes of a `--create` so that the array is exclusive and active on this node."""
     *first, last = requests
     assert isinstance(last.change, CreateArray)
     owner = _require_voter(view, "create an exclusive array")

@@ -20,7 +20,6 @@ _LISTED_ARRAYS_MAX = 64
 
 
 def printable(text: str) -> str:
-    """Shorten and escape user input for use in a message."""
     cut = text if len(text) <= _INPUT_MAX_CHARS else text[: _INPUT_MAX_CHARS - 3] + "..."
     return ascii(cut)[1:-1]
 

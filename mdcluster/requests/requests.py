@@ -123,7 +123,6 @@ class RequestBuilder:
         )
 
     async def _path_aliases(self, devices: Sequence[str]) -> set[str]:
-        """Return all the paths by which a change may refer to these devices."""
         paths = [device for device in devices if device.startswith("/")]
         scans = (await self._devices.look(paths)).values() if paths else ()
         return {*paths, *(name for seen in scans for name in (seen.path, seen.stable_path) if name)}

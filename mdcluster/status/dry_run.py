@@ -38,7 +38,6 @@ PLACEHOLDER_BITMAP_OFFSET = 0
 
 
 def describe_plan(changes: Sequence[Change], plan: DryRunPlan, names: DisplayNames) -> DryRunData:
-    """Describe what `changes` would do, from the `plan` that the writer computed for them."""
     plans = []
     for change, planned_change in zip(changes, plan.changes, strict=True):
         known = {new.device: new.path for new in _new_members(change)}
@@ -80,7 +79,6 @@ def empty_plan(names: DisplayNames) -> DryRunData:
 
 
 def fence_ack_plan(node: str, names: DisplayNames) -> DryRunData:
-    """Describe a dry run of `--fence-ack`, which declares `node` fenced and commits nothing."""
     outcome = f"{node} is dropped from every array, and operations waiting for its fencing continue"
     risk = "data may be corrupted if the node can still write"
     return DryRunData(

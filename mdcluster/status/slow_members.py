@@ -23,9 +23,8 @@ class _LatencyHistory:
     baseline_ms: float = 0
     samples: int = 0
     recent_ms: float = 0
-    slow_score: int = (
-        0  # +1 per slow sample, -1 per normal sample; from 0 to `SAMPLES_TO_CONFIRM_SLOW`
-    )
+    # A slow sample adds 1 and a normal sample subtracts 1, within 0 to `SAMPLES_TO_CONFIRM_SLOW`.
+    slow_score: int = 0
     is_slow: bool = False
 
     @property

@@ -160,7 +160,6 @@ def _writer_name(view: NodeView) -> str:
 
 
 def connected_nodes(view: NodeView) -> frozenset[NodeId]:
-    """Return this node and the nodes that are connected to it."""
     return view.up | {view.me.node}
 
 

@@ -7,7 +7,6 @@ from mdcluster.core.model.cures import cures_of
 
 
 def with_cures(wait: WaitInfo) -> WaitInfo:
-    """Fill in `wait.cures` with the commands that the text `wait.ends` recommends."""
     cures = cures_of(wait.ends)
     return wait._replace(ends=str(wait.ends), cures=cures) if cures else wait
 

@@ -214,7 +214,6 @@ class ArrayState:
         return next((m for m in self.members if m.device == device), None)
 
     def with_member(self, member: Member) -> "ArrayState":
-        """Return a copy in which `member` replaces the member with the same device UUID."""
         members = tuple(member if m.device == member.device else m for m in self.members)
         return replace(self, members=members)
 

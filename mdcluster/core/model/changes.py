@@ -234,8 +234,6 @@ class ForgetSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class ReplaceMember:
-    """Replace an in-sync member with a spare (--replace)."""
-
     array: ArrayId
     device: DeviceId
     by: DeviceId | None = None  # the spare to use; None means any spare
@@ -577,8 +575,6 @@ Change = ArrayChange | ClusterChange
 
 @dataclass(frozen=True, slots=True)
 class PlannedChange:
-    """The dry-run result of one change: the states before and after it, and the nodes involved."""
-
     before: ArrayState | ClusterState | None
     after: ArrayState | ClusterState
     round_kind: str  # the `RoundKind` of the round before the commit, or ''

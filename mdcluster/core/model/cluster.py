@@ -46,8 +46,6 @@ class Tombstone:
 
 @dataclass(frozen=True, slots=True)
 class Restart:
-    """A daemon's announcement that it will restart."""
-
     SINCE: ClassVar[int] = 6
 
     incarnation: Incarnation

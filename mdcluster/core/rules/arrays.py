@@ -336,7 +336,6 @@ def _without_reserved_slots(state: ArrayState) -> ArrayState:
 
 
 def _free_slots_by_full_resync(state: ArrayState) -> ArrayState:
-    """Free all bitmap slots for new nodes, and schedule a full resync in place of their bits."""
     return _resync_all(replace(state, slots=()))
 
 
@@ -466,9 +465,8 @@ def _fail_member(
     member = state.member(change.device)
     if member is None:
         return _no_such_device(state, change.device, "set faulty")
-    if state.is_splitting and state.is_snapshot_member(
-        change.device
-    ):  # the snapshot may be incomplete
+    # While the split is in progress, the snapshot may be incomplete.
+    if state.is_splitting and state.is_snapshot_member(change.device):
         return snapshots.without_snapshot(state, by_bitmap=not change.rewritten)
     if member.state is MemberState.FAULTY:
         overrules = member.io_error and not change.io_error  # `--fail` disables automatic re-adds

@@ -125,7 +125,6 @@ def _layout_period_chunks(copies: int, raid_disks: int) -> int:
 
 
 def survives_without(state: ArrayState, *devices: DeviceId) -> bool:
-    """Return whether all data has an in-sync copy on members other than `devices`."""
     left = frozenset(m.role for m in state.in_sync if m.device not in devices)
     return all(left & roles for roles in mirror_sets(state.level, state.layout, state.raid_disks))
 

@@ -99,7 +99,6 @@ def role_for_re_add(state: ArrayState, member: Member, refused: str) -> int | st
 
 
 def begin_member_recovery(state: ArrayState, member: Member) -> ArrayState:
-    """Start a member's recovery, and decide between the bitmaps and a full recovery."""
     from_start = member.full_recovery and not member.resume_sectors
     if from_start or (member.unverified and not _has_earlier_copy(state, member.role)):
         member = replace(member, bitmap_covered=False)

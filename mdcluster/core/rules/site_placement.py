@@ -25,7 +25,6 @@ def sites_of(members: Iterable[Member | NewMember]) -> frozenset[str]:
 
 
 def sites_without_full_copy(state: ArrayState) -> tuple[str, ...]:
-    """Return the array's sites whose in-sync members lack some of its data."""
     sets = mirror_sets(state.level, state.layout, state.raid_disks)
     lacking = (
         sites_of(state.members) - sites_of(m for m in state.in_sync if m.role in roles)

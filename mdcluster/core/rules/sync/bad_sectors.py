@@ -34,9 +34,7 @@ def note_bad_sectors(state: ArrayState, change: NoteBadSectors) -> ArrayState | 
     found = ranges.intersection(change.ranges, ((0, array_size_sectors(state)),))
     if change.unreadable:
         listed = ranges.union(state.unreadable, found)
-        if unreadable_limit_problem(
-            listed
-        ):  # make room by dropping the ranges that a shrink has cut off
+        if unreadable_limit_problem(listed):  # drop the ranges that a shrink cut off, to make room
             listed = ranges.union(unreadable_ranges(state), found)
         if why := unreadable_limit_problem(listed):
             return Reason(Code.LIMIT, f"{state.name}: {why}")

@@ -2,9 +2,8 @@
 
 md can send a write to the members before its bitmap bit is on disk (docs/adr/0025). After a crash:
 
-* In-sync members may differ anywhere, in writes that were never acknowledged. A repair of the whole
-  array becomes due (`ArrayState.repair_sectors`). It runs when no other sync is due, and a
-  manual repair also satisfies it.
+* In-sync members may differ anywhere, in unacknowledged writes. A whole-array repair becomes due
+  (`ArrayState.repair_sectors`). It runs when no other sync is due; a manual repair also counts.
 * A member that the host had stopped using, or that was recovering by the bitmap, may lack an
   acknowledged write that has no bit. It gets a full recovery.
 * Any other member that is absent before the repair ends has every acknowledged write, but may

@@ -48,7 +48,6 @@ def is_sync_due(state: ArrayState, level: int) -> bool:
 
 
 def must_start_for_scrub(state: ArrayState | None, change: Change, level: int) -> bool:
-    """Return whether the writer must start an unused single-node array for this check or repair."""
     if not (isinstance(change, BeginSync) and change.kind in SCRUB_KINDS and not change.background):
         return False
     if state is None or state.active or not is_unowned(state, level):
