@@ -41,8 +41,6 @@ SCAN_PAUSE_S: Final = 0.1
 
 
 class View(NamedTuple):
-    """A subcommand of `mdcinspect`."""
-
     make_report: Callable[[ScanResult], Report]
     description: str
     example: str

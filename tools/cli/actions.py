@@ -17,8 +17,6 @@ class CallStyle(Enum):
 
 
 class Action(NamedTuple):
-    """How an `mdcadm` action runs: its function and, for a change, its request and messages."""
-
     function: str  # "module:function", relative to `mdcluster.tools`
     call_style: CallStyle
     verb: str = ""  # the type of request that is sent to the daemon, a value of `Verb`

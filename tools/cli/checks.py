@@ -61,7 +61,6 @@ def _check_supported(command: Command) -> None:
 
 
 def _check_node_scope(command: Command) -> None:
-    """Refuse `--local` or `--all-nodes` with an action that has no choice of nodes."""
     given = [name for name in ("local", "all-nodes") if command.has(name)]
     if len(given) > 1:
         raise UsageError("--local and --all-nodes contradict each other: give one of them")

@@ -31,8 +31,6 @@ _MEMBER_ID_ACTIONS: Final = (*_KERNEL_NAME_ACTIONS, "re-add", "replace", "with",
 
 
 class Step(NamedTuple):
-    """One action of the command line, applied to one device."""
-
     action: str
     device: str  # '' if the action takes none
     typed_name: str = ""  # an array's name as the user typed it

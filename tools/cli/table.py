@@ -1,8 +1,7 @@
 """The table of `mdcadm` options: all of mdadm's, each with its level of support, and our own.
 
 Names, letters and modes follow mdadm 4.0 to 4.6 (long_options and short_opts in ReadMe.c, and the
-mode rules in mdadm.c). The help, the completions, the man page and `docs/reference/MDADM.md` are
-generated from this table.
+mode rules in mdadm.c). The table generates the help, completions, man page and `MDADM.md`.
 """
 
 from __future__ import annotations

@@ -104,7 +104,6 @@ _USAGE_BY_MODE: Final = {
     ),
     Mode.INCREMENTAL: ("--incremental device", "  mdcadm --incremental /dev/sdb\n"),
 }
-"""The usage line and examples of each mode that takes arguments."""
 _PASS_THROUGH_TEXT: Final = """\
 This is not supported for cluster arrays: {why}.
 For other arrays the command is passed to mdadm unchanged; see mdadm --{mode} --help.

@@ -26,8 +26,6 @@ _IGNORED_FIELDS: Final = frozenset({"utime"})
 
 @dataclass(frozen=True, slots=True)
 class RingCommit:
-    """A commit read from a commit ring."""
-
     where: errors.DeviceLocation
     record: RingRecord
     entry: Entry | None  # None if this program cannot decode the record

@@ -25,8 +25,6 @@ _MIRROR_LEVELS: Final = frozenset({1, 10})
 
 
 class Verdict(NamedTuple):
-    """Whether and why one member's data is current."""
-
     wins: bool  # md would read from this member.
     word: str  # the verdict in one word, such as "behind" or "faulty"
     why: str

@@ -251,7 +251,6 @@ def _duplicate_roles(array: ArrayMembers) -> Iterator[MetadataError]:
 
 
 def _superblock_disagreements(array: ArrayMembers) -> Iterator[MetadataError]:
-    """Report superblocks of the same commit that disagree on array-wide fields."""
     first: dict[int, ScannedDevice] = {}
     for device in array.members:
         one = device.superblock

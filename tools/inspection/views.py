@@ -115,7 +115,6 @@ def _header_json(header: AreaHeader) -> dict[str, object]:
 
 
 def checkpoint_report(found: ScanResult) -> Report:
-    """Report each member's resync and recovery progress, and whether it is up to date."""
     report = Report(problems=problems_of(found))
     columns = ("MEMBER", "ROLE", "EVENTS", "TERM", "SEQ", "RESYNC", "RECOVERY", "UP TO DATE")
     for array in found.arrays:

@@ -287,7 +287,6 @@ class AlertDetector:
 
 
 def _causes_without_alert(array: MdstatArray) -> list[str]:
-    """Return the reasons for the array's degraded health that no other alert reports."""
     out = (member for member in array.members if member.state is not MemberStateName.IN_SYNC)
     lacks_member = count_in_sync(array) + sum(bool(m.snapshot) for m in out) < array.raid_disks
     reported = _CAUSES_WITH_OWN_ALERT | {"degraded"} if lacks_member else _CAUSES_WITH_OWN_ALERT

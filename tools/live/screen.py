@@ -55,7 +55,6 @@ class Screen:
 
     @property
     def input_streams(self) -> list[TextIO]:
-        """Streams for select() that become readable when a key is pressed."""
         return [] if self._keyboard is None else [self._keyboard]
 
     def quit_pressed(self) -> bool:

@@ -96,7 +96,6 @@ class _Watch:
                 return
 
     def print_on_change(self, output: Output, render: Any) -> None:
-        """Print the text that `render()` returns whenever the state has changed."""
         last: object = None
         while output.stdout_has_reader():
             self._poll()

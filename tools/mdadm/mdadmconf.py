@@ -17,7 +17,6 @@ from mdcluster.files import read_bounded
 FILES: Final = ("/etc/mdadm/mdadm.conf", "/etc/mdadm.conf")
 FILE_BYTES_MAX: Final = 1 << 20
 CONFIG_KEYWORDS: Final = ("none", "partitions", "containers")
-"""Keywords that `--config` accepts in place of a file name."""
 _KEYWORDS: Final = ("mailaddr", "mailfrom", "program", "monitordelay", "array", "devices")
 _WORD: Final = re.compile(r"""(?:"[^"]*"|'[^']*'|[^\s"'])+""")
 _QUOTED: Final = re.compile(r""""([^"]*)"|'([^']*)'""")

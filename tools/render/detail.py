@@ -41,7 +41,6 @@ _UNUSABLE_CAUSES: Final = ("lease", "leaving", "left", "path")
 
 
 def roles_in_sync(array: ArrayDetail) -> list[bool]:
-    """Return, for each RAID slot (md's role), whether an in-sync member fills it."""
     roles = {member.role for member in array.members if member.state is MemberStateName.IN_SYNC}
     return [role in roles for role in range(array.raid_disks)]
 
@@ -65,9 +64,8 @@ def test_exit_code(array: ArrayDetail) -> int:
         return 2
     if array.health is not None:
         return EXIT_CODES[array.health]
-    if any(
-        wait.cause in _UNUSABLE_CAUSES for wait in array.waiting
-    ):  # Older daemons omit `health`.
+    # Older daemons omit `health`.
+    if any(wait.cause in _UNUSABLE_CAUSES for wait in array.waiting):
         return 2
     return 0 if all(roles_in_sync(array)) and not array.forked else 1
 

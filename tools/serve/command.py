@@ -26,8 +26,6 @@ NBD_PORT = 10809
 
 
 class StatusReporter:
-    """Prints each state change of `--serve` and publishes it for `systemctl status`."""
-
     def __init__(self, array: str, uri: str, output: Output, *, as_json: bool) -> None:
         self._array, self._uri = array, uri
         self._output, self._as_json = output, as_json

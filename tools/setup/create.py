@@ -169,9 +169,7 @@ def _disk_at_path(host: HostSession, path: str) -> DiskInfo:
 
 def _format_witness(hosts: Sequence[HostSession], path: str) -> None:
     hosts[0].call(Op.INIT_WITNESS, path=path)
-    _check_witness_disk(
-        hosts, path, is_new=False
-    )  # Verify that every host sees the formatted disk.
+    _check_witness_disk(hosts, path, is_new=False)  # Every host must see the formatted disk.
 
 
 def _shared_disks(
