@@ -88,14 +88,14 @@ class ArrayStatus:
     unreadable: Ranges = ()  # the array ranges in which members may hold poison
 
     @property
-    def clean(self) -> bool:  # whether no member failure is pending
+    def clean(self) -> bool:
         """Whether no member failure blocks writes. If one does, suspending may not drain writes."""
         has_failure = any(m.blocked or m.unacknowledged_errors for m in self.members)
         return not self.write_pending and self.thread_idle and not has_failure
 
 
 @dataclass(frozen=True, slots=True)
-class SyncStep:  # the result of syncing one window
+class SyncStep:
     """The result of one `limit_sync` call, which advances a sync operation by one window.
 
     `planned_sectors` counts the sectors to copy or compare, and `copied_sectors` equals it only if
@@ -139,10 +139,8 @@ class BadSectorEvents(Protocol):
 
 
 class MdDriver(Protocol):
-    """The interface that starts, changes and syncs this host's arrays, in kernel or user space."""
-
     @property
-    def serial_holds(self) -> bool:  # whether nodes must take turns to suspend writes
+    def serial_holds(self) -> bool:
         """Whether only one node at a time may move its suspended range, as before Linux 6.7."""
 
     @property
@@ -150,14 +148,14 @@ class MdDriver(Protocol):
         """Whether arrays keep running after this process exits, so that `inherit` finds them."""
 
     @property
-    def strangers(self) -> tuple[str, ...]:  # running arrays that were not taken over
+    def strangers(self) -> tuple[str, ...]:
         """The kernel names of cluster arrays that run on this host but were not taken over."""
 
     @property
-    def in_use(self) -> dict[DeviceId, DiskIdentity]:  # the disks that md has open
+    def in_use(self) -> dict[DeviceId, DiskIdentity]:
         """The disks of the members that md has attached on this host, except faulty members."""
 
-    def in_use_by(self, array: ArrayId) -> dict[DeviceId, DiskIdentity]:  # its open disks
+    def in_use_by(self, array: ArrayId) -> dict[DeviceId, DiskIdentity]:
         """Like `in_use`, but return only the members of one array."""
 
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:

@@ -17,9 +17,7 @@ from mdcluster.core.rules.geometry import NEAR_LAYOUT_BASE, copies_of
 from mdcluster.errors import MdclusterError
 
 _SECTOR_BYTES = 512
-_COMPARE_BLOCK_BYTES = (
-    64 * 1024
-)  # data is compared as `bytes` of this size, as memoryviews are slow
+_COMPARE_BLOCK_BYTES = 64 * 1024  # Blocks are compared as `bytes`, because memoryviews are slow.
 
 
 class GeometryError(MdclusterError):

@@ -40,8 +40,6 @@ class PartialRead(bytes):
 
 
 class SalvageResult(NamedTuple):
-    """The data merged from all mirrors, and the ranges to rewrite on each mirror."""
-
     data: bytes
     unreadable: Ranges
     rewrites_per_copy: list[Ranges]

@@ -48,13 +48,11 @@ _ARRAY_COMMITS_RING_LANE: rings.Lane = "array"
 
 @dataclass(frozen=True, slots=True)
 class CommitWrite:
-    """A commit to write to the members, with the writing node and the Unix time."""
-
     entry: Entry
     state: ArrayState
     cluster: ClusterState
     me: NodeId
-    now_s: int
+    now_s: int  # Unix time
     version_on_members: CommitVersion = ZERO_VERSION  # every up-to-date member has this version
 
 
@@ -67,9 +65,7 @@ class AreaCache:
     header: AreaHeader
     next_ring_index: int  # the index of the next record in this node's commit ring
     has_nonce: bool = False  # whether the member still has a nonce to erase
-    last_commit_contents: tuple[
-        object, ...
-    ] = ()  # the newest commit in the ring, without its version
+    last_commit_contents: tuple[object, ...] = ()  # the ring's newest commit, without its version
     duplicate_index: int | None = None  # the second newest record, if only its version differs
 
 

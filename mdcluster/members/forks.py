@@ -80,8 +80,6 @@ def refuse_fork(path: str, superblock: Superblock | None, current: Entry) -> Non
 
 
 class ForkDetector:
-    """A detector of disks whose commit history has diverged from this node's entries."""
-
     def __init__(
         self,
         registry: DeviceRegistry,

@@ -221,7 +221,7 @@ class MemberDisks:
     def former_paths(self) -> dict[DeviceId, str]:
         return self.registry.former_paths
 
-    async def look(self, paths: Iterable[str]) -> dict[str, DeviceScan]:  # scans these devices
+    async def look(self, paths: Iterable[str]) -> dict[str, DeviceScan]:
         """Scan these devices now. Errors are reported in each result's `problem`."""
         names = tuple(dict.fromkeys(paths))
         scans = await self.registry.scan_devices(names)
@@ -261,7 +261,7 @@ class MemberDisks:
             if seen.member_ids == (state.uuid, member.device)
         )
 
-    async def present(self) -> dict[DeviceId, str]:  # scans for the paths of all members
+    async def present(self) -> dict[DeviceId, str]:
         """Scan now, and return the path of every member on this node, except ambiguous clones."""
         devices = [one.device for one in await self.registry.scan() if one.device is not None]
         known = self.registry.paths
@@ -378,7 +378,6 @@ class MemberDisks:
     # --- adoption ---------------------------------------------------------------------------
 
     async def adoption(self, paths: Sequence[str], name: str | None, force: bool) -> AdoptArray:
-        """Read these plain md members, and return the change that adopts them."""
         deadline_ms = self._timing.probe_deadline_ms
         calls = (
             self.workers.run(path, deadline_ms, partial(read_plain_member, path, force))

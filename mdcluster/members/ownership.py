@@ -49,8 +49,6 @@ def adopted_elsewhere_message(path: str, owner: str, hint: str = OUTDATED_ARRAY_
 
 
 class Ownership:
-    """A check that no other cluster has adopted a member."""
-
     def __init__(self) -> None:
         self.cluster_uuid: Callable[[], str | None] = lambda: None
         # Called in the writing thread when `before_write` refuses a write.

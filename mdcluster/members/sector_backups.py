@@ -30,8 +30,6 @@ DEADLINE_MS: Final = 3000
 
 
 class SectorBackups:
-    """Files in the state directory with the old data of sectors that a recovery will poison."""
-
     def __init__(self, state_dir: Path) -> None:
         self._folder = state_dir / "overwritten"
         self._workers = Workers()

@@ -44,9 +44,7 @@ from mdcluster.write_gate import boottime_ms
 _LOG = logging.getLogger(__name__)
 _PARALLEL_PIECES_MAX = 32
 _TRIM_STEP_SECTORS = 32768  # small, because suspending a range waits for any trim in flight
-_TRIM_CHUNKS_PER_BITMAP_WRITE = (
-    16  # the number of bitmap chunks that a long trim marks dirty in one bitmap write
-)
+_TRIM_CHUNKS_PER_BITMAP_WRITE = 16  # A long trim marks this many chunks dirty at once.
 _SubmitWrite = Callable[[AttachedMember, int, Piece], IoRequest]
 """A function that starts to write one piece to a member, at the given sector of that member."""
 

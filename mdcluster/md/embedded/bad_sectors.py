@@ -17,8 +17,6 @@ REPORT_INTERVAL_MS = 60_000
 
 
 class BadSectors:
-    """Reads around an array's bad sectors, and asks the cluster to fix them (`request_repair`)."""
-
     def __init__(
         self, members: MemberSet, unreadable: Ranges, request_repair: Callable[[Ranges], None]
     ) -> None:

@@ -40,9 +40,7 @@ class SlotBitmap:
         self._needs_sync = bytearray(self.size_bytes)
         self._writes_by_chunk: Counter[int] = Counter()
         self._last_write_s: dict[int, float] = {}  # by chunk, for recently written chunks
-        self._idle_bits = bytearray(
-            self.size_bytes
-        )  # dirty chunks without a current or recent write
+        self._idle_bits = bytearray(self.size_bytes)  # dirty chunks with no current or recent write
         self._dirty_pages: set[int] = set()
         self._change_count = 0
         self._flushed_change_count = 0
@@ -131,9 +129,8 @@ class SlotBitmap:
         """Load the bits found on disk at assembly, and mark their chunks for the next sync."""
         self._mark_bits_for_sync(bits)
         self._bits[:] = self._needs_sync
-        self._durable_bits[:] = bytes(
-            self.size_bytes
-        )  # A loaded bit may be set on only some members.
+        # A loaded bit may be set on only some members.
+        self._durable_bits[:] = bytes(self.size_bytes)
 
     def mark_synced(self, lo_sectors: int, hi_sectors: int) -> None:
         """Record that all members are equal in [lo, hi), so the chunks that end there are synced.
@@ -162,9 +159,7 @@ class SlotBitmap:
 
     async def clear_idle(self, *, all_idle: bool = False) -> None:
         """Clear the bits of idle, synced chunks. `all_idle` includes recently written chunks."""
-        async with (
-            self._clear_lock
-        ):  # No other call may add chunks to `_idle_bits` while this flushes.
+        async with self._clear_lock:  # No other call may add to `_idle_bits` while this flushes.
             self._mark_idle_chunks(all_idle)
             due = self._clearable_bits()
             if not raw.count_set_bits(due) or not await self._flush_before_clear():

@@ -233,9 +233,7 @@ class EmbeddedDriver:
     async def why_in_use(self, array: ArrayId) -> str:
         assembled_array = self._get_array(array)
         if assembled_array.array.members.failure_pending and not assembled_array.array.is_spectator:
-            await asyncio.sleep(
-                STOP_DRAIN_TIMEOUT_S
-            )  # Give the cluster time to unblock the writes.
+            await asyncio.sleep(STOP_DRAIN_TIMEOUT_S)  # Give the cluster time to unblock writes.
         try:
             _refuse_if_in_use(assembled_array)
         except ArrayBusyError as error:
@@ -294,7 +292,6 @@ class EmbeddedDriver:
             assembled_array.sync.interrupt()
 
     async def split(self, array: ArrayId, device: DeviceId) -> None:
-        """Detach a member for a snapshot. In this driver, that is the same as `fail`."""
         await self.fail(array, device)
 
     async def hasten(self, array: ArrayId, failed: Iterable[DeviceId], *, free: bool) -> None:

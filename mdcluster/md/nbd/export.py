@@ -166,9 +166,8 @@ class Negotiation:
 
     async def _answer_export_name(self, name: str, flags: proto.HandshakeFlag) -> None:
         if not self._serves_export(name):
-            raise proto.NbdProtocolError(
-                f"there is no export {name!r}"
-            )  # EXPORT_NAME has no error reply
+            # EXPORT_NAME has no error reply.
+            raise proto.NbdProtocolError(f"there is no export {name!r}")
         padding = (
             b"" if flags & proto.HandshakeFlag.NO_ZEROES else bytes(proto.EXPORT_PADDING_BYTES)
         )

@@ -64,8 +64,6 @@ class NbdLimits:
 
 
 class _InFlightBudget:
-    """The requests and payload bytes that a connection has in flight, counted against limits."""
-
     def __init__(self, limits: NbdLimits) -> None:
         self._limits = limits
         self._requests = 0
@@ -304,10 +302,7 @@ class NbdServer:
     def _unlink(self) -> None:
         with suppress(FileNotFoundError):
             status = self.path.lstat()
-            if (
-                status.st_dev,
-                status.st_ino,
-            ) == self._socket_inode:  # Keep a newer server's socket.
+            if (status.st_dev, status.st_ino) == self._socket_inode:  # Keep a newer server's file.
                 self.path.unlink()
 
     async def _accept(self, listener: socket.socket) -> None:

@@ -114,9 +114,8 @@ class StreamSocket:
         if self._readable is None or self._readable.done():
             self._unregister_reader()  # No reader is waiting, so stop polling until one does.
         elif self._ignore_next_readable_event:
-            self._ignore_next_readable_event = (
-                False  # The event may be stale; it recurs if data is left.
-            )
+            # The event may be stale. It recurs if data is left.
+            self._ignore_next_readable_event = False
         else:
             self._ignore_next_readable_event = True
             self._readable.set_result(None)

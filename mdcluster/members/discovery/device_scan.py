@@ -58,9 +58,7 @@ class DeviceScan:
     block_bytes: int = 512  # the smallest possible write
     other_cluster: str = ""  # the cluster that owns the device, if that is not this cluster
     witness_id: str = ""  # set if the device is a shared disk that serves as a witness
-    has_delayed_release: bool = (
-        False  # whether a deposed writer's delayed --release cleared the guard bit
-    )
+    has_delayed_release: bool = False  # A deposed writer's delayed --release cleared the guard bit.
     tail_signature_offset: int | None = None  # of a foreign signature in the disk's last MiB
     lost_header: bool = False  # whether the cluster area's header is gone, but not the superblock
     last_commit: Entry | None = None  # from the commit rings; set by `MemberDisks.with_history`

@@ -24,8 +24,6 @@ from mdcluster.workers import IoTimeoutError, Workers
 
 @dataclass(frozen=True, slots=True)
 class ClusterMember:
-    """A member found on this host, with the array and cluster that its metadata names."""
-
     device: DeviceId
     array: ArrayId
     array_name: str

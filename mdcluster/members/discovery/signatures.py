@@ -20,9 +20,7 @@ _SIGNATURES_MAX: Final = 256  # ZFS alone has up to 128 signatures in each of it
 _TAIL_BYTES: Final = 1 << 20
 
 _WITNESS_DISK_MAGIC: Final = b"MDCLQDSK"
-_WITNESS_ID_SLICE: Final = slice(
-    48, 64
-)  # where a witness disk has its UUID (docs/internals/FORMAT.md)
+_WITNESS_ID_SLICE: Final = slice(48, 64)  # a witness disk's UUID (docs/internals/FORMAT.md)
 
 _DESCRIPTIONS: Final = {
     "LVM2_member": "an LVM physical volume",
