@@ -18,8 +18,6 @@ _FALSE_WORDS = ("0", "no", "off", "false")
 
 @dataclass(frozen=True, slots=True)
 class AgentMetadata:
-    """A fence agent's answer to `action=metadata`."""
-
     fabric: bool = False  # The agent cuts a host's storage path instead of its power.
     self_unfencing: bool = False  # A node counts as off until it enables its own storage access.
     defaults: Mapping[str, str] = field(default_factory=dict)

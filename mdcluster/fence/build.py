@@ -96,7 +96,6 @@ def systemd_property(name: str, *unit: str) -> str:
 
 
 def describe_fencing(settings: Settings) -> Iterator[str]:
-    """Yield the lines that tell an administrator how a silent node will be fenced."""
     timing, agent = settings.timing, settings.fence.agent
     texts = {
         "reservation": "its key has been preempted on every member that it may use",

@@ -31,11 +31,9 @@ COMMAND_ATTEMPTS = 4
 
 
 class ReservationStatus(NamedTuple):
-    """`all_registrants` means that the reservation's type is Exclusive Access, All Registrants."""
-
     keys: frozenset[int]
     reserved: bool
-    all_registrants: bool
+    all_registrants: bool  # whether the reservation's type is Exclusive Access, All Registrants
 
 
 def scsi_status(fd: int) -> ReservationStatus:

@@ -20,10 +20,8 @@ ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
 
 @dataclass(frozen=True, slots=True)
 class RunResult:
-    """How a program ended. `code` is its exit code or None if killed. `summary` is for the log."""
-
-    code: int | None
-    summary: str
+    code: int | None  # the program's exit code, or None if it was killed
+    summary: str  # how the program ended, for the log
     output: bytes = b""
 
 

@@ -16,9 +16,7 @@ RESTART_GRACE_MS = 15_000
 
 @dataclass(frozen=True, slots=True)
 class Confirmed:
-    """The incarnation is fenced. `evidence` is a sentence for the log that says how."""
-
-    evidence: str
+    evidence: str  # a sentence for the log that says how the incarnation was fenced
 
 
 @dataclass(frozen=True, slots=True)

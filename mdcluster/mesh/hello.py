@@ -65,8 +65,6 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class Greeting:
-    """A HELLO frame's payload: the sender's identity and settings, and a random process number."""
-
     hello: Hello
     instance: int  # This random number tells a reconnect from a second process of the same node.
 

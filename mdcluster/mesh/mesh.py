@@ -302,7 +302,6 @@ class Mesh:
 
     @property
     def refusal_counts(self) -> dict[str, int]:
-        """The number of refused connections and payloads, by `RefusalReason` value."""
         return dict(self._refusals.counts)
 
     @property

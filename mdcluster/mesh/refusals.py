@@ -73,11 +73,9 @@ _CURES = {
 
 @dataclass(frozen=True, slots=True)
 class MeshRefusal:
-    """Why a connection or payload was refused. `peer_reason` is set if the peer refused it."""
-
     reason: RefusalReason
     text: str
-    peer_reason: RefusalReason | None = None
+    peer_reason: RefusalReason | None = None  # set if it was the peer that refused
 
     @property
     def cure(self) -> str:
@@ -86,8 +84,6 @@ class MeshRefusal:
 
 
 class RefusalLog:
-    """Counts refused connections and payloads, and logs each source and reason only once."""
-
     def __init__(self, log: logging.Logger) -> None:
         self.counts: Counter[str] = Counter()
         self.latest_by_reason: dict[str, str] = {}

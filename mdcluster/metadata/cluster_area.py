@@ -43,8 +43,6 @@ _ZERO_WRITE_BYTES: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class NodeEntry:
-    """One node, as the cluster area's header lists it."""
-
     node_uuid: UUID
     name: str
     voter_index: int | None = None  # None for a spectator
@@ -55,13 +53,11 @@ class NodeEntry:
 
 @dataclass(frozen=True, slots=True)
 class AreaHeader:
-    """The owner and layout of a cluster area. `generation` increases with each header write."""
-
     cluster_uuid: UUID
     cluster_name: str
     array_uuid: UUID
     device_uuid: UUID
-    generation: int
+    generation: int  # increases with each header write
     area: layout.AreaLayout
     bitmap_chunk_sectors: int
     bitmap_covered_sectors: int

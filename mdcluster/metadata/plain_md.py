@@ -97,10 +97,8 @@ def encode_bitmap_header(head: BitmapHeader) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class BitmapAndBadBlocks:
-    """`bitmap_dirty` means that md's bitmap asks for a resync. `bad_blocks` counts log entries."""
-
-    bitmap_dirty: bool = False
-    bad_blocks: int = 0
+    bitmap_dirty: bool = False  # whether md's bitmap asks for a resync
+    bad_blocks: int = 0  # the number of entries in the bad block log
 
 
 def check_features(superblock: Superblock, path: str, *, allow_guard_bit: bool = False) -> None:

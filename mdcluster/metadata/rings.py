@@ -34,8 +34,6 @@ _BAD_RECORD_ADVICE: Final = (
 
 @dataclass(frozen=True, slots=True)
 class RingRecord:
-    """One commit in a commit ring. `payload` is the whole new state of the array or the cluster."""
-
     cluster_uuid: UUID
     array_uuid: UUID
     node_uuid: UUID
@@ -44,7 +42,7 @@ class RingRecord:
     index: int  # counts the voter's records of this kind, from 0
     term: int
     seq: int
-    payload: bytes
+    payload: bytes  # the whole new state of the array or the cluster
 
     @property
     def entry_key(self) -> str:

@@ -79,8 +79,6 @@ def load_snapshot(backend: Backend, register: Register) -> WitnessSnapshot:
 
 
 class WitnessClient:
-    """Reads and writes a witness for this node, and detects a witness that has lost writes."""
-
     def __init__(self, backend: Backend, cluster: str) -> None:
         self.backend = backend
         self.id: NodeId | None = None
