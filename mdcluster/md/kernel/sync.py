@@ -307,9 +307,7 @@ class KernelSync:
         extents = [(self._position_array_sectors, end_sectors)]
         if slot is not None and self.uses_bitmap:
             extents = list(slot.ranges_to_copy(*extents[0]))
-        known_unreadable = (
-            self._array.bad_blocks.unreadable
-        )  # A commit may add unreadable ranges meanwhile.
+        known_unreadable = self._array.bad_blocks.unreadable  # A commit may add ranges meanwhile.
         copied, found, unreadable = self._copy_in_userspace(extents)
         self._raise_if_stopped()
         self._raise_if_failure_pending()
@@ -488,7 +486,6 @@ class KernelSync:
     # --- measuring progress -------------------------------------------------------------------
 
     def _min_members_per_sector(self) -> int:
-        """Return the minimum number of members that read or write each synced sector."""
         if self.kind is SyncKind.RECOVER:
             return max(1, len(self._array.table.recovering_members))
         geometry = self._array.md.geometry

@@ -109,8 +109,7 @@ def status_of(member: AttachedMember) -> MemberStatus:
 def flush_disk(
     path: str, number: tuple[int, int], only_errnos: Container[int | None] | None = None
 ) -> str:
-    """Flush the disk's write cache, if it has one, and return the reason for a failure, or ''.
-    If `only_errnos` is given, other error numbers are ignored."""
+    """Return why the flush failed, or ''. If `only_errnos` is given, other errors are ignored."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:

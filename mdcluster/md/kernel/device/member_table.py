@@ -186,7 +186,6 @@ class MemberTable:
         ]
 
     def is_last_in_sync_copy(self, member: AttachedMember) -> bool:
-        """Return whether `member` has the only in-sync copy of some data."""
         good = {
             m.entry.role
             for m in self.in_sync_members

@@ -1,8 +1,7 @@
 """The file in /run from which a new daemon takes over a running kernel array.
 
-The kernel knows members only by device name. Their UUIDs came from superblocks, which may be
-unreadable by now. The driver therefore notes each member when it is attached, in a file that lasts
-as long as the array can: until the next boot.
+The kernel knows members only by device name, and the superblocks with their UUIDs may become
+unreadable. So the driver notes each member that it attaches, in a file kept until the next boot.
 """
 
 import json

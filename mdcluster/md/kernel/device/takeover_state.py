@@ -18,9 +18,7 @@ class TakeoverState:
     full_sync: bool = False
     """Whether md's next sync ignores the bitmap (`fullsync` in raid1.c and raid10.c). It is True
     from the moment a disk gets a new role until a sync completes."""
-    has_unsynced_growth: bool = (
-        False  # The array has grown, and this host has not resynced the new space.
-    )
+    has_unsynced_growth: bool = False  # The array has new space that this host has not resynced.
     _write_lock: threading.Lock = field(default_factory=threading.Lock)
 
     @property

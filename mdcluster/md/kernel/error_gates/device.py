@@ -3,9 +3,8 @@
     md -> gate (multipath) -> member                      the main path
                            -> park (linear) -> member     failed, except in an outage
 
-A path error fails the main path, and the gate queues the I/O instead of returning the error. That
-needs no daemon. But a queueing gate keeps a CPU busy, so the daemon then moves the I/O into the
-suspended park device.
+A path error fails the main path, and the gate queues the I/O instead of failing it. That needs no
+daemon. But queueing keeps a CPU busy, so the daemon moves the I/O into the suspended park device.
 
 The gate itself is controlled only by messages, which are atomic and wait for no I/O. It is never
 suspended while md must not see errors. dm-multipath stops queueing when a suspend is interrupted,
@@ -33,8 +32,7 @@ DM_SUSPEND_START_WAIT_S: Final = 0.01
 
 
 class GateDevice:
-    """The device-mapper devices of one error gate. They are named after the disk's major
-    and minor number, which is unique because a disk belongs to at most one array."""
+    """The dm devices are named after the disk's number, since a disk is in at most one array."""
 
     def __init__(self, disk_major_minor: tuple[int, int]) -> None:
         self.disk_major_minor = disk_major_minor
@@ -42,9 +40,7 @@ class GateDevice:
         self._gate = DmDevice(name)
         self._park = DmDevice(f"{name}-park")  # where I/O waits during an outage
         self._linear_shim = DmDevice(f"{name}-path")  # hides a SCSI device handler from multipath
-        self._main_path = self._park_device_path = (
-            ""  # the two paths of the multipath table, MAJOR:MINOR
-        )
+        self._main_path = self._park_device_path = ""  # dm-multipath's two paths, as MAJOR:MINOR
         self._sectors = 0
         self.major_minor = (0, 0)
 

@@ -139,9 +139,7 @@ class GateState:
     retried: bool = False  # The delayed I/O has been retried since the path error, and failed.
     failure_reported: bool = False  # The member's failure has been proposed to the cluster.
     pass_errors_until_ms: int = 0
-    is_leaving_array: bool = (
-        False  # This node is leaving the array, so it must not ask to fail the member.
-    )
+    is_leaving_array: bool = False  # A node that is leaving must not ask to fail the member.
     paused: bool = False  # This node has no I/O lease.
 
     @property

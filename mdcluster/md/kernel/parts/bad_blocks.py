@@ -38,8 +38,7 @@ class BadBlocks:
 
     @property
     def has_bad_blocks(self) -> bool:
-        """Whether any bad blocks are known. md must not run a sync then, because it would skip
-        those blocks and block the target member."""
+        """md must not sync with bad blocks, as it would skip them and block the target member."""
         return bool(self.unreadable) or any(m.dir.bad_blocks for m in self.table.members_with_role)
 
     def members_with_stale_entries(self) -> list[AttachedMember]:

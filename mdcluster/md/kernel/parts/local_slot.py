@@ -219,8 +219,7 @@ class LocalBitmapSlot:
             ) from error
 
     def _read_member_bits(self, path: str, offset_sectors: int) -> bytes | None:
-        """Read one member's copy of a slot. Return None for a bad sector, and raise MetadataError
-        if the superblock cannot be read either."""
+        """Return None for a bad sector. Raise MetadataError if the superblock is unreadable too."""
         with DeviceReader(path) as reader:
             try:
                 return bitmap_slot.strip_header(

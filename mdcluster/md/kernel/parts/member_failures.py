@@ -137,8 +137,7 @@ class MemberFailures:
 
     @staticmethod
     def _may_have_writes_in_flight(member: AttachedMember) -> bool:
-        """Return whether the member may have writes in flight. The kernel cannot count those for a
-        device that is gone or has no path."""
+        """The kernel cannot count in-flight writes for a device that is gone or has no path."""
         member_dir = member.dir
         unknown = not member.gate and (member_dir.is_gone or member_dir.has_no_path)
         waits = unknown or member_dir.writes_in_flight > 0
@@ -149,9 +148,8 @@ class MemberFailures:
         members = [m for m in self.table.members.values() if m.device in failed]
         may_release = partial(_may_fail_gated_io, applied_everywhere=applied_everywhere)
         gated = [m for m in members if m.gate and may_release(m.gate)]
-        if (
-            self.blocked_writes.md_awaits_failed_writes
-        ):  # Under md's lock, a new `faulty` flag would block writes.
+        # Under md's lock, a new `faulty` flag would block writes.
+        if self.blocked_writes.md_awaits_failed_writes:
             self.fail_io_that_md_awaits(failed, applied_everywhere=applied_everywhere)
             if applied_everywhere or gated:
                 self.blocked_writes.unblock(failed)
@@ -193,9 +191,8 @@ class MemberFailures:
                 member.dir.write("state", "-blocked")
 
     def _set_faulty_and_fail_io(self, member: AttachedMember) -> None:
-        """Set the member faulty, then make its error gate fail the waiting writes. In this order md
-        does not retry them sector by sector. If a mirror is failing too, the order is reversed, so
-        that md records the missed writes."""
+        """Setting `faulty` first keeps md from retrying the waiting writes sector by sector. If a
+        mirror is failing too, the order is reversed, so that md records the missed writes."""
         assert member.gate is not None
         if any(m.has_path_outage for m in self.table.members.values() if m is not member):
             member.gate.fail_io_for_good()

@@ -51,8 +51,7 @@ class MemberRoles:
         """Attach a disk. An in-sync member gets its role now, and others later by `give_role`."""
         number = _device_number(path)
         member_dir = self.md.member_dir(number)
-        # Without mdcluster's udev rule, stock `mdadm -I` may already have added the disk.
-        if member_dir.path.exists():
+        if member_dir.path.exists():  # Without our udev rule, `mdadm -I` may have added the disk.
             self._detach(member_dir, number)
             self._wait_until_closed(path)
         if self.bitmap.slot is not None:
@@ -177,8 +176,7 @@ class MemberRoles:
         if entry.role < 0:
             return
         self.bad_blocks.add_to_member(member)
-        # A read-only array writes nothing, so a member needs no role until it is in sync.
-        if self.md.read_only:
+        if self.md.read_only:  # Nothing is written, so a member needs no role until it is in sync.
             self._mark_in_sync([member] if entry.state is MemberState.IN_SYNC else [])
             return
         try:
@@ -353,8 +351,7 @@ class MemberRoles:
 
     @contextmanager
     def _spares_detached(self) -> Iterator[None]:
-        """Detach the spares while this context is open. Otherwise md would recover a spare, on this
-        host alone, into a role that `--split` keeps vacant."""
+        """Keep this host's md from recovering a spare into a role that `--split` keeps vacant."""
         spares = [m for m in self.table.members.values() if m.entry.role < 0 and not m.failed]
         if not spares or not self.table.vacant_roles:
             yield

@@ -118,9 +118,8 @@ class SuspendedRanges:
 
 
 def sysfs_writes_for_move(old: tuple[int, int], new: tuple[int, int]) -> list[tuple[str, int]]:
-    """Return the sysfs writes that move the suspended range, keeping the overlap suspended. Each
-    write drains the range and stalls all I/O for an RCU grace period. To save writes, an emptied
-    range is left at the position where the next window begins."""
+    """The ranges' overlap stays suspended. Each sysfs write drains the range and stalls all I/O for
+    an RCU grace period. To save writes, an emptied range is left where the next window begins."""
     (old_lo, old_hi), (lo, hi) = old, new
     if lo >= hi:
         return [("suspend_lo", old_hi) if old_lo else ("suspend_hi", 0)] * (old_lo < old_hi)
