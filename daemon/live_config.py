@@ -39,9 +39,7 @@ class LiveConfig:
     def read_files(self) -> tuple[Settings, ClusterFile, NodeLine]:
         """Read the files without applying them. Raise ConfigError if a reload cannot apply them."""
         settings, new = self.config.read_settings(), load_cluster_file(self.config.clusterips)
-        check_agent_node_names(
-            settings, (node.name for node in new.nodes)
-        )  # Start-up has the same check.
+        check_agent_node_names(settings, (node.name for node in new.nodes))  # as at start-up
         file, before = self.config.clusterips, self.config.own_node
         line = find_own_line(new, before.name, ())
         if (line.name, line.addresses) != (before.name, before.addresses):

@@ -8,7 +8,6 @@ from mdcluster.daemon.timings import NON_RELOADABLE_TIMINGS
 
 
 def settings_after_reload(running: Settings, new: Settings) -> Settings:
-    """Return the settings in force after a daemon that uses `running` has reloaded `new`."""
     at_start = {name: getattr(running.timing, name) for name in NON_RELOADABLE_TIMINGS}
     same_watchdog = running.timing.watchdog_ms == new.timing.watchdog_ms
     return replace(

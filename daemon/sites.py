@@ -73,7 +73,6 @@ def _quorum_warnings(settings: Settings, file: ClusterFile, site: str) -> Iterat
 
 
 def _witness_depends_on(settings: Settings, file: ClusterFile, site: str) -> bool:
-    """Return whether the witness would be lost together with `site`."""
     quorum = settings.quorum
     if quorum.disk:
         return settings.sites.sites_of([quorum.disk]) == [site]

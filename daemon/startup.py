@@ -85,8 +85,6 @@ class Core:
 
 @dataclass(frozen=True, slots=True)
 class EffectHandlers:
-    """The parts that carry out the core's effects on md, the member disks and fence devices."""
-
     executor: Executor
     fencing: ReloadableFenceChain
     reservations: MemberReservations | None

@@ -114,8 +114,7 @@ class NodeChecker:
         return tuple(members), found
 
     async def _check_power(self, settings: Settings) -> tuple[PowerStatus, ...]:
-        """Ask the fence agent for each peer's power state. Every node starts with a different peer,
-        because power switches accept few sessions."""
+        """Each node starts with a different peer, because power switches accept few sessions."""
         agent, view = settings.fence.agent, self._view()
         if agent is None or view.role == "spectator":
             return ()

@@ -24,7 +24,6 @@ log = logging.getLogger("mdcluster.daemon")
 
 KEEPALIVE_TIMEOUT_S: Final = 10.0
 CHILD_TIMEOUT_S: Final = 5.0
-"""How long the child process may take to start or to exit."""
 RETRY_MIN_S: Final = 1.0
 RETRY_MAX_S: Final = 300.0
 INIT_MOUNT_NAMESPACE: Final = "/proc/1/ns/mnt"

@@ -19,7 +19,6 @@ _CLUSTER_WIDE_PREFIXES = (
     *("quorum.last_man_standing", "quorum.etcd_prefix", "fence.preempt_abort"),
     *("fence.agent.verify", "fence.agent.action", "fence.agent.settle_ms"),
 )
-"""Prefixes of the settings that should be equal on all nodes."""
 
 
 def flatten_settings(settings: Settings) -> dict[str, str]:

@@ -1,8 +1,7 @@
 """The node's persistent UUID, and the lock on its state directory.
 
-A lost or damaged identity is reported and never regenerated. A node that returned under a new UUID,
-or without its persisted term and vote, could vote twice. The file has a checksum, because a UUID
-with one changed digit is still valid.
+A lost or damaged identity is reported and never regenerated. A node with a new UUID, or without its
+persisted term and vote, could vote twice. A checksum detects a changed digit in the UUID.
 
 The file has a provisional name until the node's journal exists. If the first start fails before
 then, the node has cast no vote, so the next start can safely continue with the same UUID.

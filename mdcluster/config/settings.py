@@ -58,9 +58,8 @@ class DriverSettings:
 
 @dataclass(frozen=True, slots=True)
 class PolicySettings:
-    # If only one node cannot write to a member, "fail" fails the member and "leave" stops the array
-    # on that node.
-    local_fault: str = "fail"  # the response to a disk error that only one node sees
+    # This setting is the response when only one node cannot write to a member.
+    local_fault: str = "fail"  # "fail" fails the member, and "leave" stops the array on that node.
     stop: str = "cluster"  # the default scope of --stop and --assemble: "cluster" or "node"
     degraded_wait_ms: int = 3000  # the wait for missing members before a degraded start
     auto_re_add: bool = False

@@ -9,8 +9,6 @@ class NodePlan(NamedTuple):
 
 
 class ChangePlan(NamedTuple):
-    """The plan for one change of a dry run."""
-
     change: str
     first: tuple[NodePlan, ...] = ()  # preparations before the commit, which may fail
     entry: tuple[str, ...] = ()  # the changes to the replicated state, if any

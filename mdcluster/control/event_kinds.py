@@ -4,8 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 FREQUENT_KINDS: Final = frozenset({"sync_moved", "committed", "health_changed"})
-"""Events that are logged only at debug level. The history omits them, and has `changed` instead
-of `committed`."""
+"""Events logged only at debug level. The history omits them, and has `changed` for `committed`."""
 KINDS: Final[dict[str, str]] = {
     "apply_failed": "this node could not apply a commit",
     "array_kept": "an array in use was left running when the daemon stopped",
@@ -88,7 +87,6 @@ _UNLABELLED_FIELDS: Final = (
     "provider",
     "sync",
 )
-"""Event fields whose values are displayed without a label."""
 
 
 def title(kind: str) -> str:

@@ -1,8 +1,7 @@
 """Conversion between named tuples and JSON values, with validation of every field.
 
 The supported types are `bool`, `int` (64 bits), `float`, `str`, string enums, nested named tuples,
-`tuple[X, ...]` and `X | None`. A field with a default may be omitted. Dataclasses can be encoded
-but not decoded.
+`tuple[X, ...]` and `X | None`. Fields with defaults are optional. Dataclasses can only be encoded.
 """
 
 import types

@@ -39,8 +39,7 @@ _CLUSTER_MARKER: Final = "super external:mdcluster "
 
 
 def mdstat(arrays: Sequence[MdstatArray], kernel: str = "") -> str:
-    """Return the whole mdstat text: first the non-cluster arrays from `kernel` (the text of this
-    host's /proc/mdstat) unchanged, then `arrays`."""
+    """Render the non-cluster arrays of `kernel` (the host's /proc/mdstat) as is, then `arrays`."""
     return MdstatRenderer().render(arrays, kernel)
 
 

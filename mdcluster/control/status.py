@@ -7,8 +7,6 @@ from mdcluster.control.arrays import Health, WaitInfo
 
 
 class LinkInfo(NamedTuple):
-    """One network connection to a node."""
-
     local: str
     remote: str
     up: bool
@@ -18,8 +16,6 @@ class LinkInfo(NamedTuple):
 
 
 class RefusalCount(NamedTuple):
-    """How many peer connections or messages this daemon has refused for one reason."""
-
     reason: str
     total: int
     latest: str  # a description of the most recent refusal
