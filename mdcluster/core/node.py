@@ -326,9 +326,7 @@ class Node:
             and not self.io_lease.all_suspended
         ):
             self.restarts.withdraw()
-        self.departures.may_lack_commits &= (
-            not self.election.ready
-        )  # a ready writer has every commit
+        self.departures.may_lack_commits &= not self.election.ready  # a ready writer lacks none
         if self.election.transfer_target is None:
             self.departures.continue_shutdown()
         self.witness.access_if_due()

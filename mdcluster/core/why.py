@@ -28,8 +28,6 @@ from mdcluster.core.upgrade import Upgrade
 
 
 class NodeComponents(Protocol):
-    """The components of a `Node` from which waits are collected."""
-
     env: Env
     stable_state: StableState
     election: Election

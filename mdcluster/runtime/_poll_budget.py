@@ -4,8 +4,7 @@ import time
 from typing import Final
 
 CPU_SHARE: Final = 0.02
-"""The CPU share that one periodic check may use. It is low because the daemon runs with
-real-time priority."""
+"""The CPU share of one periodic check. It is low because the daemon has real-time priority."""
 
 
 class PollBudget:

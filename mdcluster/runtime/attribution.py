@@ -31,9 +31,7 @@ def proposer_of(proposal: str, names_by_boot_id: Mapping[str, str]) -> str:
 
 def verified_proposal_id(proposal: str, caller: Caller, is_known: Callable[[str], bool]) -> str:
     """Return the request ID `proposal`, or a substitute if it names a user other than `caller`.
-
-    A retry gets the same substitute on every node.
-    """
+    A retry gets the same substitute on every node."""
     claimed_user = proposer_of(proposal, {})
     if not claimed_user or is_known(proposal):
         return proposal

@@ -17,8 +17,6 @@ DESCRIPTION_MAX_CHARS: Final = 768
 
 
 class ChangeReporter:
-    """Describes how each commit differs from the previous commit of the same entry."""
-
     def __init__(
         self,
         known: Iterable[Entry],

@@ -123,7 +123,6 @@ class History:
 
 
 def _format_other_fields(fields: dict[str, Any]) -> str:
-    """Format the event fields that have no field of their own in `HistoryEntry`."""
     return format_fields(
         {key: value for key, value in fields.items() if key not in _FIELDS_NOT_IN_TEXT}
     )

@@ -19,10 +19,8 @@ class Core(Protocol):
 
 class Applier(Protocol):
     async def apply(self, state: ArrayState, before_run: BeforeRunHook) -> None:
-        """Bring the array to `state`, or raise MdclusterError.
-
-        If this starts the array, `before_run` is called before applications can use it.
-        """
+        """Bring the array to `state`, or raise `MdclusterError`. If this starts the array,
+        `before_run` is called before applications can use it."""
 
     def wants(self, state: ArrayState) -> bool:
         """Return whether `state` requires this node to run the array."""
@@ -31,8 +29,7 @@ class Applier(Protocol):
         """Stop the array, and return True if every write completed on every member.
 
         This waits without a time limit until no write to a member can still land. Without `force`,
-        it raises `ArrayBusyError` if the array is in use.
-        """
+        it raises `ArrayBusyError` if the array is in use."""
 
 
 class Fencing(Protocol):

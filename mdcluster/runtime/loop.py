@@ -69,9 +69,7 @@ class EffectStarter(Protocol):
 
 class Runtime:
     """One running node. Call `attach` and `start`, wait for `ended`, and then call `close`.
-
-    `ended` is set after a clean stop or a fatal error. `fault` holds the fatal error, if any.
-    """
+    `ended` is set after a clean stop or a fatal error. `fault` holds the fatal error, if any."""
 
     def __init__(
         self,
@@ -282,8 +280,7 @@ class Runtime:
         """Submit a change or a dry run, and return a function that unsubscribes `sink`.
 
         `sink` receives every reply of the core. Raise `MdclusterError` if the request cannot be
-        encoded for other nodes, or if too many requests are pending.
-        """
+        encoded for other nodes, or if too many requests are pending."""
         _check_encodable(event)
         proposal = event.proposal
         if (
@@ -353,9 +350,7 @@ class Runtime:
 
     def persisted(self, effect: effects.PersistHardState | effects.PersistEntry) -> None:
         """Run the callbacks for a newly stored cluster entry, which gets no `Apply` effect.
-
-        `on_bootstrapped` reports a new cluster UUID, which the handshake with peers must carry.
-        """
+        `on_bootstrapped` reports a new cluster UUID, which the handshake with peers must carry."""
         if not isinstance(effect, effects.PersistEntry) or not isinstance(
             effect.entry.state, ClusterState
         ):

@@ -66,10 +66,8 @@ def notify(kind: str, facts: EventFields) -> None:
 
 
 class EventLogger:
-    """Writes notifications to the log, with node names in place of UUIDs.
-
-    A repeated notification is logged once per `REPEAT_INTERVAL_S`, with a count of those omitted.
-    """
+    """Writes notifications to the log, with node names in place of UUIDs. A repeated notification
+    is logged once per `REPEAT_INTERVAL_S`, with a count of those omitted."""
 
     def __init__(self) -> None:
         self._names: dict[str, str] = {}
@@ -116,8 +114,7 @@ class EventStream:
     """Publishes notifications to a sink, such as the clients of the control socket.
 
     Each event gets the fields `time` (UTC) and `on` (this node's name). Nodes and arrays appear by
-    name if `name_of` knows it, with their UUIDs in `node_uuid` and `array_uuid`.
-    """
+    name if `name_of` knows it, with their UUIDs in `node_uuid` and `array_uuid`."""
 
     def __init__(
         self, sink: EventSink, node_name: str, name_of: Callable[[str], str | None]

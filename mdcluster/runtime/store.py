@@ -6,10 +6,9 @@ It is the append-only file `journal` in the state directory:
     frame   magic "MDCF", length u32, number u64, crc u32 (little endian), then the payload
 
 Each frame is a batch of records, and is synced before the next is written. Frames are numbered
-without gaps. An incomplete last frame was therefore torn by a crash and never acknowledged, so
-it is discarded. A bad frame is corruption if an intact frame follows it, or if it is complete
-but fails its checksum. A corrupt journal is refused, since a node that forgot its vote could
-vote twice.
+without gaps. An incomplete last frame was therefore torn by a crash and never acknowledged, so it
+is discarded. A bad frame is corruption if an intact frame follows it, or if it is complete but
+fails its checksum. A corrupt journal is refused, since a node that forgot a vote could vote twice.
 
 Terms and commit versions never decrease. A batch counts only once it is written and synced.
 After a failed sync the contents of the disk are unknown, so the whole journal is rewritten.
@@ -178,9 +177,7 @@ class JournalState:
 
 class Store:
     """The journal of a state directory that the caller has locked. It is not thread-safe.
-
-    `torn_write_warning` describes an incomplete last write that `open` has discarded, or is ''.
-    """
+    `torn_write_warning` describes an incomplete last write that `open` has discarded, or is ''."""
 
     def __init__(self, state_dir: Path, contents: JournalState, torn_write_warning: str) -> None:
         self.path = state_dir / JOURNAL
@@ -198,9 +195,7 @@ class Store:
     @classmethod
     def open(cls, state_dir: Path, *, fresh: bool) -> "Store":
         """Load the journal. The file may be missing only if the node is `fresh` (has never run).
-
-        Raise `StoreError`, and change nothing, if the journal is unreadable, corrupt or missing.
-        """
+        Raise `StoreError`, and change nothing, if the journal is unreadable, corrupt or missing."""
         path = state_dir / JOURNAL
         try:
             data = _read(path)

@@ -139,8 +139,7 @@ class FailureDetector:
         """Start to track the other nodes after winning an election. Silence counts from now.
 
         The former writer's silence counts from its last message, since the election has already
-        waited for it. It still gets at least `suspect_ms` to answer.
-        """
+        waited for it. It still gets at least `suspect_ms` to answer."""
         now = self._env.now_ms
         incarnations = self.running_incarnations().union(self._stable_state.cluster.writers)
         known = set(self.up) | {incarnation.node for incarnation in incarnations}
@@ -322,8 +321,7 @@ class FailureDetector:
         """Return whether a later incarnation of the same node has replaced `incarnation`.
 
         The replacement must have answered in this term. If it was only seen earlier, it may be the
-        older of the two, and `incarnation` may have joined without this node seeing it.
-        """
+        older of the two, and `incarnation` may have joined without this node seeing it."""
         if incarnation.node == self._env.me.node:
             return incarnation != self._env.me
         seen, peer = self.incarnations.get(incarnation.node), self.peers.get(incarnation.node)

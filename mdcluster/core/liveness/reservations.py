@@ -39,8 +39,7 @@ class PreemptionTargets:
         """The required members in the order of preemption. Each stage waits for the previous one.
 
         An error gate does not pause on a reservation conflict, so the node's md may drop a
-        preempted member and complete writes on the others alone. So resync sources come last.
-        """
+        preempted member and complete writes on the others alone. So resync sources come last."""
         first = tuple(device for device in self.required if device not in self.resync_sources)
         last = tuple(device for device in self.required if device in self.resync_sources)
         return tuple(stage for stage in (first, last) if stage)

@@ -79,9 +79,7 @@ class Rejoin(Enum):
 
     ON_REQUEST = auto()
     AT_ONCE = auto()
-    IF_STOPPED_EVERYWHERE = (
-        auto()
-    )  # if other nodes still run the array, this node is likely at fault
+    IF_STOPPED_EVERYWHERE = auto()  # if others still run the array, this node is likely at fault
 
 
 class Departures:

@@ -1,8 +1,7 @@
 """Proposals that originate on this node, which are resent to the writer until it answers.
 
 A proposal keeps its ID across retries, so the writer commits it only once. Without a writer, a
-client's proposal is refused after a timeout, but only if it was never sent. Otherwise some writer
-may still commit it.
+client's proposal times out, but only if it was never sent. Otherwise a writer may still commit it.
 """
 
 from collections.abc import Callable
@@ -191,8 +190,5 @@ class Proposer:
 
 def _may_commit_later(pending: PendingProposal, term: int) -> bool:
     """Return whether a refused proposal may still commit, because an earlier writer stored it.
-
-    A new writer overrides such leftovers by committing all known entries again, but it may not know
-    the entry of a new array.
-    """
+    A new writer overrides such leftovers in all entries that it knows, but may miss a new array."""
     return isinstance(pending.changes[-1], CreateArray | AdoptArray) and pending.first_term < term

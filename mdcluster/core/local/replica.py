@@ -46,8 +46,7 @@ class Replica:
     """Stores and applies commits on one node, whether or not the node is the writer.
 
     `applied_hook` gets each entry applied here, and `unblocked_hook` each state that all nodes have
-    applied. If `has_left_array` is true, the array is not run, even if a commit lists this node.
-    """
+    applied. If `has_left_array` is true, the array is not run, even if a commit lists this node."""
 
     def __init__(
         self,
@@ -68,20 +67,16 @@ class Replica:
         self._changed: list[str] = []  # the keys of `states` that changed since `take_changed_keys`
         self.apply_errors: dict[str, str] = {}
         self._applying: dict[str, Entry] = {}  # the newest entry handed to the driver
-        # Failed members that still block writes.
-        self._blocking_members: dict[str, set[DeviceId]] = {}
+        self._blocking_members: dict[str, set[DeviceId]] = {}  # failed members that block writes
         self._may_unblock_up_to: dict[str, CommitVersion] = {}
         self._clean_samples: dict[str, int] = {}  # successive checks that found no blocked member
-        # The number of unanswered `SampleMemberStates` effects.
-        self._samples_in_flight: dict[str, int] = {}
+        self._samples_in_flight: dict[str, int] = {}  # unanswered `SampleMemberStates` effects
         # Members that md may be using because of a commit that was superseded while being applied.
         self._members_of_superseded: dict[str, set[DeviceId]] = {}
         self._leaving: set[str] = set()  # arrays that the driver is stopping
-        # Newly started arrays, whose writes wait for `UnblockWrites`.
-        self._newly_started_arrays: set[str] = set()
+        self._newly_started_arrays: set[str] = set()  # their writes wait for `UnblockWrites`
         self._inherited: set[str] = set()  # inherited arrays, until a commit is applied to them
-        # Arrays from an earlier daemon, until the first `UnblockWrites`.
-        self._blocked_inherited_arrays: set[str] = set()
+        self._blocked_inherited_arrays: set[str] = set()  # until their first `UnblockWrites`
         self._blocked_since_ms: dict[str, int] = {}  # when each array's writes began to block
         self._digest: int | None = None
         # For each released array, the commit version up to which its entries are ignored.

@@ -77,8 +77,7 @@ class Suspensions:
         self._requests: dict[ArrayId, _Request] = {}
         # For each array, the serial number of the last sync operation known to have ended.
         self._last_ended_sync: dict[ArrayId, int] = {}
-        # The number of unanswered `SetSuspendedRange` effects.
-        self._range_changes_in_flight: dict[ArrayId, int] = {}
+        self._range_changes_in_flight: dict[ArrayId, int] = {}  # unanswered `SetSuspendedRange`s
         self._ranges: dict[ArrayId, tuple[int, int, int]] = {}  # start, end and time of suspension
         self._write_activity: defaultdict[ArrayId, WriteActivity] = defaultdict(WriteActivity)
 

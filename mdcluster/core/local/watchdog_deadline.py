@@ -82,9 +82,7 @@ class WatchdogDeadline:
         for array, (_, version) in list(self._prepared_starts.items()):
             if self._known_version(array) <= version:
                 return False
-            del self._prepared_starts[
-                array
-            ]  # a newer commit shows whether this node runs the array
+            del self._prepared_starts[array]  # a newer commit shows if this node runs the array
         return (
             not self._lost_track_of_starts
             and not self._replica.has_pending_work

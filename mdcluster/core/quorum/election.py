@@ -3,9 +3,8 @@
 The design follows Raft (Ongaro, "Consensus: Bridging Theory and Practice", 2014, chapters 3, 4 and
 9), with pre-vote and check-quorum. It guarantees three things.
 
-A term has at most one writer. A voter persists its one vote per term before sending it, and any
-two quorums share a voter. If a vote reveals a newer voter set, the candidate needs a quorum of that
-set too.
+A term has at most one writer. A voter persists its one vote per term before sending it, and any two
+quorums share a voter. If a vote reveals a newer voter set, the candidate also needs a quorum of it.
 
 At most one write gate is open. The lease counts from the *send* time of a heartbeat round that a
 quorum has acknowledged. Each voter of that quorum is then sticky: it votes for no other node for
@@ -96,9 +95,7 @@ class Election:
         # The remaining fields are used only while this node is the writer.
         self._round_sent_ms: dict[int, int] = {}  # the send time of each heartbeat round
         self._acked_ms: dict[NodeId, int] = {}  # the send time of each node's last acked round
-        self._quorum_heartbeat_cache: tuple[ClusterState, int] | None = (
-            None  # cache of `_quorum_heartbeat_sent_ms`
-        )
+        self._quorum_heartbeat_cache: tuple[ClusterState, int] | None = None
         self.heartbeat_round = 0
         self.ready = False
         self.transfer_target: NodeId | None = None
@@ -150,8 +147,7 @@ class Election:
         """Return the delay before the next campaign, which doubles with each attempt.
 
         The first delay is short. A refusal usually means that a voter honoured the old lease for
-        one more heartbeat or campaigned at the same moment, and neither needs a whole timeout.
-        """
+        one more heartbeat or campaigned at the same moment, and neither needs a whole timeout."""
         t = self._env.timing
         span_ms = (t.election_max_ms - t.election_min_ms) << min(max(self._attempts - 1, 0), 8)
         if span_ms >= t.election_min_ms:
@@ -228,8 +224,7 @@ class Election:
         """Adopt `term` if it is higher. A writer then closes its write gate and steps down.
 
         A voter ignores the terms of non-voters, which must not disturb a working cluster, unless
-        `proven` is set. It means that the sender is a writer, or has rejected this node as writer.
-        """
+        `proven` is set. It means that the sender is a writer or rejected this node as writer."""
         if term <= self._stable_state.term:
             return
         known = may_vote(self._stable_state.cluster, sender, self._env.names.get(sender))

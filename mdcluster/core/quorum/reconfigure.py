@@ -2,8 +2,7 @@
 
 * The witness's votes change by one per commit, so consecutive quorums intersect.
 * The witness is added, replaced or removed once every voter that the writer hears asks for that.
-* It gains a vote only while those voters all see the writer's heartbeats on it, which rules out a
-  cloned disk.
+* It gains a vote only while they all see the writer's heartbeats on it. A cloned disk shows none.
 * With a witness, the voters never change to a set whose quorum is out of reach.
 """
 

@@ -66,9 +66,7 @@ class WitnessLink:
     acked_term: int = 0
     # Each other node's record on the witness, and when its present contents were first read.
     peer_records: dict[NodeId, tuple[WitnessRecord, int]] = field(default_factory=dict)
-    renewing_nodes: set[NodeId] = field(
-        default_factory=set
-    )  # nodes seen to rewrite their witness record
+    renewing_nodes: set[NodeId] = field(default_factory=set)  # nodes seen to rewrite their record
     long_lease: bool = False  # the latest access claims a lease that outlasts a path failover
     long_lease_until_ms: int = 0  # the end of the `witness_lease_ms` lease won in `acked_term`
 
@@ -91,9 +89,7 @@ class WitnessVoter:
         self._all_see_writer_on_witness = all_see_writer_on_witness
         self._links: dict[NodeId, WitnessLink] = {}
         self._witness_is_failing = False
-        self._witness_last_unneeded_ms = (
-            0  # the last time at which this node did not need the witness
-        )
+        self._witness_last_unneeded_ms = 0  # when this node last did not need the witness
         self._no_skip_until_ms = 0  # no heartbeat on the witness is skipped before this time
 
     @property

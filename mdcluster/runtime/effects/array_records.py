@@ -78,8 +78,6 @@ class _ArrayRecord:
 
 
 class ArrayRecords:
-    """Applies commits to local arrays, and restarts an array after a cancelled stop."""
-
     def __init__(
         self, driver: MdDriver, applier: Applier, enqueue: Callable[[ArrayId, Work], None]
     ) -> None:

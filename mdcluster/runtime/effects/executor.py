@@ -76,9 +76,7 @@ class Executor:
         self._queues = WorkQueues(on_fatal_error)
         self._arrays = ArrayRecords(driver, applier, self._queues.put)
         self._header_poller = header_poller
-        self._arrays_to_check_for_adoption = set(
-            inherited
-        )  # arrays not yet checked for foreign adoption
+        self._arrays_to_check_for_adoption = set(inherited)  # another cluster may have adopted them
         # Writes to arrays that another cluster has adopted stay suspended until the arrays stop.
         self._adopted_elsewhere: set[ArrayId] = set()
         if header_poller is not None:

@@ -59,8 +59,6 @@ class _PolledMember(NamedTuple):
 
 
 class HeaderPoller:
-    """Polls member headers, and reports adoptions and overwritten members to `Executor`."""
-
     def __init__(
         self,
         ownership: Ownership,

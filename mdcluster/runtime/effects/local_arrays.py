@@ -28,8 +28,7 @@ class LocalArrays:
         """`known` has the array states that were stored when this daemon started.
 
         This incarnation's bitmap slots in those states are never cleared here: an earlier daemon
-        may have used them, and they may be the only record of the chunks that differ.
-        """
+        may have used them, and they may be the only record of the chunks that differ."""
         self._me = me
         self._driver = driver
         self._disks = disks
