@@ -28,9 +28,7 @@ class FormerWriters:
         self._stable_state = stable_state
         self._detector = detector
         self._done_writing: set[Incarnation] = set()
-        self._reported_writing: set[Incarnation] = (
-            set()
-        )  # former writers that reported a write in flight
+        self._reported_writing: set[Incarnation] = set()  # these reported a write in flight
 
     def on_heartbeat(self, incarnation: Incarnation, *, writing: bool) -> None:
         """Record a heartbeat reply, which proves that the sender has closed its write gate."""

@@ -24,9 +24,8 @@ class MissingMembers:
     """The members that each node cannot find, for an array that cannot start yet."""
 
     def __init__(self, startable_since_ms: int) -> None:
-        self.startable_since_ms: int | None = (
-            startable_since_ms  # None while too many members are missing to start
-        )
+        # This is None while too many members are missing for the array to start.
+        self.startable_since_ms: int | None = startable_since_ms
         self.by_incarnation: dict[Incarnation, MissingDevices] = {}
 
 

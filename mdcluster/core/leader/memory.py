@@ -15,9 +15,7 @@ class WriterMemory:
         self.proposal_serial = 0  # counter for the IDs of the writer's own proposals
         self.refusals: dict[str, str] = {}  # proposal ID -> reason, oldest first
         self.last_refreshed_array = ""  # the array whose superblocks were refreshed last
-        self.next_compact_roles_ms = (
-            0  # earliest time to retry `CompactRoles`, which nodes may refuse
-        )
+        self.next_compact_roles_ms = 0  # when to retry `CompactRoles`, which nodes may refuse
         self.next_site_check_ms = 0
         # For each start that waits for members: its proposal ID, and when the wait began.
         self.degraded_start_waits: dict[ArrayId, tuple[str, int]] = {}

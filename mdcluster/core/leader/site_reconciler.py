@@ -73,8 +73,7 @@ class SiteReconciler:
             wanted = set(env.sites.values()) - lacking
         if not here or here in wanted or detector.fencing:
             return None
-        # Skip nodes that would pass the writer role on: they cannot run a pending sync, or their
-        # clusterips file differs.
+        # Skip nodes that would pass the role on: they cannot run a due sync, or clusterips differs.
         syncing = [{x.node for x in s.running} for s in states if due_sync(s) is not None]
         able = {
             x.node

@@ -423,10 +423,9 @@ class WriterTerm:
     def superblock_failed(
         self, state: ArrayState, device: DeviceId, why: str, kind: changes.FailureKind | None
     ) -> None:
-        """Report a failed superblock write, and propose to fail the member.
-
-        Nothing is proposed if this node does not run the array, since the fault may be its own, or
-        if `kind` is None, which means that the outage may be short."""
+        """Report a failed superblock write, and propose to fail the member. Nothing is proposed if
+        this node does not run the array, since the fault may be its own, or if `kind` is None,
+        which means that the outage may be short."""
         self._env.notify("superblock_failed", array=state.name, device=device, why=why)
         if kind is not None and self._replica.runs(state):
             self._departures.propose_failure(state.uuid, device, why, kind)

@@ -141,9 +141,7 @@ class Commits:
         self._recommits: set[str] = set()
         self._next_catch_up_ms: dict[NodeId, int] = {}
         self._cached_digest: int | None = None  # cache for `expected_digest`
-        self._unblocked_versions: dict[
-            str, CommitVersion
-        ] = {}  # the versions that `_cached_digest` covers
+        self._unblocked_versions: dict[str, CommitVersion] = {}  # the input of `_cached_digest`
         # This holds `_unblocked_versions` as of each node's last up-to-date heartbeat.
         self._unblocked_by_node: dict[NodeId, dict[str, CommitVersion]] = {}
 
@@ -753,10 +751,9 @@ class Commits:
             self.advance(pipeline)
 
     def refresh_superblocks(self, count: int = 1) -> None:
-        """Refresh the superblocks of the next `count` arrays, round robin.
-
-        An array in use also gets a new commit version. Application writes cause no commits, so
-        an old copy of a member would otherwise look current."""
+        """Refresh the superblocks of the next `count` arrays, round robin. An array in use also
+        gets a new commit version. Application writes cause no commits, so an old copy of a member
+        would otherwise look current."""
         keys = sorted(key for key in self.pipelines if key != CLUSTER_KEY)
         for _ in keys[:count]:
             key = keys[bisect_right(keys, self._memory.last_refreshed_array) % len(keys)]

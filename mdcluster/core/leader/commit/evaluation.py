@@ -258,7 +258,6 @@ class ProposalEvaluator:
 
     def why_await_apply(self, pipeline: Pipeline, change: Change) -> str:
         """Return why the change must wait for nodes to apply earlier commits, or ''.
-
         A reshape must start from a state that every node has (see `reshape.py`). A device may be
         erased only when no node can still use it as a member."""
         why = activation_wait(self._env, self._detector, committed_state(pipeline), change)
@@ -385,7 +384,6 @@ class ProposalEvaluator:
 
     def may_forget(self, change: ForgetArray) -> bool:
         """Return whether the array is out of use and every node has applied its commits.
-
         A released array also needs plain superblocks on all members, unless they are lost."""
         pipeline = self._pipelines().get(change.array)
         entry = pipeline.committed if pipeline else None
@@ -411,11 +409,9 @@ class ProposalEvaluator:
         return not (state.active or state.running)
 
     def _why_delay_voter_change(self, state: ClusterState, change: Change) -> str:
-        """Return why a voter change must wait, or ''.
-
-        A quorum of the new voters must first store every committed entry. Quorums of consecutive
-        voter sets overlap, but after two changes they need not, and an entry that only some of the
-        first set have stored could be lost (docs/adr/0008)."""
+        """Return why a voter change must wait, or ''. A quorum of the new voters must first store
+        every committed entry. Quorums of consecutive voter sets overlap, but after two changes they
+        need not, so an entry that only some of the first set have could be lost (docs/adr/0008)."""
         if Policy.CHANGES_VOTERS not in policy_of(change):
             return ""
         assert isinstance(change, VoterChange)

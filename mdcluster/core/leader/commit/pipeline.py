@@ -69,12 +69,8 @@ class Pipeline:
     writing_superblocks: bool = False
     stall_reason: str = ""  # why the superblock writes are stalled
     resend_ms: int = 0  # current backoff for resending messages
-    failure_versions: dict[DeviceId, CommitVersion] = field(
-        default_factory=dict
-    )  # in this term only
-    sent_versions: dict[Incarnation, CommitVersion] = field(
-        default_factory=dict
-    )  # the newest per node
+    failure_versions: dict[DeviceId, CommitVersion] = field(default_factory=dict)  # this term only
+    sent_versions: dict[Incarnation, CommitVersion] = field(default_factory=dict)  # newest per node
     leave_records: dict[Incarnation, LeaveRecord] = field(default_factory=dict)
     superblock_errors: tuple[tuple[DeviceId, str], ...] = ()  # from the latest superblock write
 

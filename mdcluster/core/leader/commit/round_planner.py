@@ -437,9 +437,7 @@ class RoundPlanner:
         """Return a `FailMember` for each outdated member that the array can spare, oldest first."""
         for failure in first:
             after = apply_change(state, failure, others=())
-            assert not isinstance(
-                after, Refused
-            )  # `_failures_for_missing` has checked each failure
+            assert not isinstance(after, Refused)  # `_failures_for_missing` has checked the failure
             state = after
         shown = {pair for reply in round_.replies.values() for pair in reply.found}
         failures = []
@@ -576,9 +574,8 @@ class RoundPlanner:
     def _keep_writer_site_member(
         self, pipeline: Pipeline, state: ArrayState, referee: Incarnation, lost: frozenset[DeviceId]
     ) -> None:
-        """Refuse to fail a member that the writer's site needs as its last copy.
-
-        After `path_retry_ms`, fail the `lost` mirrors instead: an idle site never reports them."""
+        """Refuse to fail a member that the writer's site needs as its last copy. After
+        `path_retry_ms`, fail the `lost` mirrors instead: an idle site never reports them."""
         name = self._env.name_of(referee.node)
         if self._tie_breaker.note_outage(state.uuid) >= (self._env.config.path_retry_ms or 0):
             for device in sorted(lost):

@@ -121,10 +121,9 @@ class Rounds:
         done: OnRoundDone,
         adopt: AdoptArray | None = None,
     ) -> None:
-        """Write nonces to new devices, and then ask `incarnations` to find them.
-
-        `named_on` is the node on which the user gave the paths. With `adopt`, the devices must
-        still be the members of the plain array that it describes."""
+        """Write nonces to new devices, and then ask `incarnations` to find them. `named_on` is the
+        node on which the user gave the paths. With `adopt`, the devices must still be the members
+        of the plain array that it describes."""
         round_ = self._new_round(RoundKind.CLAIM, array, incarnations, done)
         paths = {m.device: m.path for m in members}
         round_.claims = tuple(DeviceClaim(d, p, b"") for d, p in paths.items())

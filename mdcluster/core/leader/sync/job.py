@@ -247,9 +247,8 @@ class SyncJob:
         self._advance()
 
     def abort_window(self) -> None:
-        """Abort the current window, because a commit is about to end the sync. Letting it finish
-        could deadlock: since Linux 6.7, suspending the window waits for failed writes, and only
-        that commit unblocks them."""
+        """Abort the window, since a commit is about to end the sync. Finishing it could deadlock:
+        from Linux 6.7 on, suspending it waits for failed writes that only that commit unblocks."""
         if self._copy_range is not None and self._phase is SyncPhase.RUNNING:
             self._halt_and_retry(STUCK_RETRY_MS)
 
@@ -648,9 +647,8 @@ class SyncJob:
         self._suspend_timeouts = 0
         if self.kind is SyncKind.RECOVER:
             self._transition(SyncEvent.RECOVERED)
-            self._coordinator.suspend_whole_array(
-                self._end_sectors
-            )  # no writes while members become active
+            # No node may write while the recovered members become active.
+            self._coordinator.suspend_whole_array(self._end_sectors)
         else:
             self._transition(SyncEvent.COPIED)
             self._coordinator.resume_others(self._synced_to)

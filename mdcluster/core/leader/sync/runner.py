@@ -42,9 +42,8 @@ class SyncRunner:
         self.begun: set[tuple[ArrayId, int]] = set()  # (array, serial) of syncs begun this term
         # These coordinators make the nodes resume writes that an earlier sync left suspended.
         self.orphaned_ranges: dict[ArrayId, SuspendCoordinator] = {}
-        self._stopped_coordinators: dict[
-            ArrayId, SuspendCoordinator
-        ] = {}  # of syncs stopped in mid-window
+        # These coordinators belong to syncs that were stopped in the middle of a window.
+        self._stopped_coordinators: dict[ArrayId, SuspendCoordinator] = {}
         self._quiesce_callbacks: dict[ArrayId, Callable[[], None]] = {}
         self.stopping = False  # no sync starts, because the writer role is being transferred
 

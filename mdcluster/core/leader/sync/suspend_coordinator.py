@@ -8,9 +8,8 @@ A sync relies on `all_confirmed` to mean that no other node writes in the window
   the node has no failed write blocked there. Unconfirmed requests are resent with backoff.
 
 Some kernels can hang while they move a range (`Report.serial_suspend`). Such nodes take turns, so
-one error cannot hang two of them. A turn ends when the node answers or is fenced. Each turn has its
-own serial, so a duplicate neither starts nor ends a turn. When a range is lifted, the writer awaits
-only these nodes' replies.
+one error cannot hang two. A turn ends when the node answers or is fenced. Each turn has its own
+serial, so a duplicate neither starts nor ends a turn. Lifting a range waits only for these nodes.
 """
 
 from collections.abc import Callable
@@ -26,8 +25,7 @@ from mdcluster.core.rules.geometry import range_to_suspend
 
 class SuspendCoordinator:
     """Sends one sync's suspend requests, converting md's sync positions to array sectors.
-    `must_take_turns` says whether a node's kernel can hang while it moves a suspended range. Such
-    nodes get their requests one at a time."""
+    `must_take_turns` says whether a node's kernel can hang while it moves a suspended range."""
 
     def __init__(
         self,
@@ -44,16 +42,12 @@ class SuspendCoordinator:
         self.requested_ms = env.now_ms  # when the current window was first requested
         self._request_count = env.now_ms
         self._message: SuspendRange | None = None
-        self._open_requests: dict[
-            Incarnation, SuspendRange
-        ] = {}  # some await their turn to be sent
+        self._open_requests: dict[Incarnation, SuspendRange] = {}  # sent, or awaiting their turn
         self._unconfirmed_nodes: set[Incarnation] = set()
         self._must_take_turns = must_take_turns
         self._node_with_turn: Incarnation | None = None
         self._turn_ended_ms = 0
-        self._nodes_not_suspending: set[Incarnation] = (
-            set()
-        )  # tracked only for nodes that take turns
+        self._nodes_not_suspending: set[Incarnation] = set()  # lists only nodes that take turns
         self._problems: dict[Incarnation, str] = {}
         self._idle_by_node: dict[Incarnation, bool] = {}
         self._resend_ms = 0

@@ -25,9 +25,7 @@ SPARSE_WINDOW_MAX_SECTORS = 16 * 2048
 """When window sizes are tuned, a mostly clean window counts as at most this size."""
 THROTTLED_WINDOW_MS = 250  # under a speed limit, longer windows would gain no speed
 BUSY_ARRAY_PAUSE_FACTOR = 4  # while applications write, a background sync runs a fifth of the time
-_BUSY_CPU_PAUSE_FACTOR = (
-    19  # while CPU time is scarce, a check or repair runs a twentieth of the time
-)
+_BUSY_CPU_PAUSE_FACTOR = 19  # while CPU time is scarce, a check or repair runs 5% of the time
 PAUSE_MAX_MS = 5_000
 
 
@@ -88,15 +86,11 @@ class WindowPacer:
         self.size_sectors = limits.window_start_sectors
         self.array_idle = False
         self._idle_window_sectors = 0
-        self._suspended_since_ms: dict[
-            int, int
-        ] = {}  # window end -> when nodes were asked to suspend
+        self._suspended_since_ms: dict[int, int] = {}  # time of the suspend request, by window end
         self._copy_started_ms = 0
         self._done_ms = 0  # when the last window was completed
         self._windows_done = 0
-        self._trial_window_ends: set[int] = (
-            set()
-        )  # ends of the windows that were resized to measure overhead
+        self._trial_window_ends: set[int] = set()  # trial windows are resized to measure overhead
         self._last_normal_window = (0, 0)  # sectors and ms of the last window of normal size
         self._overheads_ms: deque[int] = deque(maxlen=OVERHEAD_SAMPLES_MAX)
 

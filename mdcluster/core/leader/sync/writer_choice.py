@@ -1,8 +1,7 @@
 """The choice of the writer when arrays on different nodes need a sync.
 
-Only the writer syncs, and only arrays that it runs. It transfers the role for a sync that is more
-urgent than every sync it would interrupt, so the role never bounces. Syncs of equal urgency take
-turns.
+Only the writer syncs, and only arrays that it runs. It transfers the role for a sync more urgent
+than every sync it would interrupt, so the role never bounces. Equally urgent syncs take turns.
 """
 
 from collections.abc import Iterable
