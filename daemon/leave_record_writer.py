@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from mdcluster.core.model.array import LeaveRecord
-from mdcluster.members import MemberDisks
+from mdcluster.members.members import MemberDisks
 from mdcluster.runtime.store import Store, StoreError
 
 log = logging.getLogger("mdcluster.daemon")

@@ -12,7 +12,7 @@ from mdcluster.core.events import Event, SitesFound
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.quorum.stable_state import majority
 from mdcluster.core.rules.cluster.witness_votes import target_votes
-from mdcluster.members import MemberDisks
+from mdcluster.members.members import MemberDisks
 
 POLL_S = 2.0
 

@@ -37,8 +37,8 @@ from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.md.error_gate_driver import ERROR_GATES_LEVEL, ErrorGateDriver
 from mdcluster.md.kernel import _helper
 from mdcluster.md.open import OpenedDriver, may_lose_bits, open_driver
-from mdcluster.members import MemberDisks
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE
+from mdcluster.members.members import MemberDisks
 from mdcluster.members.ownership import Ownership
 from mdcluster.members.sector_backups import SectorBackups
 from mdcluster.mesh.hello import Hello

@@ -27,7 +27,7 @@ THREADS_MAX = 128
 IDLE_THREADS_MAX = 8
 """The number of idle threads to keep. Starting a thread takes longer than a write of 4 KiB."""
 THREAD_START_PAUSE_S = 0.02
-"""To pace thread starts, a call blocks one of `IDLE_THREADS_MAX` start permits for this long."""
+"""At most `IDLE_THREADS_MAX` new threads start within this time."""
 THREAD_START_PAUSE_MAX_S = 2.0
 """The longest pause between thread starts under CPU load, when they could starve the event loop."""
 T = TypeVar("T")

@@ -5,8 +5,6 @@ returns 0 healthy, 1 degraded, 2 unusable or 4 error. `--wait` returns 1 if ther
 wait for. Most modules are imported on demand, because `--detail` must start quickly.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ The array may be running. Exit code 1 means that problems were found, each repor
 of stderr. Exit code 2 means a usage error or a device that cannot be opened.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

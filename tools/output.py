@@ -1,7 +1,5 @@
 """Output of `mdcadm`: reports on stdout, and one-line messages on stderr."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

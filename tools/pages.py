@@ -1,7 +1,5 @@
 """Generators of MDADM.md, the shell completions and mdcadm(8), run by `make generated`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -32,10 +32,6 @@ CHRONY_DEFAULT_SLEW_PPM: Final = 83333.333
 FIRST_KERNEL_WITH_FLUSH_BUG: Final = (6, 12)
 
 
-def finding_texts(settings: Settings, settings_file: Path | None = None) -> Iterator[str]:
-    return (finding.text for finding in findings(settings, settings_file))
-
-
 def findings(
     settings: Settings, settings_file: Path | None, *, assume_stacks: bool = True
 ) -> Iterator[Finding]:

@@ -848,7 +848,7 @@ NAMES = {
         EVENTS_MAX=EVENT_COUNT_MAX IMPORTED_SLOT=ADOPTED_BITMAP_SLOT release=release_array
     """,
     "core.rules.arrays": """
-        INVALID=INVALID_STATE_MESSAGE LAST_IS_LOST=LAST_COPY_LOST_HINT
+        INVALID=INVALID_STATE_MESSAGE LAST_IS_LOST=compat.unused:
         free_slots=unused_slot_indexes has_bits_of_others=is_resyncing_dead_nodes
         apply_change(runners=prepared,projected=on_members)
     """,
@@ -966,7 +966,8 @@ NAMES = {
     """,
     "daemon.checks.host": """
         CHRONY=CHRONY_CONFIG_GLOBS SLEW_PPM=CHRONY_DEFAULT_SLEW_PPM
-        UNORDERED_FLUSH_SINCE=FIRST_KERNEL_WITH_FLUSH_BUG doubts=finding_texts
+        UNORDERED_FLUSH_SINCE=FIRST_KERNEL_WITH_FLUSH_BUG
+        doubts=compat.unused:
     """,
     "daemon.exit_codes": """
         EXIT_ADDRESS=EXIT_ADDRESS_UNUSABLE EXIT_FAULT=EXIT_INTERNAL_ERROR

@@ -1,10 +1,14 @@
 """Small released names that mdcluster no longer uses."""
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Final
 
+from mdcluster.config.settings import Settings
 from mdcluster.core.model.array import SyncKind
+from mdcluster.core.rules.arrays import last_copy_lost_hint
+from mdcluster.daemon.checks.host import findings
 from mdcluster.md.driver import DriverError
 from mdcluster.md.faults import DiskAccess
 from mdcluster.md.kernel.device.member_table import MemberTable
@@ -12,6 +16,11 @@ from mdcluster.md.kernel.parts.userspace_copy import copy_range
 from mdcluster.mesh.options import is_ipv6
 
 PAGE_CHUNK_MAX_SECTORS: Final = 4096
+LAST_IS_LOST: Final = last_copy_lost_hint("ARRAY")
+
+
+def doubts(settings: Settings, settings_file: Path | None = None) -> Iterator[str]:
+    return (finding.text for finding in findings(settings, settings_file))
 
 
 def copy(

@@ -12,7 +12,7 @@ from mdcluster.core.node import Node
 from mdcluster.fence.chain import FenceChain
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.faults import FaultInjector
-from mdcluster.members import MemberDisks
+from mdcluster.members.members import MemberDisks
 from mdcluster.runtime.effects.executor import Executor
 from mdcluster.runtime.effects.local_arrays import LocalArrays
 from mdcluster.runtime.loop import Runtime

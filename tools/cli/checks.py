@@ -1,7 +1,5 @@
 """Validation of a parsed command line, following mdadm 4.6 (mdadm.c, Create.c and Manage.c)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

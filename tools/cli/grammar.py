@@ -5,8 +5,6 @@ meaning may depend on the mode set before it, and in manage mode a device takes 
 it. Unknown, ambiguous, misplaced or contradictory options are refused, with suggestions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

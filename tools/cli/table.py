@@ -4,8 +4,6 @@ Names, letters and modes follow mdadm 4.0 to 4.6 (long_options and short_opts in
 mode rules in mdadm.c). The table generates the help, completions, man page and `MDADM.md`.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The texts of `mdcadm --help` and `--version`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mdcluster.tools.cli.options import Mode, Option, OptionKind

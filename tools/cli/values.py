@@ -1,7 +1,5 @@
 """Parsers for option values, such as sizes and names. They raise UsageError for invalid input."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

@@ -5,8 +5,6 @@ the file omits. The default mdadm.conf is not binding: it need not list the clus
 its DEVICE lines may deliberately hide their members from mdadm.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

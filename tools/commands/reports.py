@@ -3,8 +3,6 @@
 Each command imports its own modules, because `--detail` must start quickly.
 """
 
-from __future__ import annotations
-
 from mdcluster.control.arrays import ArrayDetail, MdstatData, SyncInfo, WaitResult
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.json_records import from_json

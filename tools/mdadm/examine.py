@@ -1,7 +1,5 @@
 """`mdcadm --examine`, which needs no daemon. It follows mdadm 4.2's Examine.c and super1.c."""
 
-from __future__ import annotations
-
 import socket
 from dataclasses import replace
 from glob import iglob

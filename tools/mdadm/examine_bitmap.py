@@ -5,8 +5,6 @@ bitmaps, with node names added. A plain member or a bitmap file has md's native 
 Labels and their order follow mdadm 4.2, bitmap.c (ExamineBitmap).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final

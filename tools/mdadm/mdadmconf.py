@@ -1,7 +1,5 @@
 """Parser for mdadm.conf(5). As in mdadm's config.c, three letters of a keyword are enough."""
 
-from __future__ import annotations
-
 import codecs
 import os
 import re

@@ -1,7 +1,5 @@
 """Text output of `mdcadm --cluster` and `mdcadm --why`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ The format follows Detail.c (Detail), super1.c (detail_super1, brief_detail_supe
 human_size) and lib.c (print_quoted). mdcadm adds rows such as "Running On" and "Waiting".
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from typing import Final

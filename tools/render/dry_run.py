@@ -1,7 +1,5 @@
 """Text output of `--dry-run`: a summary sentence, and each node's steps with `--verbose`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`mdcadm --history`: the events that the local daemon has recorded."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from typing import Final, NamedTuple

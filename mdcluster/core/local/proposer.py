@@ -24,7 +24,7 @@ from mdcluster.core.model.cures import from_wire
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, NodeId
 from mdcluster.core.model.reasons import Code, Reason
 
-TIMER = "ask"
+TIMER = "ask"  # the key of the timer that resends a proposal
 PROPOSALS_MAX = 256
 DELAY_PER_QUEUED_PROPOSAL_MS = 10
 """The extra retry delay for each pending proposal beyond the first `ARRAYS_PER_MESSAGE_MAX`."""
@@ -58,7 +58,7 @@ class Proposer:
     ) -> None:
         """`start_number` counts the daemon's starts, and keeps proposal IDs unique across them."""
         self._env = env
-        self._start_number = start_number
+        self._start_number = start_number  # counts this daemon's starts
         self._writer = writer
         self._term = term
         self._why_no_writer = why_no_writer

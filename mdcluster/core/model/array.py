@@ -268,7 +268,7 @@ class LeaveRecord:
     clean: bool  # the daemon left no dirty bits in its bitmap slot
 
     def applies_to(self, state: ArrayState) -> bool:
-        """Return whether `state` still lists the incarnation as running, from the same start."""
+        """Return whether `state` lists the incarnation as running, without a rejoin in between."""
         slot = state.slot_of(self.incarnation)
         listed = state.uuid == self.array and self.incarnation in state.running
         return listed and slot is not None and slot.join_epoch == self.join_epoch

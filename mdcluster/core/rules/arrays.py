@@ -456,9 +456,6 @@ def last_copy_lost_hint(name: str) -> Hint:
     )
 
 
-LAST_COPY_LOST_HINT = last_copy_lost_hint("ARRAY")
-
-
 def _fail_member(
     state: ArrayState, change: changes.FailMember, context: _ChangeContext
 ) -> ArrayState | str:

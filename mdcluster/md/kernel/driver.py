@@ -120,7 +120,7 @@ class KernelDriver:
         )
 
     @property
-    def serial_holds(self) -> bool:
+    def serial_holds(self) -> bool:  # whether nodes must take turns to move a suspended range
         """Whether nodes must move their suspended ranges one at a time. Before Linux 6.7, a move
         drains I/O under md's lock, and a write error meanwhile hangs md (suspend_lo_store)."""
         return kernel_version() < (6, 7)
@@ -545,7 +545,7 @@ class KernelDriver:
         why = target.admission.why_writes_wait
         if why and not empty:
             raise md.DriverError(f"array {target.md.name}: {why}")
-        if not why:  # While md blocks writes, the suspended range is left for `activate` to set.
+        if not why:  # Writes are not blocked. If they were, `activate` would set the range later.
             await self._apply_suspended_range(target)
 
     def write_count(self, array: ArrayId) -> int | None:

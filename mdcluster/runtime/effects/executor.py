@@ -28,8 +28,8 @@ from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.model.reasons import Code, reason_of
 from mdcluster.md import driver as md
 from mdcluster.md.error_gate_driver import ErrorGateDriver
-from mdcluster.members import MemberDisks
 from mdcluster.members.errors import AdoptedByOtherClusterError
+from mdcluster.members.members import MemberDisks
 from mdcluster.members.slots import slot_offset_sectors
 from mdcluster.runtime.effects.array_records import EXPECTED_ERRORS, ArrayRecords, error_text
 from mdcluster.runtime.effects.header_poll import HeaderPoller

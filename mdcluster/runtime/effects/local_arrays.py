@@ -9,7 +9,7 @@ from mdcluster.core.rules.geometry import survives_without
 from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver
 from mdcluster.md.kernel.linux.page_cache import PageCaches
 from mdcluster.md.plan import BeforeRunHook, MissingMemberError, plan, run_steps
-from mdcluster.members import MemberDisks
+from mdcluster.members.members import MemberDisks
 from mdcluster.members.sector_backups import SectorBackups
 from mdcluster.members.slots import slot_offset_sectors
 

@@ -20,7 +20,7 @@ from mdcluster.core.rules.snapshots import snapshot_array
 from mdcluster.core.view import NodeView
 from mdcluster.md.driver import ArrayBusyError, MdDriver
 from mdcluster.md.plan import Start, run_steps
-from mdcluster.members import MemberDisks
+from mdcluster.members.members import MemberDisks
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_snapshot
 from mdcluster.requests.snapshots import named_snapshot

@@ -26,7 +26,8 @@ def warnings(tmp_path, monkeypatch):
             (tmp_path / name).write_text(text)
         file = tmp_path / "settings"
         file.chmod(mode)
-        return "\n".join(host.finding_texts(load_settings(file, required=True), file))
+        found = host.findings(load_settings(file, required=True), file)
+        return "\n".join(finding.text for finding in found)
 
     return of
 

@@ -24,8 +24,8 @@ from mdcluster.core.model.ids import (
 )
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.timing import Timing
-from mdcluster.members import MemberDisks
 from mdcluster.members.discovery.device_scan import identity_of
+from mdcluster.members.members import MemberDisks
 from mdcluster.metadata import layout
 from mdcluster.metadata.scan import ScannedDevice as OnDisk
 from mdcluster.metadata.scan import read_member

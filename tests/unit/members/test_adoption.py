@@ -21,9 +21,9 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cluster import ClusterState, Entry, Voter
 from mdcluster.core.model.ids import CLUSTER_KEY, CommitVersion, NodeId
-from mdcluster.members import MembersError
 from mdcluster.members.adoption import plan_adoption, read_plain_member
 from mdcluster.members.discovery.device_scan import ExclusiveLock
+from mdcluster.members.errors import MembersError
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.errors import MetadataError

@@ -28,10 +28,11 @@ from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.rules.arrays import apply_change
-from mdcluster.members import MembersError, area
+from mdcluster.members import area
 from mdcluster.members.area import encode_ring_payload
 from mdcluster.members.claims import claim_disk, undo_claim, why_not_claim
 from mdcluster.members.discovery.device_scan import ExclusiveLock, scan_device
+from mdcluster.members.errors import MembersError
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.members.records import ENTRY_CODEC
 from mdcluster.members.slots import area_layout, slot_offset_sectors

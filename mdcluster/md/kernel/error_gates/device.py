@@ -149,7 +149,7 @@ class GateDevice:
             self._gate.message(f"fail_path {self._park_device_path}")
 
     def fail_io(self) -> None:
-        """Make all I/O fail, except for requests already waiting in the suspended park device."""
+        """Make all I/O fail, except for requests that already wait in a suspended device below."""
         self.close()
         self._gate.message("fail_if_no_path")
 
