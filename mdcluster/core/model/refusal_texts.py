@@ -9,7 +9,7 @@ from mdcluster.core.model.cures import Cure
 from mdcluster.core.model.reasons import Code, Reason
 
 NOTHING_CHANGED: Final = "nothing was changed"
-"""Clients of version 0.1 match this text after a lost connection, so it must not change."""
+"""Clients of version 0.2 match this text after a lost connection, so it must not change."""
 FORCE_HINT: Final = "use --force if that is meant"
 OVERWRITE_HINT: Final = "use --force if it is to be overwritten"
 """`mdcadm --create` of the first release asks for confirmation on either of these two hints."""
