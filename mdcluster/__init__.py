@@ -2,7 +2,7 @@
 
 import os
 
-if os.environ.get("MDCLUSTER_COMPAT") != "off":
-    from mdcluster.compat import aliases
+from mdcluster import compat
 
-    aliases.install()
+if os.environ.get("MDCLUSTER_COMPAT") != "off":
+    compat.enable()

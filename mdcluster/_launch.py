@@ -1,12 +1,12 @@
 """Entry points of the executables. They start faster by removing the `compat` import hook."""
 
-import sys
 from importlib import import_module
+
+from mdcluster import compat
 
 
 def _run_entry_point(module: str, function: str = "main") -> int:
-    if hook := sys.modules.get("mdcluster.compat.aliases"):
-        hook.uninstall()
+    compat.disable()
     code: int = getattr(import_module(f"mdcluster.{module}"), function)()
     return code
 

@@ -61,13 +61,7 @@ _IMPORTER = _Importer()
 
 def install() -> None:
     """Put the hook first, so that a file left by an older installation is never loaded."""
-    uninstall()
-    sys.meta_path.insert(0, _IMPORTER)
-
-
-def uninstall() -> None:
-    """Remove the hook. Modules that are already loaded keep their old names."""
-    sys.meta_path[:] = [finder for finder in sys.meta_path if finder is not _IMPORTER]
+    sys.meta_path[:] = [_IMPORTER, *(finder for finder in sys.meta_path if finder is not _IMPORTER)]
 
 
 def forward_to(module: str) -> Callable[[str], object]:

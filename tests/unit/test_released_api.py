@@ -20,3 +20,18 @@ def test_with_the_old_names(path):
 def test_the_other_tests_run_without_them():
     with pytest.raises(ImportError):
         __import__("mdcluster.core.ledger")
+
+
+@pytest.mark.parametrize(
+    ("script", "loads_tables"),
+    [
+        ("from mdcluster.core.ledger import Ledger", True),
+        ("from mdcluster.gate import Gate; Gate.shut", True),
+        ("from mdcluster.write_gate import WriteGate; WriteGate.shut", True),
+        ("from mdcluster._launch import mdcadm; sys.argv[1:] = ['--version']; mdcadm()", False),
+    ],
+)
+def test_only_other_programs_load_the_tables(script, loads_tables):
+    check = f"assert ('mdcluster.compat.tables' in sys.modules) is {loads_tables}"
+    env = os.environ | {"MDCLUSTER_COMPAT": "on"}
+    subprocess.run([sys.executable, "-c", f"import sys; {script}; {check}"], env=env, check=True)
