@@ -1692,6 +1692,7 @@ NAMES = {
         KEPT_BUFFER_BYTES=REUSED_BUFFER_BYTES READ_PAUSE_S=REREAD_PAUSE_S
         REJECTED=WRITE_REJECTED_ERRNOS DeviceWriter.__init__(check=check_write_allowed)
         DeviceReader.read_steady=read_stable DeviceReader.steadily=try_read_stable
+        DeviceReader.direct=uses_direct_io DeviceWriter.direct=uses_direct_io
     """,
     "metadata.errors": """
         UnsteadyError=UnstableReadError Where=DeviceLocation MetadataError.__init__(where=location)
