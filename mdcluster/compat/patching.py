@@ -32,12 +32,21 @@ def add_old_names(module: ModuleType, rows: str) -> None:
     for owner, renamed in members.items():
         add_old_members(getattr(module, owner), renamed)
     vars(module).update({old: getattr(module, new) for old, new in names.items()})
+    _restore_class_names(module, names)
     if moved:
         _add_moved_names(module, moved)
     if "__all__" in vars(module):
         vars(module)["__all__"] = [*module.__all__, *names, *moved]
     for shim in shims:
         import_module(f"mdcluster.compat.{shim}")
+
+
+def _restore_class_names(module: ModuleType, renamed: Mapping[str, str]) -> None:
+    """Give classes their released `__name__`, by which programs tell effects and messages apart."""
+    old_names = {new: old for old, new in renamed.items()}
+    for name, value in vars(module).items():
+        if isinstance(value, type) and value.__module__ == module.__name__:
+            value.__name__ = old_names.get(name, vars(value).get("TAG", value.__name__))
 
 
 def _add_moved_names(module: ModuleType, moved: Mapping[str, str]) -> None:

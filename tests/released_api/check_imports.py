@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import lzma
+import pkgutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -206,3 +207,14 @@ def test_star_imports_and_old_module_paths_of_programs_work():
     exec("from mdcluster.core.model import *; from mdcluster.members import *", names)
     assert {"Stamp", "ArrayState", "Members"} <= names.keys()
     subprocess.run([sys.executable, "-m", "mdcluster.tools.table"], check=True)
+
+
+def test_effects_messages_and_changes_keep_their_class_names():
+    modules = ("effects", "events", "messages")
+    paths = [line.partition("(")[0] for line in interface("fc30869")]
+    paths = [p for p in paths if p.startswith(tuple(f"mdcluster.core.{m}:" for m in modules))]
+    found = {p: pkgutil.resolve_name(p) for p in paths if "." not in p.partition(":")[2]}
+    classes = {p: value for p, value in found.items() if inspect.isclass(value)}
+    assert len(classes) > 90
+    assert [p for p, cls in classes.items() if not p.endswith(f":{cls.__name__}")] == []
+    assert model.JoinRunner.__name__ == "JoinRunner"
