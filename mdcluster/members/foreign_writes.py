@@ -45,18 +45,19 @@ def read_superblock_and_headers(path: str) -> tuple[bytes, list[bytes]]:
 
 def find_foreign_write(
     path: str, expected: ExpectedMetadata, metadata: tuple[bytes, list[bytes]] | None = None
-) -> str:
-    """Describe a write from outside the cluster, or return ''. Read `metadata` unless given."""
+) -> str | None:
+    """Describe a write from outside the cluster. Return '' if there was none, and None if the
+    disk gives no evidence either way. `metadata` is read unless it is given."""
     try:
         raw, headers = metadata or read_superblock_and_headers(path)
     except MetadataError:
-        return ""
+        return None
     if _metadata_is_intact(raw, headers, path, expected):
         return ""
     # Read again, because the first read may have raced with a write by the cluster.
     seen = scan_device(path, probe=False)
     if seen.problem or seen.is_claimed or expected.identity not in (None, seen.identity):
-        return ""
+        return None
     what = _describe_overwrite(seen, expected, has_magic=raw.startswith(_MAGIC_BYTES))
     return what and f"{path} was overwritten outside the cluster: {what}"
 

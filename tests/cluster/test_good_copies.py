@@ -30,6 +30,7 @@ def test_a_member_that_is_overwritten_inside_a_window_is_not_copied(mirror):
     mirror.must_succeed(Verb.ACTION, action="repair")
     d0.damaged = True
     rig.until("it is failed", lambda: mirror.members(MemberStateName.IN_SYNC) == [d1])
+    mirror.settle()
 
 
 @pytest.mark.parametrize("how", FOREIGN_WRITE_CASES)

@@ -108,7 +108,7 @@ class SyncCopier:
         plan = list(self._extents_to_copy(lo, hi))
         planned = sum(_batch_sectors(stretch) for stretch in self._batches(plan))
         self._window_failed, self._copied_sectors, self._mismatched_sectors = False, 0, 0
-        self._unreadable_ranges = ()
+        self._unreadable_ranges, self._sources = (), set()
         # Read the unreadable ranges first: ranges added during the copy may not get their poison.
         listed = self._array.bad_sectors.unreadable
         self._refuse_if_failure_pending()
@@ -241,7 +241,7 @@ class SyncCopier:
                 await self._write(member, at, data)
 
     async def _check_sources(self) -> None:
-        """Raise DriverError if a source member was overwritten. Concurrent calls share a check."""
+        """Raise DriverError unless every source is proven intact. Concurrent calls share a check."""
         needed = self._source_checks_started + 1
         async with self._source_check_lock:
             if self._find_foreign_write is not None and self._last_passed_source_check < needed:

@@ -10,7 +10,6 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import chain
 from typing import Final, NamedTuple
 
 from mdcluster.blockdev import DiskIdentity
@@ -37,7 +36,6 @@ _POLL_PERIOD_FACTOR_MAX: Final = 10
 ARRAYS_PER_POLL: Final = 16
 BATCH_TIMEOUT_MS: Final = 250
 _BATCH_KEY: Final = "ownership poll"
-_NO_ANSWER: Final = SuperblockProbe("it does not answer")
 _OverwriteReasons = dict[DeviceId, str]
 
 
@@ -46,6 +44,7 @@ class _PollResults(NamedTuple):
 
     overwritten: _OverwriteReasons
     header_reads: dict[DeviceId, SuperblockProbe]
+    intact: set[DeviceId]
 
 
 class _PolledMember(NamedTuple):
@@ -117,24 +116,29 @@ class HeaderPoller:
 
     async def find_foreign_write(self, array: ArrayId, sources: Collection[DeviceId] = ()) -> str:
         """Return a description of any write by another program to a member's headers, or ''.
-        A timeout on a member in `sources` also counts, since a disk being formatted is slow."""
+
+        Each member in `sources` must be found intact. An overwritten disk may be too slow to
+        answer, or may have been failed since the caller read its data.
+        """
         results = await self._check_open_members(array)
-        silent = (
-            f"{self._registry.path_of(device) or device} does not answer"
+        unproven = (
+            f"cannot confirm that {self._registry.path_of(device) or device} is intact"
             for device in sources
-            if results.header_reads.get(device) is _NO_ANSWER
+            if device not in results.intact
         )
-        return next(chain(results.overwritten.values(), silent), "")
+        return next(iter(results.overwritten.values()), "") or next(unproven, "")
 
     async def _check_open_members(self, array: ArrayId) -> _PollResults:
-        results = _PollResults({}, {})
+        results = _PollResults({}, {}, set())
         opened = (one for one in self._members(array, results) if one.identity is not None)
         await asyncio.gather(*map(self._check_member, opened))
         self._report_overwritten(array, results.overwritten)
         return results
 
     async def _check_arrays(self, arrays: Sequence[ArrayId]) -> dict[ArrayId, _PollResults]:
-        found = {array: _PollResults({}, self._header_reads.get(array, {})) for array in arrays}
+        found = {
+            array: _PollResults({}, self._header_reads.get(array, {}), set()) for array in arrays
+        }
         await self._check_batch(deque(m for one in arrays for m in self._members(one, found[one])))
         for array in arrays:
             self._report_overwritten(array, found[array].overwritten)
@@ -175,7 +179,7 @@ class HeaderPoller:
         try:
             await self._workers.run(member.path, self._deadline_ms, partial(self._read, member))
         except IoTimeoutError:
-            member.results.header_reads[member.device] = _NO_ANSWER
+            member.results.header_reads[member.device] = SuperblockProbe("it does not answer")
 
     def _read(self, member: _PolledMember) -> None:
         began_s = time.monotonic()
@@ -195,12 +199,16 @@ class HeaderPoller:
         adoption or overwritten headers are reported to the core instead of being returned."""
         if self._is_adopted(member, headers[1]):
             return "another cluster has adopted it" * (member.identity is None)
-        why = find_foreign_write(member.path, member.expected, headers) if member.expected else ""
+        why = find_foreign_write(member.path, member.expected, headers) if member.expected else None
         if member.identity is None:
-            return why
+            return why or ""
         if why:
             member.results.overwritten[member.device] = why
-        return "another device has its name now" * (identity_of(member.path) != member.identity)
+        if identity_of(member.path) != member.identity:
+            return "another device has its name now"
+        if why == "":
+            member.results.intact.add(member.device)
+        return ""
 
     def _is_adopted(self, member: _PolledMember, headers: list[bytes] | None = None) -> bool:
         try:

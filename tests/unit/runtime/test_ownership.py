@@ -76,11 +76,20 @@ async def test_a_check_reports_before_it_returns():
     assert reports.get_nowait() == ("r3", "r3b is adopted")
 
 
-async def test_only_a_source_of_a_sync_must_answer():
-    disks = Disks(adopted=None, hung="r0a")
-    watch, _ = watch_of(disks, deadline_ms=50)
+@pytest.mark.parametrize("fault", ["hung", "unreadable", "failed", "unexpected", "replaced"])
+async def test_only_a_source_of_a_sync_must_be_proven_intact(monkeypatch, fault):
+    source = "r0c" if fault == "failed" else "r0a"
+    verdicts = {"r0a": None if fault == "unreadable" else "", "r0b": ""}
+    identities = {"r0a": "other" if fault == "replaced" else "r0a", "r0b": "r0b"}
+    monkeypatch.setattr(header_poll, "read_superblock_and_headers", lambda path: (b"", []))
+    monkeypatch.setattr(header_poll, "find_foreign_write", lambda path, *_: verdicts[path])
+    monkeypatch.setattr(header_poll, "identity_of", identities.get)
+    disks = Disks(adopted=None, hung="r0a" if fault == "hung" else None)
+    watch, _ = watch_of(disks, deadline_ms=50 if disks.hung else LIMIT_S * 1000)
+    watch.expected_metadata = lambda array: {"r0a": fault != "unexpected", "r0b": True}
     try:
-        assert await watch.find_foreign_write("r0", ["r0a"]) == "r0a does not answer"
+        assert f"that {source} is intact" in await watch.find_foreign_write("r0", [source])
+        assert disks.hung or await watch.find_foreign_write("r0", ["r0b"]) == ""
         assert await watch.find_foreign_write("r0") == ""
     finally:
         disks.release.set()
