@@ -20,9 +20,9 @@ class _Importer:
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
         if name in MOVED:
             return ModuleSpec(name, self)  # type: ignore[arg-type]
-        rows = name.startswith("mdcluster.") and tables.NAMES.get(name.removeprefix("mdcluster."))
-        spec = _real_spec(name, path) if rows else None
-        if rows and spec is not None:
+        spec = _real_spec(name, path) if name.startswith("mdcluster.") else None
+        rows = tables.NAMES.get(name.removeprefix("mdcluster."), "")
+        if spec is not None and spec.loader and (rows or not name.startswith("mdcluster.compat")):
             loader: Any = spec.loader
             spec.loader = _PatchingLoader(loader, rows)  # type: ignore[assignment]
         return spec

@@ -55,6 +55,8 @@ def construct(instance: object, cls: Any, *args: Any, **named: Any) -> None:
 
 def configure(part: Any, **settings: Any) -> None:
     env = part if isinstance(part, Env) else part.env if isinstance(part, Node) else part._env
+    if not hasattr(env, "config"):  # a program's own stand-in for `Env`
+        env.config = NodeConfig(Incarnation(NodeId(""), ""), "", Timing(), 0)
     env.config = replace(env.config, **settings)
 
 

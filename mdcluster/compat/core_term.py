@@ -12,7 +12,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from mdcluster.compat.core_config import add_settings, configure, construct, released
-from mdcluster.core import messages
+from mdcluster.core import messages, why
+from mdcluster.core.leader import deferred_fences
 from mdcluster.core.leader.commit.apply_progress import ApplyProgress
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.dry_run import DryRunner
@@ -385,6 +386,11 @@ def _at_risk(node: Any, state: Any) -> Any:
 def _missing_votes(node: Any, up: Any) -> Any:
     found = _shortfall(node.env, node.stable_state.cluster, node.witness, up)
     return found if node.waiver.peer is None else None
+
+
+# These modules may have imported the functions before they were adapted.
+vars(deferred_fences)["members_at_risk"] = reservations.members_at_risk
+vars(why)["shortfall"] = explain.shortfall
 
 
 # --- constructors that took the node --------------------------------------------------------

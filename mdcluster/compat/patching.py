@@ -4,9 +4,12 @@ from collections.abc import Callable, Mapping
 from enum import Enum
 from functools import wraps
 from importlib import import_module
+from importlib.util import find_spec
 from operator import attrgetter
 from types import FunctionType, ModuleType
 from typing import Any
+
+from mdcluster.compat import tables
 
 
 def add_old_names(module: ModuleType, rows: str) -> None:
@@ -33,8 +36,7 @@ def add_old_names(module: ModuleType, rows: str) -> None:
         add_old_members(getattr(module, owner), renamed)
     vars(module).update({old: getattr(module, new) for old, new in names.items()})
     _restore_class_names(module, names)
-    if moved:
-        _add_moved_names(module, moved)
+    _add_lazy_names(module, moved)
     if "__all__" in vars(module):
         vars(module)["__all__"] = [*module.__all__, *names, *moved]
     for shim in shims:
@@ -49,18 +51,33 @@ def _restore_class_names(module: ModuleType, renamed: Mapping[str, str]) -> None
             value.__name__ = old_names.get(name, vars(value).get("TAG", value.__name__))
 
 
-def _add_moved_names(module: ModuleType, moved: Mapping[str, str]) -> None:
-    """Import a moved name only when it is used, since its new module may import this one."""
+def _add_lazy_names(module: ModuleType, moved: Mapping[str, str]) -> None:
+    """Serve the names that moved away, and those that the module used to import. They are
+    imported only when used, since their modules may import this one."""
 
     def attribute(name: str) -> Any:
         if name == "__all__":  # for `import *`
             return [name for name in (*vars(module), *moved) if not name.startswith("_")]
         if name not in moved:
-            raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+            return _formerly_imported(module, name)
         home, _, new = moved[name].partition(":")
         return getattr(import_module(f"mdcluster.{home}"), new or name)
 
     vars(module)["__getattr__"] = attribute
+
+
+def _formerly_imported(module: ModuleType, name: str) -> Any:
+    missing = AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+    if name.startswith("_") or (
+        "__path__" in vars(module) and find_spec(f"{module.__name__}.{name}")
+    ):
+        raise missing  # `from package import module` then goes on to import it.
+    path = module.__name__.removeprefix("mdcluster.")
+    paths = [path, *(old for old, new in tables.MODULES.items() if new == path)]
+    try:
+        return import_module("mdcluster.compat.imported").find(paths, name)
+    except KeyError:
+        raise missing from None
 
 
 def accept_keywords(owner: Any, name: str, renamed: Mapping[str, str]) -> None:

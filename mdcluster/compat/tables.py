@@ -477,6 +477,7 @@ NAMES = {
         ProposalEvaluator.retry_reason(track=pipeline) committed_state(track=pipeline)
         ProposalEvaluator.others=other_arrays ProposalEvaluator.term_needed=term_to_exceed
         ProposalEvaluator.too_early=why_await_apply ProposalEvaluator.unsettled=retry_reason
+        +evaluation
     """,
     "core.leader.commit.outages": """
         SuperblockOutages.due=members_to_fail SuperblockOutages.is_timing=within_path_retry_time
@@ -1982,6 +1983,7 @@ NAMES = {
     """,
     "tools.inspection.verdicts": """
         Absent=AbsentMember CUT_SHORT=TRUNCATED_TEXT Standing=ArrayVerdicts standing=judge_members
+        Member=ScannedDevice
     """,
     "tools.inspection.verify": "PARTS=METADATA_PARTS Findings.looked=checked_parts",
     "tools.inspection.views": """

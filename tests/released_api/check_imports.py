@@ -79,6 +79,23 @@ def test_changed_methods_and_fields_are_noticed(monkeypatch):
     }
 
 
+def test_a_name_that_a_module_only_imported_is_still_there():
+    """Each line has a released module, a name that it imported, and the name's own module."""
+    rows = lzma.decompress((FIXTURES / "imported-names.txt.xz").read_bytes()).decode().splitlines()
+
+    def value(module, name):
+        return getattr(import_module(f"mdcluster.{module}"), name, None)
+
+    broken = [
+        f"{module}:{name}"
+        for module, name, origin in map(str.split, rows)
+        if value(module, name) is None or value(module, name) != value(origin, name)
+    ]
+    assert len(rows) > 6000
+    assert not broken, "\n".join(broken)
+    assert not hasattr(model, "NeverReleased")
+
+
 def test_old_and_new_path_give_one_module():
     for old, new in MOVED.items():
         assert import_module(old) is import_module(new)

@@ -64,7 +64,6 @@ from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.snapshots import snapshot_conflict
 from mdcluster.core.rules.sync.crash_repair import is_repairing
 from mdcluster.core.rules.sync.unowned import must_start_for_scrub
-from mdcluster.core.upgrade import why_needs_upgrade
 
 _SINGLE_ARRAY_CHANGES = (
     BumpEventCount,
@@ -88,10 +87,9 @@ class ProposalEvaluator:
         pipelines: Callable[[], Mapping[str, Pipeline]],
         lagging_nodes: Callable[[Pipeline, UnappliedCommit], list[Incarnation]],
         progress: Callable[[ArrayState], Checkpoint | None],
-        upgrade: UpgradeReconciler | None = None,
-        has_reachable_quorum: Callable[[ClusterState], bool] = lambda _: True,
+        upgrade: UpgradeReconciler,
+        has_reachable_quorum: Callable[[ClusterState], bool],
     ) -> None:
-        """`upgrade` and `has_reachable_quorum` have defaults for compatibility with version 0.2."""
         self._upgrade = upgrade
         self._has_reachable_quorum = has_reachable_quorum
         self._env = env
@@ -151,8 +149,7 @@ class ProposalEvaluator:
         change = proposal.change
         cluster = committed_state(self._pipelines()[CLUSTER_KEY])
         assert isinstance(cluster, ClusterState)
-        refusal = self._upgrade.refusal if self._upgrade else why_needs_upgrade
-        if why := refusal((change,), cluster):
+        if why := self._upgrade.refusal((change,), cluster):
             return Refused(why)
         if isinstance(change, Reconfigure):
             changed = replace(
@@ -421,12 +418,7 @@ class ProposalEvaluator:
         if not self._has_reachable_quorum(voters):
             return "the new voters would have no quorum; bring back the witness or another node"
         joins = isinstance(change, BindVoter) and voters.voter(change.node)
-        if (
-            joins
-            and joins.node
-            and self._upgrade
-            and not self._upgrade.has_stored_timings(joins.node)
-        ):
+        if joins and joins.node and not self._upgrade.has_stored_timings(joins.node):
             return f"{joins.name} gets its vote once it has stored the cluster's timings"
         for pipeline in self._pipelines().values():
             if pipeline.key == CLUSTER_KEY or pipeline.committed is None:
