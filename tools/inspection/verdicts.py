@@ -82,9 +82,6 @@ def problems_of(found: ScanResult) -> list[errors.MetadataError]:
     return [*found.problems, *outdated]
 
 
-# --- cluster arrays, judged by commits ------------------------------------------------
-
-
 def _deciding_commit(array: ArrayMembers) -> commits.RingCommit | None:
     """Return the newest commit, or None if it is unreadable or a superblock is even newer."""
     newest, top = commits.newest_commit(array), array.freshest.superblock
@@ -185,9 +182,6 @@ def _outdated_errors(
             yield errors.StaleError(location, verdict.why)
         elif verdict.word == "removed":
             yield errors.ForeignError(location, verdict.why, "it may be wiped, or added again")
-
-
-# --- plain arrays and unreadable commits, judged by event counts ----------------------
 
 
 def _judge_by_events(array: ArrayMembers) -> ArrayVerdicts:

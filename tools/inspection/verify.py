@@ -111,9 +111,6 @@ def _array_json(
     }
 
 
-# --- checks of a single member --------------------------------------------------------
-
-
 def _scan_findings(device: ScannedDevice) -> Findings:
     findings = Findings(device.path)
     findings.add("device", [])
@@ -215,9 +212,6 @@ def _slot_problems(device: ScannedDevice) -> list[MetadataError]:
                 DamagedError(location, text, "the bitmap is damaged, or the array has shrunk")
             )
     return problems
-
-
-# --- checks across an array's members -------------------------------------------------
 
 
 def _array_problems(array: ArrayMembers, judged: ArrayVerdicts) -> Iterator[MetadataError]:

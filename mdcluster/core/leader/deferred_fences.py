@@ -67,8 +67,6 @@ class DeferredFences:
         # For each incarnation: the time of the next fence attempt, and the last error.
         self._fence_attempts: dict[Incarnation, tuple[int, str]] = {}
 
-    # --- deferring a fence -------------------------------------------------------------------
-
     def on_fence_pending(self, ev: FencePending) -> None:
         if ev.incarnation in self._fence_attempts:
             self._fence_attempts[ev.incarnation] = self._fence_attempts[ev.incarnation][0], ev.why
@@ -154,8 +152,6 @@ class DeferredFences:
         """Retry fencing now that the deferral is committed, since the lost members are exempt."""
         for incarnation in sorted({incarnation for incarnation, _ in state.deferred_fences}):
             self._detector.retry_fence_in(incarnation, 0)
-
-    # --- completing a deferred fence ---------------------------------------------------------
 
     def on_confirmed(self, ev: Fenced) -> None:
         if ev.deferred and ev.last_request_ms == self._detector.last_request_ms(ev.incarnation):

@@ -70,8 +70,6 @@ class WitnessSetup:
         if report := self._own_report():
             self._env.send(writer, report, urgent=True)
 
-    # --- on the writer ---------------------------------------------------------------------
-
     def _is_alive(self, node: NodeId) -> bool:
         state = self._term()
         return state.detector.alive(node) if state else node == self._env.me.node

@@ -51,8 +51,6 @@ class SlotBitmap:
         self._clear_after_s = clear_after_s
         self._clear_task: asyncio.Task[None] | None = None
 
-    # --- application writes -------------------------------------------------------------
-
     async def begin_write(self, lo_sectors: int, hi_sectors: int) -> range:
         """Durably mark a write's chunks dirty, and return them for the later `end_write` call."""
         chunks = raw.chunks_covering(lo_sectors, hi_sectors, self.chunk_sectors)
@@ -78,8 +76,6 @@ class SlotBitmap:
         if not everywhere:
             raw.set_range(self._needs_sync, chunks.start, chunks.stop)
         self._schedule_clear()
-
-    # --- syncs and reshaping -------------------------------------------------------------
 
     async def mark_for_sync(self, lo_sectors: int, hi_sectors: int) -> None:
         """Durably set the bits of [lo, hi), and mark these chunks for the next sync."""
@@ -155,8 +151,6 @@ class SlotBitmap:
         bits = bytes(self._needs_sync)
         return raw.sector_extents(bits, hi_sectors, self.chunk_sectors, lo_sectors=lo_sectors)
 
-    # --- clearing bits -------------------------------------------------------------------
-
     async def clear_idle(self, *, all_idle: bool = False) -> None:
         """Clear the bits of idle, synced chunks. `all_idle` includes recently written chunks."""
         async with self._clear_lock:  # No other call may add to `_idle_bits` while this flushes.
@@ -199,8 +193,6 @@ class SlotBitmap:
         if self._clear_task is not None:
             self._clear_task.cancel()
             await asyncio.wait([self._clear_task])
-
-    # --- writing the slot to the members --------------------------------------------------
 
     def _mark_bits_for_sync(self, bits: bytes) -> None:
         for first, end in raw.extents(bits, self._chunk_count):

@@ -101,8 +101,6 @@ class SyncCopier:
     def _writes_poison(self) -> bool:
         return self.kind not in SCRUB_KINDS and bool(self._array.members.recovering)
 
-    # --- copying one window -------------------------------------------------------------------
-
     async def _copy_to(self, hi_sectors: int) -> SyncStep:
         lo, hi = self._array.geometry.range_to_copy(self.position_sectors, hi_sectors)
         plan = list(self._extents_to_copy(lo, hi))
@@ -241,7 +239,7 @@ class SyncCopier:
                 await self._write(member, at, data)
 
     async def _check_sources(self) -> None:
-        """Raise DriverError unless every source is proven intact. Concurrent calls share a check."""
+        """Raise DriverError unless all sources are intact. Concurrent calls share a check."""
         needed = self._source_checks_started + 1
         async with self._source_check_lock:
             if self._find_foreign_write is not None and self._last_passed_source_check < needed:

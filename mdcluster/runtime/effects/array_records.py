@@ -182,8 +182,6 @@ class ArrayRecords:
         for op in [op for op, stopped in self._prepared_stops.items() if stopped == array]:
             del self._prepared_stops[op]
 
-    # --- stopping an array, or making it read-only, ahead of the commit ----------------------
-
     def register_stop_round(self, op: int, array: ArrayId) -> bool:
         """Note that round `op` stops the array. Return False if too many such rounds are open."""
         if op not in self._prepared_stops and len(self._prepared_stops) >= PREPARED_STOPS_MAX:

@@ -109,8 +109,6 @@ class Rounds:
                 self._env.emit(DropNonces(round_.round_id))
         self._env.timers.cancel_all(TIMER)
 
-    # --- starting a round ----------------------------------------------------------------
-
     def claim_devices(
         self,
         array: ArrayId,
@@ -229,8 +227,6 @@ class Rounds:
         if isinstance(message, Prepare) and incarnation.node == round_.requesting_node:
             message = replace(message, paths_are_local=True)
         self._env.send(incarnation.node, message)
-
-    # --- replies and timeouts ------------------------------------------------------------
 
     def on_nonces_written(self, ev: NoncesWritten) -> None:
         round_ = self.rounds.get(ev.op)

@@ -124,8 +124,6 @@ class GateDevice:
         kind = "gate" if device is self._gate else device.name.rpartition("-")[2]
         return f"LVM-{f'mdcluster{major:04}{minor:07}':0<64}-{kind}"
 
-    # --- device-mapper messages, which never wait for I/O --------------------------------------
-
     def failed_paths(self) -> tuple[bool, bool]:
         """Return whether each dm-multipath path has failed: (direct, through the park device)."""
         words = self._gate.status().fields
@@ -156,8 +154,6 @@ class GateDevice:
     def park_queued_io(self) -> None:
         """Park queued I/O in the dm-linear device `_park`. Call `suspend_park_device` first."""
         self._gate.message(f"reinstate_path {self._park_device_path}")
-
-    # --- calls that may wait for the member's I/O ----------------------------------------------
 
     @property
     def retry_in_flight(self) -> bool:
