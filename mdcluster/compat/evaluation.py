@@ -22,4 +22,4 @@ def _with_defaults(self: ProposalEvaluator, *args: Any, **named: Any) -> None:
 *_required, _upgrade, _in_reach = signature(_init).parameters.values()
 _optional = (parameter.replace(default=None) for parameter in (_upgrade, _in_reach))
 vars(_with_defaults)["__signature__"] = Signature([*_required, *_optional])
-ProposalEvaluator.__init__ = _with_defaults  # type: ignore[method-assign, assignment]
+ProposalEvaluator.__init__ = _with_defaults  # type: ignore[method-assign]
