@@ -1,6 +1,7 @@
 """Adding released names and keywords to a loaded module, from its rows in `tables.py`."""
 
 from collections.abc import Callable, Mapping
+from copy import copy
 from enum import Enum
 from functools import wraps
 from importlib import import_module
@@ -36,6 +37,8 @@ def add_old_names(module: ModuleType, rows: str) -> None:
         add_old_members(getattr(module, owner), renamed)
     vars(module).update({old: getattr(module, new) for old, new in names.items()})
     _restore_class_names(module, names)
+    if names:
+        _forward_assignments(module, names)
     _add_lazy_names(module, moved)
     if "__all__" in vars(module):
         vars(module)["__all__"] = [*module.__all__, *names, *moved]
@@ -49,6 +52,18 @@ def _restore_class_names(module: ModuleType, renamed: Mapping[str, str]) -> None
     for name, value in vars(module).items():
         if isinstance(value, type) and value.__module__ == module.__name__:
             value.__name__ = old_names.get(name, vars(value).get("TAG", value.__name__))
+
+
+def _forward_assignments(module: ModuleType, renamed: Mapping[str, str]) -> None:
+    """Let a program change a constant or a function by assigning to its old name."""
+
+    class Forwarding(ModuleType):
+        def __setattr__(self, name: str, value: object) -> None:
+            super().__setattr__(name, value)
+            if name in renamed and not isinstance(value, ModuleType):
+                super().__setattr__(renamed[name], value)
+
+    module.__class__ = Forwarding
 
 
 def _add_lazy_names(module: ModuleType, moved: Mapping[str, str]) -> None:
@@ -88,9 +103,9 @@ def accept_keywords(owner: Any, name: str, renamed: Mapping[str, str]) -> None:
 
     @wraps(function)
     def call(*args: Any, **named: Any) -> Any:
-        # The old keyword wins, because `dataclasses.replace` also passes the new one.
-        named.update({new: named.pop(old) for old, new in renamed.items() if old in named})
-        return function(*args, **named)
+        # The new keyword wins, because `dataclasses.replace` also passes the old one.
+        given = {new: named.pop(old) for old, new in renamed.items() if old in named}
+        return function(*args, **given | named)
 
     vars(call)["old_keywords"] = {**getattr(function, "old_keywords", {}), **renamed}
     setattr(owner, name, kind(call) if kind else call)
@@ -102,6 +117,7 @@ def add_old_members(cls: type, renamed: Mapping[str, str]) -> None:
     if old_fields := {old: new for old, new in renamed.items() if new in fields}:
         for name in ("__new__", "_replace") if issubclass(cls, tuple) else ("__init__",):
             accept_keywords(cls, name, old_fields)
+        _restore_field_names(cls, {new: old for old, new in old_fields.items()})
     methods = {}
     for old, new in renamed.items():
         found = next((vars(base)[new] for base in cls.__mro__ if new in vars(base)), None)
@@ -115,6 +131,28 @@ def add_old_members(cls: type, renamed: Mapping[str, str]) -> None:
             setattr(cls, old, _Forwarder(new))
     if methods and not issubclass(cls, Enum):
         _redirect_overrides(cls, methods)
+
+
+def _restore_field_names(cls: Any, old_names: Mapping[str, str]) -> None:
+    """Make `asdict`, `_asdict` and `fields` of an instance give the released names."""
+    if issubclass(cls, tuple):
+        keys = [old_names.get(name, name) for name in cls._fields]
+        cls._asdict = lambda self: dict(zip(keys, self, strict=True))
+    else:
+        cls.__dataclass_fields__ = _Fields(cls.__dataclass_fields__, old_names)
+
+
+class _Fields:
+    """A dataclass's fields. The class keeps the present names, since the codec is built on them."""
+
+    def __init__(self, present: dict[str, Any], old_names: Mapping[str, str]) -> None:
+        self._present, self._released = present, {}
+        for name, field in present.items():
+            renamed = self._released[old_names.get(name, name)] = copy(field)
+            renamed.name = old_names.get(name, name)
+
+    def __get__(self, instance: object, owner: type) -> dict[str, Any]:
+        return self._present if instance is None else self._released
 
 
 class _Forwarder:

@@ -54,7 +54,7 @@ def fields_in_use(value):
             yield from fields_in_use(item)
     elif dataclasses.is_dataclass(value):
         yield type(value), ""
-        for field in dataclasses.fields(value):
+        for field in dataclasses.fields(type(value)):
             if (item := getattr(value, field.name)) != field.default:
                 yield type(value), field.name
                 yield from fields_in_use(item)

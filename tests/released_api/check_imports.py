@@ -7,7 +7,7 @@ import pkgutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
+from dataclasses import asdict, replace
 from importlib import import_module
 from pathlib import Path
 
@@ -132,7 +132,7 @@ def test_track_of_either_release_gets_each_argument_in_its_field(release):
     for count in range(len(names) + 1):
         values = list(given.values())[:count]
         track = Track(*values, **{name: given[name] for name in names[count:]})
-        assert {name: getattr(track, name) for name in given} == given, count
+        assert given.items() <= asdict(track).items(), count
 
 
 def test_evaluation_without_the_newer_arguments_decides_as_the_writer_does():
@@ -194,7 +194,8 @@ def test_renamed_fields_work_as_keywords_attributes_and_patterns():
     life = model.Life("node", "boot")
     change = model.JoinRunner(array="r", life=life)
     assert change.life is change.incarnation is life
-    assert replace(change, life=None).incarnation is None
+    assert replace(change, life=None).life is replace(change, incarnation=None).life is None
+    assert list(asdict(change)) == ["array", "life"]
     match change:
         case model.JoinRunner(life=found):
             assert found is life
@@ -204,6 +205,11 @@ def test_renamed_fields_work_as_keywords_attributes_and_patterns():
     track.reproject = True
     assert track.rewrite_superblocks
     assert model.Doubt.MISSED is model.Doubt["MISSED"] is model.Doubt.MISSED_WRITES
+
+
+def test_an_assignment_to_an_old_name_takes_effect(monkeypatch):
+    monkeypatch.setattr("mdcluster.workers.SPARE_MAX", 1)
+    assert import_module("mdcluster.workers").IDLE_THREADS_MAX == 1
 
 
 def test_an_override_of_an_old_name_is_called():
