@@ -18,6 +18,7 @@ from mdcluster.daemon.keys import key_change_warnings
 from mdcluster.daemon.live_config import LiveConfig
 from mdcluster.daemon.mdstat.publisher import MdstatCopy
 from mdcluster.daemon.node_verbs import NodeVerbs
+from mdcluster.daemon.shared_disks import report_shared_disks
 from mdcluster.daemon.sites import report_member_sites
 from mdcluster.daemon.startup import Core, EffectHandlers, Network
 from mdcluster.handlers.dispatcher import Dispatcher, Reloader
@@ -116,7 +117,8 @@ class Frontend:
         owned.push_async_callback(mdstat.close)
         owned.callback(refreshing.cancel)
         sites = report_member_sites(lambda: live.settings.sites, disks, runtime.feed)
-        for job in (forks.run(), space.run(), sampler.rescan(), monitor.run(), sites):
+        shared = report_shared_disks(disks, runtime.feed)
+        for job in (forks.run(), space.run(), sampler.rescan(), monitor.run(), sites, shared):
             owned.callback(asyncio.create_task(job).cancel)
         return mdstat
 

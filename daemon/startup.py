@@ -180,6 +180,9 @@ async def start_effect_handlers(
     def writers_arrays() -> Iterable[ArrayId]:
         return (state.uuid for state in disks.arrays()) if node.election.is_writer else ()
 
+    def array_name(array: ArrayId) -> str:
+        return state.name if (state := node.stable_state.array(array)) else array
+
     deadline_ms = node.env.timing.probe_deadline_ms
     watch = HeaderPoller(
         core.ownership, driver, disks.registry, deadline_ms, sampler, writers_arrays
@@ -194,6 +197,7 @@ async def start_effect_handlers(
         inherited=core.inherited_arrays,
         reservations=reservations,
         header_poller=watch,
+        saver_for_repair=lambda array: saved.saver_for_repair(array_name(array)),
     )
     owned.push_async_callback(runtime.close)
     return EffectHandlers(executor, fencing, reservations, sampler)

@@ -68,3 +68,9 @@ def human_size_brief(size_bytes: int, *, binary: bool = False) -> str:
         if binary
         else f"{_format_hundredths(decimal)}{letter}B"
     )
+
+
+def sync_budget_text(total_speed_kib: int, syncs_max: int, parallel: bool) -> str:
+    speed = f"{total_speed_kib} KiB/s in all" if total_speed_kib else "no total speed limit"
+    count = f"at most {syncs_max} at once" if syncs_max else "any number at once"
+    return f"{speed}, {count}, {'in parallel' if parallel else 'in turns'} on a shared disk"

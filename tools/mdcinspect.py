@@ -21,6 +21,7 @@ from mdcluster.tools.inspection import compare as inspect_compare
 from mdcluster.tools.inspection import verify as inspect_verify
 from mdcluster.tools.inspection import views as inspect_views
 from mdcluster.tools.inspection import voters as inspect_voters
+from mdcluster.tools.inspection.copies import show_copies
 from mdcluster.tools.inspection.extract import extract
 from mdcluster.tools.inspection.forks import find_forks
 from mdcluster.tools.inspection.quorum_disk import add_quorum_disk, is_quorum_disk
@@ -94,7 +95,13 @@ EXTRACT_VIEW: Final = View(
     "mdcinspect extract --output=half.img /dev/sdc",
     needs_rings=True,
 )
-_COMMANDS: Final = VIEWS | {"extract": EXTRACT_VIEW}
+_COPIES_VIEW: Final = View(
+    lambda _: Report(),
+    "each member's copy of some sectors of the array, and where they differ",
+    "mdcinspect copies --sectors=4096-4103 --output=copies /dev/sdb /dev/sdc",
+    needs_rings=True,
+)
+_COMMANDS: Final = VIEWS | {"extract": EXTRACT_VIEW, "copies": _COPIES_VIEW}
 _HELP_FOOTER: Final = (
     "Members are opened read-only; a running array is not disturbed. Metadata that\nchanges "
     "during a read is read again.\nExit codes: 0 fine, 1 damage found, 2 wrong usage or a device "
@@ -121,6 +128,9 @@ def _parser() -> argparse.ArgumentParser:
         )
         if view is EXTRACT_VIEW:
             one.add_argument("--output", required=True, metavar="FILE", help="must not exist")
+        if view is _COPIES_VIEW:
+            one.add_argument("--sectors", required=True, metavar="FIRST-LAST", help="of the array")
+            one.add_argument("--output", metavar="FOLDER", help="write each copy to a file there")
         one.add_argument("member", nargs="+", help="block device or image file")
         one.add_argument(
             "--json", action="store_true", default=argparse.SUPPRESS, help="print one JSON object"
@@ -152,6 +162,9 @@ def _run(argv: Sequence[str] | None) -> int:
     try:
         if view is EXTRACT_VIEW:
             report = extract(scan(options.member), options.output)
+            problems = report.problems
+        elif view is _COPIES_VIEW:
+            report = show_copies(scan(options.member), options.sectors, options.output)
             problems = report.problems
         else:
             report, problems = _scan_until_stable(view, options.member)

@@ -4,6 +4,7 @@
 512-byte sectors. UUIDs have the canonical form (8-4-4-4-12).
 """
 
+from collections.abc import Iterable
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -97,6 +98,7 @@ class SyncInfo(NamedTuple):
     end_sectors: int
     speed_kib: int = 0
     eta_s: int | None = None  # None while there is no estimate
+    delayed: bool = False  # True if the sync is pending because other syncs go first
 
 
 class BitmapInfo(NamedTuple):
@@ -147,6 +149,15 @@ class SectorRange(NamedTuple):
     length_sectors: int
 
 
+class MismatchInfo(NamedTuple):
+    """Array sectors whose copies differed at the last check. Each group has the numbers of members
+    that agree, largest first. A range without groups covers what did not fit into the list."""
+
+    start_sectors: int
+    length_sectors: int
+    groups: tuple[tuple[int, ...], ...]
+
+
 class ArrayDetail(NamedTuple):
     """The data that `mdcadm --detail` prints. Times are in seconds since the epoch."""
 
@@ -186,6 +197,7 @@ class ArrayDetail(NamedTuple):
     problems: tuple[WaitInfo, ...] = ()  # the reasons why the array is unhealthy, worst first
     serving: tuple[str, ...] = ()  # the nodes that run the array and are responding
     unreadable: tuple[SectorRange, ...] = ()  # ranges that no member can read
+    mismatches: tuple[MismatchInfo, ...] = ()  # found by the last check, and not yet repaired
 
 
 class MdstatArray(NamedTuple):
@@ -212,6 +224,7 @@ class MdstatArray(NamedTuple):
 
 class MdstatData(NamedTuple):
     arrays: tuple[MdstatArray, ...]
+    syncs_eta_s: int | None = None  # the time left for all syncs; None while there is no estimate
 
 
 class WaitResult(NamedTuple):
@@ -229,6 +242,16 @@ class StartResult(NamedTuple):
     rebuilding_disks: int = 0
     nbd_uri: str = ""  # set only for an embedded array that runs on this node
     pending: tuple[str, ...] = ()  # nodes that should run the array but have not started it yet
+
+
+def eta_of_all_syncs_s(arrays: Iterable[MdstatArray]) -> int | None:
+    """Estimate the time left for all running and delayed syncs, at their present speed."""
+    every = (array.sync for array in arrays if array.sync)
+    syncs = [sync for sync in every if sync.delayed or sync.state is SyncState.RUNNING]
+    if not (speed_kib := sum(sync.speed_kib for sync in syncs)):
+        return None
+    left_kib = sum(sync.end_sectors - sync.position_sectors for sync in syncs) // 2
+    return max(left_kib // speed_kib, *(sync.eta_s or 0 for sync in syncs))
 
 
 def count_in_sync(array: MdstatArray) -> int:

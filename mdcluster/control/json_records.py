@@ -23,13 +23,15 @@ _field_types: Callable[[type], dict[str, Any]] = cache(get_type_hints)
 _TYPE_NAMES = {bool: "true or false", int: "an integer", float: "a number", str: "a string"}
 
 
-def to_json(value: Any) -> Any:
+def to_json(value: Any, *, omit_defaults: bool = False) -> Any:
     """Recursively convert named tuples and dataclasses to values that `json.dumps` accepts."""
     names = getattr(value, "_fields", getattr(value, "__dataclass_fields__", None))
     if names is not None:
-        return {name: to_json(getattr(value, name)) for name in names}
+        if omit_defaults and (defaults := getattr(value, "_field_defaults", None)):
+            names = [x for x in names if x not in defaults or getattr(value, x) != defaults[x]]
+        return {name: to_json(getattr(value, name), omit_defaults=omit_defaults) for name in names}
     if isinstance(value, tuple | list):
-        return [to_json(item) for item in value]
+        return [to_json(item, omit_defaults=omit_defaults) for item in value]
     if isinstance(value, dict):
         return {key: to_json(item) for key, item in value.items()}
     return value

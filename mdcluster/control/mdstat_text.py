@@ -18,6 +18,7 @@ from mdcluster.control.arrays import (
     SyncInfo,
     SyncKindName,
     SyncState,
+    eta_of_all_syncs_s,
 )
 from mdcluster.devnames import kernel_names
 from mdcluster.formatting import printable
@@ -33,6 +34,7 @@ _SYNC_LABELS: Final = {
 _BITS_PER_PAGE: Final = 2048  # PAGE_COUNTER_RATIO of md-bitmap.h
 
 
+_DELAYED: Final = "resync=DELAYED"
 _PERSONALITIES_PREFIX: Final = "Personalities :"
 _UNUSED_PREFIX: Final = "unused devices:"
 _CLUSTER_MARKER: Final = "super external:mdcluster "
@@ -66,7 +68,12 @@ class MdstatRenderer:
         needed = [f"raid{array.level}" for array in arrays] if names else _PERSONALITIES
         names += [name for name in dict.fromkeys(needed) if name not in names]
         head = f"{_PERSONALITIES_PREFIX} {''.join(f'[{name}] ' for name in names)}"
-        return "\n".join([head, *others, *[text for _, _, text in texts], unused]) + "\n"
+        blocks = [text for _, _, text in texts]
+        if (eta_s := eta_of_all_syncs_s(arrays)) is not None:
+            # The line has no word that monitoring tools would take for a running sync.
+            note = f"\t{_DELAYED}\n      queued; all arrays finish in {_minutes(eta_s)}"
+            blocks = [text.replace(f"\t{_DELAYED}", note) for text in blocks]
+        return "\n".join([head, *others, *blocks, unused]) + "\n"
 
 
 def _render_array(array: MdstatArray, second_lines: dict[str, str]) -> tuple[MdstatArray, str, str]:
@@ -163,6 +170,8 @@ def _role_status_text(array: MdstatArray) -> str:
 
 def sync_line(sync: SyncInfo) -> str:
     """Format md's progress bar line, or a line such as `resync=PENDING` if the sync is idle."""
+    if sync.delayed:
+        return f"\t{_DELAYED}"  # md uses this word for every kind of sync.
     if sync.state is not SyncState.RUNNING:
         return f"\t{_SYNC_LABELS[sync.kind]}={sync.state.upper()}"
     milli = min(sync.position_sectors * 1000 // max(sync.end_sectors, 1), 1000)
@@ -173,8 +182,12 @@ def sync_line(sync: SyncInfo) -> str:
         eta_s = max(end_kib - done_kib, 0) // max(sync.speed_kib, 1)
     return (
         f"[{bar}]  {_SYNC_LABELS[sync.kind]} ={milli // 10:3d}.{milli % 10}% ({done_kib}/{end_kib})"
-        f" finish={eta_s // 60}.{eta_s % 60 // 6}min speed={sync.speed_kib}K/sec"
+        f" finish={_minutes(eta_s)} speed={sync.speed_kib}K/sec"
     )
+
+
+def _minutes(seconds: int) -> str:
+    return f"{seconds // 60}.{seconds % 60 // 6}min"
 
 
 def _bitmap_line(bitmap: BitmapInfo) -> str:

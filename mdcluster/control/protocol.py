@@ -89,7 +89,9 @@ def encode(message: Request | Reply | EventLine) -> bytes:
             if cures := cures_of(message.text):
                 raw["cures"] = to_json(cures)
     try:
-        line = json.dumps(raw, separators=(",", ":"), allow_nan=False).encode() + b"\n"
+        line = _json_line(raw)
+        if len(line) > LINE_MAX_BYTES and isinstance(message, Reply):
+            line = _json_line(raw | {"data": to_json(message.data, omit_defaults=True)})
     except (TypeError, ValueError) as bad:
         raise ProtocolError(f"{type(message).__name__} cannot be sent as JSON: {bad}") from None
     if len(line) > LINE_MAX_BYTES:
@@ -98,6 +100,10 @@ def encode(message: Request | Reply | EventLine) -> bytes:
             f"at most {LINE_MAX_BYTES} can be sent"
         )
     return line
+
+
+def _json_line(raw: object) -> bytes:
+    return json.dumps(raw, separators=(",", ":"), allow_nan=False).encode() + b"\n"
 
 
 def decode_request(line: bytes) -> Request:

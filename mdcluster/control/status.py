@@ -59,6 +59,14 @@ class WitnessInfo(NamedTuple):
     warning: str
 
 
+class SyncBudgetInfo(NamedTuple):
+    """The limits that the syncs of all arrays share. 0 means no limit."""
+
+    total_speed_kib: int = 0
+    syncs_max: int = 0
+    parallel: bool = False  # True if arrays that share a disk sync at the same time
+
+
 class ClusterStatus(NamedTuple):
     """The cluster as this node sees it. `writer` is '' while no writer is known."""
 
@@ -84,6 +92,7 @@ class ClusterStatus(NamedTuple):
     io_lease_ms_left: int | None = None  # None on a spectator, which never writes
     health: Health | None = None  # None if the daemon is too old to report health
     problems: tuple[WaitInfo, ...] = ()
+    sync_budget: SyncBudgetInfo = SyncBudgetInfo()
 
 
 class WhyData(NamedTuple):

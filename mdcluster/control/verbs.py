@@ -66,6 +66,7 @@ class Verb(StrEnum):
     DIAGNOSTICS = "diagnostics"
     FENCE_DRILL = "fence_drill"
     SYNC_SPEED = "sync_speed"
+    SYNC_BUDGET = "sync_budget"
 
 
 class NoArgs(NamedTuple):
@@ -206,6 +207,8 @@ class ActionArgs(NamedTuple):
     proposal: str  # a unique ID for this request
     array: str
     action: SyncActionName
+    trust: str = ""  # the member whose data a repair keeps, instead of the majority's
+    listed_only: bool = False  # True repairs only the mismatches that `detail` lists.
 
 
 class GrowArgs(NamedTuple):
@@ -331,6 +334,15 @@ class SyncSpeedArgs(NamedTuple):
     speed_max_kib: int | None = None
 
 
+class SyncBudgetArgs(NamedTuple):
+    """Sets the limits that the syncs of all arrays share. 0 is unlimited; None keeps a limit."""
+
+    proposal: str  # a unique ID for this request
+    total_speed_kib: int | None = None
+    syncs_max: int | None = None
+    parallel: bool | None = None  # True lets arrays that share a disk sync at the same time.
+
+
 ChangeArgs = (
     CreateArgs
     | AdoptArgs
@@ -354,6 +366,7 @@ ChangeArgs = (
     | ReloadArgs
     | ShutdownArgs
     | SyncSpeedArgs
+    | SyncBudgetArgs
 )
 """Arguments of the requests that change something. A retry must repeat the ID in `proposal`."""
 Args = NoArgs | ArrayArgs | EventsArgs | HistoryArgs | CheckupArgs | DiagnosticsArgs | ChangeArgs
@@ -405,6 +418,7 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.DIAGNOSTICS: DiagnosticsArgs,
     Verb.FENCE_DRILL: NodeArgs,
     Verb.SYNC_SPEED: SyncSpeedArgs,
+    Verb.SYNC_BUDGET: SyncBudgetArgs,
 }
 
 

@@ -39,6 +39,8 @@ class NodeConfig:
     spectator: bool = False
     limits: SyncLimits = field(default_factory=SyncLimits)
     revoked: frozenset[str] = frozenset()  # the names of the nodes whose keys are revoked
+    # For each member that shares disks with another array, the names of those disks.
+    shared_disks: Mapping[DeviceId, Collection[str]] = field(default_factory=dict)
     member_sites: Mapping[DeviceId, str] = field(default_factory=dict)
 
     # `Node.reconfigure` may replace the remaining settings.

@@ -13,7 +13,7 @@
 from dataclasses import dataclass
 
 from mdcluster.core.messages import Message
-from mdcluster.core.model.array import LeaveRecord, SyncKind
+from mdcluster.core.model.array import LeaveRecord, RepairPolicy, SyncKind
 from mdcluster.core.model.changes import AdoptArray, DeviceClaim, DryRunPlan, NewMember
 from mdcluster.core.model.cluster import Entry, HardState
 from mdcluster.core.model.ids import (
@@ -312,6 +312,7 @@ class StartSync:
     serial: int  # the number of the sync operation
     kind: SyncKind
     position_sectors: int
+    repair: RepairPolicy | None = None  # set for a repair that does not simply keep the first copy
 
 
 @dataclass(frozen=True, slots=True)

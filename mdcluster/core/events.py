@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from mdcluster.core.messages import Message
-from mdcluster.core.model.array import LeaveRecord, SyncLimits
+from mdcluster.core.model.array import LeaveRecord, Mismatch, SyncLimits
 from mdcluster.core.model.changes import Change, FailureKind
 from mdcluster.core.model.cluster import Witness
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
@@ -82,6 +82,13 @@ class SitesFound:
     """The members that this node has found, each with its configured site (data centre)."""
 
     sites: tuple[tuple[DeviceId, str], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class SharedDisksFound:
+    """The members that share a disk with another array, each with that disk's name on this host."""
+
+    disks: tuple[tuple[DeviceId, str], ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,6 +251,7 @@ class SyncReached:
     mismatched_sectors: int = 0
     write_count: int | None = None  # application writes so far on this node; None if unknown
     unreadable: Ranges = ()  # array sectors that no in-sync member could supply
+    mismatches: tuple[Mismatch, ...] = ()  # where a check has found the copies to differ
 
 
 @dataclass(frozen=True, slots=True)
@@ -390,6 +398,7 @@ Event = (
     | KeysRevoked
     | LimitsChanged
     | SitesFound
+    | SharedDisksFound
     | LeaveRecordsRead
     | TimingChanged
     | ChangeRequested

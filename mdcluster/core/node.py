@@ -203,6 +203,7 @@ class Node:
             events.KeysRevoked: lambda e: self.reconfigure(revoked=e.names),
             events.LimitsChanged: self.on_limits_changed,
             events.SitesFound: lambda e: self.reconfigure(member_sites=dict(e.sites)),
+            events.SharedDisksFound: self.on_shared_disks_found,
             events.TimingChanged: self.upgrade.on_timing_changed,
             events.ChangeRequested: self.on_change_requested,
             events.DryRunRequested: self.on_dry_run,
@@ -627,6 +628,12 @@ class Node:
         self.reconfigure(limits=ev.limits)
         for sync in self.term.syncs.jobs.values() if self.term else ():
             sync.set_limits(ev.limits)
+
+    def on_shared_disks_found(self, ev: events.SharedDisksFound) -> None:
+        disks: dict[DeviceId, list[str]] = {}
+        for device, disk in ev.disks:
+            disks.setdefault(device, []).append(disk)
+        self.reconfigure(shared_disks=disks)
 
     def on_clusterips_changed(self, ev: events.ClusteripsChanged) -> None:
         self.reconfigure(node_specs=ev.node_specs, clusterips_digest=ev.digest)

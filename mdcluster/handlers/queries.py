@@ -8,7 +8,13 @@ from dataclasses import dataclass, replace
 from typing import Final
 from uuid import uuid4
 
-from mdcluster.control.arrays import ArrayDetail, MdstatData, SyncInfo, WaitResult
+from mdcluster.control.arrays import (
+    ArrayDetail,
+    MdstatData,
+    SyncInfo,
+    WaitResult,
+    eta_of_all_syncs_s,
+)
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import ClusterStatus, LinkInfo
 from mdcluster.control.verbs import ArrayArgs, NoArgs
@@ -108,7 +114,7 @@ class Queries:
             one = found.get(ArrayId(row.uuid))
             serving = len(one.serving) if one else None
             rated.append(health.mdstat_with_health(row, one)._replace(serving=serving))
-        sink.done("", MdstatData(tuple(rated)))
+        sink.done("", MdstatData(tuple(rated), eta_of_all_syncs_s(rated)))
 
     def mdstat_rows(self, unreported: Iterable[ArrayState] = ()) -> MdstatData:
         """Return the mdstat rows without querying the driver. `unreported` has the array states

@@ -25,11 +25,12 @@ from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
 from mdcluster.blockdev import DiskIdentity
-from mdcluster.core.model.array import ArrayState, Member, SyncKind
+from mdcluster.core.model.array import ArrayState, Member, Mismatch, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.errors import MdclusterError
+from mdcluster.md.scrub import Scrub
 
 UNREADABLE_SLOT_WARNING = (
     "array %s: %s: cannot read the bitmap slot at sector %d, so the whole array will be "
@@ -113,6 +114,7 @@ class SyncStep:
     next_dirty_sectors: int
     mismatched_sectors: int = 0
     unreadable: Ranges = ()
+    mismatches: tuple[Mismatch, ...] = ()  # where a check has found the copies to differ
 
 
 class DriverEvents(Protocol):
@@ -386,6 +388,14 @@ class CheckedSync(Protocol):  # a driver that checks sync sources
 
     def check_sources_with(self, find_foreign_write: SourceCheck) -> None:
         """Run `find_foreign_write` on the source members of every sync that starts from now on."""
+
+
+@runtime_checkable
+class ScrubbingSync(Protocol):
+    """A driver whose repair can keep another copy than the first, and save what it overwrites."""
+
+    async def start_repair(self, array: ArrayId, position_sectors: int, scrub: Scrub) -> None:
+        """Like `start_sync` of a repair, but `scrub` resolves every difference."""
 
 
 @runtime_checkable

@@ -7,8 +7,8 @@ committed state lists as unreadable. Anywhere else the same bytes are applicatio
 """
 
 import errno
-from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple, TypeVar
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
@@ -19,6 +19,7 @@ PAGE_SECTORS: Final = 8
 MEDIUM_ERRORS: Final = (errno.EIO, errno.ENODATA, errno.EILSEQ)
 """The errors that a read of a bad sector returns while the rest of the disk still works."""
 _ALL_SECTORS: Final = ((0, 1 << 64),)
+T = TypeVar("T")
 
 
 class PartialRead(bytes):
@@ -35,7 +36,7 @@ class PartialRead(bytes):
     @classmethod
     def joined(cls, parts: Sequence[bytes]) -> "PartialRead":
         self = cls(b"".join(parts))
-        self.failed_ranges = ranges.union(*map(_failed_ranges, parts))
+        self.failed_ranges = ranges.union(*map(failed_ranges, parts))
         return self
 
 
@@ -67,30 +68,30 @@ def salvage(
     kind: SyncKind,
     unit_sectors: int,
     unreadable: Ranges = _ALL_SECTORS,
+    *,
+    by_majority: bool = False,
+    trusted: int | None = None,
 ) -> SalvageResult:
-    """Merge the copies, taking each sector from the first copy that could be read there.
+    """Merge the copies sector by sector. Among those that could be read there, the copy with the
+    index `trusted` wins, then with `by_majority` the most common data, and then the first copy.
 
     `unit_sectors` is the smallest possible write. `unreadable` is where members may hold poison.
     """
-    doubtful = [ranges.union(unreadable, _failed_ranges(copy)) for copy in copies]
     chosen: list[bytes] = []
     lost: list[tuple[int, int]] = []
     writes: list[list[tuple[int, int]]] = [[] for _ in copies]
     mismatched = 0
-    for n, versions in enumerate(zip(*map(_split_sectors, copies), strict=True), lo_sectors):
-        missing = poison(n, n + 1)
-        found = [
-            None if one == missing and ranges.overlaps(where, n, n + 1) else one
-            for one, where in zip(versions, doubtful, strict=True)
-        ]
-        good = next((one for one in found if one is not None), None)
-        chosen.append(good or missing)
+    for n, found in sector_versions(lo_sectors, copies, unreadable):
+        readable = [one for one in found if one is not None]
+        good = choose_copy(found, by_majority=by_majority, trusted=trusted)
+        chosen.append(good or poison(n, n + 1))
+        if readable and kind in SCRUB_KINDS:  # md counts the copies that differ from the first.
+            mismatched += len(readable) - readable.count(readable[0])
         if good is None:
             lost.append((n, n + 1))
         unit = n - (n - lo_sectors) % unit_sectors
         for one, to_write in zip(found, writes, strict=True):
             differs = one not in (good, None)
-            mismatched += differs and kind in SCRUB_KINDS
             # As in md, any sync rewrites bad sectors, but a check or recovery fixes no mismatch.
             equalizes = kind not in (SyncKind.CHECK, SyncKind.RECOVER)
             if (differs and equalizes) or (one is None and good is not None):
@@ -98,6 +99,35 @@ def salvage(
     return SalvageResult(
         b"".join(chosen), ranges.union(lost), [ranges.union(one) for one in writes], mismatched
     )
+
+
+def choose_copy(
+    versions: Sequence[T | None], *, by_majority: bool, trusted: int | None
+) -> T | None:
+    """Return the version of a sector to keep, by the rules of `salvage`. None is unreadable."""
+    if trusted is not None and versions[trusted] is not None:
+        return versions[trusted]
+    readable = [one for one in versions if one is not None]
+    # Among equally common versions, `max` returns the first.
+    return max(readable if by_majority else readable[:1], key=readable.count, default=None)
+
+
+def sector_versions(
+    lo_sectors: int, copies: Sequence[bytes], unreadable: Ranges
+) -> Iterator[tuple[int, Sequence[bytes | None]]]:
+    """Yield each array sector with its data in every copy, or None where a copy has poison."""
+    doubtful = [ranges.union(unreadable, failed_ranges(copy)) for copy in copies]
+    sectors = enumerate(zip(*map(_split_sectors, copies), strict=True), lo_sectors)
+    if not any(doubtful):
+        yield from sectors
+        return
+    for n, versions in sectors:
+        missing = poison(n, n + 1)
+        found = [
+            None if one == missing and ranges.overlaps(where, n, n + 1) else one
+            for one, where in zip(versions, doubtful, strict=True)
+        ]
+        yield n, found
 
 
 def ranges_for_recovering_member(
@@ -114,7 +144,7 @@ def _align_outward(spans: Ranges, origin: int, unit: int) -> Iterable[tuple[int,
     return ((lo - (lo - origin) % unit, hi + (origin - hi) % unit) for lo, hi in spans)
 
 
-def _failed_ranges(copy: bytes) -> Ranges:
+def failed_ranges(copy: bytes) -> Ranges:
     return copy.failed_ranges if isinstance(copy, PartialRead) else ()
 
 

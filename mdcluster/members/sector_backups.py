@@ -1,12 +1,14 @@
-"""Backups of a recovering member's old data in sectors that no in-sync member can supply.
+"""Backups of data that a sync overwrites, although it may be the only good copy.
 
-The recovery overwrites these sectors with poison, because they may have been written while the
-member was away. The old data may still be the only copy, which only an administrator can judge.
+A recovery writes poison to the sectors that no in-sync member can supply, because they may have
+been written while the member was away. A repair overwrites the copies that it does not choose.
+In both cases only an administrator can judge the old data.
 """
 
 import logging
+import threading
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count, groupby
 from pathlib import Path
@@ -17,8 +19,10 @@ from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges, intersection
 from mdcluster.core.rules.data_loss import sectors_to_salvage
 from mdcluster.files import sync_dir, write_synced
+from mdcluster.md.driver import DriverError
 from mdcluster.md.raid import geometry_of
 from mdcluster.md.salvage import PAGE_SECTORS, poison
+from mdcluster.md.scrub import SaveOverwritten
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import DeviceError, MetadataError
 from mdcluster.metadata.superblock import SECTOR
@@ -27,6 +31,10 @@ from mdcluster.workers import IoTimeoutError, Workers
 log = logging.getLogger(__name__)
 
 DEADLINE_MS: Final = 3000
+REPAIR_BACKUPS_MAX_BYTES: Final = 64 << 20
+"""A repair saves nothing more once the folder holds this much."""
+FILE_COST_MIN_BYTES: Final = 64 << 10
+"""Each file counts as at least this much, which also bounds the number of files."""
 
 
 class SectorBackups:
@@ -47,6 +55,30 @@ class SectorBackups:
             except (IoTimeoutError, MetadataError, OSError) as error:
                 log.warning("array %s: cannot save old data of %s: %s", state.name, path, error)
 
+    def saver_for_repair(self, array_name: str) -> SaveOverwritten:
+        """Return the function with which one repair saves data. Several threads may call it."""
+        lock, room_bytes = threading.Lock(), None
+
+        def save(device: DeviceId, sector: int, data: bytes) -> None:
+            nonlocal room_bytes
+            with lock, _as_driver_error(array_name):
+                if room_bytes is None:
+                    sizes = (_cost_bytes(x.stat().st_size) for x in self._folder.glob("*"))
+                    room_bytes = max(REPAIR_BACKUPS_MAX_BYTES - sum(sizes), 0)
+                if room_bytes < 0:
+                    return
+                room_bytes -= _cost_bytes(len(data))
+                if room_bytes < 0:
+                    text = "array %s: %s is full, so the repair saves nothing from sector %d on"
+                    log.warning(text, array_name, self._folder, sector)
+                else:
+                    target = self._write(f"{array_name}.{sector}.{device}", data)
+                    log.warning(
+                        "array %s: data that the repair overwrites is in %s", array_name, target
+                    )
+
+        return save
+
     def _save(self, state: ArrayState, spans: Ranges, member: Member, path: str) -> None:
         with DeviceReader(path) as reader:
             found = [
@@ -57,23 +89,36 @@ class SectorBackups:
         for _, run in groupby(enumerate(found), lambda one: one[1][0] - one[0]):
             sectors, contents = zip(*(one for _, one in run), strict=True)
             if any(data := b"".join(contents)):  # Sectors of all zeros are not worth saving.
-                self._write(f"{state.name}.{sectors[0]}.{member.device}", data)
+                log.warning(
+                    "a recovering member's data for unreadable sectors, which may be outdated, is "
+                    "saved in %s",
+                    self._write(f"{state.name}.{sectors[0]}.{member.device}", data),
+                )
 
-    def _write(self, name: str, data: bytes) -> None:
+    def _write(self, name: str, data: bytes) -> Path:
         self._folder.mkdir(mode=0o700, exist_ok=True)
         names = (self._folder / (f"{name}.{n}" if n > 1 else name) for n in count(1))
         target = next(one for one in names if not one.exists() or one.read_bytes() == data)
         unfinished = target.with_name(f".{target.name}")
         write_synced(unfinished, data)
         unfinished.rename(target)
-        # The backup must be durable before the recovery overwrites the member's data.
+        # The backup must be durable before the sync overwrites the member's data.
         for folder in (self._folder, self._folder.parent):
             sync_dir(folder)
-        log.warning(
-            "a recovering member's data for unreadable sectors, which may be outdated, is saved "
-            "in %s",
-            target,
-        )
+        return target
+
+
+def _cost_bytes(size_bytes: int) -> int:
+    return max(size_bytes, FILE_COST_MIN_BYTES)
+
+
+@contextmanager
+def _as_driver_error(array_name: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        text = f"array {array_name}: cannot save the data that the repair would overwrite: {error}"
+        raise DriverError(text) from error
 
 
 def _read_member_sectors(

@@ -8,6 +8,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from uuid import UUID, uuid4
 
+from mdcluster.config.settings import SPEED_KIB_MAX
 from mdcluster.control import verbs
 from mdcluster.control.verbs import MISSING, AssembleArgs, GrowArgs, MemberArgs, Verb
 from mdcluster.core.model import changes
@@ -56,6 +57,9 @@ class MemberPaths:
 
     known: Mapping[DeviceId, str]
     present: Mapping[DeviceId, str]
+
+
+_SYNCS_MAX = 9999
 
 
 def devices_named(
@@ -187,12 +191,28 @@ def set_readonly_or_paused(
 
 
 def sync_action(
-    args: verbs.ActionArgs, arrays: Sequence[ArrayState], now_s: int = 0
+    args: verbs.ActionArgs,
+    arrays: Sequence[ArrayState],
+    now_s: int = 0,
+    trusted: DeviceId | None = None,
 ) -> ChangeRequest:
     array = find_array(arrays, args.array).uuid
     if args.action is verbs.SyncActionName.IDLE:
         return ChangeRequest(changes.CancelScrub(array))
-    return ChangeRequest(changes.BeginSync(array, SyncKind(args.action.value), now_s))
+    kind = SyncKind(args.action.value)
+    return ChangeRequest(
+        changes.BeginSync(array, kind, now_s, trusted=trusted, listed_only=args.listed_only)
+    )
+
+
+def sync_budget(args: verbs.SyncBudgetArgs) -> ChangeRequest:
+    for what, value, most in (
+        ("total speed in KiB/s", args.total_speed_kib, SPEED_KIB_MAX),
+        ("number of syncs", args.syncs_max, _SYNCS_MAX),
+    ):
+        if not 0 <= (value or 0) <= most:
+            raise RequestError(Reason(Code.INVALID, f"the {what} must be 0 to {most}"))
+    return ChangeRequest(changes.SetSyncBudget(args.total_speed_kib, args.syncs_max, args.parallel))
 
 
 def add(

@@ -28,7 +28,7 @@ from mdcluster.requests.creation import create_or_replace
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.exclusive import exclusive_change, with_local_owner
 from mdcluster.requests.forks import resolve_fork
-from mdcluster.requests.names import find_array, printable, replace_uuids_with_paths
+from mdcluster.requests.names import find_array, find_member, printable, replace_uuids_with_paths
 from mdcluster.requests.placement import MemberOptions, new_member_paths, with_placement
 from mdcluster.requests.scope import with_scope
 from mdcluster.status.views import array_states, connected_nodes, node_names
@@ -158,7 +158,17 @@ class RequestBuilder:
     async def _sync_action(self, _verb: Verb, args: verbs.ActionArgs) -> Changes:
         # Below feature level 3, a commit cannot hold the check's start time.
         now_s = self._now_s() if self._view().cluster.level >= 3 else 0
-        return (build.sync_action(args, self._array_states(), now_s),)
+        trusted = None
+        if args.trust:
+            state = find_array(self._array_states(), args.array)
+            scans = await self._devices.look([args.trust] if args.trust.startswith("/") else [])
+            trusted = find_member(
+                state, args.trust, self._known_paths, scans.get(args.trust)
+            ).device
+        return (build.sync_action(args, self._array_states(), now_s, trusted),)
+
+    async def _sync_budget(self, _verb: Verb, args: verbs.SyncBudgetArgs) -> Changes:
+        return (build.sync_budget(args),)
 
     async def _grow(self, _verb: Verb, args: verbs.GrowArgs) -> Changes:
         if args.raid_disks is None and (args.size_max or args.size_sectors is not None):
@@ -362,6 +372,7 @@ BUILDERS: Final[Mapping[Verb, Callable[[RequestBuilder, Verb, Any], Awaitable[Ch
     Verb.PAUSE: RequestBuilder._set_readonly_or_paused,
     Verb.RESUME: RequestBuilder._set_readonly_or_paused,
     Verb.ACTION: RequestBuilder._sync_action,
+    Verb.SYNC_BUDGET: RequestBuilder._sync_budget,
     Verb.GROW: RequestBuilder._grow,
     Verb.MANAGE: RequestBuilder._manage,
     Verb.FAIL: RequestBuilder._build_member_step,

@@ -18,6 +18,7 @@ from mdcluster.control.status import WhyData
 from mdcluster.core.model.cures import WireCures, from_wire
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import NodeId, Text
+from mdcluster.core.model.waits import WaitCause
 
 DEADLINE_S = 1.0
 ANNOUNCE_INTERVAL_S = 1.5
@@ -165,7 +166,9 @@ def _new_request_token() -> int:
 def _oldest_waits(waits: tuple[WaitInfo, ...]) -> Iterable[WaitInfo]:
     if len(waits) <= WAITS_MAX:
         return waits
-    return sorted(waits, key=lambda wait: -wait.since_ms)[:WAITS_MAX]
+    return sorted(waits, key=lambda wait: (wait.cause == WaitCause.QUEUED, -wait.since_ms))[
+        :WAITS_MAX
+    ]
 
 
 def trim_to_fit_reply(waits: tuple[WaitInfo, ...]) -> tuple[WaitInfo, ...]:

@@ -1,7 +1,7 @@
 """Descriptions of the differences between two states of an array or of the cluster."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.cluster import ClusterState, Voter
@@ -9,6 +9,7 @@ from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import majority
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, range_in_repair
 from mdcluster.core.rules.sync.crash_repair import is_repairing
+from mdcluster.formatting import sync_budget_text
 from mdcluster.metadata.superblock import SECTOR
 
 StateProperty = Callable[[ArrayState], object]
@@ -50,6 +51,8 @@ def _configuration_differences(before: ClusterState, after: ClusterState) -> Ite
         yield f"witness {after.witness.id} ({after.witness.kind}), votes: {after.witness.votes}"
     elif after.witness != before.witness:
         yield "witness removed"
+    if after.sync_budget != before.sync_budget:
+        yield f"syncs: {sync_budget_text(*astuple(after.sync_budget))}"
     old = dict(before.timing)
     changed = [f"{k} {old[k]} -> {v}" for k, v in after.timing if old.get(k, v) != v]
     if changed:
@@ -176,7 +179,12 @@ def _array_differences(
         yield from _property_difference(
             "unreadable sectors", lambda s: format_ranges(s.unreadable) or "none", before, after
         )
+        yield from _property_difference(
+            "mismatched ranges", lambda s: len(s.mismatches), before, after
+        )
         yield from _property_difference("block size", lambda s: s.block_bytes, before, after)
+    if after.sync and after.sync.trusted and not (before and before.sync):
+        yield f"the repair trusts {names.device(after.sync.trusted)}"
     if before is not None or after.exclusive:
         yield from _property_difference(
             "exclusive", lambda s: "yes" if s.exclusive else "no", before, after

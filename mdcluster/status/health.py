@@ -4,7 +4,15 @@ from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from mdcluster.control.arrays import ArrayDetail, ArrayStateName, Health, MdstatArray, WaitInfo
+from mdcluster.control.arrays import (
+    ArrayDetail,
+    ArrayStateName,
+    Health,
+    MdstatArray,
+    SyncInfo,
+    SyncState,
+    WaitInfo,
+)
 from mdcluster.control.status import ClusterStatus, NodeRole
 from mdcluster.core.leader.waits import fencing_hint
 from mdcluster.core.model.array import ArrayState, MemberState
@@ -66,6 +74,7 @@ class HealthReport(NamedTuple):
     health: Health
     problems: tuple[WaitInfo, ...] = ()
     serving: tuple[str, ...] = ()
+    sync_is_queued: bool = False
 
 
 def _is_problem(wait: WaitInfo) -> bool:
@@ -75,11 +84,13 @@ def _is_problem(wait: WaitInfo) -> bool:
 
 
 def waits_to_share(waits: Iterable[WaitInfo]) -> tuple[WaitInfo, ...]:
-    """Return the waits that other nodes need in order to rate the health of their arrays."""
+    """Return the waits that other nodes need in order to report on their arrays."""
     lasting = (
         w for w in waits if w.since_ms >= SHARE_WAIT_AFTER_MS and w.cause != WaitCause.WRITER
     )
-    return tuple(w for w in lasting if _is_problem(w) or w.cause == WaitCause.SLOW)
+    return tuple(
+        w for w in lasting if _is_problem(w) or w.cause in (WaitCause.SLOW, WaitCause.QUEUED)
+    )
 
 
 class HealthAssessment:
@@ -102,6 +113,7 @@ class HealthAssessment:
         self._findings_by_name: defaultdict[str, list[_Finding]] = defaultdict(list)
         local = tuple(local)
         self._slow_member_waits = [wait for wait in local if wait.cause == WaitCause.SLOW]
+        self._queued_arrays = {wait.subject for wait in local if wait.cause == WaitCause.QUEUED}
         for wait in filter(_is_problem, local):
             is_mine = wait.cause != WaitCause.LEASE or wait.subject == view.name
             if wait.cause in _NODE_WIDE_CAUSES and is_mine:
@@ -113,6 +125,9 @@ class HealthAssessment:
             for wait in waits:
                 if wait.cause == WaitCause.SLOW:
                     self._slow_member_waits.append(wait)
+                    continue
+                if wait.cause == WaitCause.QUEUED:
+                    self._queued_arrays.add(wait.subject)
                     continue
                 subject = name if wait.cause == WaitCause.HUNG else wait.subject
                 reported = wait._replace(
@@ -127,7 +142,8 @@ class HealthAssessment:
 
     def rate_array(self, state: ArrayState) -> HealthReport:
         serving = self._serving_nodes(state)
-        return _rate_findings(self._findings(state, serving), serving)
+        report = _rate_findings(self._findings(state, serving), serving)
+        return report._replace(sync_is_queued=True) if state.name in self._queued_arrays else report
 
     def _serving_nodes(self, state: ArrayState) -> tuple[str, ...]:
         live = (
@@ -301,13 +317,25 @@ def state_with_health(state: ArrayStateName, report: HealthReport) -> ArrayState
 
 
 def detail_with_health(detail: ArrayDetail, report: HealthReport) -> ArrayDetail:
-    return detail._replace(state=state_with_health(detail.state, report), **report._asdict())
+    return detail._replace(
+        state=state_with_health(detail.state, report),
+        health=report.health,
+        problems=report.problems,
+        serving=report.serving,
+        sync=_delayed(detail.sync) if report.sync_is_queued else detail.sync,
+    )
+
+
+def _delayed(sync: SyncInfo | None) -> SyncInfo | None:
+    return sync and sync._replace(state=SyncState.PENDING, speed_kib=0, eta_s=None, delayed=True)
 
 
 def mdstat_with_health(array: MdstatArray, report: HealthReport | None) -> MdstatArray:
     """Add `report` to `array`. Without a change, return `array` itself so its text stays cached."""
     report = report or HealthReport(Health.HEALTHY)
     causes = tuple(dict.fromkeys(str(wait.cause) for wait in report.problems))
+    if report.sync_is_queued:
+        array = array._replace(sync=_delayed(array.sync))
     if (array.health, array.causes) == (report.health, causes):
         return array
     state = state_with_health(array.state, report)

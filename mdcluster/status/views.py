@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 from operator import attrgetter
 from urllib.parse import quote
 
@@ -17,6 +17,7 @@ from mdcluster.control.arrays import (
     MdstatData,
     MemberInfo,
     MemberStateName,
+    MismatchInfo,
     SectorRange,
     SiteInfo,
     SnapshotInfo,
@@ -32,6 +33,7 @@ from mdcluster.control.status import (
     NodeInfo,
     NodeRole,
     QuorumInfo,
+    SyncBudgetInfo,
     WhyData,
     WitnessInfo,
 )
@@ -144,6 +146,7 @@ def status(view: NodeView, state: LocalState, version: str = "") -> ClusterStatu
         to_upgrade=view.to_upgrade,
         witness=_witness_info(view),
         continues_without=node_names(view).get(view.waived, "") if view.waived else "",
+        sync_budget=SyncBudgetInfo(*astuple(view.cluster.sync_budget)),
     )
 
 
@@ -427,6 +430,10 @@ def _detail(
         crash_repair=_crash_repair_info(view, state, speeds),
         block_bytes=state.block_bytes,
         unreadable=tuple(SectorRange(lo, hi - lo) for lo, hi in unreadable_ranges(state)),
+        mismatches=tuple(
+            MismatchInfo(x.lo_sectors, x.hi_sectors - x.lo_sectors, x.groups)
+            for x in state.mismatches
+        ),
         sites=_site_infos(state),
         write_mostly=tuple(m.device for m in state.members if m.write_mostly),
         snapshot=snapshot_info(view, state),

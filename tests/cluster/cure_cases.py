@@ -25,6 +25,7 @@ TESTED_ELSEWHERE = {
     "fork": "cluster/test_fork.py::test_a_fork_is_named_left_alone",
     "The old cluster returns": "cluster/test_old_site.py::test_the_old_site_boots",
     "requests": "cluster/test_evidence.py::test_a_last_copy_is_unplugged",
+    "queued": "cluster/test_sync_budget.py::test_syncs_queue_by_urgency",
     "slow": "cluster/test_evidence.py::test_a_slow_path_is_told_from_a_slow_disk",
     # These cases occur only with the kernel driver.
     "path": "vm/test_sites.py::test_an_outage_fails_no_member",

@@ -119,8 +119,16 @@ class Changes:
     def change_check(self, array: str) -> changes.Change:
         return changes.BeginSync(ArrayId(array), SyncKind.CHECK)
 
-    def change_repair(self, array: str) -> changes.Change:
-        return changes.BeginSync(ArrayId(array), SyncKind.REPAIR)
+    def change_repair(self, array, *options):
+        """`repair r0 [trust=d2] [listed-only]`"""
+        trusted = next((word[6:] for word in options if word.startswith("trust=")), None)
+        only = "listed-only" in options
+        return changes.BeginSync(array, SyncKind.REPAIR, trusted=trusted, listed_only=only)
+
+    def change_budget(self, *limits):
+        """`budget syncs_max=1 total_speed_kib=1024`"""
+        pairs = (limit.split("=") for limit in limits)
+        return changes.SetSyncBudget(**{name: int(value) for name, value in pairs})
 
     def change_idle(self, array: str) -> changes.Change:
         return changes.CancelScrub(ArrayId(array))

@@ -12,6 +12,7 @@ from mdcluster.core.events import (
     MembersOverwritten,
     PeerWaived,
     Preempted,
+    SharedDisksFound,
     TimingChanged,
 )
 from mdcluster.core.joint_timing import committed_values
@@ -299,6 +300,11 @@ class FaultCommands:
 
     def do_block_size(self, device, block_bytes):
         self.world.disks[device].block_bytes = int(block_bytes)
+
+    def do_same_disk(self, *devices):
+        """`same-disk d1 d3` makes these members partitions of one disk."""
+        for host in self.hosts.values():
+            host.event(SharedDisksFound(tuple((device, "sda") for device in devices)))
 
     def do_overtaking(self):
         """`overtaking` lets writes reach the disks before their bitmap bits, as in the kernel."""

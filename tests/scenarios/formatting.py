@@ -118,7 +118,15 @@ def entry_state(x: ArrayState | ClusterState) -> list[str]:
         out.append(f"{position(x.visible_sectors)} of {position(x.used_sectors)} shown")
     if x.mismatched_sectors:
         out.append(f"{position(x.mismatched_sectors)} found different")
+    out += [f"differs in {span(one.lo_sectors, one.hi_sectors)}" for one in x.mismatches]
     return out
+
+
+def _policy(effect):
+    if effect.repair is None:
+        return ""
+    source = "the majority" if effect.repair.by_majority else "the first copy"
+    return f" from {effect.repair.trusted or source}" + ", saving" * effect.repair.saves
 
 
 def _prepare_flags(x: fx.PrepareDevices | msg.Prepare) -> list[str]:
@@ -172,7 +180,7 @@ _EFFECTS: dict[type, Callable[[Any], str]] = {
     fx.SetBits: lambda e: f"{e.array} {span(e.lo_sectors, e.hi_sectors)}",
     fx.MergeBits: lambda e: f"{e.array} of slots {' '.join(map(str, e.slots))}",
     fx.ZeroSlot: lambda e: f"{e.array} {e.index}={incarnation(e.incarnation)}",
-    fx.StartSync: lambda e: f"{e.array} {e.kind} at {position(e.position_sectors)}",
+    fx.StartSync: lambda e: f"{e.array} {e.kind} at {position(e.position_sectors)}{_policy(e)}",
     fx.LimitSync: lambda e: (
         f"{e.array} up to {position(e.hi_sectors)}"
         + f", lead {position(e.lead_sectors)}" * bool(e.lead_sectors)

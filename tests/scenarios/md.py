@@ -11,7 +11,7 @@ from mdcluster.core import effects as fx
 from mdcluster.core import events as ev
 from mdcluster.core.local.suspensions import ALL_SECTORS
 from mdcluster.core.model import ranges
-from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, MemberState, SyncKind
+from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, MemberState, Mismatch, SyncKind
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.geometry import survives_without, sync_end_sectors
@@ -290,9 +290,10 @@ class Md(HostBase):
         copied = planned - SECTORS_PER_MIB if short else planned
         after = self._next_dirty(array, hi)
         mismatched = len(found) * SECTORS_PER_MIB
-        return ev.SyncReached(
-            array, effect.serial, hi, planned, copied, after, "", mismatched, self.write_count, lost
-        )
+        spans = ((c * SECTORS_PER_MIB, (c + 1) * SECTORS_PER_MIB) for c in sorted(found))
+        listed = tuple(Mismatch(*span) for span in spans if kind is SyncKind.CHECK)
+        results = mismatched, self.write_count, lost, listed
+        return ev.SyncReached(array, effect.serial, hi, planned, copied, after, "", *results)
 
     def _stop_sync(self, effect: fx.StopSync, problem: str) -> ev.Event:
         self.syncing.pop(effect.array, None)

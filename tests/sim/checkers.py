@@ -40,7 +40,9 @@ from tests.sim.disks import BLOCK_SECTORS, BLOCKS, Disk
 from tests.sim.health import HealthCheck
 from tests.sim.layout import layout_of, size_blocks
 from tests.sim.lost_bits import LostBits
+from tests.sim.scrubbing import ScrubModel
 from tests.sim.splitting import SnapshotCheck
+from tests.sim.sync_budget import BudgetCheck
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
@@ -65,6 +67,8 @@ class Checkers:
         self.lost_bits = LostBits(world)
         self.bad_sectors = BadSectorModel(world)
         self.health = HealthCheck(world)
+        self.scrubs = ScrubModel(world)
+        self.budget = BudgetCheck(world)
         self.seen: dict[tuple[str, CommitVersion], Entry] = {}
         self.newest_seen: dict[str, Entry] = {}
         self.applied_newest: dict[str, Entry] = {}  # the newest entries that any host has applied
@@ -358,6 +362,7 @@ class Checkers:
         self.world.workload.committed(entry, newest)
         self.snapshots.committed(entry.state)
         self.lost_bits.committed(entry.state)
+        self.scrubs.committed(entry.state)
         self.bad_sectors.committed(entry.state)
         self._check_no_false_fork(entry)
         self._forget_reads_of_returning(entry.state)
@@ -805,6 +810,7 @@ class Checkers:
         return blocks
 
     def stepped(self, host: Host, effects: list[Effect]) -> None:
+        self.budget.stepped(host, effects)
         if len(effects) > EFFECTS_MAX:
             self.fail(f"(10) {host.name}: {len(effects)} effects in one step")
 

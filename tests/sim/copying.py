@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING
 
 from mdcluster.core.effects import Effect, LimitSync, StartSync, StopSync
 from mdcluster.core.events import Event, SyncReached, SyncStopped
-from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
+from mdcluster.core.model.array import SCRUB_KINDS, RepairPolicy, SyncKind
 from mdcluster.core.model.ids import ArrayId
 from tests.sim.bad_sectors import UnreadableValue
 from tests.sim.disks import BLOCK_SECTORS, SIZE_SECTORS
 from tests.sim.mdmodel import RESUMABLE_KINDS, MdArray, MdMember, Sync
+from tests.sim.scrubbing import Damaged
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
@@ -26,6 +27,10 @@ WRITE_GATE_CLOSED = "the gate is shut"
 INTERRUPTED = "interrupted: a member came or went"
 KINDS_DURING_RECOVERY = (SyncKind.RECOVER, SyncKind.BITMAP, SyncKind.REPAIR)
 """The kinds of sync that may run while a member is recovering."""
+
+
+def _differs(one, other):
+    return one != other or isinstance(one, Damaged) != isinstance(other, Damaged)
 
 
 @dataclass
@@ -65,6 +70,7 @@ class SyncSteps:
                 position = position if kind in RESUMABLE_KINDS or not array.bitmap else 0
             # The kernel driver starts no sync thread while a failure is pending.
             array.sync = Sync(effect.serial, kind, position, has_thread=array.clean)
+            array.sync.repair = effect.repair
         self.done(effect, None)
 
     def stop_sync(self, effect: StopSync) -> None:
@@ -156,7 +162,7 @@ class SyncSteps:
             left_out = blocks.pop(self.world.rng.randrange(planned))  # the reply's count shows this
             sync.skipped_chunks |= array.round_to_chunks(1 << left_out)
         self.world.event_counts["windows"] += 1
-        sync.copying, sync.mismatched = True, 0
+        sync.copying, sync.mismatched, sync.mismatches = True, 0, ()
         sync.has_thread |= array.clean  # a pending failure delays the start of md's sync thread
         self._copy_next(effect, array, sync, deque(blocks), (planned, 0))
 
@@ -183,6 +189,8 @@ class SyncSteps:
         problem: str,
         mismatched: int = 0,
         unreadable=(),
+        *,
+        mismatches=(),
     ) -> None:
         planned, copied = planned * BLOCK_SECTORS, copied * BLOCK_SECTORS
         event = SyncReached(
@@ -196,6 +204,7 @@ class SyncSteps:
             mismatched,
             self.world.quirks.write_count,
             unreadable,
+            mismatches,
         )
         self._answer(effect, event)
 
@@ -228,6 +237,7 @@ class SyncSteps:
                 "",
                 sync.mismatched * BLOCK_SECTORS,
                 sync.unreadable,
+                mismatches=sync.mismatches,
             )
             return
         block = blocks[0]
@@ -249,6 +259,12 @@ class SyncSteps:
         sync.busy_block = block
         self.world.check.copying(self.host, array, block, sources[0])
         value = self.world.check.bad_sectors.best_copy(array, block)
+        if sync.kind is SyncKind.REPAIR:
+            value = self.world.check.scrubs.choose(
+                array, block, sync.repair or RepairPolicy(), value
+            )
+        elif sync.kind is SyncKind.CHECK:
+            sync.mismatches += self.world.check.scrubs.compare(array, block)
         delay_us = self.world.rng.randrange(200, 1500) + sources[0].disk.slow_us
         self.host.md_later(delay_us, self._copy_write, *again, sources[0], value)
 
@@ -268,7 +284,9 @@ class SyncSteps:
         targets = [leg for leg in array.members_with_copy(block) if not (recovers and leg.in_sync)]
         if sync.kind in SCRUB_KINDS:
             self.world.event_counts["blocks_compared"] += 1
-            targets = [leg for leg in targets if leg.in_sync and leg.disk.data[block] != value]
+            targets = [
+                leg for leg in targets if leg.in_sync and _differs(leg.disk.data[block], value)
+            ]
             sync.mismatched += len(targets)
         problem, targets = "", [] if sync.kind is SyncKind.CHECK else targets
         if not isinstance(value, UnreadableValue):  # every kind of sync repairs a bad sector

@@ -8,6 +8,7 @@ from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.model.array import SyncLimits
 from mdcluster.core.node import Node
 from tests.sim.disks import BLOCK_SECTORS
+from tests.sim.sync_budget import AllOnOneDisk
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
@@ -39,6 +40,7 @@ def node_core(host: Host) -> Node:
         clusterips_digest=host.clusterips_digest,
         spectator=host.spectator,
         limits=limits,
+        shared_disks=AllOnOneDisk() if quirks.shares_disks else {},
         re_add_delay_ms=quirks.re_add_delay_ms,
         unowned_sync_delay_ms=300,  # short enough to expire within a run's fault phase
     )

@@ -81,6 +81,8 @@ class Sync:
     frozen: bool = False  # the driver has frozen the sync in order to fail a member
     has_thread: bool = True  # md's sync thread exists, and can get stuck behind a failed write
     interrupted: bool = False  # a member was added or failed, so md copies no further
+    repair: object = None  # the `RepairPolicy`, unless the first copy is kept
+    mismatches: tuple = ()  # the differences that a check has found in this step
     unreadable: tuple = ()  # the unreadable sector ranges found in this step
     lead: object = (
         None  # the next step (a `EarlyStep`), if md has begun it ahead of its `LimitSync`

@@ -38,7 +38,7 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
 from mdcluster.core.messages import PeerProgress, Replicate, ReplicateAck
-from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
+from mdcluster.core.model.array import ArrayState, MemberState, RepairPolicy, SyncKind
 from mdcluster.core.model.changes import (
     CompleteResize,
     EndIncarnation,
@@ -53,7 +53,7 @@ from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import is_quorum
 from mdcluster.core.rules import arrays, bitmaps, snapshots
 from mdcluster.core.rules.geometry import needs_sync
-from mdcluster.core.rules.sync import crash_repair
+from mdcluster.core.rules.sync import crash_repair, mismatches
 from mdcluster.core.timing import Timing
 from tests.sim import (
     array_scenes,
@@ -66,9 +66,11 @@ from tests.sim import (
     readding,
     retiming,
     scenes,
+    scrubbing,
     shell,
     spectating,
     splitting,
+    sync_budget,
 )
 from tests.sim.mdmodel import Md, MdArray
 from tests.sim.network import NetworkQuality
@@ -138,6 +140,11 @@ def _without_closing_write_gate(call: Callable[..., None]) -> Callable[..., None
     return without
 
 
+_checkpoint, _pause, _listed_positions = (
+    SyncJob.checkpoint,
+    SyncJob.pause,
+    mismatches.listed_positions,
+)
 _LOSES_BITS = {"crash_loses_bits": True, "quirks": Quirks(kernel_md=True)}
 
 
@@ -852,6 +859,36 @@ PLANTED: dict[str, PlantedBug] = {
         ((snapshots, "snapshot_refusal", lambda state, change, force: ""),),
         scenes.config_factory(splitting.re_added),
         "(11)",
+    ),
+    "checkpoints_drop_mismatches": PlantedBug(
+        ((SyncJob, "checkpoint", lambda job: replace(_checkpoint(job), mismatches=())),),
+        scenes.config_factory(scrubbing.checks_and_repairs, disks=3),
+        "has not listed",
+    ),
+    "listed_repair_skips_a_range": PlantedBug(
+        ((mismatches, "listed_positions", lambda state: _listed_positions(state)[1:]),),
+        scenes.config_factory(scrubbing.checks_and_repairs, disks=3),
+        "has left the damage",
+    ),
+    "repair_keeps_the_first_copy": PlantedBug(
+        ((mismatches, "repair_policy", lambda state: RepairPolicy()),),
+        scenes.config_factory(scrubbing.checks_and_repairs, disks=3),
+        "over good copies",
+    ),
+    "repair_votes_after_a_crash": PlantedBug(
+        ((mismatches, "repair_policy", lambda state: RepairPolicy(by_majority=True)),),
+        scenes.config_factory(scrubbing.crash_in_a_repair, disks=3, **_LOSES_BITS),
+        "(7) a repair changes",
+    ),
+    "repair_votes_after_a_fence": PlantedBug(
+        ((SyncJob, "pause", lambda job, why: why == runner.PAUSE_FOR_FENCE or _pause(job, why)),),
+        scenes.config_factory(scrubbing.crash_in_a_repair, disks=3),
+        "(7) a repair changes",
+    ),
+    "syncs_ignore_their_turn": PlantedBug(
+        ((SyncJob, "set_turn", lambda job, why_not: None),),
+        scenes.config_factory(sync_budget.one_at_a_time, arrays=2),
+        "with a budget of",
     ),
     "members_are_erased": PlantedBug(
         ((ProposalEvaluator, "_erase_refusal", lambda self, change, first: None),),

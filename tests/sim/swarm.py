@@ -131,6 +131,7 @@ def random_config(seed: int) -> RunConfig:
     quirks.block_bytes = 4096 if seed % 11 == 0 else 512
     config.crash_loses_bits = quirks.kernel_md and Random(f"overtaking {seed}").random() < 0.6
     quirks.reports_no_writes = Random(f"seems idle {seed}").random() < 0.3
+    quirks.shares_disks = Random(f"one disk {seed}").random() < 0.25
     config.bad_sector_seed = seed
     if config.crash_loses_bits:
         config.settle_limit_us += 30 * SECOND_US  # repairs after crashes need more writer transfers

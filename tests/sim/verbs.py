@@ -2,7 +2,7 @@
 
 from operator import attrgetter
 
-from tests.sim import exclusive, leave_records, retiming
+from tests.sim import exclusive, leave_records, retiming, sync_budget
 
 
 def _call(path):
@@ -39,6 +39,8 @@ VERBS = {
     "split": _call("world.check.snapshots.split_or_rejoin"),
     "exclusive": lambda run: exclusive.random_command(run.world),
     "timings": retiming.change_settings,
+    "scrub": _call("world.check.scrubs.scrub"),
+    "budget": sync_budget.change_budget,
     "reload": _call("reload_some"),
     "roles": _call("change_roles"),
 }
@@ -52,6 +54,7 @@ _MULTI_STEP_ACTIONS = (
     "add_spare_and_replace",
     "release_or_adopt",
     "start_old_copy",
+    "scrub",
 )
 """Actions that need several commands to have an effect, and so are chosen more often."""
 

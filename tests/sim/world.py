@@ -107,6 +107,7 @@ class Quirks:
     reads_stable_after_us: int = (
         0  # reads must be stable this long after a host dies; 0 means unchecked
     )
+    shares_disks: bool = False  # all members are partitions of one disk
     reports_no_writes: bool = (
         False  # hosts report no writes, so sync windows grow and slide under load
     )

@@ -3,7 +3,7 @@
 from uuid import UUID
 
 from mdcluster.control.verbs import PROPOSAL_MAX_BYTES
-from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState
+from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState, Mismatch
 from mdcluster.core.model.ids import (
     MEMBERS_MAX,
     NODES_MAX,
@@ -15,6 +15,7 @@ from mdcluster.core.model.ids import (
     NodeId,
 )
 from mdcluster.core.rules.sync.bad_sectors import SUSPECT_RANGES_MAX, UNREADABLE_RANGES_MAX
+from mdcluster.core.rules.sync.mismatches import MEMBER_NUMBERS_MAX, MISMATCHES_MAX
 
 VERSION = CommitVersion(1 << 31, 1 << 31)
 SECTORS = 1 << 40
@@ -68,4 +69,8 @@ def array(number: int) -> ArrayState:
         set_name="n" * 32,
         suspect_ranges=spans(SUSPECT_RANGES_MAX),
         unreadable=spans(UNREADABLE_RANGES_MAX),
+        mismatches=tuple(
+            Mismatch(*span, ((SECTORS,),) * (MEMBER_NUMBERS_MAX // MISMATCHES_MAX))
+            for span in spans(MISMATCHES_MAX)
+        ),
     )

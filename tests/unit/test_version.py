@@ -38,7 +38,7 @@ FORMATS["0.5.0"] = {
     "revoked": 1,
     "secret-key": 1,
 }
-FORMATS["0.6.0"] = FORMATS["0.5.0"] | {"feature level": 6, "records": "ea6faab52ed8"}
+FORMATS["0.6.0"] = FORMATS["0.5.0"] | {"feature level": 6, "records": "12b260656f0d"}
 """The formats of each version. Never edit a released version's row. Add a new row instead."""
 
 

@@ -155,6 +155,7 @@ MODULES_THAT_WRITE = {
     "daemon/revocation.py": "the names of revoked nodes, in the state directory",
     "daemon/sandbox/supervisor.py": "logs and pid files of --sandbox",
     "daemon/sandbox/files.py": "configuration and empty disk images of a new sandbox",
+    "tools/inspection/copies.py": "new files with copies of sectors, never an existing path",
     "tools/inspection/extract.py": "a new image file, never an existing path",
     "tools/live/monitor.py": "the pid file, and /dev/null, of --monitor --daemonise",
     "tools/commands/support_bundle.py": "a new archive, never an existing path",

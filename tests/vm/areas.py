@@ -39,7 +39,7 @@ AREAS = {
         "test_medium_errors.py::test_a_repair_and_a_replacement_lose_neither_sector[6.1-1]",
     ),
     "changes": Area(
-        "changes per_node large_disks disk_names split",
+        "changes per_node large_disks disk_names split syncs",
         "test_changes.py::test_re_add_copies_what_any_host_has_written_and_no_more[6.1-0]",
     ),
     "exclusive": Area(

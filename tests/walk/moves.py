@@ -87,6 +87,8 @@ def modes(view):
     detail = view.detail
     for action in ("check", "repair", "idle"):
         yield view.move(0.3, Verb.ACTION, action=action)
+    trust, listed_only = view.one_of(view.in_sync), view.chance(0.3)
+    yield view.move(0.2, Verb.ACTION, action="repair", trust=trust, listed_only=listed_only)
     yield view.move(0.6, Verb.PAUSE)
     yield view.move(5 * bool(detail.paused_s), Verb.RESUME)
     yield view.move(0.5, Verb.READONLY)
@@ -154,6 +156,9 @@ def cluster(view):
     yield Move(0.2, view.node, Verb.RELOAD, {})
     speed = {"speed_max_kib": view.rng.choice((None, 0, 20_000))}
     yield Move(0.3, view.node, Verb.SYNC_SPEED, speed)
+    limits = {"total_speed_kib": (None, 0, 20_000), "syncs_max": (None, 0, 1, 1)}
+    budget = {name: view.rng.choice(values) for name, values in limits.items()}
+    yield Move(0.5, view.node, Verb.SYNC_BUDGET, budget)
     if nodes.reinstalled:
         yield Move(10, view.node, Verb.ADMIT, {"node": nodes.reinstalled})
     dead = [name for name in voters if name not in nodes.started]

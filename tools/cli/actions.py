@@ -137,6 +137,7 @@ ACTIONS: Final = {
     "shutdown": _step_action("shutdown", "", "", "stop the daemons of all nodes",
         by="cluster_changes:shut_down"),
     "sync-speed": _step_action("sync_speed", "", by="cluster_changes:sync_speed"),
+    "sync-budget": _step_action("sync_budget", "", by="cluster_changes:sync_budget"),
 }
 # fmt: on
 """How to run each mode and action option (see `table.py`) that works on cluster arrays."""

@@ -102,8 +102,7 @@ def _check_misc(command: Command) -> None:
         raise UsageError("--report needs the name of a new file, such as report.tar.gz")
     if action == "setup" and not device:
         raise UsageError("--setup needs the hosts, as in --setup alpha beta gamma")
-    if action == "sync-speed":
-        values.speed_kib(command.options[action])
+    _check_sync_options(command, action)
     if action in MISC_ACTIONS and not device:
         if action in ("examine", "adopt") and not command.has("scan"):
             raise UsageError(f"No devices to {action}")
@@ -125,6 +124,18 @@ def _check_misc(command: Command) -> None:
         else step
         for step in command.steps
     )
+
+
+def _check_sync_options(command: Command, action: str) -> None:
+    if action == "sync-speed":
+        values.speed_kib(command.options[action])
+    if action == "sync-budget":
+        values.sync_budget(command.options)
+    if action == "action" and command.options[action] != "repair":
+        for name in filter(command.has, ("trust", "listed-only")):
+            raise UsageError(f"--{name} is only meaningful with --action=repair")
+    if command.has("trust") and (len(command.steps) > 1 or not command.options["trust"]):
+        raise UsageError("give one array and one member: --action=repair --trust=MEMBER ARRAY")
 
 
 def _check_split(command: Command) -> None:
@@ -149,6 +160,8 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("migrate", ("activate",)),
         ("run-after-wait", ("activate",)),
         ("keep", ("resolve-fork",)),
+        *((name, ("action",)) for name in ("trust", "listed-only")),
+        *((name, ("sync-budget",)) for name in ("total-speed", "max-syncs", "same-disk")),
         ("listen", ("serve",)),
         ("tls-creds", ("serve",)),
         ("kinds", ("events",)),

@@ -176,6 +176,18 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
         "SIZE",
         note="it overrides [resync] speed_max_kib on each voter until its daemon is reloaded or "
         "restarted"),
+    _own_deviceless("sync-budget", "set the limits that the syncs of all arrays share",
+        note="the cluster stores them, and --cluster shows them"),
+    _own_modifier("total-speed", "with --sync-budget: SIZE a second for all syncs; or max", "SIZE",
+        default_mode=Mode.MISC),
+    _own_modifier("max-syncs", "with --sync-budget: how many syncs copy at once; or max", "NUMBER",
+        default_mode=Mode.MISC),
+    _own_modifier("same-disk", "with --sync-budget: turns (the default) or parallel", "WORD",
+        default_mode=Mode.MISC, note="it applies to arrays that have members on the same disk"),
+    _own_modifier("trust", "with --action=repair: keep this member's data", "DEVICE",
+        default_mode=Mode.MISC, note="otherwise the majority wins, and in a tie the first member"),
+    _own_modifier("listed-only", "with --action=repair: only the ranges that --detail lists",
+        default_mode=Mode.MISC),
     _own_on_node("continue-without", "two nodes, no witness: go on alone; NODE must be powered off",
         "NODE"),
     _own_action("init-quorum-disk", "format a device or file as the cluster's witness"),
@@ -442,6 +454,8 @@ OPTIONS_BY_RELEASE: Final = (
     "activate all-nodes continue-without deactivate exclusive init-quorum-disk listen local "
     "migrate older-than rejoin scheduled-check serve shared split test-fencing timeout tls-creds "
     "wait-ready",
+    "add-node doctor fence-agent fence-drill keep remove-node report resolve-fork run-after-wait "
+    "setup shutdown sites sync-speed witness yes",
 )
 """The options added by each release. An ambiguous abbreviation selects the oldest option."""
 

@@ -22,7 +22,7 @@ Manage disks:
   mdcadm ARRAY --fail|--remove|--add|--re-add|--replace DEVICE...
   mdcadm --grow ARRAY --raid-devices=N|--size=SIZE
   mdcadm --action=check|--pause|--resume|--wait ARRAY
-  mdcadm --sync-speed=SIZE|--scheduled-check
+  mdcadm --sync-speed=SIZE|--sync-budget|--scheduled-check
   mdcadm --split ARRAY --name=SNAP|--rejoin SNAP      a snapshot for backups
 Show status:
   mdcadm --doctor               check all nodes; --report FILE for support

@@ -3,6 +3,7 @@
 import itertools
 import os
 import re
+from collections.abc import Mapping
 from typing import Final
 
 from mdcluster.devnames import array_name_of
@@ -77,6 +78,24 @@ def speed_kib(text: str) -> int | None:
             f"invalid speed: {text}; expected KiB a second, a number with K, M or G, max or default"
         )
     return sectors // 2
+
+
+def sync_budget(options: Mapping[str, str]) -> dict[str, int | bool]:
+    """Parse the options of `--sync-budget` into the fields of its request."""
+    fields: dict[str, int | bool] = {}
+    if (text := options.get("total-speed")) is not None:
+        fields["total_speed_kib"] = speed_kib(text) or 0
+    if (text := options.get("max-syncs")) is not None:
+        fields["syncs_max"] = 0 if text in ("max", "default") else parse_count(text, "syncs", 0)
+    if (text := options.get("same-disk")) is not None:
+        if text not in ("turns", "parallel"):
+            raise UsageError(f"invalid --same-disk: {text}; expected turns or parallel")
+        fields["parallel"] = text == "parallel"
+    if not fields:
+        raise UsageError(
+            "--sync-budget needs --total-speed, --max-syncs or --same-disk; --cluster shows them"
+        )
+    return fields
 
 
 def level(text: str) -> int:

@@ -22,7 +22,12 @@ def sync_action(runner: ChangeRunner, step: Step) -> None:
         values.parse_sync_action(runner.command.options["action"]),
         array_path(step.device),
     )
-    reply = runner.send_step(step, action=SyncActionName(word))
+    trust, listed_only = runner.command.options.get("trust", ""), runner.command.has("listed-only")
+    if trust and not values.is_member_id(trust):
+        trust = values.absolute_path(trust)
+    reply = runner.send_step(
+        step, action=SyncActionName(word), trust=trust, listed_only=listed_only
+    )
     plan = f"{'cancel the check or repair of' if word == 'idle' else word} {device}"
     runner.report_step(step, reply, f"{word} of {device}", plan)
 

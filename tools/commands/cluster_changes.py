@@ -33,6 +33,11 @@ def sync_speed(runner: ChangeRunner, step: Step) -> None:
     runner.report_step(step, reply, f"sync speed: {limit}{rest}.", f"set the sync speed: {limit}")
 
 
+def sync_budget(runner: ChangeRunner, step: Step) -> None:
+    reply = runner.send_step(step, **values.sync_budget(runner.command.options))
+    runner.report_step(step, reply, "the sync budget is set.", "set the sync budget")
+
+
 def fence_ack(runner: ChangeRunner, step: Step) -> None:
     """Declare a node fenced. On a terminal, ask first if the user typed only `--fence`."""
     node = step.device

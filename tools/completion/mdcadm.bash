@@ -6,7 +6,7 @@ _mdcadm() {
   case "$prev" in
     --level) words="raid1 raid10" ;;
     --layout) words="n2" ;;
-    --action) words="check repair idle" ;;
+    --action|--same-disk) words="check repair idle" ;;
     --metadata) words="1.2" ;;
     --consistency-policy) words="bitmap" ;;
     --bitmap) words="internal clustered none" ;;
@@ -14,7 +14,7 @@ _mdcadm() {
     --transfer|--fence-ack|--fence-drill|--continue-without|--admit|--remove-node) words="$(_mdcadm_names nodes)" ;;
     *)
       case "$cur" in
-        -*) words="--create --assemble --manage --grow --misc --monitor --detail --examine --examine-bitmap --examine-badblocks --query --wait --wait-clean --cluster --mdstat --why --events --watch --history --kinds --wait-ready --timeout --doctor --report --test-fencing --check-timing --stop --local --all-nodes --run --readonly --readwrite --action --zero-superblock --reload --shutdown --adopt --release --forget --exclusive --shared --activate --migrate --run-after-wait --deactivate --split --rejoin --resolve-fork --keep --pause --resume --serve --listen --tls-creds --scheduled-check --older-than --transfer --fence-ack --fence-drill --sync-speed --continue-without --init-quorum-disk --admit --setup --add-node --remove-node --witness --sites --fence-agent --yes --fail --remove --add --add-spare --re-add --replace --with --write-mostly --nofailfast --level --raid-devices --spare-devices --chunk --layout --size --data-offset --assume-clean --bitmap --bitmap-chunk --consistency-policy --nodes --home-cluster --backup-file --invalid-backup --freeze-reshape --metadata --name --uuid --scan --config --daemonise --force --no-degraded --auto --symlinks --test --mail --program --increment --delay --oneshot --pid-file --syslog --everywhere --no-sharing --brief --export --no-devices --prefer --homehost --offroot --json --dry-run --verbose --quiet --socket --help --help-options --version" ;;
+        -*) words="--create --assemble --manage --grow --misc --monitor --detail --examine --examine-bitmap --examine-badblocks --query --wait --wait-clean --cluster --mdstat --why --events --watch --history --kinds --wait-ready --timeout --doctor --report --test-fencing --check-timing --stop --local --all-nodes --run --readonly --readwrite --action --zero-superblock --reload --shutdown --adopt --release --forget --exclusive --shared --activate --migrate --run-after-wait --deactivate --split --rejoin --resolve-fork --keep --pause --resume --serve --listen --tls-creds --scheduled-check --older-than --transfer --fence-ack --fence-drill --sync-speed --sync-budget --total-speed --max-syncs --same-disk --trust --listed-only --continue-without --init-quorum-disk --admit --setup --add-node --remove-node --witness --sites --fence-agent --yes --fail --remove --add --add-spare --re-add --replace --with --write-mostly --nofailfast --level --raid-devices --spare-devices --chunk --layout --size --data-offset --assume-clean --bitmap --bitmap-chunk --consistency-policy --nodes --home-cluster --backup-file --invalid-backup --freeze-reshape --metadata --name --uuid --scan --config --daemonise --force --no-degraded --auto --symlinks --test --mail --program --increment --delay --oneshot --pid-file --syslog --everywhere --no-sharing --brief --export --no-devices --prefer --homehost --offroot --json --dry-run --verbose --quiet --socket --help --help-options --version" ;;
         *) COMPREPLY=($(compgen -W "$(_mdcadm_names arrays)" -- "$cur") $(compgen -f -- "$cur"))
            return ;;
       esac ;;

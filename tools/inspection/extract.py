@@ -21,7 +21,7 @@ COPY_STEP_SECTORS: Final = 8192
 
 
 class ExtractError(MdclusterError):
-    """`mdcinspect extract` failed and left no image file."""
+    """The array's data could not be copied out. `mdcinspect extract` leaves no image file."""
 
 
 class UnreadableSectorsError(MetadataError):
@@ -32,7 +32,7 @@ class UnreadableSectorsError(MetadataError):
 
 def extract(found: ScanResult, output: str) -> Report:
     """Copy the array's data to the new file `output`. On failure, remove the file and raise."""
-    state, paths = _state_and_member_paths(found)
+    state, paths = state_and_member_paths(found)
     size_bytes = visible_array_sectors(state) * SECTOR
     try:
         image = os.fdopen(os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
@@ -63,7 +63,7 @@ def extract(found: ScanResult, output: str) -> Report:
     return report
 
 
-def _state_and_member_paths(found: ScanResult) -> tuple[ArrayState, dict[str, str]]:
+def state_and_member_paths(found: ScanResult) -> tuple[ArrayState, dict[str, str]]:
     """Return the newest committed state, and the paths of its in-sync members by device UUID."""
     for device in found.ungrouped:
         raise ExtractError(str(device.problems[0]) if device.problems else device.path)

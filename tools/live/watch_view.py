@@ -23,6 +23,7 @@ from mdcluster.control.arrays import (
     SyncState,
     WaitInfo,
     count_in_sync,
+    eta_of_all_syncs_s,
 )
 from mdcluster.control.event_kinds import format_fields
 from mdcluster.control.protocol import EventLine
@@ -170,7 +171,7 @@ def _sections(state: WatchState) -> Iterator[ScreenSection]:
             Text(title, "bold"), [[_node_line(n, status.node_uuid)] for n in nodes], 2
         )
     arrays = sorted(state.arrays, key=_array_sort_key)
-    title = f"Arrays: {len(arrays)}"
+    title = f"Arrays: {len(arrays)}{_syncs_summary(arrays)}"
     yield ScreenSection(Text(title, "bold"), [list(_array_lines(one, state)) for one in arrays], 4)
     if status is not None:
         blocks = [list(_wait_lines(wait)) for wait in long_waits(status.waiting)]
@@ -183,6 +184,17 @@ def _sections(state: WatchState) -> Iterator[ScreenSection]:
     yield ScreenSection(Text("Member latency by node", "bold"), _latency_rows(state), 2)
     events = [[Text(f"  {event_text(line)}")] for line in state.events]
     yield ScreenSection(Text("Events, newest first", "bold"), events, 1)
+
+
+def _syncs_summary(arrays: Sequence[MdstatArray]) -> str:
+    syncs = [array.sync for array in arrays if array.sync]
+    running = sum(sync.state is SyncState.RUNNING for sync in syncs)
+    queued = sum(sync.delayed for sync in syncs)
+    if not queued and running < 2:
+        return ""
+    eta_s = eta_of_all_syncs_s(arrays)
+    left = "" if eta_s is None else f", {format_duration(eta_s)} left for all"
+    return f" ({running} syncing, {queued} queued{left})"
 
 
 def _latency_rows(state: WatchState) -> list[LineGroup]:
@@ -285,7 +297,7 @@ def _member_text(member: MemberInfo) -> Text:
 
 def progress_text(sync: SyncInfo) -> str:
     if sync.state is not SyncState.RUNNING:
-        return f"{sync.kind}: {sync.state}"
+        return f"{sync.kind}: {'queued' if sync.delayed else sync.state}"
     milli = min(sync.position_sectors * 1000 // max(sync.end_sectors, 1), 1000)
     done = milli * BAR_WIDTH // 1000
     bar = ("=" * done + ">" * (done < BAR_WIDTH)).ljust(BAR_WIDTH)

@@ -5,7 +5,7 @@ from typing import Final
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
-from mdcluster.formatting import format_local
+from mdcluster.formatting import format_local, sync_budget_text
 from mdcluster.tools.output import Output, duration, one_line
 
 _COLUMN_TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "VERSION", "LINKS")
@@ -85,6 +85,8 @@ def _header_lines(status: ClusterStatus) -> Iterator[str]:
     behind = one_line(", ".join(status.to_upgrade))
     step = f" (to raise it, upgrade and start mdclusterd on {behind})" if behind else ""
     yield f"  Features : level {status.feature_level}{step}"
+    if any(status.sync_budget):
+        yield f"     Syncs : {sync_budget_text(*status.sync_budget)}"
 
 
 def _node_table(status: ClusterStatus, output: Output) -> Iterator[str]:

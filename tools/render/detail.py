@@ -92,7 +92,7 @@ def state_text(array: ArrayDetail) -> str:
         words.append(_SYNC_LABELS[sync.kind][0])
     text = ", ".join(words)
     if sync is not None and sync.state is not SyncState.RUNNING:
-        text += f" ({sync.state.upper()})"
+        text += " (DELAYED)" if sync.delayed else f" ({sync.state.upper()})"
     return text
 
 
@@ -207,6 +207,11 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
         yield _row("Last Check", f"{format_local(check.started_s)}, {found or 'no mismatches'}")
     if array.mismatched_sectors:
         yield _row("Mismatches", f"{array.mismatched_sectors} sectors at the last check or repair")
+    for first, count, groups in array.mismatches:
+        # Members go by number, as scripts grep for their paths in the device table.
+        agreeing = " vs ".join("=".join(map(str, group)) for group in groups)
+        who = f"members {agreeing}" if groups else "in places; the list is full"
+        yield _row("Copies Differ", f"sectors {first}-{first + count - 1}, {who}")
     yield from _problem_rows(array)
     yield ""
 

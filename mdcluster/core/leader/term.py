@@ -194,6 +194,7 @@ class WriterTerm:
         if not self._election.ready:
             return
         self.reconciler.reconcile(key)
+        self.syncs.share_budget()
         self.voters.reconcile()
         self.leave_records.reconcile()
         self.deferred_fences.reconcile()
@@ -281,6 +282,7 @@ class WriterTerm:
 
     def on_sync_reached(self, ev: events.SyncReached) -> None:
         self.syncs.forward_to_job(ev.array, lambda job: job.on_sync_reached(ev))
+        self.syncs.share_budget()
         self.syncs.check_quiesced(ev.array)
         self.commits.on_sync_quiesced(ev.array)
 

@@ -81,6 +81,30 @@ class ActiveSync:
     started_s: int = added(0)  # Unix time at which a check or repair started; 0 if unknown
     background: bool = added(False, since=5)  # an automatic repair, after a crash or of bad sectors
     span: Ranges = added((), since=5)  # the one range of bad sectors to repair; () for all sectors
+    trusted: DeviceId | None = added(None, since=6)  # a repair keeps this member's data
+    listed_only: bool = added(False, since=6)  # a repair covers only `ArrayState.mismatches`
+
+
+@dataclass(frozen=True, slots=True)
+class Mismatch:
+    """Array sectors whose copies differ. Each group has the numbers of members that agree.
+
+    Without groups, only some of the sectors may differ, and nothing is known about the members.
+    """
+
+    SINCE: ClassVar[int] = 6
+    lo_sectors: int
+    hi_sectors: int
+    groups: tuple[tuple[int, ...], ...] = ()  # the largest group comes first
+
+
+@dataclass(frozen=True, slots=True)
+class RepairPolicy:
+    """How a repair resolves a difference. By default it keeps the first copy, as md does."""
+
+    by_majority: bool = False
+    trusted: DeviceId | None = None  # this member wins wherever it has a readable copy
+    saves: bool = False  # the data that is overwritten is saved first
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,6 +212,7 @@ class ArrayState:
     unreadable: Ranges = added((), since=5)  # array sectors that no in-sync member can supply
     sync_only: bool = added(False, since=5)  # the writer runs the array only to sync it
     kept_stopped: bool = added(False, since=5)  # --stop also forbids starting it just to sync
+    mismatches: tuple[Mismatch, ...] = added((), since=6)  # found by a check, and not yet repaired
 
     def is_snapshot_member(self, device: DeviceId) -> bool:
         return self.snapshot is not None and self.snapshot.device == device

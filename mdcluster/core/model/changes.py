@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar
 
-from mdcluster.core.model.array import ArrayState, SyncKind
+from mdcluster.core.model.array import ArrayState, Mismatch, SyncKind
 from mdcluster.core.model.cluster import ClusterState, Restart, Witness
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import (
@@ -314,6 +314,8 @@ class BeginSync:
     now_s: int = added(0)  # Unix time, recorded as the start of a check or repair
     background: bool = added(False, since=5)  # an automatic repair, which the writer proposes
     ranged: bool = added(False, since=5)  # repair only the first of the array's `suspect_ranges`
+    trusted: DeviceId | None = added(None, since=6)  # a repair keeps this member's data
+    listed_only: bool = added(False, since=6)  # repair only the array's `mismatches`
 
 
 @dataclass(frozen=True, slots=True)
@@ -322,6 +324,7 @@ class Checkpoint:
     serial: int  # the number of the sync operation
     position_sectors: int
     mismatched_sectors: int = 0  # the differences that a check or repair has found so far
+    mismatches: tuple[Mismatch, ...] = added((), since=6, optional=True)  # all found by a check
 
 
 @dataclass(frozen=True, slots=True)
@@ -333,6 +336,7 @@ class EndSync:
     slots: tuple[Incarnation, ...] = ()  # the dead incarnations whose bitmap slots were zeroed
     mismatched_sectors: int = 0
     unreadable: Ranges = added((), since=5)  # bad sectors that the repair could read on no member
+    mismatches: tuple[Mismatch, ...] = added((), since=6, optional=True)  # all found by a check
 
 
 @dataclass(frozen=True, slots=True)
@@ -480,6 +484,17 @@ class SetRestart:
 
 
 @dataclass(frozen=True, slots=True)
+class SetSyncBudget:
+    """Change the limits that all syncs share (--sync-budget). None keeps a limit as it is."""
+
+    SINCE: ClassVar[int] = 6
+
+    total_speed_kib: int | None = None
+    syncs_max: int | None = None
+    parallel: bool | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class ForgetWriter:
     """Drop a former writer from the cluster entry, once none of its metadata writes can land."""
 
@@ -569,6 +584,7 @@ ClusterChange = (
     | Reconfigure
     | ForgetWriter
     | SetRestart
+    | SetSyncBudget
 )
 Change = ArrayChange | ClusterChange
 

@@ -54,6 +54,17 @@ class Restart:
 
 
 @dataclass(frozen=True, slots=True)
+class SyncBudget:
+    """The limits that the syncs of all arrays share. 0 means no limit."""
+
+    SINCE: ClassVar[int] = 6
+
+    total_speed_kib: int = 0
+    syncs_max: int = 0
+    parallel: bool = False  # arrays that share a disk may sync at the same time
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterState:
     """The committed cluster configuration. It omits spectators, since nothing waits for them."""
 
@@ -68,6 +79,7 @@ class ClusterState:
     # A current or former writer is listed while its metadata writes may still land.
     writers: tuple[Incarnation, ...] = added((), since=6)  # writers with unsettled writes
     restarts: tuple[Restart, ...] = added((), since=6, optional=True)
+    sync_budget: SyncBudget = added(SyncBudget(), since=6)
 
     def restart_of(self, incarnation: Incarnation) -> Restart | None:
         return next((one for one in self.restarts if one.incarnation == incarnation), None)

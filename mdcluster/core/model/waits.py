@@ -33,6 +33,7 @@ class WaitCause(StrEnum):
     SUSPENDED = "suspended"  # a suspended range has not moved for a long time
     CHANGE = "change"  # a sync waits until a more urgent change to the array is committed
     SPEED_LIMIT = "pace"  # a sync is throttled to its speed limit
+    QUEUED = "queued"  # a sync waits until other syncs leave room for it in the budget
     SYNC = "pass"  # a sync is queued, or is in a step other than copying
     RETRY = "retry"  # a sync has failed and will be retried
     HUNG = "md_hangs"  # md on this host no longer responds

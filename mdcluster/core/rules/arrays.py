@@ -58,7 +58,7 @@ from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.replacement import promote_replacement, replacement_for
 from mdcluster.core.rules.reshape import compact_roles, complete_resize, set_raid_disks, set_size
 from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX, SLOTS_MAX, validate
-from mdcluster.core.rules.sync import bad_sectors, crash_repair, unowned
+from mdcluster.core.rules.sync import bad_sectors, crash_repair, mismatches, unowned
 from mdcluster.core.rules.sync.operations import (
     begin_sync,
     cancel_scrub,
@@ -671,7 +671,7 @@ def _apply_consequences(state: ArrayState, level: int) -> ArrayState:
     state = keep_started_only_on_owners(state)
     if not state.running:
         state = trust_bitmap(complete_resize(state))  # no node can still use the old size or bitmap
-    state = bad_sectors.clip_to_array(state, level)
+    state = mismatches.clip_to_array(bad_sectors.clip_to_array(state, level), level)
     state = end_obsolete_sync(_free_unneeded_slots(_expire_bitmap_re_adds(_activate_spares(state))))
     return crash_repair.clear_finished_repair(re_add.clear_re_add_fields(state))
 

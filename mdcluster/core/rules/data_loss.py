@@ -6,6 +6,7 @@ Every step that can destroy data, or the record of its loss, consults this modul
 |---|---|
 | erasing, forgetting, releasing, shrinking | the reply says what is lost (`loss_warning`) |
 | a recovery | the member's sectors are saved first (`sectors_to_salvage`) |
+| a repair by command | the overwritten data is saved first (`mismatches.repair_policy`) |
 | a sync or forced start with an overwritten member | an intact copy is used (`is_dispensable`) |
 """
 

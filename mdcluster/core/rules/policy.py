@@ -109,6 +109,7 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.Reconfigure: Policy.SAFE_TO_REPEAT,
     changes.ForgetWriter: Policy.SAFE_TO_REPEAT,
     changes.SetRestart: Policy.SAFE_TO_REPEAT,
+    changes.SetSyncBudget: Policy.COMMIT_EVEN_IF_NOOP,
     changes.TransferWriter: Policy.NONE,
 }
 

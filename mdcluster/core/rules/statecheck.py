@@ -16,6 +16,7 @@ from mdcluster.core.rules.geometry import (
 )
 from mdcluster.core.rules.replacement import replacement_problem
 from mdcluster.core.rules.sync import bad_sectors
+from mdcluster.core.rules.sync.mismatches import MISMATCHES_MAX
 
 SLOTS_MAX = NODES_MAX + 8
 """Limit on assigned bitmap slots: one per running node, plus eight for slots awaiting a resync."""
@@ -126,6 +127,9 @@ def _size_problems(state: ArrayState) -> Iterator[str]:
         yield f"the bitmaps cover at most {size_limit_sectors(state)} sectors of each member"
     if not 0 <= state.mismatched_sectors <= MISMATCHED_SECTORS_MAX:
         yield f"{state.mismatched_sectors} mismatched sectors are out of range"
+    listed = state.mismatches
+    if len(listed) > MISMATCHES_MAX or any(not 0 <= x.lo_sectors < x.hi_sectors for x in listed):
+        yield "the list of mismatches is too long, or has an empty range"
 
 
 def _is_sorted_and_disjoint(found: ranges.Ranges) -> bool:

@@ -40,6 +40,7 @@ from mdcluster.md.member_io import IoSettings, MemberIo, TimedOutWrites
 from mdcluster.md.nbd.protocol import NbdError
 from mdcluster.md.nbd.server import NbdServer
 from mdcluster.md.raid import GeometryError, geometry_of
+from mdcluster.md.scrub import Scrub
 from mdcluster.write_gate import GateCheck
 
 STOP_DRAIN_TIMEOUT_S: Final = 1.0
@@ -417,6 +418,11 @@ class EmbeddedDriver:
 
     def check_sources_with(self, find_foreign_write: SourceCheck) -> None:
         self._find_foreign_write = find_foreign_write
+
+    async def start_repair(self, array: ArrayId, position_sectors: int, scrub: Scrub) -> None:
+        await self.start_sync(array, SyncKind.REPAIR, position_sectors)
+        if sync := self._get_array(array).sync:
+            sync.scrub = scrub
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
         """Start a sync. Raise DriverError if read-only, already syncing or recovery is due."""

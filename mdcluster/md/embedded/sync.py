@@ -12,6 +12,7 @@ cluster. Tools like mkfs overwrite the metadata first, so data read before a pas
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
@@ -24,7 +25,8 @@ from mdcluster.md.embedded.members import AttachedMember, BadSectorError
 from mdcluster.md.faults import IoPurpose
 from mdcluster.md.member_io import MemberIo
 from mdcluster.md.raid import Piece, differing_sectors
-from mdcluster.md.salvage import ranges_for_recovering_member, salvage
+from mdcluster.md.salvage import ranges_for_recovering_member
+from mdcluster.md.scrub import Scrub
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.write_gate import GateCheck
 
@@ -45,6 +47,7 @@ class SyncCopier:
         gate_check: GateCheck,
         find_foreign_write: Callable[[Collection[DeviceId]], Awaitable[str]] | None = None,
     ) -> None:
+        self.scrub = Scrub()
         self._find_foreign_write = find_foreign_write
         self._sources: set[DeviceId] = set()
         self._source_check_lock = asyncio.Lock()
@@ -107,6 +110,7 @@ class SyncCopier:
         planned = sum(_batch_sectors(stretch) for stretch in self._batches(plan))
         self._window_failed, self._copied_sectors, self._mismatched_sectors = False, 0, 0
         self._unreadable_ranges, self._sources = (), set()
+        self.scrub.take_mismatches()  # A failed window may have left some.
         # Read the unreadable ranges first: ranges added during the copy may not get their poison.
         listed = self._array.bad_sectors.unreadable
         self._refuse_if_failure_pending()
@@ -137,6 +141,7 @@ class SyncCopier:
             dirty,
             self._mismatched_sectors,
             self._unreadable_ranges,
+            self.scrub.take_mismatches(),
         )
 
     def _extents_to_copy(self, lo: int, hi: int) -> Iterator[tuple[int, int]]:
@@ -176,14 +181,15 @@ class SyncCopier:
     async def _sync_piece(self, piece: Piece, buffer: memoryview) -> None:
         if not self._array.bad_sectors.may_have_poison(piece):
             with suppress(BadSectorError):
-                await (
-                    self._compare(piece) if self.kind in SCRUB_KINDS else self._copy(piece, buffer)
-                )
-                return
-        await self._sync_around_bad_sectors(piece)
+                if self.kind not in SCRUB_KINDS:
+                    await self._copy(piece, buffer)
+                    return
+                if await self._copies_are_equal(piece):
+                    return
+        await self._sync_by_sector(piece)
 
-    async def _sync_around_bad_sectors(self, piece: Piece) -> None:
-        """Sync a range with bad sectors, taking each sector from a mirror that can supply it."""
+    async def _sync_by_sector(self, piece: Piece) -> None:
+        """Sync a range with bad sectors or differences, choosing the source of each sector."""
         array, lo = self._array, piece.lo_sectors
         unit = array.align_bytes // SECTOR
         self._source(piece)  # raises DriverError if no member is in sync
@@ -194,7 +200,9 @@ class SyncCopier:
         self._sources.update(member.entry.device for member, *_ in copies)
         self._refuse_if_failure_pending()
         listed = array.bad_sectors.unreadable
-        found = salvage(lo, [data for *_, data in copies], self.kind, unit, listed)
+        versions = [(member.entry, data) for member, _, data in copies]
+        merge = partial(self.scrub.merge, lo, versions, self.kind, unit, listed)
+        found = await asyncio.to_thread(merge) if self.scrub.policy.saves else merge()
         self._mismatched_sectors += found.mismatched_sectors
         self._unreadable_ranges = union(self._unreadable_ranges, found.unreadable)
         if self._writes_poison and difference(found.unreadable, listed):
@@ -213,7 +221,8 @@ class SyncCopier:
             for member in array.members.members_in_role(copy.role)
             if not member.in_sync
         ]
-        await self._check_sources()
+        if any(spans for *_, spans in writes):
+            await self._check_sources()
         for member, at, spans in writes:
             for first, end in spans:
                 part = found.data[(first - lo) * SECTOR : (end - lo) * SECTOR]
@@ -226,17 +235,10 @@ class SyncCopier:
         targets = self._targets(piece)
         await _gather_all(self._write(member, at, data) for member, at in targets)
 
-    async def _compare(self, piece: Piece) -> None:
-        """Count mismatches. A repair rewrites the differing copies, as md's process_checks does."""
-        source, at = self._source(piece)
-        data = await self._read(source, at, piece)
-        others = [(m, at, await self._read(m, at, piece)) for m, at in self._targets(piece)]
-        for member, at, other in others:
-            differing = differing_sectors(data, other)
-            self._mismatched_sectors += differing
-            if differing and self.kind is SyncKind.REPAIR:
-                await self._check_sources()
-                await self._write(member, at, data)
+    async def _copies_are_equal(self, piece: Piece) -> bool:
+        data = await self._read(*self._source(piece), piece)
+        others = [await self._read(m, at, piece) for m, at in self._targets(piece)]
+        return not any(differing_sectors(data, other) for other in others)
 
     async def _check_sources(self) -> None:
         """Raise DriverError unless all sources are intact. Concurrent calls share a check."""

@@ -44,6 +44,7 @@ from mdcluster.md.kernel.parts.read_only import block_reads
 from mdcluster.md.kernel.poll_thread import PollThread
 from mdcluster.md.kernel.sync import KernelSync, next_dirty
 from mdcluster.md.raid import GeometryError
+from mdcluster.md.scrub import Scrub
 from mdcluster.workers import IoTimeoutError, Workers
 from mdcluster.write_gate import GateCheck
 
@@ -686,7 +687,15 @@ class KernelDriver:
 
     # --- syncs -----------------------------------------------------------------------------------
 
+    async def start_repair(self, array: ArrayId, position_sectors: int, scrub: Scrub) -> None:
+        await self._start_sync(array, SyncKind.REPAIR, position_sectors, scrub)
+
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
+        await self._start_sync(array, kind, position_sectors, None)
+
+    async def _start_sync(
+        self, array: ArrayId, kind: SyncKind, position_sectors: int, scrub: Scrub | None
+    ) -> None:
         running, target = self._running_array(array), self._writable_array(array)
         if running.sync is not None:
             raise md.DriverError(
@@ -696,7 +705,7 @@ class KernelDriver:
             raise md.DriverError(
                 f"array {target.md.name}: invalid sync position {position_sectors}"
             )
-        sync = KernelSync(target, kind, position_sectors, self._check_write_gate)
+        sync = KernelSync(target, kind, position_sectors, self._check_write_gate, scrub)
         sync.is_crash_repair = running.is_crash_repair
         await self._run_in_worker(target, sync.start)
         running.sync = sync

@@ -26,6 +26,8 @@ The driver copies in user space (`userspace_copy.py`) where md would go wrong:
   A returning member may have the only copy there, so the driver first tries to read each window.
 * At the end of a replacement, md would drop the old member while other nodes still read it. The
   driver therefore copies the last sectors itself, and calls `take_in` only after the commit.
+* md only counts differences, and repairs them from the first copy. The driver therefore rereads a
+  window in which md has counted any. For a repair with a `RepairPolicy`, md runs only a check.
 """
 
 import os
@@ -36,14 +38,16 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
-from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
+from mdcluster.core.model.array import SCRUB_KINDS, Mismatch, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges, difference, union
+from mdcluster.core.rules.sync.mismatches import MISMATCHES_MAX
 from mdcluster.md.driver import DriverError, SyncStep
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.linux.flush_all import flush_all
 from mdcluster.md.kernel.parts.userspace_copy import MemberIoError, copy_range, is_readable
+from mdcluster.md.scrub import Scrub
 from mdcluster.write_gate import GateCheck
 
 POLL_MIN_MS: Final = 20
@@ -52,6 +56,8 @@ POLL_MIN_MS: Final = 20
 FAILURE_CHECK_INTERVAL_S: Final = 0.2
 REPLACE_TAIL_SECTORS: Final = 128
 """For `--replace`, the driver copies at least this much at the end, so that md never finishes."""
+LOCATED_WINDOWS_MAX: Final = 2 * MISMATCHES_MAX
+"""A check rereads at most this many windows, so that it stays fast if most of the array differs."""
 _ACTIONS: Final = {
     SyncKind.RESYNC: "resync",
     SyncKind.BITMAP: "resync",
@@ -66,8 +72,16 @@ class KernelSync:
     """One running sync operation. Its positions are sectors of a member, not of the array."""
 
     def __init__(
-        self, array: KernelArray, kind: SyncKind, position_sectors: int, check_write_gate: GateCheck
+        self,
+        array: KernelArray,
+        kind: SyncKind,
+        position_sectors: int,
+        check_write_gate: GateCheck,
+        scrub: Scrub | None = None,
     ) -> None:
+        self._scrub = scrub or Scrub()
+        self._action = "check" if scrub else _ACTIONS[kind]
+        self._located_windows = 0
         self.kind = kind
         self.position_sectors = position_sectors
         self.is_crash_repair = False
@@ -174,7 +188,7 @@ class KernelSync:
             self._array.table.retry_while_busy(partial(put, "sync_min", at))
         # Unless writes are suspended, md waits for I/O before it reports that the sync has begun.
         with self._array.ranges.all_suspended():
-            self._array.freezer.start_sync_action(_ACTIONS[self.kind])
+            self._array.freezer.start_sync_action(self._action)
             self._array.md.wait_until(self._has_begun, f"md did not start the {self.kind}")
 
     def _cancel_scheduled_recovery(self) -> None:
@@ -189,7 +203,7 @@ class KernelSync:
         """Return whether md's sync thread runs. Since Linux 6.7, it starts asynchronously."""
         array = self._array
         return array.md.dir.sync_completed_sectors is not None and (
-            array.md.dir.read("sync_action") == _ACTIONS[self.kind]
+            array.md.dir.read("sync_action") == self._action
         )
 
     def _set_recovery_start(self) -> None:
@@ -253,6 +267,7 @@ class KernelSync:
         if array.bad_blocks.has_bad_blocks:
             raise DriverError(f"array {array.md.name}: md met a bad sector in the {self.kind}")
         found = self._new_mismatched_sectors()
+        mismatches = self._resolve_mismatches(end_sectors) if found else ()
         moved = max((after - before) // copies + uncounted - in_lead, 0)
         # Extra I/O is credited to the next window, up to the amount md can have copied ahead.
         lead_max = copies * (allowed_sectors - end_sectors)
@@ -264,7 +279,19 @@ class KernelSync:
         if array.bitmap.slot is not None and self.kind is not SyncKind.CHECK:
             array.bitmap.slot.mark_copied(self._position_array_sectors, end_sectors)
         self.position_sectors, self._position_array_sectors = hi, end_sectors
-        return SyncStep(hi, planned, min(moved, planned), self._next_position_to_copy(hi), found)
+        copied, next_dirty = min(moved, planned), self._next_position_to_copy(hi)
+        return SyncStep(hi, planned, copied, next_dirty, found, mismatches=mismatches)
+
+    def _resolve_mismatches(self, end_sectors: int) -> tuple[Mismatch, ...]:
+        """Locate or repair the differences that md's check has counted in the current window."""
+        window = self._position_array_sectors, end_sectors
+        self._located_windows += 1
+        if self.kind is SyncKind.CHECK and self._located_windows > LOCATED_WINDOWS_MAX:
+            return (Mismatch(*window),)
+        if self._action == "check":
+            self._copy_in_userspace([window])
+            self._raise_if_failure_pending()
+        return self._scrub.take_mismatches()
 
     def _verify_source_readable(self, end_sectors: int) -> None:
         """Before md overwrites a re-added member, raise DriverError if the source is unreadable."""
@@ -321,7 +348,8 @@ class KernelSync:
         if self.kind is SyncKind.RECOVER and hi == self._end_sectors:
             self._array.bad_blocks.recovery_source_failed = False
         self.position_sectors, self._position_array_sectors = hi, end_sectors
-        return SyncStep(hi, copied, copied, self.next_dirty(hi), found, unreadable)
+        mismatches = self._scrub.take_mismatches()
+        return SyncStep(hi, copied, copied, self.next_dirty(hi), found, unreadable, mismatches)
 
     def _copy_in_userspace(self, extents: Iterable[tuple[int, int]]) -> tuple[int, int, Ranges]:
         """Copy `extents` in user space, with all local writes suspended. The other nodes have
@@ -331,11 +359,8 @@ class KernelSync:
             with array.ranges.all_suspended(), self._copy_lock:
                 # While a failed write is blocked, the member that is read could lack its data.
                 self._raise_if_failure_pending()
-                known_unreadable = array.bad_blocks.unreadable
-                steps = [
-                    copy_range(array.table, x, self._check_may_copy, self.kind, known_unreadable)
-                    for x in extents
-                ]
+                rules = self._check_may_copy, self.kind, array.bad_blocks.unreadable, self._scrub
+                steps = [copy_range(array.table, extent, *rules) for extent in extents]
         except MemberIoError as error:
             array.failures.report_io_error(error.member)
             raise DriverError(f"array {array.md.name}: the {self.kind}: {error}") from error
@@ -461,7 +486,7 @@ class KernelSync:
 
     def _has_reached(self, md_sectors: int | None) -> bool:
         done = self._array.md.dir.sync_completed_sectors
-        running = self._array.md.dir.read("sync_action") == _ACTIONS[self.kind]
+        running = self._array.md.dir.read("sync_action") == self._action
         if md_sectors is None:
             return not running
         self._raise_if_stopped()

@@ -28,6 +28,7 @@ from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.model.reasons import Code, reason_of
 from mdcluster.md import driver as md
 from mdcluster.md.error_gate_driver import ErrorGateDriver
+from mdcluster.md.scrub import SaveOverwritten, Scrub
 from mdcluster.members.errors import AdoptedByOtherClusterError
 from mdcluster.members.members import MemberDisks
 from mdcluster.members.slots import slot_offset_sectors
@@ -66,7 +67,9 @@ class Executor:
         inherited: Iterable[ArrayId] = (),
         reservations: MemberReservations | None = None,
         header_poller: HeaderPoller | None = None,
+        saver_for_repair: Callable[[ArrayId], SaveOverwritten | None] = lambda _array: None,
     ) -> None:
+        self._saver_for_repair = saver_for_repair
         self._driver = driver
         self._error_gate_driver = driver if isinstance(driver, ErrorGateDriver) else None
         self._disks = disks
@@ -536,7 +539,11 @@ class Executor:
         await self._queues.wait_idle((effect.array, "sync"))
         self._sync_start_errors.pop(effect.array, None)
         try:
-            await self._driver.start_sync(effect.array, effect.kind, effect.position_sectors)
+            if effect.repair and isinstance(self._driver, md.ScrubbingSync):
+                scrub = Scrub(effect.repair, self._saver_for_repair(effect.array))
+                await self._driver.start_repair(effect.array, effect.position_sectors, scrub)
+            else:
+                await self._driver.start_sync(effect.array, effect.kind, effect.position_sectors)
         except EXPECTED_ERRORS as error:
             log.error("array %s: cannot start the resync: %s", effect.array, error_text(error))
             self._sync_start_errors[effect.array] = error_text(error)
@@ -576,6 +583,7 @@ class Executor:
                 step.mismatched_sectors,
                 count,
                 step.unreadable,
+                step.mismatches,
             )
         )
 

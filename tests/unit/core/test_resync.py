@@ -20,7 +20,7 @@ from mdcluster.core.events import BitsSet, SlotZeroed, SyncReached, SyncStopped
 from mdcluster.core.leader.sync.job import STUCK_AFTER_FAILURES, STUCK_RETRY_MS, SyncJob
 from mdcluster.core.leader.sync.windows import resume_point
 from mdcluster.core.messages import SuspendedRangeReport, SuspendRange, SuspendRangeAck
-from mdcluster.core.model.array import ArrayState, SyncKind, SyncLimits
+from mdcluster.core.model.array import ArrayState, RepairPolicy, SyncKind, SyncLimits
 from mdcluster.core.model.changes import (
     AddMember,
     AddRunningNode,
@@ -762,7 +762,8 @@ def test_checkpoints_come_with_time_and_never_exceed_what_is_complete() -> None:
 @pytest.mark.parametrize("kind", [SyncKind.CHECK, SyncKind.REPAIR])
 def test_a_check_suspends_writes_and_counts_mismatches(kind: SyncKind) -> None:
     bench = SyncRig(begin_sync(running_array(), kind))
-    assert bench.begin() == [StartSync(ARRAY, 1, kind, 0)]  # checks and repairs ignore the bitmaps
+    policy = RepairPolicy(by_majority=True, saves=True) if kind is SyncKind.REPAIR else None
+    assert bench.begin() == [StartSync(ARRAY, 1, kind, 0, policy)]  # Both ignore the bitmaps.
     assert bench.requested_range(N2) == bench.requested_range(N3) == (0, 8 * MIB_SECTORS)
     assert bench.ack(N2) == []
     assert limits_of(bench.ack(N3)) == [8 * MIB_SECTORS]

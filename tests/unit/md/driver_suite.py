@@ -13,10 +13,11 @@ from typing import Protocol
 
 import pytest
 
-from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
+from mdcluster.core.model.array import ArrayState, Member, MemberState, RepairPolicy, SyncKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.md.raid import Geometry, geometry_of
+from mdcluster.md.scrub import Scrub
 from mdcluster.write_gate import WriteGateClosedError
 
 ARRAY = ArrayId("0f4c1c63-2a1e-4e0e-9d0a-6b1c7e5a1d20")
@@ -603,6 +604,29 @@ class DriverSuite:
         assert await self._count_mismatches(lab, SyncKind.CHECK) == 0
         if level == 1:
             assert first == data
+
+    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    async def test_a_check_locates_damage_that_a_repair_takes_from_the_trusted_member(
+        self, lab, level, disks
+    ):
+        state, saved = array(level, disks), []
+        await lab.start(state)
+        data = os.urandom(geometry_of(state).array_sectors * SECTOR)
+        await lab.write(0, data)
+        lab.put(device(0), 0, b"z" * SECTOR + data[SECTOR:BLOCK])
+        await lab.driver.start_sync(ARRAY, SyncKind.CHECK, 0)
+        (found,) = (await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)).mismatches
+        await lab.driver.stop_sync(ARRAY)
+        assert (found.lo_sectors, found.hi_sectors) == (0, 1) and (0,) in found.groups
+        scrub = Scrub(RepairPolicy(trusted=device(1), saves=True), lambda *one: saved.append(one))
+        await lab.driver.start_repair(ARRAY, 0, scrub)
+        for hi in (1024, SIZE_SECTORS):
+            await lab.driver.limit_sync(ARRAY, hi)
+        await lab.driver.stop_sync(ARRAY)
+        assert first_and_last_copies(lab, state) == (data, data)
+        assert [(who, at, old[:SECTOR]) for who, at, old in saved] == [
+            (device(0), 0, b"z" * SECTOR)
+        ]
 
     async def test_the_members_that_are_left_are_compared(self, lab: Lab) -> None:
         await lab.start(array(disks=3))

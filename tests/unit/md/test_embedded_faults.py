@@ -460,7 +460,7 @@ async def test_a_target_that_fails_ends_the_copying(lab: EmbeddedLab) -> None:
 
 async def test_a_range_marked_unreadable_during_a_step_is_copied_again(lab, monkeypatch):
     """The step skipped the range, because only ranges listed as unreadable may receive poison."""
-    lost, salvage = ((0, 1),), SyncCopier._sync_around_bad_sectors
+    lost, salvage = ((0, 1),), SyncCopier._sync_by_sector
 
     def bad_sector(access):
         if access.lo_sectors == 2048:
@@ -472,7 +472,7 @@ async def test_a_range_marked_unreadable_during_a_step_is_copied_again(lab, monk
 
     await lab.start(array().with_member(member(1, MemberState.RECOVERING)))
     lab.add_hook(device(0), bad_sector, Direction.READ, IoPurpose.COPY)
-    monkeypatch.setattr(SyncCopier, "_sync_around_bad_sectors", listed_afterwards)
+    monkeypatch.setattr(SyncCopier, "_sync_by_sector", listed_afterwards)
     await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
     steps = [await lab.driver.limit_sync(ARRAY, 1024) for _ in range(2)]
     assert [(step.position_sectors, step.unreadable) for step in steps] == [(0, lost), (1024, lost)]

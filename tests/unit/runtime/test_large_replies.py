@@ -1,8 +1,10 @@
 """Replies and the mdstat copy of the largest cluster."""
 
+import json
 from dataclasses import replace
 
 from mdcluster.control.arrays import WaitInfo
+from mdcluster.control.json_records import from_json
 from mdcluster.control.protocol import LINE_MAX_BYTES, Reply, ReplyState, encode
 from mdcluster.control.status import WhyData
 from mdcluster.control.verbs import Scope
@@ -22,10 +24,10 @@ def test_mdstat_fits_in_a_reply():
     states = tuple(replace(state, uuid=largest_array.uuid(n)) for n in range(ARRAYS_MAX))
     view = replace(World(()).node.view(), states=states)
     here = views.LocalState(0, {member.device: "/" * 160 for member in state.members})
-    assert (
-        len(encode(Reply(1, ReplyState.DONE, "", views.mdstat(view, here, SyncSpeeds()))))
-        < LINE_MAX_BYTES
-    )
+    data = views.mdstat(view, here, SyncSpeeds())
+    line = encode(Reply(1, ReplyState.DONE, "", data))
+    assert len(line) < LINE_MAX_BYTES
+    assert from_json(type(data), json.loads(line)["data"], "reply") == data
 
 
 def test_why_fits_in_a_reply_and_keeps_the_rare_cause():

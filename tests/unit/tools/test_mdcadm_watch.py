@@ -133,7 +133,9 @@ def test_a_small_window_counts_what_it_has_no_room_for() -> None:
     )
     lines = render_window(many, 80, 24).splitlines()
     assert 22 <= len(lines) <= 24  # Lines may stay unused, because an array is never cut in half.
-    assert lines[lines.index("Arrays: 64") + 1].startswith("  /dev/md/d00  raid1")
+    (title,) = (line for line in lines if line.startswith("Arrays: 64 (64 syncing, 0 queued, "))
+    assert title.endswith(" left for all)")
+    assert lines[lines.index(title) + 1].startswith("  /dev/md/d00  raid1")
     assert f"  ... {64 - sum('/dev/md/d' in line for line in lines)} more" in lines
     assert "Waiting: 1" in lines and lines[-1].startswith("  22:10:00")
 

@@ -17,14 +17,14 @@ PROTOCOLS = {
     3: "a43a5796ea21",
     4: "0ff0b361f801",
     5: "1231650cb9d6",
-    6: "1873378c01fa",
+    6: "cba01ab35471",
 }
 JOURNALS = {
     2: "8eea1d36b1cd",
     3: "a0e216d83c9f",
     4: "b6bb560a80c2",
     5: "41b299308590",
-    6: "5a1d147cf43e",
+    6: "e6652686531f",
 }
 """The fingerprint of the classes at each feature level. A released level must never change."""
 

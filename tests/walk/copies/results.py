@@ -92,6 +92,11 @@ def _shut_down(rig, node, args):
     return rig.within(10, lambda: not any(rig.nodes[one].alive for one in rig.nodes.started), False)
 
 
+def _has_budget(rig, node, args):
+    budget = rig.admin.status(rig.writer()).sync_budget
+    return all(args.get(name) in (None, value) for name, value in budget._asdict().items())
+
+
 POSTCONDITIONS = {
     Verb.FAIL: _failed,
     Verb.REMOVE: _removed,
@@ -119,6 +124,7 @@ POSTCONDITIONS = {
     Verb.PAUSE: _everywhere(lambda detail, args: detail.paused_s),
     Verb.RESUME: _everywhere(lambda detail, args: not detail.paused_s),
     Verb.SHUTDOWN: _shut_down,
+    Verb.SYNC_BUDGET: _has_budget,
 }
 UNCHECKED = {
     Verb.ACTION: "a check of so small an array may be over before anyone looks",

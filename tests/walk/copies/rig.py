@@ -6,7 +6,7 @@ import time
 from contextlib import ExitStack, suppress
 
 from mdcluster.control.arrays import ArrayDetail, MemberStateName
-from mdcluster.control.verbs import Verb
+from mdcluster.control.verbs import ARGS
 from mdcluster.core.model.reasons import Code
 from mdcluster.md.nbd.protocol import NbdError
 from tests.cluster import fork_server
@@ -127,7 +127,7 @@ class Rig(ExitStack):
     # --- commands and I/O --------------------------------------------------------------------
 
     def send(self, node, verb, wait_s=LIMIT_S, /, **args):
-        if verb not in (Verb.CREATE, Verb.ADOPT, Verb.ERASE, Verb.TRANSFER, Verb.SHUTDOWN):
+        if "array" in ARGS[verb]._fields:
             args.setdefault("array", self.name)
         return self.admin.change(node, verb, args, wait_s)
 

@@ -7,7 +7,7 @@ mdcluster has asked for confirmation or announced the loss.
 import os
 import time
 
-from mdcluster.control.arrays import MemberStateName
+from mdcluster.control.arrays import Health, MemberStateName
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model.cures import mdcadm, start_arguments
 from mdcluster.core.model.reasons import Code
@@ -22,9 +22,10 @@ from tests.walk.copies.disks import (
     FOREIGN_WRITES,
     IMAGE_BYTES,
     SIZE_BYTES,
+    offset_of,
 )
 from tests.walk.copies.health import check_health
-from tests.walk.copies.model import poison_block
+from tests.walk.copies.model import poison_block, sectors_of
 from tests.walk.report import Violation
 from tests.walk.settle import has_leases
 
@@ -211,6 +212,38 @@ class Steps:
         self.fault(
             f"bad sectors on {disk}: {blocks}", lambda: list(map(disk.make_bad_block, blocks))
         )
+
+    def silent_damage(self):
+        """Change blocks on one member. A check must list exactly those, and a repair undo it."""
+        rig, in_sync, detail = self.rig, self.intact(), self.rig.detail()
+        contents = {tuple(disk.blocks()) for disk in in_sync}
+        is_quiet = detail.health is Health.HEALTHY and detail.running and rig.is_sync_idle()
+        if not is_quiet or len(contents) > 1 or BAD_BLOCK in (good := contents.pop()):
+            return False
+        disk, blocks = self.rng.choice(in_sync), sorted(self.rng.sample(range(BLOCKS), 3))
+
+        def write(data):
+            disk.write(*((DATA_OFFSET_BYTES + offset_of(block), data(block)) for block in blocks))
+
+        def scrub(**args):
+            if started := self.succeeds(Verb.ACTION, **args):
+                if self.rng.random() < 0.5:
+                    self.transfer()
+                rig.until("the scrub ends", rig.is_sync_idle)
+            return started
+
+        self.fault(f"{disk} changes blocks {blocks}", lambda: write(lambda _: b"?" * 4096))
+        if not scrub(action="check"):
+            return self.fault(f"{disk} changes them back", lambda: write(good.__getitem__))
+        listed = [(x.start_sectors, sum(x[:2])) for x in rig.detail().mismatches]
+        if listed != list(map(sectors_of, blocks)):
+            raise Violation(f"not done: blocks {blocks} differ, and a check lists {listed}")
+        trust = str(next(x for x in in_sync if x is not disk).path) * (len(in_sync) == 2)
+        only = self.rng.random() < 0.5
+        rig.until("a repair runs", lambda: scrub(action="repair", trust=trust, listed_only=only))
+        if {tuple(one.blocks()) for one in in_sync} != {good} or rig.detail().mismatches:
+            raise Violation(f"wrong data: a repair has not restored blocks {blocks} of {disk}")
+        return True
 
     def back_up(self):
         disk = self.pick(self.members(IN_SYNC))
@@ -400,6 +433,13 @@ class Steps:
     def repair(self):
         return self.succeeds(Verb.ACTION, action=self.rng.choice(("repair", "repair", "check")))
 
+    def set_budget(self):
+        limits = {
+            "total_speed_kib": self.rng.choice((0, 20_000)),
+            "syncs_max": self.rng.randrange(2),
+        }
+        return self.succeeds(Verb.SYNC_BUDGET, **limits)
+
     def restart(self):
         return self.stop() and self.start()
 
@@ -530,6 +570,7 @@ WEIGHTS = {
     Steps.write: 8,
     Steps.write_like_filler: 1,
     Steps.bad_sectors: 5,
+    Steps.silent_damage: 2,
     Steps.back_up: 2,
     Steps.foreign_write: 3,
     Steps.lose_path: 1.5,
@@ -544,6 +585,7 @@ WEIGHTS = {
     Steps.re_add: 4,
     Steps.add: 2,
     Steps.repair: 2,
+    Steps.set_budget: 0.3,
     Steps.restart: 1,
     Steps.force_start: 1,
     Steps.zero_superblock: 1.5,

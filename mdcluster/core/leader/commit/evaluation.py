@@ -5,7 +5,7 @@ voters, fenced incarnations, other arrays, sync progress and lagging nodes.
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import replace
+from dataclasses import asdict, replace
 
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commit.activation import activation_wait
@@ -32,6 +32,7 @@ from mdcluster.core.model.changes import (
     RemoveMember,
     RemoveRunningNode,
     SetRestart,
+    SetSyncBudget,
     StartArray,
     StopArray,
     TransferWriter,
@@ -162,6 +163,9 @@ class ProposalEvaluator:
             )
         if isinstance(change, SetRestart):
             return with_restart(cluster, change)
+        if isinstance(change, SetSyncBudget):
+            given = {name: value for name, value in asdict(change).items() if value is not None}
+            return replace(cluster, sync_budget=replace(cluster.sync_budget, **given))
         if isinstance(change, FailMember) and cluster.level < 4:
             change = replace(change, io_error=False)  # older nodes cannot store this flag
         if isinstance(change, AdoptArray):

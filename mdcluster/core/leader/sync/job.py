@@ -40,18 +40,20 @@ from mdcluster.core.effects import LimitSync, MergeBits, SetBits, StartSync, Sto
 from mdcluster.core.env import Env, TimerKey
 from mdcluster.core.events import BitsSet, SlotZeroed, SyncReached, SyncStopped
 from mdcluster.core.leader.sync.bitmap_plan import BitmapPlan
+from mdcluster.core.leader.sync.budget import Contender, TotalRate, rank_of
 from mdcluster.core.leader.sync.checkpoints import CheckpointSchedule
 from mdcluster.core.leader.sync.phases import TRANSITIONS, SyncEvent, SyncPhase
 from mdcluster.core.leader.sync.suspend_coordinator import SuspendCoordinator
 from mdcluster.core.leader.sync.windows import WindowPacer, midpoint
 from mdcluster.core.local.activity import WriteActivity
 from mdcluster.core.messages import SuspendedRangeReport, SuspendRangeAck
-from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, SyncKind, SyncLimits
+from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, RepairPolicy, SyncKind, SyncLimits
 from mdcluster.core.model.changes import ArrayChange, Checkpoint, EndSync, NoteBadSectors
 from mdcluster.core.model.ids import DeviceId, Incarnation
-from mdcluster.core.model.ranges import Ranges, difference, intersection, union
+from mdcluster.core.model.ranges import Range, Ranges, difference, intersection, union
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.rules import geometry
+from mdcluster.core.rules.sync import mismatches
 from mdcluster.core.rules.sync.bad_sectors import (
     format_ranges,
     ranges_within_limit,
@@ -61,6 +63,7 @@ from mdcluster.core.rules.sync.bad_sectors import (
 STUCK_AFTER_FAILURES = 8
 """Consecutive failures after which a sync is stuck, and its backoff grows to `STUCK_RETRY_MS`."""
 STUCK_RETRY_MS = 60_000
+_PREPARING_PHASES = (SyncPhase.NEW, SyncPhase.PREPARING_BITMAP, SyncPhase.ZEROING_SLOTS)
 
 
 class SyncJob:
@@ -81,6 +84,7 @@ class SyncJob:
         term: int,
         propose: Callable[[ArrayChange], None],
         serial_suspend: Callable[[Incarnation], bool] = lambda _: False,
+        rate: TotalRate | None = None,
     ) -> None:
         sync = state.sync
         assert sync is not None and 0 <= start_sectors <= geometry.sync_end_sectors(state)
@@ -104,6 +108,9 @@ class SyncJob:
         self._full_copy_from = max(self._synced_to, self._bitmap.resume_sectors)
         if self._slots_to_zero:
             self._synced_to = 0  # dead nodes may have left dirty chunks in the part already synced
+        self._mismatches = state.mismatches if self.kind is SyncKind.CHECK else ()
+        self.repair = mismatches.repair_policy(state)
+        self._listed_ranges = mismatches.listed_positions(state) if sync.listed_only else None
         self._mismatch_sectors = state.mismatched_sectors if scrubs else 0  # total found so far
         self._unreadable_ranges: Ranges = ()  # those found in the range under repair
         self._checkpoints = CheckpointSchedule(env, sync.position_sectors)
@@ -112,6 +119,10 @@ class SyncJob:
             env, term, state, self.serial, others, serial_suspend
         )
         self._pacer = WindowPacer(env, limits, background=sync.background, is_scrub=scrubs)
+        self._rate, self._rank = rate or TotalRate(), rank_of(state)
+        self._reserved_sectors = 0  # the next window's share of the total rate, once it has one
+        self._why_queued = ""
+        self._pacer.total_speed_kib = self._rate.speed_kib
         self._write_activity = WriteActivity()
         self._copy_range: tuple[int, int] | None = None
         self._copy_ahead_to = 0  # md may copy past the window up to this sector; 0 forbids that
@@ -131,9 +142,12 @@ class SyncJob:
 
     def set_limits(self, limits: SyncLimits) -> None:
         """Apply new speed and window limits, and end any pause that the old limits caused."""
-        before, self._pacer.limits = self._pacer.limits, limits
-        if limits == replace(before, cpu_is_scarce=limits.cpu_is_scarce):
+        pacer, total_kib = self._pacer, self._rate.speed_kib
+        before = replace(pacer.limits, cpu_is_scarce=limits.cpu_is_scarce), pacer.total_speed_kib
+        pacer.limits, pacer.total_speed_kib = limits, total_kib
+        if (limits, total_kib) == before:
             return  # only the CPU flag changed, which is too frequent to end a speed-limit pause
+        self._reserved_sectors = 0
         if self._phase is SyncPhase.RUNNING and self._env.now_ms < self._due_ms:
             self._due_ms = self._env.now_ms
             self._env.timers.set(self._timer_key, self._due_ms)
@@ -165,8 +179,38 @@ class SyncJob:
         """Whether no copy and no request to stop copying is in flight."""
         return self.done or (self._copy_range is None and not self._stops_pending)
 
+    @property
+    def has_turn(self) -> bool:
+        return not self._why_queued
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the current window takes so long that a disk probably hangs."""
+        took_ms = self._env.now_ms - self._pacer.copy_started_ms
+        return self.copying and took_ms > self._env.timing.hold_deadline_ms
+
+    @property
+    def contender(self) -> Contender | None:
+        """The sync's claim to a turn, or None if it could not use one now."""
+        if self._phase is SyncPhase.RUNNING:
+            is_ready = not (self._suspend_timeouts and self._env.now_ms < self._due_ms)
+        else:
+            is_ready = self._phase in _PREPARING_PHASES and not self._failures
+        if not is_ready or self._pause_reasons or self.is_stalled:
+            return None
+        devices = tuple(member.device for member in self._state.members if member.role >= 0)
+        return Contender(self._rank, not self.has_turn, self._state.name, self.array, devices)
+
+    def set_turn(self, why_not: str) -> None:
+        """Let the sync copy, or else give the reason why it must wait after its current window."""
+        changed, self._why_queued = self.has_turn == bool(why_not), why_not
+        if changed:
+            self._reserved_sectors = 0
+            self._advance()
+
     def checkpoint(self) -> Checkpoint:
-        return Checkpoint(self.array, self.serial, self._synced_to, self._mismatch_sectors)
+        found = self._mismatch_sectors, self._mismatches
+        return Checkpoint(self.array, self.serial, self._synced_to, *found)
 
     def progress(self) -> tuple[int, int]:
         """Return the position up to which the sync is flushed, and its end, in sectors."""
@@ -187,6 +231,9 @@ class SyncJob:
         if self._pause_reasons:
             text = f"is waiting: {'; '.join(sorted(self._pause_reasons))}"
             return self._make_wait(WaitCause.CHANGE, text, "that change is complete", ())
+        if self._why_queued and self.contender:
+            text, ends = f"is queued: {self._why_queued}", "the syncs ahead of it have finished"
+            return self._make_wait(WaitCause.QUEUED, text, ends, ())
         why = f": {self._last_error}" * bool(self._last_error)
         if self._phase is SyncPhase.HALTED:
             return self._make_wait(
@@ -275,6 +322,7 @@ class SyncJob:
         changed = _members_with_role(state) != _members_with_role(self._state)
         changed |= self._phase is SyncPhase.HALTED and state.unreadable != self._state.unreadable
         self._state = self._bitmap.state = state
+        self._rank = rank_of(state)
         self._checkpoints.note_committed(state.sync.position_sectors)
         if not changed:
             return
@@ -436,10 +484,19 @@ class SyncJob:
     def _start_copying(self) -> None:
         self._transition(SyncEvent.BITMAP_READY)
         self._in_dirty_range = False
+        self._synced_to = self._next_range()[0]
         if self._synced_to < self._end_sectors and not self._driver_started:
             self._driver_started = True
-            self._env.emit(StartSync(self.array, self.serial, self.kind, self._synced_to))
+            repair = self.repair if self.repair != RepairPolicy() else None
+            self._env.emit(StartSync(self.array, self.serial, self.kind, self._synced_to, repair))
         self._advance()
+
+    def _next_range(self) -> Range:
+        """Return the positions that the sync has to cover next without a gap."""
+        rest = self._synced_to, self._end_sectors
+        if self._listed_ranges is None:
+            return rest
+        return next(iter(intersection(self._listed_ranges, (rest,))), (rest[1], rest[1]))
 
     # --- copying windows ---------------------------------------------------------------------
 
@@ -457,6 +514,15 @@ class SyncJob:
             self._resume_writes_and_wait()
         elif self._synced_to >= self._end_sectors:
             self._on_all_copied()
+        elif self._synced_to < self._next_range()[0]:
+            self._halt_and_retry(0)  # A driver can skip ahead only by a restart.
+        elif self._why_queued:
+            self._coordinator.resume_others(self._synced_to)
+        elif self._rate.speed_kib and not self._reserved_sectors:
+            self._reserved_sectors = self._window_end(self._synced_to) - self._synced_to
+            self._reserved_sectors = min(self._reserved_sectors, self._pacer.size_sectors)
+            self._due_ms = self._rate.reserve(self._reserved_sectors, self._env.now_ms)
+            self._advance()
         else:
             self._next_window()
 
@@ -478,10 +544,14 @@ class SyncJob:
             self._copy(midpoint(self._state, self._synced_to, hi) if self._may_copy_ahead else hi)
 
     @property
+    def _must_pause(self) -> bool:
+        return bool(self._pause_reasons or self._why_queued)
+
+    @property
     def _may_copy_ahead(self) -> bool:
         """Whether md may start on the next window early. This is not allowed if a clean range
         follows, or in a check or repair, which counts mismatches per window."""
-        if self._slots_to_zero or self._pause_reasons or self.kind in SCRUB_KINDS:
+        if self._slots_to_zero or self._must_pause or self.kind in SCRUB_KINDS:
             return False
         return self._in_dirty_range and self._pacer.uses_large_windows
 
@@ -490,9 +560,8 @@ class SyncJob:
 
     def _window_end(self, lo: int) -> int:
         self._update_array_idle()
-        return min(
-            self._pacer.window_end(self._state, max(lo, self._next_dirty_sector)), self._end_sectors
-        )
+        hi = self._pacer.window_end(self._state, max(lo, self._next_dirty_sector))
+        return min(hi, self._next_range()[1])
 
     def _suspend_up_to(self, hi: int) -> None:
         self._coordinator.suspend_range(self._synced_to, hi)
@@ -515,7 +584,7 @@ class SyncJob:
     def _slide_suspended_range(self, copying: tuple[int, int]) -> None:
         """Resume writes to the copied range. At full speed, also suspend the next window."""
         lo, hi = self._coordinator.window
-        full_speed = self._pacer.suspends_ahead and not self._pause_reasons
+        full_speed = self._pacer.suspends_ahead and not self._must_pause
         ahead = (
             self._window_end(hi)
             if full_speed and hi == max(copying[1], self._copy_ahead_to)
@@ -538,10 +607,14 @@ class SyncJob:
         self._failures, self._last_error = 0, ""
         dirty_from = max(lo, min(self._next_dirty_sector, hi))
         self._due_ms = self._pacer.on_copied(dirty_from, hi, event.copied_sectors)
+        if self._rate.speed_kib:
+            self._rate.correct(event.copied_sectors - self._reserved_sectors)
+        self._reserved_sectors = 0
         self._write_activity.sample(event.write_count, self._env.now_ms)
         self._update_array_idle()
         self._synced_to = hi
         self._mismatch_sectors += event.mismatched_sectors
+        self._mismatches = mismatches.merged((*self._mismatches, *event.mismatches))
         self._unreadable_ranges = union(
             self._unreadable_ranges, intersection(event.unreadable, self._repair_ranges)
         )
@@ -656,9 +729,8 @@ class SyncJob:
 
     def _propose_end(self) -> None:
         slots = tuple(slot.incarnation for slot in self._bitmap.dirty_slots)
-        self._propose(
-            EndSync(self.array, self.serial, slots, self._mismatch_sectors, self._unreadable_ranges)
-        )
+        found = self._mismatch_sectors, self._unreadable_ranges, self._mismatches
+        self._propose(EndSync(self.array, self.serial, slots, *found))
         self._env.set_timer_in(self._timer_key, self._env.timing.retry_max_ms)
 
 

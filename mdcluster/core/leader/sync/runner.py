@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable
 
 from mdcluster.core.env import Env, TimerKey
 from mdcluster.core.leader.commit.commits import Commits
+from mdcluster.core.leader.sync.budget import TotalRate, assign_turns
 from mdcluster.core.leader.sync.job import SyncJob
 from mdcluster.core.leader.sync.suspend_coordinator import SuspendCoordinator
 from mdcluster.core.leader.sync.windows import resume_point
@@ -20,6 +21,7 @@ from mdcluster.core.rules.geometry import sync_end_sectors
 PAUSE_FOR_FAILURE = "a member failure is being committed"
 PAUSE_FOR_QUIESCE = "the array is being paused"
 PAUSE_FOR_CANCEL = "a committed change has cancelled it"
+PAUSE_FOR_FENCE = "a node has been fenced"
 
 
 class SyncRunner:
@@ -46,6 +48,28 @@ class SyncRunner:
         self._stopped_coordinators: dict[ArrayId, SuspendCoordinator] = {}
         self._quiesce_callbacks: dict[ArrayId, Callable[[], None]] = {}
         self.stopping = False  # no sync starts, because the writer role is being transferred
+        self._rate = TotalRate()
+        self._all_have_turns = True
+
+    def share_budget(self) -> None:
+        """Give turns to the syncs that may copy, once those that lost theirs have paused."""
+        budget, disks = self._stable_state.cluster.sync_budget, self._env.config.shared_disks
+        if budget.total_speed_kib != self._rate.speed_kib:
+            self._rate.set_speed(budget.total_speed_kib)
+            for sync in self.jobs.values():
+                sync.set_limits(self._env.config.limits)
+        is_limited = bool(budget.syncs_max or budget.total_speed_kib or disks)
+        if not is_limited and self._all_have_turns:
+            return
+        self._all_have_turns, syncs = not is_limited, list(self.jobs.values())
+        reasons = assign_turns(filter(None, (sync.contender for sync in syncs)), budget, disks)
+        for sync in syncs:
+            if why := reasons.get(sync.array, "it is not ready to copy" * is_limited):
+                sync.set_turn(why)
+        if not any(x.copying and not x.has_turn and not x.is_stalled for x in syncs if is_limited):
+            for sync in syncs:
+                if not is_limited or reasons.get(sync.array) == "":
+                    sync.set_turn("")
 
     def has_no_sync_work(self, array: ArrayId) -> bool:
         left = self.orphaned_ranges.get(array)
@@ -56,6 +80,9 @@ class SyncRunner:
         if sync := self.jobs.get(array):
             if not self._replica.failures_pending(array):
                 sync.resume(PAUSE_FOR_FAILURE)
+            state = self._stable_state.array(array)
+            if state is None or all(x not in self._detector.fenced for x in state.running):
+                sync.resume(PAUSE_FOR_FENCE)
             sync.resume(PAUSE_FOR_QUIESCE)  # in case a change paused the sync and was then refused
 
     def stop_all(self) -> None:
@@ -103,7 +130,7 @@ class SyncRunner:
             found = sync.checkpoint()
         else:
             known = resume_point(state, self._suspended_ranges())
-            found = Checkpoint(state.uuid, state.sync.serial, known)
+            found = Checkpoint(state.uuid, state.sync.serial, known, mismatches=state.mismatches)
         return found if found.position_sectors > state.sync.position_sectors else None
 
     def failure_proposed(self, array: ArrayId) -> None:
@@ -132,7 +159,11 @@ class SyncRunner:
             term=self._stable_state.term,
             propose=self._commits.propose_internal,
             serial_suspend=self._detector.needs_serial_suspend,
+            rate=self._rate,
         )
+        self.share_budget()
+        if not self._all_have_turns:
+            sync.set_turn("it has just begun")
         self.jobs[state.uuid] = sync
         sync.begin()
 
@@ -240,6 +271,9 @@ class SyncRunner:
 
     def on_fenced(self, incarnation: Incarnation) -> None:
         for sync in self.jobs.values():
+            if sync.repair.by_majority and incarnation in sync.other_nodes:
+                # The node's unfinished writes are on the copy that is read, but maybe on no other.
+                sync.pause(PAUSE_FOR_FENCE)
             sync.on_node_left(incarnation)
         for left in self.orphaned_ranges.values():
             left.remove_node(incarnation)

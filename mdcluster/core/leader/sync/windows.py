@@ -85,9 +85,10 @@ class WindowPacer:
         self._is_scrub = is_scrub
         self.size_sectors = limits.window_start_sectors
         self.array_idle = False
+        self.total_speed_kib = 0  # the limit of all syncs together, which also sizes the windows
         self._idle_window_sectors = 0
         self._suspended_since_ms: dict[int, int] = {}  # time of the suspend request, by window end
-        self._copy_started_ms = 0
+        self.copy_started_ms = 0
         self._done_ms = 0  # when the last window was completed
         self._windows_done = 0
         self._trial_window_ends: set[int] = set()  # trial windows are resized to measure overhead
@@ -99,9 +100,13 @@ class WindowPacer:
         return self._is_scrub and self.limits.cpu_is_scarce
 
     @property
+    def _speed_kib(self) -> int:
+        return min(filter(None, (self.limits.speed_max_kib, self.total_speed_kib)), default=0)
+
+    @property
     def suspends_ahead(self) -> bool:
         """Whether writes to the next window are suspended during the current copy."""
-        return not (self.limits.speed_max_kib or self.background or self.yields_cpu)
+        return not (self._speed_kib or self.background or self.yields_cpu)
 
     @property
     def uses_large_windows(self) -> bool:
@@ -124,10 +129,10 @@ class WindowPacer:
 
     def _effective_limits(self) -> SyncLimits:
         limits = self.limits
-        if not limits.speed_max_kib:
+        if not self._speed_kib:
             return limits
         span_ms = max(THROTTLED_WINDOW_MS, 2 * self._suspend_target_ms())
-        useful = max(2 * limits.speed_max_kib * span_ms // 1000, limits.window_min_sectors)
+        useful = max(2 * self._speed_kib * span_ms // 1000, limits.window_min_sectors)
         return replace(limits, window_max_sectors=min(useful, limits.window_max_sectors))
 
     def on_suspend_requested(self, complete: int, hi: int, since_ms: int) -> None:
@@ -137,14 +142,14 @@ class WindowPacer:
         self._suspended_since_ms = {**open_ends, hi: since_ms}
 
     def on_copy_started(self) -> None:
-        self._copy_started_ms = self._env.now_ms
+        self.copy_started_ms = self._env.now_ms
 
     def on_copied(self, lo: int, hi: int, dirty_sectors: int | None = None) -> int:
         """Record a completed window, and return the earliest time in ms for the next window."""
         now_ms, sectors = self._env.now_ms, hi - lo
         dirty = sectors if dirty_sectors is None else min(dirty_sectors, sectors)
         sectors = min(sectors, max(dirty, SPARSE_WINDOW_MAX_SECTORS))
-        since_ms = self._suspended_since_ms.pop(hi, self._copy_started_ms)
+        since_ms = self._suspended_since_ms.pop(hi, self.copy_started_ms)
         took_ms = now_ms - max(since_ms, self._done_ms)
         self._done_ms, self._windows_done = now_ms, self._windows_done + 1
         fits = sectors * self._idle_window_ms() // max(took_ms, 1)

@@ -59,7 +59,7 @@ def may_start_crash_repair(state: ArrayState) -> bool:
 def advance_repair(state: ArrayState, position_sectors: int) -> ArrayState:
     if state.repair_sectors is None or state.sync is None or state.sync.kind is not SyncKind.REPAIR:
         return state
-    if state.sync.span:
+    if state.sync.span or state.sync.listed_only:
         return state
     return replace(state, repair_sectors=max(state.repair_sectors, position_sectors))
 

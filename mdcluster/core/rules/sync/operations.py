@@ -33,7 +33,7 @@ from mdcluster.core.rules.geometry import (
 from mdcluster.core.rules.hints import restore_mirror_hint, wait_for_sync_hint
 from mdcluster.core.rules.replacement import fail_replaced_member
 from mdcluster.core.rules.statecheck import MISMATCHED_SECTORS_MAX
-from mdcluster.core.rules.sync import bad_sectors
+from mdcluster.core.rules.sync import bad_sectors, mismatches
 from mdcluster.core.rules.sync.crash_repair import advance_repair
 
 
@@ -77,11 +77,34 @@ def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
     start = starts[change.kind]
     if start is None:
         return prefixed(f"{state.name}: cannot start {change.kind}", _why_no_sync(state, change))
+    if why := _why_invalid_repair(state, change):
+        return why
     serial = state.last_sync_serial + 1
     if change.kind in SCRUB_KINDS and not change.background:
-        state = bad_sectors.retry_unreadable(replace(state, mismatched_sectors=0))
+        listed = () if change.kind is SyncKind.CHECK else state.mismatches
+        state = replace(state, mismatched_sectors=0, mismatches=listed)
+        state = bad_sectors.retry_unreadable(state)
     sync = ActiveSync(serial, change.kind, start, change.now_s, change.background)
+    sync = replace(sync, trusted=change.trusted, listed_only=change.listed_only)
     return replace(state, sync=sync, last_sync_serial=serial)
+
+
+def _why_invalid_repair(state: ArrayState, change: BeginSync) -> str:
+    if (change.trusted or change.listed_only) and change.kind is not SyncKind.REPAIR:
+        return Reason(Code.INVALID, f"{state.name}: only a repair takes --trust or --listed-only")
+    if change.trusted and all(member.device != change.trusted for member in state.in_sync):
+        cause = f"{state.name}: cannot trust {change.trusted}: it is not in sync"
+        return Reason(Code.CONFLICT, cause, "name a member that --detail shows as active")
+    if change.trusted and state.repair_sectors is not None:
+        cause = (
+            f"{state.name}: --trust could undo writes until the repair after a crash has finished"
+        )
+        hint = "if a damaged member must not be copied meanwhile, set it faulty"
+        return Reason(Code.BUSY, cause, hint)
+    if change.listed_only and not state.mismatches:
+        hint = run_first("--action=check", state.name)
+        return Reason(Code.CONFLICT, f"{state.name}: no mismatches are listed", hint)
+    return ""
 
 
 def _begin_range_repair(state: ArrayState) -> ArrayState | str:
@@ -129,8 +152,9 @@ def note_checkpoint(state: ArrayState, change: Checkpoint) -> ArrayState | str:
     # A repair of bad sectors has no checkpoints, as its `EndSync` must report on its whole range.
     if position == sync.position_sectors or sync.span:
         return state
+    state = mismatches.advance(advance_repair(state, position), position, change.mismatches)
     moved = replace(
-        _with_mismatches(advance_repair(state, position), change.mismatched_sectors),
+        _with_mismatches(state, change.mismatched_sectors),
         sync=replace(sync, position_sectors=position),
     )
     if sync.kind is SyncKind.RESYNC:
@@ -151,10 +175,14 @@ def end_sync(state: ArrayState, change: EndSync) -> ArrayState | str:
         return f"{state.name}: cannot end sync {change.serial}, which is not running"
     if sync.span:
         return bad_sectors.range_repaired(replace(state, sync=None), sync.span, change.unreadable)
-    state = advance_repair(state, sync_end_sectors(state))
+    end = sync_end_sectors(state)
+    state = mismatches.advance(advance_repair(state, end), end, change.mismatches)
     ended = replace(_with_mismatches(state, change.mismatched_sectors), sync=None)
     if sync.kind in SCRUB_KINDS and sync.started_s:  # `started_s` is always 0 at feature level 2
-        result = CheckResult(sync.kind, sync.started_s, ended.mismatched_sectors)
+        # A partial repair must not postpone the next scheduled check.
+        partial = sync.listed_only and state.last_check
+        started_s = partial.started_s if partial else sync.started_s
+        result = CheckResult(sync.kind, started_s, ended.mismatched_sectors)
         ended = replace(ended, last_check=result)
     if sync.kind is not SyncKind.RECOVER:
         kept = tuple(s for s in state.slots if not (s.dirty and s.incarnation in change.slots))

@@ -12,15 +12,15 @@ from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.device.attached_member import AttachedMember, flush_disk
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.error_gates.gates import is_reachable
-from mdcluster.md.raid import Piece, differing_sectors
+from mdcluster.md.raid import Piece
 from mdcluster.md.salvage import (
     MEDIUM_ERRORS,
     PAGE_SECTORS,
     PartialRead,
     SalvageResult,
     ranges_for_recovering_member,
-    salvage,
 )
+from mdcluster.md.scrub import Scrub
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import MetadataError
 from mdcluster.metadata.superblock import SECTOR
@@ -46,12 +46,14 @@ def copy_range(
     check: Callable[[], None],
     kind: SyncKind,
     known_unreadable: Ranges,
+    scrub: Scrub | None = None,
 ) -> tuple[int, int, Ranges]:
     """Copy the array sectors `span` durably from the first in-sync copy to the other copies.
 
     RECOVER writes only to recovering members, REPAIR only differences, and CHECK nothing, but all
     kinds fix bad sectors. Every node must have suspended the range. `check` is called before each
     MiB and each write, and raises to abort. `known_unreadable` are the committed unreadable ranges.
+    `scrub` handles the differences that a REPAIR or CHECK finds.
 
     Return the number of sectors processed, the number that REPAIR or CHECK found different, and the
     ranges that no member could supply. Raise MemberIoError if a member's I/O fails.
@@ -73,15 +75,16 @@ def copy_range(
                 f"array {table.name}: no member in sync has sector {piece.lo_sectors}"
             )
         check()
-        found = None
+        is_done = False
         if not ranges.overlaps(known_unreadable, piece.lo_sectors, piece.hi_sectors):
             with suppress(BadSectorError):
-                found = _copy_piece(piece, source, others, check, kind)
-        if found is None:
-            result = _salvage_piece(piece, locations, check, kind, known_unreadable)
-            found = result.mismatched_sectors
+                is_done = _copy_piece(piece, source, others, check, kind)
+        if not is_done:
+            result = _salvage_piece(
+                piece, locations, check, kind, known_unreadable, scrub or Scrub()
+            )
+            different += result.mismatched_sectors
             unreadable = ranges.union(unreadable, result.unreadable)
-        different += found
         copied += piece.length_sectors
     return copied, different, unreadable
 
@@ -105,16 +108,14 @@ def _copy_piece(
     others: list[_CopyLocation],
     check: Callable[[], None],
     kind: SyncKind,
-) -> int:
-    data, different = _read(*source, piece.length_sectors), 0
+) -> bool:
+    """Copy the piece, or compare it in a check or repair. Return False if the copies differ."""
+    data = _read(*source, piece.length_sectors)
+    if kind in SCRUB_KINDS:
+        return all(_read(*place, piece.length_sectors) == data for place in others)
     for member, at in others:
-        if kind in SCRUB_KINDS:
-            found = differing_sectors(data, _read(member, at, piece.length_sectors))
-            different += found
-            if not found or kind is SyncKind.CHECK:
-                continue
         _write(member, at, data, check)
-    return different
+    return True
 
 
 def _salvage_piece(
@@ -123,10 +124,11 @@ def _salvage_piece(
     check: Callable[[], None],
     kind: SyncKind,
     known_unreadable: Ranges,
+    scrub: Scrub,
 ) -> SalvageResult:
     lo, sources = piece.lo_sectors, [place for place in locations if place[0].committed_in_sync]
-    copies = [_read_pages(*place, piece, check) for place in sources]
-    found = salvage(lo, copies, kind, PAGE_SECTORS, known_unreadable)
+    copies = [(member.entry, _read_pages(member, at, piece, check)) for member, at in sources]
+    found = scrub.merge(lo, copies, kind, PAGE_SECTORS, known_unreadable)
     recovering = [place for place in locations if not place[0].committed_in_sync]
     if (
         recovering

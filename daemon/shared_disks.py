@@ -1,0 +1,39 @@
+"""Detection of the disks that hold members of several arrays, whose syncs then take turns."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+
+from mdcluster.blockdev import disks_below, sysfs_dir
+from mdcluster.core.events import Event, SharedDisksFound
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.members.members import MemberDisks
+
+POLL_S = 2.0
+_Members = Mapping[DeviceId, tuple[ArrayId, str]]
+"""The array and the path of each member."""
+
+
+async def report_shared_disks(disks: MemberDisks, feed: Callable[[Event], None]) -> None:
+    """Tell the core which members share a disk, whenever members or their paths change."""
+    known: _Members = {}
+    reported = SharedDisksFound(())
+    while True:
+        paths = disks.paths
+        every = ((state.uuid, m.device) for state in disks.arrays() for m in state.members)
+        members = {device: (array, paths[device]) for array, device in every if device in paths}
+        if members != known:
+            known = members
+            if (found := await asyncio.to_thread(_find_shared, members)) != reported:
+                feed(reported := found)
+        await asyncio.sleep(POLL_S)
+
+
+def _find_shared(members: _Members) -> SharedDisksFound:
+    users: defaultdict[str, list[DeviceId]] = defaultdict(list)
+    for device, (_, path) in sorted(members.items()):
+        folder = sysfs_dir(path)  # An image file counts as a disk of its own.
+        for disk in disks_below(folder) if folder else ():
+            users[disk.name].append(device)
+    shared = (x for x in sorted(users.items()) if len({members[d][0] for d in x[1]}) > 1)
+    return SharedDisksFound(tuple((device, disk) for disk, devices in shared for device in devices))

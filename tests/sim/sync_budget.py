@@ -1,0 +1,70 @@
+"""Changes of the sync budget, arrays that share a disk, and the check that syncs keep to both."""
+
+from mdcluster.core.effects import LimitSync
+from mdcluster.core.model.array import SyncKind
+from mdcluster.core.model.changes import BeginSync, SetSyncBudget
+
+
+class AllOnOneDisk(dict):
+    """A `NodeConfig.shared_disks` by which every member is on the same disk."""
+
+    def get(self, device, default=None):
+        return ("sda",)
+
+    def __bool__(self):
+        return True
+
+
+def change_budget(run):
+    """Set a random budget, and give it several syncs to share."""
+    rng, workload = run.world.rng, run.world.workload
+    speed_kib, count = rng.choice((None, 0, 4096, 65536)), rng.choice((None, 0, 1, 1, 2))
+    workload.submit_command(SetSyncBudget(speed_kib, count, rng.choice((None, False, True))))
+    workload.create_another()
+    run.world.after_us(600_000, _check_all, run)
+
+
+def _check_all(run):
+    for uuid in run.world.workload.arrays if run.in_fault_phase else ():
+        run.world.workload.submit_command(BeginSync(uuid, SyncKind.CHECK))
+
+
+def one_at_a_time(run):
+    for disk in run.world.disks.values():
+        disk.slow_us = 10_000
+    run.world.workload.submit_command(SetSyncBudget(syncs_max=1))
+    run.world.after_us(2_000_000, _check_all, run)
+
+
+class BudgetCheck:
+    def __init__(self, world):
+        self.world = world
+        self._limits = {}  # by host: its limit on syncs at once, and since when it has known it
+        self._windows = {}  # by host and array: the latest `LimitSync`, and when it was issued
+
+    def stepped(self, host, effects):
+        """Check that no window begins while the budget is taken up by other windows."""
+        core, now_us = host.core, self.world.now_us
+        if core is None or core.term is None:
+            self._limits.pop(host.index, None)
+            return
+        budget = core.stable_state.cluster.sync_budget
+        most = 1 if core.env.config.shared_disks and not budget.parallel else budget.syncs_max
+        if self._limits.get(host.index, (None,))[0] != most:
+            # The writer applies a new budget at its next heartbeat.
+            self._limits[host.index] = most, now_us + 2000 * core.env.timing.heartbeat_ms
+        for effect in (one for one in effects if type(one) is LimitSync):
+            before, _ = self._windows.get((host.index, effect.array), (effect, 0))
+            self._windows[host.index, effect.array] = effect, now_us
+            copying = [
+                array
+                for array, job in core.term.syncs.jobs.items()
+                if job.copying
+                and not job.is_stalled
+                and self._windows.get((host.index, array), (0, 0))[1] > self._limits[host.index][1]
+            ]
+            is_lead = before is not effect and before.lead_sectors == effect.hi_sectors
+            if most and len(copying) > most and not is_lead:
+                self.world.check.fail(f"(10) {host.name} copies {copying}, with a budget of {most}")
+        queued = sum(not job.has_turn for job in core.term.syncs.jobs.values())
+        self.world.event_counts["steps with a queued sync"] += bool(queued)

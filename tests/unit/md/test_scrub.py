@@ -1,0 +1,97 @@
+"""The choice among differing copies, the list of mismatches, and the backups of a repair."""
+
+from types import SimpleNamespace
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from mdcluster.core.model import ranges
+from mdcluster.core.model.array import Mismatch, RepairPolicy, SyncKind
+from mdcluster.core.rules.sync.mismatches import MEMBER_NUMBERS_MAX, MISMATCHES_MAX, merged
+from mdcluster.md.driver import DriverError
+from mdcluster.md.salvage import PartialRead
+from mdcluster.md.scrub import Scrub
+from mdcluster.members import sector_backups
+from mdcluster.members.sector_backups import SectorBackups
+
+
+def merge(scrub, kind, *copies):
+    """Each copy has a letter for each sector; "?" is unreadable."""
+    data = [
+        PartialRead.joined(
+            [
+                PartialRead.all_poison(n, n + 1) if letter == "?" else letter.encode() * 512
+                for n, letter in enumerate(copy)
+            ]
+        )
+        for copy in copies
+    ]
+    members = [SimpleNamespace(device=f"d{n}", number=n) for n in range(len(copies))]
+    return scrub.merge(0, list(zip(members, data, strict=True)), kind, 1, ()).data[::512].decode()
+
+
+@pytest.mark.parametrize(
+    ("policy", "copies", "kept"),
+    [
+        (RepairPolicy(), ("xa", "aa", "aa"), "xa"),
+        (RepairPolicy(by_majority=True), ("xaa", "aya", "aaz"), "aaa"),
+        (RepairPolicy(by_majority=True), ("x", "y", "z"), "x"),
+        (RepairPolicy(by_majority=True), ("x", "y", "y", "x"), "x"),
+        (RepairPolicy(by_majority=True), ("?", "?", "a"), "a"),
+        (RepairPolicy(by_majority=True, trusted="d2"), ("xx", "xa", "a?"), "ax"),
+        (RepairPolicy(by_majority=True, trusted="elsewhere"), ("x", "a", "a"), "a"),
+    ],
+)
+def test_the_copy_that_a_repair_keeps(policy, copies, kept):
+    assert merge(Scrub(policy), SyncKind.REPAIR, *copies) == kept
+
+
+def test_a_check_lists_who_agrees():
+    merge(scrub := Scrub(), SyncKind.CHECK, "xxaa?a", "aaaya?", "aaaaaz")
+    assert scrub.take_mismatches() == (
+        Mismatch(0, 2, ((1, 2), (0,))),
+        Mismatch(3, 4, ((0, 2), (1,))),
+        Mismatch(5, 6, ((0,), (2,))),
+    )
+    assert scrub.take_mismatches() == ()
+
+
+def test_a_repair_saves_exactly_the_data_that_it_overwrites():
+    saved = []
+    scrub = Scrub(RepairPolicy(by_majority=True, saves=True), lambda *one: saved.append(one))
+    merge(scrub, SyncKind.REPAIR, "x?a", "aay", "aaa")
+    assert saved == [("d0", 0, b"x" * 512), ("d1", 2, b"y" * 512)]
+
+
+@settings(derandomize=True, max_examples=60)
+@given(st.lists(st.sets(st.integers(0, 300), max_size=60), max_size=4), st.integers(2, 70))
+def test_the_list_is_bounded_and_covers_every_difference(windows, members):
+    listed, every = (), []
+    for sectors in windows:
+        groups = (tuple(range(1, members)), (0,))
+        listed = merged([*listed, *(Mismatch(n, n + 1, groups) for n in sectors)])
+        every += [(n, n + 1) for n in sectors]
+    assert len(listed) <= MISMATCHES_MAX
+    assert sum(len(group) for one in listed for group in one.groups) <= MEMBER_NUMBERS_MAX
+    assert not ranges.difference(
+        ranges.union(every), [(x.lo_sectors, x.hi_sectors) for x in listed]
+    )
+    exact = [(x.lo_sectors, x.hi_sectors) for x in listed if x.groups]
+    assert not ranges.difference(ranges.union(exact), ranges.union(every))
+
+
+def test_repairs_stop_saving_when_the_folder_is_full(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(sector_backups, "REPAIR_BACKUPS_MAX_BYTES", 3 * (64 << 10))
+    for first in (0, 10):
+        save = SectorBackups(tmp_path).saver_for_repair("r")
+        for sector in range(first, first + 2 + first):
+            save("d", sector, b"x" * 512)
+    assert sorted(x.name for x in tmp_path.glob("overwritten/*")) == ["r.0.d", "r.1.d", "r.10.d"]
+    assert caplog.text.count("saves nothing from sector 11 on") == 1
+
+
+def test_a_repair_that_cannot_save_does_not_overwrite(tmp_path):
+    (tmp_path / "overwritten").touch()
+    with pytest.raises(DriverError, match="cannot save"):
+        SectorBackups(tmp_path).saver_for_repair("r")("d", 0, b"x" * 512)
