@@ -114,6 +114,7 @@ _VALUE_COMPLETIONS: Final = {
     "LEVEL": "raid1 raid10",
     "LAYOUT": "n2",
     "WORD": "check repair idle",
+    "MODE": "turns parallel",
     "VERSION": "1.2",
     "POLICY": "bitmap",
     "KIND": "internal clustered none",

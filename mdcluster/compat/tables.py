@@ -1445,7 +1445,7 @@ NAMES = {
         PendingError=md.kernel.parts.admission:WritesBlockedError
         READ_ERRORS_MAX=md.kernel.parts.read_policy:
         REFUSED_S=md.kernel.parts.blocked_writes:FAILURE_REPORT_RETRY_S moves=sysfs_writes_for_move
-        SuspendedRanges.__init__(_wholes=_suspend_all_count,_suspending=_move_lock)
+        SuspendedRanges.__init__(_wholes=_held_ranges,_suspending=_move_lock)
         SuspendedRanges.suspend(patience_s=timeout_s) SuspendedRanges.all_held=suspend_all_requested
         SuspendedRanges.blocked=blocked_writes SuspendedRanges.drained=suspended_if_md_drains
         SuspendedRanges.held_sectors=requested_sectors

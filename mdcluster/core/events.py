@@ -349,6 +349,13 @@ class MembersOverwritten:
 
 
 @dataclass(frozen=True, slots=True)
+class WritesCounted:
+    """The application writes on this node since each array started. None means unknown."""
+
+    counts: tuple[tuple[ArrayId, int | None], ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Preempted:
     """A reservation locks this host out of a member, so I/O errors do not mean a failed disk."""
 
@@ -433,5 +440,6 @@ Event = (
     | FenceStarted
     | AdoptedElsewhere
     | MembersOverwritten
+    | WritesCounted
     | Preempted
 )

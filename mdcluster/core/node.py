@@ -20,6 +20,7 @@ from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.liveness.io_lease import IoLease
 from mdcluster.core.local import departures, proposer, read_lease, replica, responder
+from mdcluster.core.local._refresh_requests import RefreshRequests
 from mdcluster.core.local._restarts import RestartAnnouncer
 from mdcluster.core.local.block_sizes import BlockSizes
 from mdcluster.core.local.departures import DAEMON_STOPPING, NO_VOTER, Departures
@@ -180,6 +181,7 @@ class Node:
             spectator=lambda: self.config.spectator,
         )
         self.read_pinning = ReadPinning(env)
+        self._refresh_requests = RefreshRequests(env, self.stable_state, self.proposer)
         self.block_sizes = BlockSizes(self.me, self.stable_state, self.proposer)
         self.read_leases = ReadLeases(
             *base, self.replica, self.departures, self.known_writer, self._start_number
@@ -219,6 +221,7 @@ class Node:
             events.Applied: self.on_applied,
             events.AdoptedElsewhere: self.departures.on_adopted_elsewhere,
             events.MembersOverwritten: self.departures.members_overwritten,
+            events.WritesCounted: self._refresh_requests.on_writes_counted,
             events.ArrayLeft: self.departures.array_left,
             events.StoppedUncleanly: self.departures.stopped_uncleanly,
             events.ArrayInUse: self.departures.array_in_use,

@@ -14,6 +14,7 @@ from mdcluster.core.events import (
     Preempted,
     SharedDisksFound,
     TimingChanged,
+    WritesCounted,
 )
 from mdcluster.core.joint_timing import committed_values
 from mdcluster.core.liveness.reservations import preemption_targets
@@ -202,6 +203,10 @@ class FaultCommands:
     def do_write_count(self, name: str, count: str) -> None:
         """`write-count b 0` sets the write count that md reports on b. It is unknown at first."""
         self._live(name).write_count = int(count)
+
+    def do_count_writes(self, name, array, count):
+        """`count-writes b r0 7` tells b's core how many writes md has counted on the array."""
+        self._live(name).event(WritesCounted(((ArrayId(array), int(count)),)))
 
     def do_hold_effects(self, name: str, *kinds: str) -> None:
         """`hold-effects a LimitSync` parks such effects until `complete` or `pass-effects`."""

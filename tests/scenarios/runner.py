@@ -146,6 +146,11 @@ class Runner(FaultCommands, Changes, SiteCommands):
         self.do_until("done", f"create-{array}")
         del self.out[before:]
 
+    def do_more_arrays(self, count):
+        """`more-arrays 40` silently creates that many clean arrays, x0 and on."""
+        for n in range(int(count)):
+            self.do_array(f"x{n}", f"x{n}a", f"x{n}b", "clean")
+
     def do_kill(self, name: str) -> None:
         """`kill a` kills the daemon. With `md=kernel`, the host's arrays keep running."""
         self._live(name).kill()

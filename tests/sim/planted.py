@@ -890,6 +890,11 @@ PLANTED: dict[str, PlantedBug] = {
         scenes.config_factory(sync_budget.one_at_a_time, arrays=2),
         "with a budget of",
     ),
+    "queued_sync_keeps_the_old_window": PlantedBug(
+        ((runner.SyncRunner, "_any_suspended", lambda *_: False),),
+        scenes.config_factory(sync_budget.writers_change_with_a_queue, arrays=2),
+        "suspends writes for a queued sync",
+    ),
     "members_are_erased": PlantedBug(
         ((ProposalEvaluator, "_erase_refusal", lambda self, change, first: None),),
         scenes.config_factory(scenes.erases_members),

@@ -1,8 +1,9 @@
 """Changes of the sync budget, arrays that share a disk, and the check that syncs keep to both."""
 
 from mdcluster.core.effects import LimitSync
+from mdcluster.core.leader.sync.phases import SyncPhase
 from mdcluster.core.model.array import SyncKind
-from mdcluster.core.model.changes import BeginSync, SetSyncBudget
+from mdcluster.core.model.changes import BeginSync, SetSyncBudget, TransferWriter
 
 
 class AllOnOneDisk(dict):
@@ -36,6 +37,20 @@ def one_at_a_time(run):
     run.world.after_us(2_000_000, _check_all, run)
 
 
+def writers_change_with_a_queue(run):
+    one_at_a_time(run)
+    run.world.after_us(2_300_000, _transfer_writer, run)
+
+
+def _transfer_writer(run):
+    world = run.world
+    if run.in_fault_phase:
+        if followers := [host for host in world.hosts if host.core and not host.core.term]:
+            world.workload.submit_command(TransferWriter(world.rng.choice(followers).core.me.node))
+        _check_all(run)
+        world.after_us(700_000, _transfer_writer, run)
+
+
 class BudgetCheck:
     def __init__(self, world):
         self.world = world
@@ -66,5 +81,22 @@ class BudgetCheck:
             is_lead = before is not effect and before.lead_sectors == effect.hi_sectors
             if most and len(copying) > most and not is_lead:
                 self.world.check.fail(f"(10) {host.name} copies {copying}, with a budget of {most}")
+        for job in core.term.syncs.jobs.values():
+            self._check_queued_suspends_nothing(host, job)
         queued = sum(not job.has_turn for job in core.term.syncs.jobs.values())
         self.world.event_counts["steps with a queued sync"] += bool(queued)
+
+    def _check_queued_suspends_nothing(self, host, job):
+        """A queued sync may wait for hours, so it must be asking every node that still suspends."""
+        is_queued = not job.has_turn and job._phase is SyncPhase.RUNNING and not job.copying
+        if not is_queued or not job.coordinator.all_answered:
+            return
+        for other in self.world.hosts:
+            if other.core is None or other.core.me not in job.other_nodes:
+                continue
+            request = other.core.suspensions._requests.get(job.array)
+            if request is None or request.inherited:
+                continue
+            held = request.message
+            if held.lo_sectors < held.hi_sectors and held.term <= host.core.stable_state.term:
+                self.world.check.fail(f"(10) {other.name} suspends writes for a queued sync")

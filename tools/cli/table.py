@@ -182,7 +182,7 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
         default_mode=Mode.MISC),
     _own_modifier("max-syncs", "with --sync-budget: how many syncs copy at once; or max", "NUMBER",
         default_mode=Mode.MISC),
-    _own_modifier("same-disk", "with --sync-budget: turns (the default) or parallel", "WORD",
+    _own_modifier("same-disk", "with --sync-budget: turns (the default) or parallel", "MODE",
         default_mode=Mode.MISC, note="it applies to arrays that have members on the same disk"),
     _own_modifier("trust", "with --action=repair: keep this member's data", "DEVICE",
         default_mode=Mode.MISC, note="otherwise the majority wins, and in a tie the first member"),

@@ -210,7 +210,7 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
     for first, count, groups in array.mismatches:
         # Members go by number, as scripts grep for their paths in the device table.
         agreeing = " vs ".join("=".join(map(str, group)) for group in groups)
-        who = f"members {agreeing}" if groups else "in places; the list is full"
+        who = f"members {agreeing}" if groups else "in places"
         yield _row("Copies Differ", f"sectors {first}-{first + count - 1}, {who}")
     yield from _problem_rows(array)
     yield ""

@@ -30,6 +30,7 @@ from mdcluster.core.leader.waits import WriterWaits
 from mdcluster.core.leader.write_paths import WritePathFinder
 from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.local import _refresh_requests
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.replica import Replica
@@ -59,6 +60,8 @@ from mdcluster.core.upgrade import Upgrade
 SUPERBLOCK_REFRESH_MS = 60_000
 """How often each array's superblocks are rewritten. This undoes late writes by former writers, and
 makes older clones of a member recognisable as outdated."""
+_REFRESH_SPACING_MS = 4_000
+"""The least time between two refreshes, once nodes ask for those of the arrays they write to."""
 
 
 class WriterTerm:
@@ -194,7 +197,7 @@ class WriterTerm:
         if not self._election.ready:
             return
         self.reconciler.reconcile(key)
-        self.syncs.share_budget()
+        self.syncs.share_budget(after_commit=key != CLUSTER_KEY)
         self.voters.reconcile()
         self.leave_records.reconcile()
         self.deferred_fences.reconcile()
@@ -224,14 +227,19 @@ class WriterTerm:
     def _schedule_refresh(self) -> None:
         """Schedule the next superblock refresh. Arrays are staggered so heartbeats are not late."""
         arrays = len(self.commits.pipelines) - 1
-        self._env.set_timer_in(
-            ("patrol",), SUPERBLOCK_REFRESH_MS * self._arrays_per_refresh() // max(arrays, 1)
-        )
+        delay_ms = SUPERBLOCK_REFRESH_MS * self._arrays_per_refresh() // max(arrays, 1)
+        least_ms = _REFRESH_SPACING_MS if self._nodes_request_refreshes else 0
+        self._env.set_timer_in(("patrol",), max(delay_ms, least_ms))
+
+    @property
+    def _nodes_request_refreshes(self) -> bool:
+        return self._stable_state.cluster.level >= _refresh_requests.FEATURE_LEVEL
 
     def _arrays_per_refresh(self) -> int:
         """Return how many arrays to refresh at once. In a large cluster, several share an fsync."""
         arrays = len(self.commits.pipelines) - 1
-        return 1 if arrays <= ARRAYS_PER_MESSAGE_MAX else arrays // 16
+        is_few = arrays <= ARRAYS_PER_MESSAGE_MAX
+        return 1 if is_few or self._nodes_request_refreshes else arrays // 16
 
     # --- heartbeats, reports and fencing ---------------------------------------------------
 

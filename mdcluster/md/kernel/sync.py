@@ -26,21 +26,22 @@ The driver copies in user space (`userspace_copy.py`) where md would go wrong:
   A returning member may have the only copy there, so the driver first tries to read each window.
 * At the end of a replacement, md would drop the old member while other nodes still read it. The
   driver therefore copies the last sectors itself, and calls `take_in` only after the commit.
-* md only counts differences, and repairs them from the first copy. The driver therefore rereads a
-  window in which md has counted any. For a repair with a `RepairPolicy`, md runs only a check.
+* md only counts differences, so a check rereads each window that has any.
+* md cannot follow a `RepairPolicy`. It repairs from the first copy, and even its check overwrites a
+  whole block of a member that has one bad sector (raid1.c, process_checks).
 """
 
 import os
 import select
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Final
 
 from mdcluster.core.model.array import SCRUB_KINDS, Mismatch, SyncKind
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.model.ranges import Ranges, difference, union
+from mdcluster.core.model.ranges import Range, Ranges, difference, union
 from mdcluster.core.rules.sync.mismatches import MISMATCHES_MAX
 from mdcluster.md.driver import DriverError, SyncStep
 from mdcluster.md.kernel.array import KernelArray
@@ -80,7 +81,8 @@ class KernelSync:
         scrub: Scrub | None = None,
     ) -> None:
         self._scrub = scrub or Scrub()
-        self._action = "check" if scrub else _ACTIONS[kind]
+        self._has_repair_policy = scrub is not None
+        self._action = _ACTIONS[kind]
         self._located_windows = 0
         self.kind = kind
         self.position_sectors = position_sectors
@@ -141,11 +143,12 @@ class KernelSync:
     def _needs_userspace_copy(self) -> bool:
         """Return whether the driver must copy instead of md. The file's header lists the cases."""
         array = self._array
+        if self._has_repair_policy:
+            return True
         replaces = any(m.entry.replacement for m in array.table.recovering_members)
         if array.bad_blocks.has_bad_blocks or (replaces and array.md.geometry.level == 10):
             return True
-        # Copying in user space suspends all local writes. That is too costly for the repair after a
-        # crash, which runs in the background for hours.
+        # User space costs too much CPU time for the repair after a crash, which runs for hours.
         repairs = self.kind is SyncKind.REPAIR and not self.is_crash_repair
         if array.reads.uses_failfast and (replaces or repairs):
             return True
@@ -267,7 +270,7 @@ class KernelSync:
         if array.bad_blocks.has_bad_blocks:
             raise DriverError(f"array {array.md.name}: md met a bad sector in the {self.kind}")
         found = self._new_mismatched_sectors()
-        mismatches = self._resolve_mismatches(end_sectors) if found else ()
+        mismatches = self._locate_mismatches(end_sectors) if found else ()
         moved = max((after - before) // copies + uncounted - in_lead, 0)
         # Extra I/O is credited to the next window, up to the amount md can have copied ahead.
         lead_max = copies * (allowed_sectors - end_sectors)
@@ -282,15 +285,16 @@ class KernelSync:
         copied, next_dirty = min(moved, planned), self._next_position_to_copy(hi)
         return SyncStep(hi, planned, copied, next_dirty, found, mismatches=mismatches)
 
-    def _resolve_mismatches(self, end_sectors: int) -> tuple[Mismatch, ...]:
-        """Locate or repair the differences that md's check has counted in the current window."""
+    def _locate_mismatches(self, end_sectors: int) -> tuple[Mismatch, ...]:
+        """Return the differences that md's check has counted in the current window."""
+        if self.kind is not SyncKind.CHECK:
+            return ()
         window = self._position_array_sectors, end_sectors
         self._located_windows += 1
-        if self.kind is SyncKind.CHECK and self._located_windows > LOCATED_WINDOWS_MAX:
+        if self._located_windows > LOCATED_WINDOWS_MAX:
             return (Mismatch(*window),)
-        if self._action == "check":
-            self._copy_in_userspace([window])
-            self._raise_if_failure_pending()
+        self._copy_in_userspace([window])
+        self._raise_if_failure_pending()
         return self._scrub.take_mismatches()
 
     def _verify_source_readable(self, end_sectors: int) -> None:
@@ -351,12 +355,17 @@ class KernelSync:
         mismatches = self._scrub.take_mismatches()
         return SyncStep(hi, copied, copied, self.next_dirty(hi), found, unreadable, mismatches)
 
-    def _copy_in_userspace(self, extents: Iterable[tuple[int, int]]) -> tuple[int, int, Ranges]:
-        """Copy `extents` in user space, with all local writes suspended. The other nodes have
-        suspended the window. A member whose I/O fails is reported as failed, as md would do."""
+    def _copy_in_userspace(self, extents: Sequence[Range]) -> tuple[int, int, Ranges]:
+        """Copy `extents` in user space, with local writes suspended. The other nodes have suspended
+        the window. A member whose I/O fails is reported as failed, as md would do."""
         array = self._array
+        # A check or repair of a whole array takes hours, so it must not delay writes elsewhere.
+        if self.kind in SCRUB_KINDS and not array.table.recovering_members:
+            suspended = array.ranges.also_suspended((extents[0][0], extents[-1][1]))
+        else:
+            suspended = array.ranges.all_suspended()
         try:
-            with array.ranges.all_suspended(), self._copy_lock:
+            with suspended, self._copy_lock:
                 # While a failed write is blocked, the member that is read could lack its data.
                 self._raise_if_failure_pending()
                 rules = self._check_may_copy, self.kind, array.bad_blocks.unreadable, self._scrub

@@ -16,7 +16,7 @@ An effect that has a completion event produces exactly one, even on error: the c
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -85,6 +85,7 @@ class Executor:
         if header_poller is not None:
             header_poller.on_adopted = self._on_adopted
             header_poller.on_overwritten = self._on_overwritten
+            header_poller.on_polled = self._count_writes
             header_poller.expected_metadata = disks.expected_metadata
             self._queues.put(("ownership",), header_poller.poll)
             if isinstance(driver, md.CheckedSync):
@@ -141,6 +142,15 @@ class Executor:
 
     def _on_overwritten(self, array: ArrayId, found: dict[DeviceId, str]) -> None:
         self._feed(events.MembersOverwritten(array, tuple(sorted(found.items()))))
+
+    def _count_writes(self, arrays: Iterable[ArrayId]) -> None:
+        counts: dict[ArrayId, int | None] = {}
+        for array in filter(frozenset(self._driver.arrays()).__contains__, arrays):
+            counts[array] = None
+            with suppress(*EXPECTED_ERRORS):
+                counts[array] = self._driver.write_count(array)
+        if counts:
+            self._feed(events.WritesCounted(tuple(counts.items())))
 
     def start(self, effect: effects.Effect) -> None:
         """Start or queue one effect. Raise `QueueFullError` if too much work is queued."""

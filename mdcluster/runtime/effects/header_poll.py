@@ -82,6 +82,7 @@ class HeaderPoller:
         self.on_overwritten: Callable[[ArrayId, _OverwriteReasons], None] = lambda _array, _found: (
             None
         )
+        self.on_polled: Callable[[Sequence[ArrayId]], None] = lambda _arrays: None
         # Results are kept between polls, because a slow read may complete after its poll.
         self._header_reads: dict[ArrayId, dict[DeviceId, SuperblockProbe]] = {}
         self._overwritten_arrays: set[ArrayId] = set()  # as last reported to `on_overwritten`
@@ -109,6 +110,7 @@ class HeaderPoller:
                 }
                 if self._health_sampler:
                     self._health_sampler.record_poll(array, probes)
+            self.on_polled(batch)
 
     async def check_for_adoption(self, array: ArrayId) -> None:
         """Check now whether another cluster has adopted a member, and call `on_adopted` if so."""

@@ -28,7 +28,7 @@ def rank_of(state: ArrayState) -> Rank:
     if sync.kind is SyncKind.BITMAP:
         return (0,)
     if sync.kind in SCRUB_KINDS and not sync.span:
-        return 2, sync.background
+        return 2, sync.background, sync.kind is SyncKind.CHECK
     roles = {member.role for member in state.in_sync}
     copies = min(len(roles & x) for x in mirror_sets(state.level, state.layout, state.raid_disks))
     # A bad sector is one copy less. In a resync every member already takes the new writes.

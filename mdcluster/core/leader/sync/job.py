@@ -63,7 +63,12 @@ from mdcluster.core.rules.sync.bad_sectors import (
 STUCK_AFTER_FAILURES = 8
 """Consecutive failures after which a sync is stuck, and its backoff grows to `STUCK_RETRY_MS`."""
 STUCK_RETRY_MS = 60_000
-_PREPARING_PHASES = (SyncPhase.NEW, SyncPhase.PREPARING_BITMAP, SyncPhase.ZEROING_SLOTS)
+_STARTING_PHASES = (
+    SyncPhase.NEW,
+    SyncPhase.PREPARING_BITMAP,
+    SyncPhase.ZEROING_SLOTS,
+    SyncPhase.HALTED,
+)
 
 
 class SyncJob:
@@ -193,9 +198,10 @@ class SyncJob:
     def contender(self) -> Contender | None:
         """The sync's claim to a turn, or None if it could not use one now."""
         if self._phase is SyncPhase.RUNNING:
-            is_ready = not (self._suspend_timeouts and self._env.now_ms < self._due_ms)
+            awaits_rate = bool(self._reserved_sectors)
+            is_ready = awaits_rate or not self._suspend_timeouts or self._env.now_ms >= self._due_ms
         else:
-            is_ready = self._phase in _PREPARING_PHASES and not self._failures
+            is_ready = self._phase in _STARTING_PHASES and not self._failures
         if not is_ready or self._pause_reasons or self.is_stalled:
             return None
         devices = tuple(member.device for member in self._state.members if member.role >= 0)
@@ -710,6 +716,7 @@ class SyncJob:
         self._notify_waiting()
         self._due_ms = self._env.now_ms + self._backoff_ms(self._suspend_timeouts)
         self._suspend_timeouts += 1
+        self._reserved_sectors = 0
         self._resume_writes_and_wait()
 
     # --- ending the sync ---------------------------------------------------------------------

@@ -14,7 +14,7 @@ from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.messages import SuspendedRangeReport, SuspendRangeAck
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import Checkpoint
-from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, ArrayId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.geometry import sync_end_sectors
 
@@ -51,16 +51,14 @@ class SyncRunner:
         self._rate = TotalRate()
         self._all_have_turns = True
 
-    def share_budget(self) -> None:
+    def share_budget(self, *, after_commit: bool = False) -> None:
         """Give turns to the syncs that may copy, once those that lost theirs have paused."""
         budget, disks = self._stable_state.cluster.sync_budget, self._env.config.shared_disks
-        if budget.total_speed_kib != self._rate.speed_kib:
-            self._rate.set_speed(budget.total_speed_kib)
-            for sync in self.jobs.values():
-                sync.set_limits(self._env.config.limits)
-        is_limited = bool(budget.syncs_max or budget.total_speed_kib or disks)
+        is_limited = self._adopt_budget()
         if not is_limited and self._all_have_turns:
             return
+        if after_commit and len(self.jobs) > ARRAYS_PER_MESSAGE_MAX:
+            return  # Sorting so many syncs can wait for the next heartbeat or window.
         self._all_have_turns, syncs = not is_limited, list(self.jobs.values())
         reasons = assign_turns(filter(None, (sync.contender for sync in syncs)), budget, disks)
         for sync in syncs:
@@ -70,6 +68,15 @@ class SyncRunner:
             for sync in syncs:
                 if not is_limited or reasons.get(sync.array) == "":
                     sync.set_turn("")
+
+    def _adopt_budget(self) -> bool:
+        """Apply the committed total speed. Return whether any sync may have to wait for a turn."""
+        budget = self._stable_state.cluster.sync_budget
+        if budget.total_speed_kib != self._rate.speed_kib:
+            self._rate.set_speed(budget.total_speed_kib)
+            for sync in self.jobs.values():
+                sync.set_limits(self._env.config.limits)
+        return bool(budget.syncs_max or budget.total_speed_kib or self._env.config.shared_disks)
 
     def has_no_sync_work(self, array: ArrayId) -> bool:
         left = self.orphaned_ranges.get(array)
@@ -149,6 +156,7 @@ class SyncRunner:
         assert state.sync is not None
         start = resume_point(state, self._suspended_ranges())
         resumed = (state.uuid, state.sync.serial) not in self.begun
+        is_limited = self._adopt_budget()
         sync = SyncJob(
             self._env,
             self._env.config.limits,
@@ -161,9 +169,11 @@ class SyncRunner:
             serial_suspend=self._detector.needs_serial_suspend,
             rate=self._rate,
         )
-        self.share_budget()
-        if not self._all_have_turns:
+        if is_limited:
+            self._all_have_turns = False
             sync.set_turn("it has just begun")
+        was_stopped = state.uuid in self._stopped_coordinators
+        sync.coordinator.inherits_ranges = was_stopped or self._any_suspended(state.uuid)
         self.jobs[state.uuid] = sync
         sync.begin()
 

@@ -39,6 +39,7 @@ class SuspendCoordinator:
         self._env, self._term, self._state, self._sync_serial = env, term, state, sync_serial
         self.other_nodes = set(other_nodes)
         self.window = (0, 0)
+        self.inherits_ranges = False  # other nodes may still suspend a range for an earlier sync
         self.requested_ms = env.now_ms  # when the current window was first requested
         self._request_count = env.now_ms
         self._message: SuspendRange | None = None
@@ -88,10 +89,13 @@ class SuspendCoordinator:
         self._request_range((0, end), end, {*self.other_nodes, self._env.me})
 
     def resume_others(self, complete: int) -> None:
-        """Let the other nodes resume their suspended writes. The sync does not await replies."""
-        if self.window[0] < self.window[1]:
+        """Let the other nodes resume their suspended writes. The sync does not await replies, but
+        the request is resent until it is answered, since the next window may be hours away."""
+        if self.window[0] < self.window[1] or self.inherits_ranges:
+            self.inherits_ranges = False
             self._request_range((complete, complete), complete, self.other_nodes)
-        self._stop_awaiting_acks()
+        self._unconfirmed_nodes.clear()
+        self._problems.clear()
 
     def resume_everywhere(self, complete: int) -> None:
         own = {self._env.me} & set(self._state.running)

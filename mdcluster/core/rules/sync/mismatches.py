@@ -49,10 +49,16 @@ def advance(state: ArrayState, position_sectors: int, found: Iterable[Mismatch])
 
 
 def clip_to_array(state: ArrayState, level: int) -> ArrayState:
+    """Cut the list to the array's size, and forget who agreed where a member has left since."""
     if not state.mismatches:
         return state
     end = geometry.array_size_sectors(state) if level >= MISMATCHES_FEATURE_LEVEL else 0
-    return replace(state, mismatches=_within(state.mismatches, 0, end))
+    present = {member.number for member in state.in_sync}
+    listed = (
+        one if all(map(present.issuperset, one.groups)) else replace(one, groups=())
+        for one in state.mismatches
+    )
+    return replace(state, mismatches=_within(listed, 0, end))
 
 
 def _within(found: Iterable[Mismatch], lo: int, hi: int) -> tuple[Mismatch, ...]:

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 
+from mdcluster.core.local.suspensions import ALL_SECTORS
 from mdcluster.md.kernel.device.array_device import (
     MD_TIMEOUT_S,
     POLL_S,
@@ -34,7 +35,7 @@ class SuspendedRanges:
     blocked_writes: BlockedWrites
     requested_sectors: tuple[int, int] = (0, 0)  # the range that the writer wants suspended
     suspend_all_requested: bool = False  # This node has no I/O lease, or is leaving the array.
-    _suspend_all_count: int = 0  # the number of open `all_suspended` contexts
+    _held_ranges: tuple[tuple[int, int], ...] = ()  # those of the open `also_suspended` contexts
     _move_lock: threading.Lock = field(default_factory=threading.Lock)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
@@ -72,23 +73,34 @@ class SuspendedRanges:
         return (current_lo, current_hi) == (lo, hi) or (lo >= hi and current_lo >= current_hi)
 
     def _target_range(self) -> tuple[int, int]:
-        if self.suspend_all_requested or self._suspend_all_count:
-            return 0, self.md.geometry.array_sectors
-        return self.requested_sectors
+        end, held = self.md.geometry.array_sectors, self._held_ranges
+        if self.suspend_all_requested:
+            return 0, end
+        spans = [(lo, hi) for lo, hi in (self.requested_sectors, *held) if lo < hi]
+        if not held or not spans:
+            return self.requested_sectors
+        return min(lo for lo, _ in spans), min(max(hi for _, hi in spans), end)
+
+    def all_suspended(self) -> AbstractContextManager[None]:
+        """Suspend and drain all writes, or raise WritesBlockedError if md is blocking some."""
+        return self.also_suspended((0, ALL_SECTORS))
 
     @contextmanager
-    def all_suspended(self) -> Iterator[None]:
-        """Suspend and drain all writes, or raise WritesBlockedError if md is blocking some."""
+    def also_suspended(self, span: tuple[int, int]) -> Iterator[None]:
+        """Like `all_suspended`, but only widen the suspended range to cover `span`."""
         if self.md.read_only:
             yield
             return
-        self._add_suspend_all_count(1)
+        with self._lock:
+            self._held_ranges += (span,)
         try:
             if not self.is_all_suspended():
                 self.suspend_unless_blocked()
             yield
         finally:
-            self._add_suspend_all_count(-1)
+            with self._lock:
+                at = self._held_ranges.index(span)
+                self._held_ranges = self._held_ranges[:at] + self._held_ranges[at + 1 :]
             with suppress(WritesBlockedError):  # `activate` lifts the suspension later.
                 self.suspend_unless_blocked()
 
@@ -106,10 +118,6 @@ class SuspendedRanges:
         """Return a context for an operation in which md waits for all I/O, as it does since Linux
         6.7 (md.c, mddev_suspend). The context suspends all writes, except on Linux 6.1."""
         return nullcontext() if self.md.is_linux_6_1 else self.all_suspended()
-
-    def _add_suspend_all_count(self, more: int) -> None:
-        with self._lock:
-            self._suspend_all_count += more
 
     def suspend_unless_blocked(self) -> None:
         """Run `suspend` in a thread. If a write fails meanwhile, raise and let the thread go on."""

@@ -1,0 +1,50 @@
+"""Requests for a new commit version of the arrays that this node has written to.
+
+Application writes cause no commits, so an old copy of a member would look current. The writer
+refreshes arrays in turn, but too rarely if there are many. A node therefore asks for a refresh when
+its writes have not been followed by a commit. An array without writes needs none, since an old copy
+has the same data. A node that stops or dies before it can ask causes a commit anyway.
+"""
+
+from mdcluster.core.env import Env
+from mdcluster.core.events import WritesCounted
+from mdcluster.core.local.proposer import Proposer
+from mdcluster.core.model.changes import BumpEventCount
+from mdcluster.core.model.ids import ArrayId, CommitVersion
+from mdcluster.core.quorum.stable_state import StableState
+
+FEATURE_LEVEL = 6
+DELAY_MS = 65_000
+"""This exceeds the writer's refresh period, so a node of a small cluster never has to ask."""
+PENDING_MAX = 32  # The remaining places in the proposer's queue are left to commands.
+
+
+class RefreshRequests:
+    def __init__(self, env: Env, stable_state: StableState, proposer: Proposer) -> None:
+        self._env, self._stable_state, self._proposer = env, stable_state, proposer
+        self._counts: dict[ArrayId, int | None] = {}
+        # For each written array, its version at the first write, and when a refresh is due.
+        self._unrefreshed: dict[ArrayId, tuple[CommitVersion, int]] = {}
+
+    def on_writes_counted(self, event: WritesCounted) -> None:
+        for array, count in event.counts:
+            self._note_count(array, count)
+        if len(self._counts) > len(entries := self._stable_state.entries):
+            self._counts = {k: v for k, v in self._counts.items() if k in entries}
+            self._unrefreshed = {k: v for k, v in self._unrefreshed.items() if k in entries}
+
+    def _note_count(self, array: ArrayId, count: int | None) -> None:
+        state, version = self._stable_state.array(array), self._stable_state.version(array)
+        is_written = count is None or count != self._counts.get(array, 0)
+        self._counts[array] = count
+        known_version, due_ms = self._unrefreshed.get(array, (None, 0))
+        if state is None or state.readonly or self._env.me not in state.running:
+            self._unrefreshed.pop(array, None)
+        elif known_version == version:
+            may_ask = self._stable_state.cluster.level >= FEATURE_LEVEL
+            if may_ask and self._env.now_ms >= due_ms and len(self._proposer.pending) < PENDING_MAX:
+                self._proposer.propose_internal(BumpEventCount(array), lambda *_: None)
+        elif is_written:
+            self._unrefreshed[array] = version, self._env.now_ms + DELAY_MS
+        else:
+            self._unrefreshed.pop(array, None)

@@ -1,0 +1,28 @@
+"""Planted bugs in rules that the simulator's runs are too short or too small to reach."""
+
+import pytest
+
+from mdcluster.core.leader.sync.job import SyncJob
+from mdcluster.core.local import _refresh_requests
+from tests.scenarios.planted import assert_caught
+
+_CONTENDER = SyncJob.contender.fget
+
+BUGS = {
+    "written arrays are not refreshed": (_refresh_requests, "PENDING_MAX", 0, "refresh-on-request"),
+    "a sync that timed out loses its turn while it awaits the total speed": (
+        SyncJob,
+        "contender",
+        property(
+            lambda job: (
+                None if job._suspend_timeouts and job._env.now_ms < job._due_ms else _CONTENDER(job)
+            )
+        ),
+        "sync-budget-slow-node",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_planted_bug_is_caught(name, monkeypatch):
+    assert_caught(monkeypatch, BUGS[name])
