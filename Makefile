@@ -109,7 +109,7 @@ vm-core: vm-tools $(READY) ## the most telling guest test of each area (45 min)
 vm-soak: vm-tools $(READY) ## ROUNDS=10 of every proof at random moments, both kernels (VM_SEED=n: again)
 	MDCLUSTER_VM_ROUNDS=$(or $(ROUNDS),10) $(IN_GUESTS) -v -m proof tests/vm
 
-vm-bench: vm-tools $(READY) ## the figures of real kernels (KERNEL=6.1, ROUNDS=5, FIGURE=resync, PEERS=none)
+vm-bench: vm-tools $(READY) ## the figures of real kernels (UML=1, KERNEL=6.1, ROUNDS=5, FIGURE=resync, PEERS=none)
 	@tests/need-tools.sh corosync:corosync dlm_controld:dlm-controld fio:fio
 	$(BIN)/python -m tests.vm.bench $(if $(KERNEL),--kernel $(KERNEL)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
 		$(addprefix --figure ,$(FIGURE)) $(addprefix --peers ,$(PEERS))

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-from mdcluster.control.verbs import CreateArgs, NoArgs, NodeArgs, Verb
+from mdcluster.control.verbs import CreateArgs, MemberArgs, NoArgs, NodeArgs, Verb
 from tests.bench.daemons import _rss_mib
 from tests.bench.figures import Figure, percentile, progress
 from tests.bench.lab import BenchLab, lab
@@ -24,6 +24,8 @@ COMMIT = "commit / that of 3 nodes with one array, p50"
 TARGETS = {CPU: 5.0, RSS: 150.0, COMMIT: 2.0}
 IDLE_S = 7.5
 """An eighth of the period in which every array's superblocks are refreshed."""
+COMPARED_IDLE_S = 20.0
+KILLS = 3
 COMMITS = 20
 CREATORS = 16
 SETTLE_LIMIT_S = 120.0
@@ -34,13 +36,14 @@ def by_arrays(base: Path, steps: tuple[int, ...] = ARRAYS) -> list[Figure]:
     base.mkdir()
     figures: list[Figure] = []
     with ExitStack() as owned:
-        reference = _committer(owned.enter_context(lab(base / "one", 3)), owned)
+        small = owned.enter_context(lab(base / "one", 3))
+        reference = _committer(small, owned)
         cluster = owned.enter_context(lab(base / "many", 3))
         commit = _committer(cluster, owned)
         for arrays in steps:
             _grow(cluster, arrays)
             figures += _costs(cluster, commit, reference, TARGETS if arrays == steps[-1] else {})
-        return figures + _failover(cluster)
+        return figures + _against_one_array(cluster, small) + _failover(cluster)
 
 
 def by_nodes(base: Path) -> list[Figure]:
@@ -131,6 +134,53 @@ def _idle(writer: Daemon) -> tuple[float, int]:
 def _cpu_s(daemon: Daemon) -> float:
     """Return the daemon's CPU time by clock_getcpuclockid(3), which includes finished threads."""
     return time.clock_gettime(~daemon.pid << 3 | 2)
+
+
+def _against_one_array(large: BenchLab, small: BenchLab) -> list[Figure]:
+    """Compare the idle writers over the same period, and then failovers in turn."""
+    part, writers = _part(large), (large.writer(), small.writer())
+    progress(f"{part}: against one array")
+    before_s = [_cpu_s(writer) for writer in writers]
+    time.sleep(COMPARED_IDLE_S)
+    cpu = [100 * (_cpu_s(w) - s) / COMPARED_IDLE_S for w, s in zip(writers, before_s, strict=True)]
+    pairs = [(_next_commit_s(large), _next_commit_s(small)) for _ in range(KILLS)]
+    took_s = [percentile(column, 0.5) for column in zip(*pairs, strict=True)]
+    times = ", ".join(f"{a:.1f} / {b:.1f} s" for a, b in pairs)
+    return [
+        Figure(
+            part,
+            f"{CPU} / with one array",
+            cpu[0] / cpu[1],
+            "x",
+            3.0,
+            note="{:.1f} / {:.1f} %".format(*cpu),
+        ),
+        Figure(
+            part,
+            "writer's death to next commit / with one array",
+            took_s[0] / took_s[1],
+            "x",
+            1.5,
+            note=times,
+        ),
+    ]
+
+
+def _next_commit_s(cluster: BenchLab) -> float:
+    """Kill the writer, and time the removal of a spare that a survivor is asked for at once."""
+    old = cluster.writer()
+    spare = str(cluster.image("spare", IMAGE_MIB))
+    old.request(Verb.ADD, MemberArgs(str(uuid.uuid4()), "r", spare))
+    device = next(m.uuid for m in cluster.detail("r").members if m.state == "spare")
+    with cluster.others(old)[0].client() as client:
+        killed_s = time.monotonic()
+        old.kill()
+        client.call(Verb.REMOVE, MemberArgs(str(uuid.uuid4()), "r", device))
+        took_s = time.monotonic() - killed_s
+    _settle(cluster, cluster.writer())
+    old.start()
+    _settle(cluster, cluster.writer())
+    return took_s
 
 
 def _failover(cluster: BenchLab) -> list[Figure]:

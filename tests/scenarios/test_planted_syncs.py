@@ -2,6 +2,7 @@
 
 import pytest
 
+from mdcluster.core.leader.commit import _superblock_pacer
 from mdcluster.core.leader.sync.job import SyncJob
 from mdcluster.core.local import _refresh_requests
 from tests.scenarios.planted import assert_caught
@@ -9,6 +10,18 @@ from tests.scenarios.planted import assert_caught
 _CONTENDER = SyncJob.contender.fget
 
 BUGS = {
+    "a command waits for its array's turn": (
+        _superblock_pacer,
+        "_is_urgent",
+        lambda _: False,
+        "many-arrays-takeover",
+    ),
+    "hung writes keep their turn": (
+        _superblock_pacer,
+        "SLOW_WRITE_MS",
+        60_000,
+        "many-arrays-takeover",
+    ),
     "written arrays are not refreshed": (_refresh_requests, "PENDING_MAX", 0, "refresh-on-request"),
     "a sync that timed out loses its turn while it awaits the total speed": (
         SyncJob,

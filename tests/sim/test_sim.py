@@ -6,6 +6,7 @@ import os
 
 import pytest
 
+from mdcluster.core.leader.commit import _superblock_pacer
 from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.rules.policy import POLICIES
 from mdcluster.runtime.loop import CODEC
@@ -30,6 +31,14 @@ def test_planted_bug_is_caught(name: str) -> None:
         seed = next(caught, None)
     assert seed is not None, f"{name} was not caught in {bug.seeds} seeds"
     assert run_seed(seed, node_core, bug.make_config())[1] == ""
+
+
+@pytest.mark.parametrize("seed", range(1, 9))
+def test_paced_superblock_writes_break_no_invariant(seed, monkeypatch):
+    """Simulated clusters have too few arrays to be paced, so this lowers the limits."""
+    monkeypatch.setattr(_superblock_pacer, "UNPACED_ARRAYS_MAX", 0)
+    monkeypatch.setattr(_superblock_pacer, "WRITES_MAX", 1)
+    assert run_seed(seed, node_core)[1] == ""
 
 
 AUTOMATIC = (

@@ -6,7 +6,8 @@ _mdcadm() {
   case "$prev" in
     --level) words="raid1 raid10" ;;
     --layout) words="n2" ;;
-    --action|--same-disk) words="check repair idle" ;;
+    --action) words="check repair idle" ;;
+    --same-disk) words="turns parallel" ;;
     --metadata) words="1.2" ;;
     --consistency-policy) words="bitmap" ;;
     --bitmap) words="internal clustered none" ;;

@@ -62,7 +62,7 @@ complete -c mdcadm -l sync-speed -d 'limit resyncs and checks to SIZE a second; 
 complete -c mdcadm -l sync-budget -d 'set the limits that the syncs of all arrays share'
 complete -c mdcadm -l total-speed -d 'with --sync-budget - SIZE a second for all syncs; or max' -r
 complete -c mdcadm -l max-syncs -d 'with --sync-budget - how many syncs copy at once; or max' -r
-complete -c mdcadm -l same-disk -d 'with --sync-budget - turns (the default) or parallel' -x -a 'check repair idle'
+complete -c mdcadm -l same-disk -d 'with --sync-budget - turns (the default) or parallel' -x -a 'turns parallel'
 complete -c mdcadm -l trust -d 'with --action=repair - keep this members data' -r
 complete -c mdcadm -l listed-only -d 'with --action=repair - only the ranges that --detail lists'
 complete -c mdcadm -l continue-without -d 'two nodes, no witness - go on alone; NODE must be powered off' -r

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from mdcluster.core import events, messages
 from mdcluster.core.env import Env, TimerKey
+from mdcluster.core.leader.commit import _superblock_pacer
 from mdcluster.core.leader.commit.commits import SUPERBLOCK_TIMER, Commits
 from mdcluster.core.leader.commit.dry_run import DryRunner
 from mdcluster.core.leader.commit.evaluation import committed_state
@@ -149,6 +150,7 @@ class WriterTerm:
             "fence": lambda k: detector.on_fence_timer(Incarnation(NodeId(k[1]), k[2])),
             "commit": lambda k: commits.on_timer(k[1]),
             SUPERBLOCK_TIMER: lambda k: commits.on_superblock_timer(k[1]),
+            _superblock_pacer.TIMER: lambda _: commits.start_paced_writes(),
             ROUND_TIMER: lambda k: rounds.on_timer(int(k[1])),
             "resync": syncs.on_timer,
             "patrol": self.on_refresh_timer,

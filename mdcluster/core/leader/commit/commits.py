@@ -31,6 +31,7 @@ from typing import Protocol
 from mdcluster.core.effects import WriteSuperblocks
 from mdcluster.core.env import Env
 from mdcluster.core.events import SuperblocksWritten
+from mdcluster.core.leader.commit import _superblock_pacer
 from mdcluster.core.leader.commit.apply_progress import ApplyProgress, blocks_writes
 from mdcluster.core.leader.commit.evaluation import ProposalEvaluator, committed_state
 from mdcluster.core.leader.commit.outages import SuperblockOutages
@@ -128,6 +129,7 @@ class Commits:
         self.pipelines: dict[str, Pipeline] = {}
         self.applied = ApplyProgress(env, detector)
         self.outages = SuperblockOutages(env)
+        self._pacer = _superblock_pacer.SuperblockPacer(env)
         self.evaluator = ProposalEvaluator(
             env,
             stable_state,
@@ -160,6 +162,7 @@ class Commits:
     def close(self) -> None:
         self._env.timers.cancel_all("commit")
         self._env.timers.cancel_all(SUPERBLOCK_TIMER)
+        self._env.timers.cancel((_superblock_pacer.TIMER,))
 
     # --- proposals ------------------------------------------------------------------------
 
@@ -219,6 +222,8 @@ class Commits:
             return
         pipeline = self.pipelines.setdefault(key, Pipeline(key))
         pipeline.queue.append(proposal)
+        if self._pacer.is_waiting(key) and pipeline.stage is Stage.WRITING_SUPERBLOCKS:
+            self._write_superblocks(pipeline)  # The proposal may be urgent.
         self.advance(pipeline)
 
     def capacity_refusal(self, pipeline: Pipeline | None) -> str:
@@ -523,7 +528,6 @@ class Commits:
             self._send_apply_to_all(pipeline)
             return
         pipeline.stage, pipeline.entry, pipeline.stall_reason = Stage.WRITING_SUPERBLOCKS, entry, ""
-        pipeline.rewrite_superblocks = False
         self._set_resend_timer(pipeline, restart=True)
         self._write_superblocks(pipeline)
 
@@ -537,6 +541,9 @@ class Commits:
         if late and pipeline.entry.state.released:
             pipeline.stall_reason = self._hooks.former_writers.fence_silent_writers(late)
             return
+        if not self._pacer.admit(pipeline, len(self.pipelines) - 1):
+            return
+        pipeline.rewrite_superblocks = False  # This write serves all requests so far.
         pipeline.writing_superblocks = True
         on_members = (
             ZERO_VERSION
@@ -559,7 +566,15 @@ class Commits:
             if pipeline.stage is Stage.WRITING_SUPERBLOCKS:
                 self._write_superblocks(pipeline)
 
+    def start_paced_writes(self) -> None:
+        for key in self._pacer.due_keys():
+            pipeline = self.pipelines.get(key)
+            if pipeline is not None and pipeline.stage is Stage.WRITING_SUPERBLOCKS:
+                self._write_superblocks(pipeline)
+
     def on_superblocks_written(self, ev: SuperblocksWritten) -> None:
+        self._pacer.on_written(ev.array)
+        self.start_paced_writes()
         pipeline = self.pipelines.get(ev.array)
         if pipeline is None:
             return

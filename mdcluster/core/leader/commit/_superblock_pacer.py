@@ -1,0 +1,71 @@
+"""A limit on the superblock writes that the writer runs at once on its own behalf.
+
+A change of writer or a dead node causes commits for every array. Started all together, they would
+queue up in the daemons for seconds, ahead of any command or member failure. Every commit of an
+array passes the superblock writes, so a limit there keeps all those queues short. It only delays
+these writes, as a slow disk would.
+"""
+
+from collections.abc import Iterator
+
+from mdcluster.core.env import Env
+from mdcluster.core.leader.commit.pipeline import Pipeline
+from mdcluster.core.model.changes import DeferFence, FailMember
+from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX
+
+TIMER = "superblock pacer"
+UNPACED_ARRAYS_MAX = ARRAYS_PER_MESSAGE_MAX
+WRITES_MAX = 8
+SLOW_WRITE_MS = 50
+"""A write stops counting after this time, so that hung disks cannot hold up the other arrays."""
+
+
+class SuperblockPacer:
+    def __init__(self, env: Env) -> None:
+        self._env = env
+        self._started_ms: dict[str, int] = {}
+        self._waiting: dict[str, None] = {}  # This is an ordered set.
+
+    def admit(self, pipeline: Pipeline, arrays: int) -> bool:
+        """Return whether the write may start. If not, `due_keys` yields its key later."""
+        if arrays <= UNPACED_ARRAYS_MAX:
+            return True
+        if self._has_room() or _is_urgent(pipeline):
+            self._waiting.pop(pipeline.key, None)
+            self._started_ms[pipeline.key] = self._env.now_ms
+            return True
+        self._waiting[pipeline.key] = None
+        self._set_timer()
+        return False
+
+    def is_waiting(self, key: str) -> bool:
+        return key in self._waiting
+
+    def on_written(self, key: str) -> None:
+        self._started_ms.pop(key, None)
+
+    def due_keys(self) -> Iterator[str]:
+        """Yield the waiting arrays in order, for as long as there is room."""
+        while self._waiting and self._has_room():
+            del self._waiting[key := next(iter(self._waiting))]
+            yield key
+        if self._waiting:
+            self._set_timer()
+
+    def _set_timer(self) -> None:
+        self._env.timers.set((TIMER,), min(self._started_ms.values()) + SLOW_WRITE_MS)
+
+    def _has_room(self) -> bool:
+        since_ms = self._env.now_ms - SLOW_WRITE_MS
+        self._started_ms = {key: at for key, at in self._started_ms.items() if at > since_ms}
+        return len(self._started_ms) < WRITES_MAX
+
+
+def _is_urgent(pipeline: Pipeline) -> bool:
+    """Return whether a command or a member failure waits for the pipeline."""
+    proposals = (*pipeline.queue, *(commit.proposal for commit in pipeline.unapplied))
+    return any(
+        one.origin is not None or isinstance(one.change, FailMember | DeferFence)
+        for one in proposals
+        if one is not None
+    )
