@@ -5,7 +5,7 @@ def agreed_writer(statuses):
     """Return the name of the lease holder that all `statuses` agree on, or '' if there is none.
 
     All nodes must also know the cluster's first commit. Until that commit, an election needs every
-    voter (docs/adr/0002), so a killed writer could have no successor.
+    voter (docs/adr/elections.md), so a killed writer could have no successor.
     """
     if len({(status.writer, status.uuid) for status in statuses}) != 1 or not statuses[0].uuid:
         return ""

@@ -104,7 +104,7 @@ def _write_cache_warnings(settings: Settings) -> Iterator[str]:
             "kernels, md does not wait for "
             "the flush that precedes a journal commit, so a power cut of the storage can corrupt "
             "a file system; switch the cache off (for SCSI: sdparm --clear=WCE --save DISK), or "
-            "see WRITE-CACHES.md for other cures"
+            "see RISKS.md for other cures"
         )
 
 

@@ -10,7 +10,7 @@ without limit. Therefore:
 * A node that must *stop* in time counts `shorten_for_drift(span)`: at most `span` of true time.
 * A node that must *wait* counts `lengthen_for_drift(span)`: at least `span` of true time.
 
-The layout follows the proof in sanlock's `timeouts.h`. docs/reference/TIMEOUTS.md has it in prose.
+The layout follows the proof in sanlock's `timeouts.h`. `mdcadm --check-timing` prints it.
 """
 
 import hashlib
@@ -118,7 +118,7 @@ class Timing:
         """How long until a silent node counts as fenced by its watchdog; None without a watchdog.
 
         The writer counts from the node's last I/O lease request that may have been granted, or from
-        the election. Three watchdog periods can pass (docs/adr/0010). A node that freezes between
+        the election. Three watchdog periods can pass. A node that freezes between
         its lease check and the feed can feed up to one period late. Up to one period later, the
         process may exit, and the kernel feeds again as it closes the device (`watchdog_release` in
         drivers/watchdog/watchdog_dev.c). The third period ends in the reset.

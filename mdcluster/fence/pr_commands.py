@@ -205,7 +205,7 @@ class Lun:
         if disks := _hidden_write_back_disks(device):
             raise ReservationError(
                 f"{self.path} would not flush the write cache of {', '.join(disks)}; reload its "
-                "table (multipath -r), or set every path to write through (WRITE-CACHES.md)"
+                "table (multipath -r), or set every path to write through (KERNEL.md)"
             )
 
     def _command(self, request: int, argument: bytes) -> bool:

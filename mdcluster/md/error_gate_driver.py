@@ -1,4 +1,4 @@
-"""The extension of the driver interface for error gates (docs/adr/0026-error-gates.md)."""
+"""The extension of the driver interface for error gates (docs/adr/hosts.md)."""
 
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol, runtime_checkable

@@ -135,7 +135,7 @@ def find_mismatch(ours: Hello, theirs: Hello) -> MeshRefusal | None:
         return MeshRefusal(
             RefusalReason.TIMINGS,
             f"nodes {theirs.name!r} and {ours.name!r} have different timings; "
-            "make the timings in mdcluster.toml the same on all nodes (see docs/guide/UPGRADE.md)",
+            "make the timings in mdcluster.toml the same on all nodes (see TIMEOUTS.md)",
         )
     if (
         not (theirs.cluster_uuid or ours.cluster_uuid)

@@ -2,7 +2,7 @@
 
 Each node has one record on the witness, its *register*. An *access* writes that register durably
 and then reads all registers, as in Disk Paxos. Of two completed accesses, at least one thus sees
-the other's write, which lets the core count the witness as a voter (docs/adr/0017-witness.md). A
+the other's write, which lets the core count the witness as a voter (docs/adr/elections.md). A
 witness that loses writes would break this rule, so the client gives it a new ID, which has no vote.
 """
 

@@ -23,6 +23,7 @@ from tests.cluster.two_nodes import QuorumDisk
 CASES = {}
 TESTED_ELSEWHERE = {
     "fork": "cluster/test_fork.py::test_a_fork_is_named_left_alone",
+    "Resolve a fork": "cluster/test_fork.py::test_the_other_half_is_read_and_kept",
     "The old cluster returns": "cluster/test_old_site.py::test_the_old_site_boots",
     "requests": "cluster/test_evidence.py::test_a_last_copy_is_unplugged",
     "queued": "cluster/test_sync_budget.py::test_syncs_queue_by_urgency",

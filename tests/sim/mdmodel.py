@@ -1,4 +1,4 @@
-"""A model of one host's md on the simulated disks, based on `docs/reference/KERNEL.md`.
+"""A model of one host's md on the simulated disks, based on `mdcluster/md/kernel/`.
 
 * A write sets its bitmap bit first, then goes to every member with a copy. If it fails on a member,
   it is *held* (not completed) until `activate`, which completes all held writes of the array.

@@ -1,4 +1,4 @@
-"""Checks that the tests, scenarios, planted bugs and files named in the documentation exist."""
+"""Checks of the manual's length, and that whatever it and the source refer to exists."""
 
 import re
 from pathlib import Path
@@ -10,6 +10,9 @@ from tests.sim.planted import PLANTED
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tests/*/README.md")])
+DOCS = ROOT / "docs"
+MANUAL = sorted(DOCS.rglob("*.md"))
+WORDS_MAX = 30_000
 INVARIANTS = (ROOT / "docs/internals/INVARIANTS.md").read_text(encoding="utf-8")
 
 
@@ -53,24 +56,73 @@ def test_every_planted_bug_stands_for_an_invariant() -> None:
     assert set(_names_listed_under("planted")) == set(PLANTED)
 
 
+def _anchor(heading):
+    return re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
+
+
 def _anchors(page):
-    headings = re.findall(r"^#+ (.*)$", page.read_text(encoding="utf-8"), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return set(map(_anchor, re.findall(r"^#+ (.*)$", page.read_text(encoding="utf-8"), re.M)))
+
+
+def _links(page):
+    """Return (path, anchor) for each relative link."""
+    return re.findall(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)", page.read_text(encoding="utf-8"))
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_lead_to_files_and_headings(page):
-    for link in re.findall(r"\]\((?!https?:)([^)]+)\)", page.read_text(encoding="utf-8")):
-        path, _, anchor = link.partition("#")
+    for path, anchor in _links(page):
         target = page.parent / path if path else page
-        assert target.exists(), link
-        assert not anchor or anchor in _anchors(target), link
+        assert target.exists(), path
+        assert not anchor or anchor in _anchors(target), f"{path}#{anchor}"
 
 
-def test_readme_links_every_page():
-    text = (ROOT / "README.md").read_text(encoding="utf-8")
-    pages = [p.relative_to(ROOT) for p in ROOT.glob("docs/**/[A-Z]*.md")]
-    assert [page for page in pages if f"({page}" not in text] == []
+def test_the_index_links_every_page():
+    indexes = [DOCS / "README.md", DOCS / "adr/README.md"]
+    linked = {(index.parent / path).resolve() for index in indexes for path, _ in _links(index)}
+    assert {page.resolve() for page in MANUAL} - linked == {indexes[0].resolve()}
+
+
+def test_the_manual_is_short():
+    assert sum(len(page.read_text(encoding="utf-8").split()) for page in MANUAL) <= WORDS_MAX
+
+
+def test_links_stay_inside_the_debian_package():
+    tops = (ROOT / "debian/docs").read_text().split()
+    symlinks = re.findall(r" usr/share/doc/mdcluster/(\S+)", (ROOT / "debian/links").read_text())
+    shipped = [(ROOT / name).resolve() for name in tops + symlinks]
+    outside = [
+        f"{page.name}: {path}"
+        for page in (*MANUAL, *(ROOT / name for name in tops if name.endswith(".md")))
+        for path, _ in _links(page)
+        if path and not any((page.parent / path).resolve().is_relative_to(top) for top in shipped)
+    ]
+    assert outside == []
+
+
+def _source_texts():
+    for top in ("mdcluster", "daemon", "tools", "tests", "debian", "docs/man", "docs/json"):
+        for file in (ROOT / top).rglob("*"):
+            if file.is_file() and file.suffix not in (".md", ".pyc"):
+                yield file, file.read_text(encoding="utf-8", errors="replace")
+
+
+def test_pages_and_headings_named_in_the_source_exist():
+    """A reference is PAGE.md or its path, perhaps followed by "#anchor" or ", Heading)"."""
+    reference = re.compile(
+        r"(?:-X|\b)(docs/adr/[\w.-]*\w|(?:docs/[a-z]+/)?[A-Z][A-Z-]+\.md)"  # -X is debhelper's.
+        r"(?:#([\w-]+)|, ([A-Z][\w -]+)\))?"
+    )
+    missing = []
+    for file, text in _source_texts():
+        if file == Path(__file__) or not (".md" in text or "docs/" in text):
+            continue
+        for name, anchor, heading in reference.findall(text):
+            pages = [page for page in PAGES if str(page).endswith(f"/{name}")]
+            wanted = anchor or _anchor(heading)
+            if not any(not wanted or wanted in _anchors(page) for page in pages):
+                missing.append(f"{file.relative_to(ROOT)}: {name} {wanted}")
+    assert missing == []
 
 
 def test_troubleshooting_names_every_cause_of_waiting() -> None:

@@ -179,23 +179,9 @@ def test_the_proof_states_the_main_numbers() -> None:
     assert "VIOLATED" not in text
 
 
-def test_the_manual_names_every_field_default_and_inequality() -> None:
-    text = (Path(__file__).parents[2] / "docs/reference/TIMEOUTS.md").read_text()
-    rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in text.splitlines()]
-    told = {
-        name: value
-        for row in rows
-        if len(row) == 3
-        for name, value in zip(row[0].split(", "), row[1].split(", "), strict=False)
-    }
-    for field in fields(Timing):
-        assert told[field.name] == str(getattr(Timing(), field.name))
-    cells = {row[0]: row[2] for row in rows if len(row) == 3}
-    for rule in RULES:
-        if not rule.needs_watchdog:
-            numbers = f"{rule.left_ms(Timing())} <= {rule.right_ms(Timing())}"
-            assert cells[rule.name] == numbers
-        assert rule.name in cells
+def test_the_proof_names_every_inequality() -> None:
+    lines = safety_proof_text(Timing(watchdog_ms=10_000))
+    assert {rule.name for rule in RULES} <= {line.partition(":")[0] for line in lines}
 
 
 def test_the_example_of_the_manual_is_safe() -> None:

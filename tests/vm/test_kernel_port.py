@@ -49,7 +49,7 @@ def test_the_whole_driver_suite_without_gates(lab, capsys):
 
 @pytest.mark.long
 def test_what_this_kernel_does(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
-    """Print the figures of `docs/reference/KERNEL.md`, and check the behaviour that it states."""
+    """Measure and check the behaviour of md that `docs/reference/RISKS.md` states."""
     run_pytest_in_guest(
         lab["node1"], capsys, "-s", "tests/vm/guest/test_open_questions.py", limit_s=1800
     )

@@ -1,6 +1,6 @@
 """Decoding of the commits on members, and consistency checks against them.
 
-A superblock is derived from a commit (docs/adr/0005) and carries that commit's (term, seq). It is
+A superblock is derived from a commit and carries that commit's (term, seq). It is
 checked by deriving it again with `build_superblock`, the same function that the writer uses.
 """
 

@@ -1,7 +1,7 @@
 """Deferred fences: continuing before a node is fenced from members that were lost with it.
 
 The node must never acknowledge a write that the surviving members lack, and its late writes to a
-lost member must do no harm (docs/adr/0027-site-loss.md).
+lost member must do no harm (docs/adr/fencing.md).
 
 * If the node cannot be preempted on a member for `path_retry_ms`, one commit fails the member and
   defers its fence. The node has not applied that failure, so each of its writes still needs a

@@ -22,7 +22,7 @@ ARRAYS_PER_MESSAGE_MAX = 64
 """Up to this many arrays, all entries together fit into one message and onto a witness."""
 MEMBERS_MAX = 32
 TOMBSTONES_MAX = 128
-"""The number of tombstones that the cluster entry keeps below feature level 4 (docs/adr/0007)."""
+"""The number of tombstones that the cluster entry keeps below feature level 4."""
 
 RECENT_PROPOSALS_MAX = 64
 """How many proposal IDs an entry keeps, so that a retried proposal is not executed twice."""

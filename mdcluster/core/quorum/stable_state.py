@@ -174,7 +174,7 @@ def is_quorum(cluster: ClusterState, nodes: Iterable[NodeId], names: dict[NodeId
 
     Before bootstrap (`cluster.uuid` is ''), nodes are known only by `names`, and all voters are
     needed. With a mere majority, a node that lost its state and a node that was never reached
-    could bootstrap a second cluster (docs/adr/0002)."""
+    could bootstrap a second cluster (docs/adr/elections.md)."""
     present = set(nodes)
     if not cluster.uuid:
         present_names = {names[n] for n in present if n in names}

@@ -6,7 +6,7 @@ the peer connects. The voter set is unchanged, so a returning peer can do nothin
 survivor's vote, which carries the newer commits.
 
 The daemon first checks on the members that the peer has not continued alone as well
-(`members/survivor.py`). docs/adr/0018-continue-without.md has the full argument.
+(`members/survivor.py`). docs/adr/elections.md has the reasons.
 """
 
 from mdcluster.core.env import Env

@@ -8,7 +8,7 @@ witness, however long that takes. There are two rules:
   was seen unchanged for its whole length. The vote carries the newest snapshot of the entries.
 * It acknowledges a writer's heartbeat round and snapshot if no record has a higher term.
 
-These give the witness the properties of any voter (docs/adr/0017-witness.md). It votes once per
+These give the witness the properties of any voter (docs/adr/elections.md). It votes once per
 term, because one of two candidates sees the other. An acknowledged writer did not see the
 candidate's term, so the candidate sees that writer's write. The vote therefore carries every
 acknowledged entry, and waits until every acknowledged lease has ended.

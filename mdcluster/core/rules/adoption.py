@@ -2,7 +2,7 @@
 
 Only a consistent array that no node runs is adopted. An array is released only if its copies are
 known to be equal, since a plain superblock cannot list the chunks that differ. A released array
-stays in the cluster only until its superblocks are converted (docs/adr/0007).
+stays in the cluster only until its superblocks are converted (docs/adr/members.md).
 """
 
 from collections.abc import Iterable

@@ -1,7 +1,7 @@
 """Exclusive arrays, which run on one node, or on two during a live migration.
 
 An owner is an incarnation in `running`, unless it runs the array only to sync it (`unowned.py`).
-So ownership ends with a clean stop or a fence, and does not survive a reboot (docs/adr/0019).
+So ownership ends with a clean stop or a fence, and does not survive a reboot (docs/adr/members.md).
 """
 
 from collections.abc import Callable

@@ -2,7 +2,7 @@
 
 Every member stores the last commit that reached it. `Member.version_at_failure` grows with each
 failure and survives a re-add, and device numbers are not reused. So a later state records every
-failure and removal in an earlier state. Otherwise the two have diverged (docs/adr/0024-forks.md).
+failure and removal in an earlier state. Otherwise the two have diverged (docs/adr/members.md).
 """
 
 from collections.abc import Iterable

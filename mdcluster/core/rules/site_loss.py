@@ -1,4 +1,4 @@
-"""The state after a node and some members are lost together (docs/adr/0027-site-loss.md).
+"""The state after a node and some members are lost together (docs/adr/fencing.md).
 
 The other nodes continue once the lost node can complete no write, although its writes may still
 reach the lost members. `ArrayState.deferred_fences` lists each such pair of node and device. A

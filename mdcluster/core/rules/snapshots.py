@@ -1,7 +1,7 @@
 """Splitting a raid1 member off as a snapshot: `--split` and `--rejoin`.
 
 A split is committed as a member failure. A node that drops a member completes no write until all
-nodes have dropped it, so the member shows one point in time (docs/adr/0020). The member stays in
+nodes have dropped it, so the member shows one point in time. The member stays in
 the array as faulty, which protects it from other arrays and from `--zero-superblock`.
 """
 

@@ -1,7 +1,7 @@
 """The life cycle of a kernel array: assembly, start, stop, and takeover from an earlier daemon.
 
 The methods run in worker threads that may hang, and `driver.py` says which of them can overlap.
-docs/reference/KERNEL.md describes md's behaviour.
+The package's docstring lists the faults of md that remain.
 
 * The metadata type is "external:mdcluster", so md writes no superblock and blocks failed writes.
 * The order readonly, frozen, active is the only way to start without a resync. The array then stays

@@ -1,7 +1,7 @@
 """`mdclusterd --self-test`: checks that this kernel's md behaves as the driver requires.
 
 The checks need root. They build their own `KernelArray` on loop devices over temporary files, and
-touch nothing else. docs/reference/KERNEL.md explains each check.
+touch nothing else.
 """
 
 import json

@@ -109,11 +109,14 @@ def test_the_page_of_the_settings_has_every_key_with_its_default() -> None:
     text = rendered(page)
     for section, keys in settings._VALIDATORS.items():
         part = text.partition(f"\n[{section}]\n")[2].partition("\n[")[0]
-        found = dict(re.findall(r"^       (\w+) = (.*)$", part, re.MULTILINE))
+        found = dict(re.findall(r"^       (\w+) (?:= (.*)|\(unset\))$", part, re.MULTILINE))
         assert set(found) == set(keys), section
-        document = "".join(
-            f"{key} = {value}\n" for key, value in found.items() if not section.startswith("fence")
-        )
+        document = "".join(f"{key} = {value}\n" for key, value in found.items() if value)
+        if section == "fence.agent":  # This section is refused without a command.
+            document += 'command = "/usr/sbin/fence_x"\n'
+            minimal = settings.parse_settings(f'[{section}]\ncommand = "/usr/sbin/fence_x"')
+            assert settings.parse_settings(f"[{section}]\n{document}") == minimal
+            continue
         assert settings.parse_settings(f"[{section}]\n{document}") == settings.Settings()
     assert settings.parse_settings(example(page)).cluster_name == "lab"
 

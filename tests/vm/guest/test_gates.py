@@ -357,7 +357,7 @@ async def test_a_resync_waits_out_an_outage(lab, level):
 
 @pytest.mark.parametrize("chunks", ["clean", "dirty"])
 async def test_write_protection_passes_the_gate(scsi, lab, chunks):
-    """This is limit 1 of `docs/reference/KERNEL.md`. md still blocks failed data writes."""
+    """This is risk 1 of `docs/reference/RISKS.md`. md still blocks failed data writes."""
     lab.disks.substitutes[1] = scsi.path
     await started(lab, array())
     if chunks == "dirty":
@@ -375,7 +375,7 @@ async def test_write_protection_passes_the_gate(scsi, lab, chunks):
 
 @pytest.mark.parametrize(("level", "disks", "number"), [(1, 2, 0), (10, 4, 2)])
 async def test_a_medium_error_on_a_read_passes_the_gate(scsi, lab, level, disks, number):
-    """md waits for a slow write before it fails the member, and later writes queue (limit 1)."""
+    """md waits for a slow write before it fails the member, and later writes queue (risk 1)."""
     lab.disks.substitutes[number] = scsi.path
     await started(lab, array(level, disks=disks))
     await lab.driver.pin_reads(ARRAY, True)

@@ -1,9 +1,9 @@
 """The writer's record of which nodes have applied each commit, and their deadlines.
 
 * The deadline for a commit starts when the first node that runs the array has applied it. So no
-  node is fenced for a commit that no node can apply (docs/adr/0014).
+  node is fenced for a commit that no node can apply (docs/adr/fencing.md).
 * A progress report restarts a node's deadline, because a dying disk can block md for minutes on all
-  nodes at once (docs/adr/0015). A daemon restart also restarts the deadline.
+  nodes at once. A daemon restart also restarts the deadline.
 * A late node that still answers is fenced only if it delays writes, a sync or further commits.
 """
 

@@ -412,7 +412,7 @@ class ProposalEvaluator:
     def _why_delay_voter_change(self, state: ClusterState, change: Change) -> str:
         """Return why a voter change must wait, or ''. A quorum of the new voters must first store
         every committed entry. Quorums of consecutive voter sets overlap, but after two changes they
-        need not, so an entry that only some of the first set have could be lost (docs/adr/0008)."""
+        need not, so an entry that only some of the first set have could be lost."""
         if Policy.CHANGES_VOTERS not in policy_of(change):
             return ""
         assert isinstance(change, VoterChange)

@@ -4,7 +4,7 @@
   They mark the rest of a resync, dead nodes' writes, and writes that re-added members missed.
 * While a member may still be re-added, even a full recovery first merges all slots into the
   writer's. The recovered member may outlive all others, and it lacks the slot of any node that was
-  stopped when the member was attached (docs/adr/0021).
+  stopped when the member was attached (docs/adr/resync.md).
 """
 
 from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind

@@ -1,4 +1,4 @@
-"""The state of bad sectors (docs/adr/0028-bad-sectors.md).
+"""The state of bad sectors (docs/adr/resync.md).
 
 * `suspect_ranges` lists where a read failed on some member. The writer repairs them one by one.
 * `Member.bad_sectors` lists the ranges for which md failed that member. They are repaired after its

@@ -4,7 +4,7 @@
 * A sync also ends when a member starts recovering, because md then recovers that member first. One
   recovery serves all such members, from the lowest position that any of them needs. An interrupted
   resync stays in `resync_sectors`, and continues afterwards.
-* A node's death interrupts a recovery, since its dirty chunks are resynced first (docs/adr/0016).
+* A node's death interrupts a recovery, since its dirty chunks are resynced first.
 * As in md, a check or repair is cancelled when a member fails, another sync is needed, or no node
   runs the array. Its mismatch count is kept. A repair after a crash stays due (`crash_repair.py`).
 """

@@ -2,7 +2,7 @@
 
 The writer runs such an array as `sync_only`, with a device size of zero. The writer is listed in
 `running`, so all rules for fencing and bitmaps apply. But it stops the array before any node
-activates it, and reports show the array as not activated (docs/adr/0019).
+activates it, and reports show the array as not activated (docs/adr/members.md).
 """
 
 from dataclasses import replace
