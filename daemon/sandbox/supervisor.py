@@ -35,6 +35,7 @@ The sandbox is ready. In another terminal (qemu-io is in the package qemu-utils)
   mdcadm --watch
 
 To crash a node for {delay} s: kill -9 $(cat gamma/pid). Its log is gamma/log.
+To keep it down for longer, first touch gamma/down, and remove that file later.
 Ctrl-C stops the sandbox. Arrays are kept for the next run, until you delete the directory."""
 
 TWO_SITE_INSTRUCTIONS: Final = """\
@@ -97,11 +98,13 @@ class _SandboxNode:
             log = self._home / "log"
             last = log.read_text(errors="replace").rstrip().rpartition("\n")[2]
             raise ConfigError(f"node {self._name} exited with code {code}; see {log}\n{last}")
+        kept_down = (self._home / "down").exists()
         if self._restart_at is None:
             (self._home / "pid").unlink(missing_ok=True)
-            self._restart_at = time.monotonic() + RESTART_DELAY_S
-            print(f"Node {self._name} is down; restarting it in {RESTART_DELAY_S} s.", flush=True)
-        elif time.monotonic() >= self._restart_at:
+            self._restart_at = 0 if kept_down else time.monotonic() + RESTART_DELAY_S
+            when = f"when you remove {self._name}/down" if kept_down else f"in {RESTART_DELAY_S} s"
+            print(f"Node {self._name} is down; restarting it {when}.", flush=True)
+        elif not kept_down and time.monotonic() >= self._restart_at:
             self._restart_at = None
             self._process = self._spawn()
             print(f"Node {self._name} restarted.", flush=True)
