@@ -1,22 +1,20 @@
 """The README's quick start, run word for word from a wheel installed outside the checkout."""
 
 import json
-import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
 import sysconfig
 import tempfile
 import venv
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from mdcluster import hostfiles
-from tests.cluster.polling import LIMIT_S, wait_for
+from tests.cluster.polling import wait_for
+from tests.cluster.user_shell import UserShell
 from tests.unit.tools import schemas
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
@@ -39,39 +37,6 @@ def install_wheel(home):
     (packages,) = env.glob("lib/*/site-packages")
     # Python does not read .pth files in an added path, so the editable install stays hidden.
     (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
-
-
-class UserShell:
-    """A shell that has run `setup`, with nothing of the test environment in its PATH."""
-
-    def __init__(self, home, setup):
-        self.home, self.setup = home, setup
-        self.options = {"env": {"HOME": str(home), "PATH": os.defpath}, "cwd": home}
-
-    def run(self, command):
-        script = ["sh", "-ec", f"exec 2>&1\n{self.setup}\n{command}"]
-        done = subprocess.run(
-            script, capture_output=True, text=True, timeout=LIMIT_S, check=False, **self.options
-        )
-        assert done.returncode == 0, f"{command}: {done.stdout}"
-        return done.stdout
-
-    @contextmanager
-    def running(self, command, until):
-        """Yield the process and its output once `until` is printed. Send SIGINT afterwards."""
-        with tempfile.NamedTemporaryFile(dir=self.home) as file:
-            script = ["sh", "-ec", f"{self.setup}\nexec {command}"]
-            process = subprocess.Popen(script, stdout=file, stderr=file, **self.options)
-            output = Path(file.name).read_text
-            try:
-                wait_for(lambda: until in output() or process.poll() is not None)
-                assert until in output()
-                yield process, output()
-                process.send_signal(signal.SIGINT)
-                process.wait(LIMIT_S)
-            finally:
-                process.kill()
-                process.wait()
 
 
 @pytest.fixture
