@@ -103,7 +103,8 @@ class Frontend:
         runtime.on_commit = ChangeReporter(entries, names, proposers).on_commit
         read_gid = group_id(live.settings.control.read_group)
         server = ControlServer(paths.run_dir / CONTROL_SOCKET, handler.handle, read_gid=read_gid)
-        name, name_of = live.config.own_node.name, partial(naming.name_of, node)
+        name = live.config.own_node.name
+        name_of = partial(naming.name_or_path, node, disks.registry)
         self._streams = tuple(observe.EventStream(x, name, name_of) for x in (server, history))
         if listen := live.settings.metrics.listen:
             from mdcluster.daemon.metrics import start_metrics  # noqa: PLC0415 - costs memory

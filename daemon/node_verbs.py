@@ -90,11 +90,13 @@ class NodeVerbs:
     def _connected_node(self, word: str) -> NodeId:
         view = self._view()
         names = views.node_names(view)
-        node = next((x for x in find_nodes(names, word) if x in views.connected_nodes(view)), None)
+        found = find_nodes(names, word)
+        name = names[found[0]]
+        node = next((x for x in found if x in views.connected_nodes(view)), None)
         if node is None:
-            raise RequestError(Reason(Code.PREPARE_FAILED, f"{word} is not connected"))
+            raise RequestError(Reason(Code.PREPARE_FAILED, f"{name} is not connected"))
         if node != view.me.node and dict(view.levels).get(node, 0) < CallRequest.SINCE:
-            raise RequestError(Reason(Code.NEEDS_UPGRADE, f"the daemon on {word} is too old"))
+            raise RequestError(Reason(Code.NEEDS_UPGRADE, f"the daemon on {name} is too old"))
         return node
 
     async def _collect_member_io(self) -> dict[str, object]:

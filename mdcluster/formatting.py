@@ -14,6 +14,10 @@ def printable(text: str) -> str:
     )
 
 
+def plural(count: int, noun: str) -> str:
+    return f"{count} {noun}{'s' * (count != 1)}"
+
+
 def shell_value(text: str) -> str:
     """Quote the value of a KEY=value line so that it is safe to `eval`. Unlike `shlex.quote`, leave
     non-ASCII letters unquoted, so that ordinary values match mdadm's output byte for byte."""

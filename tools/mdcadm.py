@@ -1,8 +1,7 @@
 """Entry point of `mdcadm`, which manages cluster arrays through the local daemon.
 
-The grammar and exit codes are mdadm's: 0 success, 1 failure, 2 usage error. `--detail --test`
-returns 0 healthy, 1 degraded, 2 unusable or 4 error. `--wait` returns 1 if there was nothing to
-wait for. Most modules are imported on demand, because `--detail` must start quickly.
+The grammar is mdadm's, and `cli/verb_help.py` lists the exit codes. Most modules are imported on
+demand, because `--detail` must start quickly.
 """
 
 import sys
@@ -40,7 +39,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         output.error(f"cannot print: {error.strerror}")
         return EXIT_FAILED
     except KeyboardInterrupt:
-        output.error("interrupted; the daemon may still complete the request")
+        output.error("interrupted; the daemon may still complete the request; see --history")
         return EXIT_INTERRUPTED
     finally:
         sys.unraisablehook = report
@@ -111,7 +110,9 @@ def _help_text(request: HelpRequest) -> str:
         return usage.version_text()
     if request.option == "help-config":
         return usage.CONFIG_TEXT
-    return usage.help_text(request.mode) if request.option == "help" else usage.options_text()
+    if request.option == "help":
+        return usage.help_text(request.verb or request.mode)
+    return usage.options_text()
 
 
 if __name__ == "__main__":

@@ -27,6 +27,7 @@ from mdcluster.tools.inspection.forks import find_forks
 from mdcluster.tools.inspection.quorum_disk import add_quorum_disk, is_quorum_disk
 from mdcluster.tools.inspection.report import Report, Section
 from mdcluster.tools.output import discard_stdout, prepare_streams
+from mdcluster.version import VERSION
 
 EXIT_OK: Final = 0
 EXIT_DAMAGED: Final = 1
@@ -118,6 +119,7 @@ def _parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
+    parser.add_argument("-V", "--version", action="version", version=f"mdcinspect {VERSION}")
     subparsers = parser.add_subparsers(dest="view", required=True, metavar="VIEW")
     for name, view in _COMMANDS.items():
         one = subparsers.add_parser(

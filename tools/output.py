@@ -111,6 +111,11 @@ def one_line(text: str) -> str:
     return printable(joined)
 
 
+def waiting_text(reason: str) -> str:
+    """Put "waiting" before the reason for a delay, without doubling that word."""
+    return reason if reason.startswith("waiting ") else f"waiting: {reason}"
+
+
 def duration(ms: int) -> str:
     if ms < 1000:
         return f"{ms} ms"

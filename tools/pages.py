@@ -1,37 +1,49 @@
 """Generators of MDADM.md, the shell completions and mdcadm(8), run by `make generated`."""
 
 import sys
-from collections.abc import Iterator
+import textwrap
 from pathlib import Path
 from typing import Final
 
-from mdcluster.tools.cli.options import Mode, Option, OptionSupport
+from mdcluster.tools.cli.options import Mode, Option, OptionKind, OptionSupport
 from mdcluster.tools.cli.table import OPTION_GROUPS, OPTIONS
+from mdcluster.tools.cli.verb_help import GENERAL_EXIT_CODES, VERB_HELP, description, options_of
 
-_MDADM_MD_INTRO: Final = """\
-# mdadm options in mdcadm
+_MDADM_MD: Final = """\
+# Differences from mdadm
 
-Made from `tools/cli/table.py` by `make generated`; do not edit. All long options of mdadm 4.0 to
-4.6, with their letters and the modes that they are valid in. The table applies to cluster arrays;
-commands on other arrays and devices are passed to the real mdadm
-unchanged (see [CONTROL.md](CONTROL.md)).
+<!-- Made by `make generated` from tools/pages.py and tools/cli/table.py; do not edit. -->
 
-| support | meaning |
-|---|---|
-| same | as in mdadm |
-| cluster-wide | acts or reports for all nodes; otherwise as in mdadm, except as noted |
-| differs | works, with the difference noted |
-| ignored | accepted, and has no effect |
-| refused | not supported for cluster arrays; mdcadm prints the reason |
+`mdcadm` takes the command line of mdadm 4.0 to 4.6. The differences below apply to cluster arrays.
+Commands on other arrays and devices go to the real mdadm unchanged. `man mdcadm` describes every
+option, how it differs, and all exit codes; `mdcadm --VERB --help` describes one verb.
 
-mdadm silently drops an action that no device follows (`--detail x --stop`) and one of two options
-that contradict each other. mdcadm refuses these, unless the dropped action only reports or waits.
-"""
-_OWN_OPTIONS_HEADING: Final = """
-## Options that mdadm does not have
+* **Scope.** A change takes effect on every node. `--stop` and `--assemble` take `--local` for one.
+* **Levels.** Only raid1, and raid10 with the near layout, can be shared. Metadata is always 1.2.
+* **`--scan`** covers the cluster's arrays, which need no mdadm.conf. For the host's own arrays, run
+  mdadm. `--examine --scan` lists both.
+* **`--assemble`** keeps the array's name. A start without all members always needs `--run`. If you
+  list members, the others with data are marked faulty.
+* **`--force`** with `--create` or `--add` never overwrites a member of another array of the
+  cluster. Run `--zero-superblock` first.
+* **`--grow`** changes the size, the bitmap, or the number of devices of a raid1. Nothing that moves
+  data is supported.
+* **`--bitmap`.** Every node has its own bitmap, and `clustered` means the same as `internal`. With
+  `none`, the crash of any node causes a full resync.
+* **`--action=frozen`** is refused. Use `--pause` and `--resume`.
+* **`--monitor`** must run on every node. Only the one on the writer (the elected leader) sends
+  alerts. Spares never move between arrays.
+* **Dropped options.** mdadm silently drops an action that no device follows (`--detail x --stop`),
+  and one of two options that contradict each other. `mdcadm` refuses these, unless the dropped
+  action only reports or waits.
 
-| option | meaning |
-|---|---|
+These options are refused, with the reason:
+{refused}.
+
+These are accepted and have no effect:
+{ignored}.
+
+Any command also takes `--json`, and any change takes `--dry-run`.
 """
 
 
@@ -54,56 +66,17 @@ def main(root: str = ".") -> int:
 
 
 def mdadm_table() -> str:
-    parts = [_MDADM_MD_INTRO]
-    for title, group in OPTION_GROUPS.items():
-        theirs = [option for option in group if option.support is not OptionSupport.MDCADM_ONLY]
-        if theirs:
-            parts.append(
-                f"\n## {title}\n\n| option | modes | support | description |\n|---|---|---|---|\n"
-            )
-            parts += [_option_row(option) for option in theirs]
-    parts.append(_OWN_OPTIONS_HEADING)
-    own = [option for option in OPTIONS.values() if option.support is OptionSupport.MDCADM_ONLY]
-    parts += [f"| {_names_cell(option)} | {option.help_text} |\n" for option in own]
-    return "".join(parts)
+    def listed(support: OptionSupport) -> str:
+        names = sorted(f"`--{o.name}`" for o in OPTIONS.values() if o.support is support)
+        return textwrap.fill(", ".join(names), 100, break_on_hyphens=False)
 
-
-def _option_row(option: Option) -> str:
-    text = option.help_text
-    if option.note:
-        text = option.note if option.support is OptionSupport.REFUSED else f"{text}; {option.note}"
-    text = ". ".join([text, *_refusal_sentences(option)])
-    return (
-        f"| {_names_cell(option)} | {_modes_cell(option)} | {option.support} | "
-        f"{_escape_cell(text)} |\n"
+    return _MDADM_MD.format(
+        refused=listed(OptionSupport.REFUSED), ignored=listed(OptionSupport.IGNORED)
     )
 
 
-def _refusal_sentences(option: Option) -> Iterator[str]:
-    for why in dict.fromkeys(option.refused_in.values()):
-        modes = ", ".join(mode for mode, reason in option.refused_in.items() if reason == why)
-        yield f"Refused in {modes} mode: {why}"
-
-
-def _names_cell(option: Option) -> str:
-    names = [f"`--{name}`" for name in (option.name, *option.synonyms)]
-    if option.letter:
-        names.append(f"`-{option.letter}`")
-    return " ".join(names)
-
-
-def _modes_cell(option: Option) -> str:
-    if option.required_mode:
-        return f"sets {option.required_mode}"
-    return "any" if set(option.modes) == set(Mode) else ", ".join(option.modes)
-
-
-def _escape_cell(text: str) -> str:
-    return text.replace("|", "\\|").replace("<", "&lt;")
-
-
 def _supported_options() -> list[Option]:
-    return [o for o in OPTIONS.values() if any(not o.refusal(mode) for mode in o.modes)]
+    return [option for option in OPTIONS.values() if option.is_usable]
 
 
 def _options_with_metavar(*words: str) -> str:
@@ -208,13 +181,11 @@ EXAMPLES: Final = (
      "mdcadm --detail --json /dev/md/data", "mdcadm --detail --test /dev/md/data"),
 )  # fmt: skip
 """The man page's examples, each a title followed by commands. Tests parse the commands."""
-_EXIT_STATUS: Final = {
-    "0": "done",
-    "1": "the command failed or was refused; with --wait: there was nothing to wait for",
-    "2": "usage error; with --wait: the array could not be queried",
-    "--detail --test": "0 all members in sync, 1 degraded, 2 not usable, 4 error",
-    "--cluster --test": "0 healthy, 1 degraded, 2 not usable, 4 error",
-    "130": "interrupted; the daemon may still complete the request",
+_SUPPORT_TEXTS: Final = {
+    OptionSupport.SAME: "As in mdadm.",
+    OptionSupport.CLUSTER: "As in mdadm, for all nodes.",
+    OptionSupport.DIFFERS: "Differs from mdadm.",
+    OptionSupport.MDCADM_ONLY: "Not in mdadm.",
 }
 _ENVIRONMENT: Final = {
     "MDCLUSTER_SOCKET": "control socket of the daemon; /run/mdcluster/control.sock if unset",
@@ -224,6 +195,7 @@ _ENVIRONMENT: Final = {
 
 
 def _man_page() -> str:
+    verbs = [one for one in OPTIONS.values() if one.name in VERB_HELP and one.is_usable]
     synopsis = (
         "[mode] array [options] devices...",
         "--detail|--stop|--wait array...",
@@ -232,6 +204,7 @@ def _man_page() -> str:
     )
     parts = [
         '.TH MDCADM 8 "" "mdcluster" "System Administration"\n',
+        ".nh\n.ad l\n",  # Hyphenation would split the names of options.
         ".SH NAME\nmdcadm \\- manage the arrays that the nodes of a cluster share\n",
         ".SH SYNOPSIS\n",
         *(f".B mdcadm\n{_escape_roff(line)}\n.br\n" for line in synopsis),
@@ -243,14 +216,27 @@ def _man_page() -> str:
         ".BR mdadm (8)\nunchanged.\n"
         ".PP\nAn array is /dev/md/NAME on every node; one named by a number from 0 to 511 is\n"
         "/dev/md0 as well, unless the host has an array of its own there.\n",
+        ".PP\nEvery long option of mdadm 4.0 to 4.6 is listed here, with the modes in which it is\n"
+        "valid and how it compares with mdadm's; any exception is in its description.\n"
+        "mdadm silently drops an action that no device follows, and one of two options that\n"
+        "contradict each other. mdcadm refuses these, unless the dropped action only reports or\n"
+        "waits.\n",
+        ".SH COMMANDS\n",
+        *map(_man_verb, verbs),
         ".SH OPTIONS\n",
     ]
     for title, group in OPTION_GROUPS.items():
-        parts.append(f".SS {title}\n")
-        parts += [_man_option(option) for option in group]
+        if others := [option for option in group if option not in verbs]:
+            parts.append(f".SS {title}\n")
+            parts += [_man_item(_man_names(one), _man_description(one)) for one in others]
+    special = ((verb.name, VERB_HELP[verb.name].exit_codes) for verb in verbs)
     parts += [
         ".SH EXIT STATUS\n",
-        *(_man_item(code, text) for code, text in _EXIT_STATUS.items()),
+        *(_man_item(code, text) for code, text in GENERAL_EXIT_CODES.items()),
+        ".PP\nAs in mdadm, the codes for several arrays, devices or actions are combined by\n"
+        "bitwise OR. A command that is passed to mdadm has mdadm's code.\n"
+        "These commands have further or other meanings:\n",
+        *(_man_item(f"--{name}", codes) for name, codes in special if codes),
         ".SH ENVIRONMENT\n",
         *(_man_item(name, text) for name, text in _ENVIRONMENT.items()),
         ".SH EXAMPLES\n",
@@ -260,20 +246,31 @@ def _man_page() -> str:
     return "".join(parts)
 
 
-def _man_option(option: Option) -> str:
+def _man_verb(verb: Option) -> str:
+    entry = VERB_HELP[verb.name]
+    options = ", ".join(f"--{option.name}" for option in options_of(verb.name))
+    return (
+        f".SS {_escape_roff(_man_names(verb))}\n.B mdcadm\n{_escape_roff(entry.usage)}\n"
+        f".PP\n{_escape_roff(_man_description(verb))}\n"
+        + f".PP\nOptions: {_escape_roff(options)}.\n" * bool(options)
+        + _man_example("Example", *(f"mdcadm {words}" for words in entry.examples))
+    )
+
+
+def _man_names(option: Option) -> str:
     names = f"-{option.letter}, " if option.letter else ""
     names += ", ".join(f"--{name}" for name in (option.name, *option.synonyms))
-    names += f"={option.metavar}" if option.metavar else ""
-    text = option.help_text[0].upper() + option.help_text[1:] + "."
-    if option.support is OptionSupport.REFUSED:
-        text += f" Not supported for cluster arrays: {option.note}."
-    elif option.support is OptionSupport.IGNORED:
-        text += f" It is ignored for cluster arrays: {option.note}."
-    elif option.note:
-        text += f" {option.note[0].upper()}{option.note[1:]}."
-    return _man_item(
-        names, text + "".join(f" {refusal}." for refusal in _refusal_sentences(option))
+    return names + (f"={option.metavar}" if option.metavar else "")
+
+
+def _man_description(option: Option) -> str:
+    modes = "any" if set(option.modes) == set(Mode) else ", ".join(option.modes)
+    sentences = (
+        description(option),
+        "" if option.kind is OptionKind.MODE else f"Mode: {option.required_mode or modes}.",
+        _SUPPORT_TEXTS.get(option.support, ""),
     )
+    return " ".join(filter(None, sentences))
 
 
 def _man_item(name: str, text: str) -> str:

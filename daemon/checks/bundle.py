@@ -2,8 +2,10 @@
 
 import json
 import os
+import shutil
 import subprocess
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -24,8 +26,8 @@ from mdcluster.workers import Workers
 
 COMMAND_TIMEOUT_S = 10
 _JOURNALCTL = ("journalctl", "--quiet", "--no-pager", "--output=short-iso", "--lines=2000")
+_STDERR = Path("/proc/self/fd/2")
 _COMMANDS = {
-    "daemon.log": (*_JOURNALCTL, "--unit=mdclusterd"),
     "kernel.log": (*_JOURNALCTL, "--dmesg"),
     "disks.txt": ("lsblk", "--output=NAME,MAJ:MIN,SIZE,TYPE,STATE,WWN,MODEL,LOG-SEC"),
 }
@@ -50,6 +52,8 @@ class SupportBundle:
         if name in _COMMANDS:
             command = partial(_run, _COMMANDS[name])
             lines = await self._workers.run(name, 2000 * COMMAND_TIMEOUT_S, command)
+        elif name == "daemon.log":
+            lines = await self._workers.run(name, 2000 * COMMAND_TIMEOUT_S, _own_log)
         elif name == "host.txt":
             lines = await self._workers.run(name, 1000 * COMMAND_TIMEOUT_S, _host_summary)
         else:
@@ -78,6 +82,7 @@ class SupportBundle:
 def files_without_daemon(settings_file: Path, clusterips: Path) -> Iterator[tuple[str, list[str]]]:
     """Yield the name and lines of each file that needs no running daemon. This call blocks."""
     files = {"host.txt": _host_summary()} | {name: _run(x) for name, x in _COMMANDS.items()}
+    files["daemon.log"] = _journal()
     settings = Settings()
     try:
         settings = load_settings(settings_file)
@@ -112,6 +117,21 @@ def _tail_within_limit(lines: list[str]) -> tuple[str, ...]:
             break
         kept.append(line[:STR_MAX])
     return tuple(reversed(kept))
+
+
+def _own_log() -> list[str]:
+    """Return the end of this daemon's log: a file if it writes to one, or else the journal."""
+    with suppress(OSError):
+        if _STDERR.is_file():
+            with _STDERR.open("rb") as file:
+                start = file.seek(max(file.seek(0, os.SEEK_END) - RESULT_MAX_BYTES, 0))
+                lines = file.read(RESULT_MAX_BYTES).decode(errors="replace").splitlines()
+            return lines[1:] if start else lines  # A cut line could hold part of a password.
+    return _journal()
+
+
+def _journal() -> list[str]:
+    return _run((*_JOURNALCTL, "--unit=mdclusterd")) if shutil.which(_JOURNALCTL[0]) else []
 
 
 def _host_summary() -> list[str]:

@@ -2,6 +2,7 @@
 
 import errno
 import ipaddress
+import os
 import socket
 import sys
 from contextlib import suppress
@@ -78,6 +79,9 @@ class LocalHost:
 
     def disks(self, patterns: list[str]) -> list[DiskInfo]:
         return [disks.describe(path) for path in candidate_paths(patterns)]
+
+    def is_executable(self, path: str) -> bool:
+        return os.path.isfile(path) and os.access(path, os.X_OK)
 
     def listen(self, host: str, port: int) -> None:
         """Listen on the daemon's port, so that the other hosts can test the network."""

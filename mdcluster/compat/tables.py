@@ -2068,7 +2068,7 @@ NAMES = {
     """,
     "tools.render.dry_run": """
         action=describe_request member_action=describe_member_action text=verbose_text
-        verbose_text(said=success_text)
+        verbose_text(said=request)
     """,
     "tools.render.health": """
         CODES=EXIT_CODES DEGRADED=EXIT_DEGRADED UNUSABLE=EXIT_UNUSABLE describe=describe_wait

@@ -31,6 +31,8 @@ REVOKED = "revoked"
 
 _OPTIONS = ("spectator", "priority")
 _SITE_OPTIONS = ("site", "preferred")
+_SPACED_OPTION = re.compile(r"(?<=\s)(site|priority|key)(\s+=|=\s+\S)")
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 """Options that are not reserved words, since files of earlier releases may use them as names."""
 _NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{NAME_CHARS_MAX - 1}}}")
 _TOKEN = re.compile(r"[^ \t]+")
@@ -238,12 +240,18 @@ class _Parser:
                 number, LINE_CHARS_MAX + 1, f"over {LINE_CHARS_MAX} characters in a line"
             )
             return
+        content = line.partition("#")[0]
         for column, char in enumerate(line, start=1):
-            if not char.isprintable() and char != "\t":
+            # A control character may look like the end of a comment, which would hide a node.
+            is_harmless = column > len(content) and not _CONTROL_CHARACTER.match(char)
+            if not (char.isprintable() or char == "\t" or is_harmless):
                 self._add_error(number, column, f"expected text, found the character {char!a}")
                 return
-        tokens = [(m.start() + 1, m.group()) for m in _TOKEN.finditer(line.partition("#")[0])]
-        if error := _word_order_error([word for _, word in tokens]):
+        tokens = [(m.start() + 1, m.group()) for m in _TOKEN.finditer(content)]
+        if spaced := _SPACED_OPTION.search(content):
+            text = f"write the option {spaced[1]!r} with no spaces around ="
+            self._add_error(number, spaced.start() + 1, text)
+        elif error := _word_order_error([word for _, word in tokens]):
             self._add_error(number, tokens[0][0], error)
         elif tokens:
             self._parse_node(number, tokens)

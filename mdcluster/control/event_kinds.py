@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 from typing import Final
 
+from mdcluster.core.model.labels import change_label, sync_label
+
 FREQUENT_KINDS: Final = frozenset({"sync_moved", "committed", "health_changed"})
 """Events logged only at debug level. The history omits them, and has `changed` for `committed`."""
 KINDS: Final[dict[str, str]] = {
@@ -13,11 +15,13 @@ KINDS: Final[dict[str, str]] = {
     "asked": "this daemon received a request for a change",
     "changed": "this node applied a committed change",
     "committed": "a commit of an array or of the cluster",
+    "completed": "a request that this daemon received was carried out",
     "daemon_started": "this daemon has started",
     "drill_started": "this node has fallen silent for a fence drill",
     "fence_run": "a fence agent run or a preempt has ended",
     "fence_started": "a fence provider has begun to act on a node",
     "health_changed": "this node rates an array differently; counts the arrays by their rating",
+    "interrupted": "a client disconnected before the outcome of its request was known",
     "io_held": "this node suspended its writes: its I/O lease expired",
     "io_resumed": "this node resumed its writes",
     "md_hangs": "md on this host is not responding",
@@ -62,11 +66,12 @@ TITLES: Final[dict[str, str]] = {
     "fence_started": "fencing",
     "io_held": "writes suspended without an I/O lease on",
     "io_resumed": "writes resumed on",
+    "md_hangs": "md does not respond for",
     "member_failed": "member failed in",
     "node_down": "disconnected from",
     "node_evicted": "marked for fencing",
     "node_fenced": "fenced",
-    "node_reported": "received the state of",
+    "node_reported": "acknowledged as the writer by",
     "node_restarted": "saw a restart of",
     "node_suspect": "missed heartbeats of",
     "node_up": "connected to",
@@ -77,16 +82,7 @@ TITLES: Final[dict[str, str]] = {
     "writer_stood_down": "writer role given up by",
 }
 """For each kind of event, the words that are displayed before the array's or node's name."""
-_UNLABELLED_FIELDS: Final = (
-    "why",
-    "how",
-    "change",
-    "device",
-    "result",
-    "action",
-    "provider",
-    "sync",
-)
+_UNLABELLED_FIELDS: Final = ("why", "how", "device", "result", "action", "provider")
 
 
 def title(kind: str) -> str:
@@ -96,15 +92,21 @@ def title(kind: str) -> str:
 def format_fields(facts: Mapping[str, object]) -> str:
     if "what" in facts:
         return str(facts["what"])
+    if "options" in facts:
+        return ": ".join(str(facts[key]) for key in ("options", "why") if key in facts)
     done, end = facts.get("complete_sectors"), facts.get("end_sectors")
     if isinstance(done, int) and isinstance(end, int):
-        return f"{facts.get('sync')}, at {done / 2048:.0f} of {end / 2048:.0f} MiB"
-    return ", ".join(
-        str(value) if key in _UNLABELLED_FIELDS else _format_field(key, value)
-        for key, value in facts.items()
-    )
+        return f"{sync_label(str(facts.get('sync')))}, at {done / 2048:.0f} of {end / 2048:.0f} MiB"
+    shown = dict(facts)
+    if "device_name" in shown:
+        shown["device"] = shown.pop("device_name")
+    return ", ".join(_format_field(key, str(value)) for key, value in shown.items())
 
 
-def _format_field(key: str, value: object) -> str:
+def _format_field(key: str, value: str) -> str:
+    if key in _UNLABELLED_FIELDS:
+        return value
+    if key in ("sync", "change"):
+        return sync_label(value) if key == "sync" else change_label(value)
     unit = " ms" * key.endswith("_ms")
     return f"{key.removesuffix('_ms').replace('_', ' ')} {value}{unit}"

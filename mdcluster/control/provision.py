@@ -23,6 +23,7 @@ class Op(StrEnum):
     READ = "read"
     WRITE = "write"
     DISKS = "disks"
+    IS_EXECUTABLE = "is_executable"
     LISTEN = "listen"
     CONNECT = "connect"
     SELF_TEST = "self_test"

@@ -75,7 +75,7 @@ def waits(node: NodeComponents) -> list[Wait]:
         ends = "this node has applied the latest commit"
         out.append(Wait(array, WaitCause.CATCHING_UP, text, by, ends))
     for array in node.replica.unknown_arrays:
-        text = "runs on this host but is unknown to the daemon; its writes are suspended"
+        text = "the array runs on this host but is unknown to the daemon; its writes are suspended"
         ends = "the writer sends the array's state, or you stop it with mdadm --stop"
         out.append(Wait(array, WaitCause.UNKNOWN, text, me, ends))
     return out
@@ -109,7 +109,8 @@ def _why_no_writer(node: NodeComponents) -> tuple[str, tuple[str, ...], str]:
         text = (
             f"no quorum: {there} of {len(bound)} voters reachable; unreachable: {', '.join(gone)}"
         )
-        ends = Hint(f"{short.missing_hosts} more voter(s) can be reached", short.remedy)
+        more = "another voter" if short.missing_hosts == 1 else f"{short.missing_hosts} more voters"
+        ends = Hint(f"{more} can be reached", short.remedy)
         return text + short.cause, gone, ends
     if node.role == "spectator":
         text = "this spectator hears no writer: it is unreachable, or an election is in progress"
@@ -125,7 +126,7 @@ def _changed_identity_waits(node: NodeComponents) -> Iterator[Wait]:
         voter = cluster.voter_named(name)
         if voter is None or voter.node in (None, other) or cluster.voter(other) is not None:
             continue
-        text = f"{name} has no vote: its identity differs from the one on record ({voter.node})"
+        text = f"{name} has no vote: its identity differs from the one on record"
         ends = Hint("you admit the new identity: ", mdcadm("--admit", name))
         yield Wait(other, WaitCause.VOTE, text, (name,), ends)
 
@@ -165,7 +166,7 @@ def _not_running_waits(node: NodeComponents, writer: str) -> Iterator[Wait]:
     me, left = node.env.me, node.departures.left
     if node.stable_state.cluster.voter(me.node) is None:
         return
-    text = f"is not running on {node.env.name}; the writer {writer} knows the cause"
+    text = f"the array is not running on {node.env.name}; the writer {writer} knows the cause"
     for state in node.replica.states.values():
         absent = state.is_started_on(me.node) and me not in state.running
         if state.running and absent and state.uuid not in left:

@@ -8,9 +8,7 @@ from mdcluster.core.events import Fenced, FencePending
 from mdcluster.fence.passive import WatchdogFence
 from mdcluster.fence.provider import Confirmed, FenceProvider
 
-MANUAL_FENCE_HINT = (
-    "manual: make sure that the node is powered off, then run mdcadm --fence-ack NODE"
-)
+MANUAL_FENCE_HINT = "no fencing method is configured, so an administrator must confirm it"
 POLL_S = 0.25
 
 
@@ -54,7 +52,7 @@ async def _try_providers(
         answers.append(result)
     return FencePending(
         request.incarnation,
-        "; ".join([*waits, MANUAL_FENCE_HINT]),
+        "; ".join(waits) or MANUAL_FENCE_HINT,
         request.last_request_ms,
         min((said.retry_ms for said in answers if said.retry_ms), default=0),
         any(said.stopped for said in answers),

@@ -139,10 +139,10 @@ def _evaluate_lock_file(fd: int, path: Path, incarnation: Incarnation) -> Confir
     if incarnation not in incarnations:
         return NotConfirmed(f"{path} does not name that incarnation of the node")
     if incarnation != incarnations[-1]:
-        return Confirmed(f"its process is gone: a later incarnation has taken {path}")
+        return Confirmed("its daemon has restarted")
     if free:
-        return Confirmed(f"its process is gone: nobody holds {path}")
-    return NotConfirmed(f"its process is alive and holds {path}; kill it, or wait until it answers")
+        return Confirmed("its daemon has exited")
+    return NotConfirmed("its daemon is still alive; kill it, or wait until it answers")
 
 
 def _read_incarnations(fd: int) -> list[tuple[str, str]]:

@@ -216,7 +216,7 @@ class Registrations:
             return
         self.reserved_since_ms.pop(path, None)
         if not status.reserved and (out := [x for x in users if key_of(x) not in status.keys]):
-            raise ReservationError(f"{path} is not reserved: {len(out)} node(s) have no key on it")
+            raise ReservationError(f"{path} is not reserved; nodes without a key on it: {len(out)}")
         await self.reserve(path)
 
     def can_abort(self, path: str) -> bool:

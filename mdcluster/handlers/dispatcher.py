@@ -1,5 +1,6 @@
 """The table that maps each kind of `mdcadm` request (verb) to its handler and its dry run."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, NamedTuple, Protocol
@@ -10,6 +11,7 @@ from mdcluster.control.history import HistoryData
 from mdcluster.control.protocol import Request
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import Args, ContinueWithoutArgs, Verb
+from mdcluster.core.effects import ClientReply
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.errors import MdclusterError
 from mdcluster.handlers.continue_without import ContinueWithoutRequest
@@ -104,19 +106,30 @@ class Dispatcher:
             await handlers.answer(args, sink)
 
     async def _handle_change(self, verb: Verb, args: verbs.ChangeArgs, sink: ReplySink) -> None:
-        """Execute a change request, and emit events that name its user and any refusal."""
+        """Execute a change request, and emit events that name its user and its outcome."""
         facts = attribution.request_fields(verb, args, sink.caller)
         if sink.caller is not None:
             is_known = self._proposals.is_cached_or_stored
             proposal = attribution.verified_proposal_id(args.proposal, sink.caller, is_known)
             args = args._replace(proposal=proposal)
-        if not self._proposals.is_cached(args.proposal):  # A retry emits no second event.
+        is_new = not self._proposals.is_cached(args.proposal)  # A retry emits no second event.
+        if is_new:
             observe.notify("asked", facts)
         try:
             await self.handlers_by_verb[verb].answer(args, sink)
         except MdclusterError as error:
             observe.notify("refused", {**facts, "why": str(error)})
             raise
+        except asyncio.CancelledError:
+            if submission := self._proposals.submissions.get(args.proposal):
+                submission.add_done_callback(partial(_report_late_outcome, facts))
+            else:
+                observe.notify("interrupted", {**facts, "why": "its connection was closed"})
+            raise
+        finally:
+            self._proposals.submissions.pop(args.proposal, None)
+        if is_new:
+            observe.notify("completed", facts)
 
     async def _refuse_event_stream(self, _args: Args, _sink: ReplySink) -> None:
         """Refuse `events`, which only `ControlServer` itself can answer."""
@@ -169,3 +182,17 @@ class Dispatcher:
             sink.done("; ".join([f"stopping the daemons of {names}", *planned.risks]))
         finally:
             self._shutdown.stop_this_daemon()
+
+
+def _report_late_outcome(
+    facts: observe.EventFields, submission: asyncio.Task[ClientReply | None]
+) -> None:
+    """Emit the outcome of a request that went on after its client had disconnected."""
+    if submission.cancelled():  # The daemon is stopping, and the writer may still commit it.
+        return
+    if error := submission.exception():
+        observe.notify("refused", {**facts, "why": str(error)})
+    elif (reply := submission.result()) and reply.state == "refused":
+        observe.notify("refused", {**facts, "why": str(reply.text)})
+    else:
+        observe.notify("completed", facts)

@@ -91,7 +91,8 @@ class FenceDrill:
         if node == view.me.node or view.me.node not in voters:
             cause, cure = "this node cannot watch the drill", "run it on another voter"
         elif limit_ms is None:
-            cause, cure = "no fencing is configured", "run mdcadm --doctor"
+            cause = "a drill needs a fence agent, reservations or a watchdog, and there is none"
+            cure = "configure one in [fence], or in a sandbox kill the node's daemon instead"
         elif node not in voters or not _incarnations(view, node):
             cause, cure = f"{name} writes to no array, so it is never fenced", "start one there"
         elif (voters & view.suspects) or not voters - {None, view.me.node} <= view.up:

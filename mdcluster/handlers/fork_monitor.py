@@ -84,7 +84,7 @@ class ForkMonitor:
         for array, members in self._forked_by_array().items():
             name = self._detector.entries()[array].state.name
             paths = ", ".join(sorted(one.scan.path for one in members))
-            text = f"is forked: the other half, on {paths}, may hold writes that the array lacks"
+            text = f"the array is forked: its other half, on {paths}, may hold writes that it lacks"
             by = tuple(sorted(one.device for one in members))
             ends = Hint("you ", resolve_fork_hint(name))
             yield WaitInfo(name, text, 0, WaitCause.FORK.value, by, ends)

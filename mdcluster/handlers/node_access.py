@@ -77,11 +77,15 @@ class NodeAccess:
         return DisplayNames(
             writer=nodes.get(writer, "the writer") if writer is not None else "the writer",
             nodes=nodes,
-            paths=self.registry.paths,
+            paths=self.registry.former_paths | self.registry.paths,
             voters=tuple(v.name for v in view.cluster.voters if v.node is not None),
             witness_votes=view.cluster.witness.votes if view.cluster.witness else 0,
             arrays={state.uuid: state.name for state in views.array_states(view)},
         )
+
+    def with_paths(self, text: str) -> str:
+        paths = self.registry.paths, self.registry.former_paths
+        return replace_uuids_with_paths(text, self.states(), *paths)
 
     async def submit(
         self, event: ChangeRequested | DryRunRequested, sink: ReplySink
@@ -93,10 +97,7 @@ class NodeAccess:
             if final.done():
                 return
             if reply.text:
-                paths = self.registry.paths, self.registry.former_paths
-                reply = replace(
-                    reply, text=replace_uuids_with_paths(reply.text, self.states(), *paths)
-                )
+                reply = replace(reply, text=self.with_paths(reply.text))
             if reply.state == "waiting":
                 sink.waiting(reply.text)
             else:

@@ -57,6 +57,8 @@ class Proposals:
             OrderedDict()
         )
         self._tasks: set[asyncio.Task[ClientReply | None]] = set()
+        # The caller of `propose` removes the request's task from here once it needs no outcome.
+        self.submissions: dict[str, asyncio.Task[ClientReply | None]] = {}
 
     async def dry_run(self, verb: Verb, args: Args, sink: ReplySink) -> DryRunData | None:
         """Return the request's plan, or None after sending the writer's refusal to `sink`."""
@@ -67,7 +69,8 @@ class Proposals:
         if reply.state == "refused" or reply.plan is None:
             sink.refused(reply.text)
             return None
-        return dry_run.describe_plan(changes, reply.plan, self._node.names())
+        plan = dry_run.describe_plan(changes, reply.plan, self._node.names())
+        return plan._replace(waits=tuple(map(self._node.with_paths, plan.waits)))
 
     async def propose(self, verb: Verb, args: verbs.ChangeArgs, sink: ReplySink) -> None:
         proposal = args.proposal
@@ -98,6 +101,7 @@ class Proposals:
         # The task is shielded so that a client's disconnection leaves no request half done.
         each = asyncio.create_task(self._propose_each(proposal, requests, sink))
         self._tasks.add(each)
+        self.submissions[proposal] = each
         each.add_done_callback(self._tasks.discard)
         reply = await asyncio.shield(each)
         if reply is not None and reply.state == "refused":

@@ -140,7 +140,7 @@ class MemberIo:
     def check_no_timed_out_writes(self) -> None:
         if late := self._settings.timed_out_writes.count(self.identity):
             raise DriverError(
-                f"{self.path}: {late} timed-out write(s) are still in flight and may yet reach "
+                f"{self.path}: timed-out writes ({late}) are still in flight and may yet reach "
                 "the disk; wait for them, or restart this host"
             )
 

@@ -50,7 +50,7 @@ def replace_uuids_with_paths(
         number = members[device].number
         if device in former_paths:
             return f"{former_paths[device]} (member {number}, not found here)"
-        return f"{device} (member {number})"
+        return f"member {number}"
 
     if isinstance(text, Reason):
         cause, hint = _UUID.sub(name, text.cause), _UUID.sub(name, text.hint)

@@ -14,9 +14,11 @@ from mdcluster.control.credentials import safe_name
 from mdcluster.control.verbs import ChangeArgs, ManageArgs, Verb
 from mdcluster.devnames import array_name_of
 from mdcluster.runtime.observe import EventFields
+from mdcluster.status.request_options import request_options
 
 NAME_MAX_CHARS: Final = 64
 DEVICE_LIST_MAX_CHARS: Final = 256
+_OPTIONS_MAX_CHARS: Final = 512
 
 
 def proposer_of(proposal: str, names_by_boot_id: Mapping[str, str]) -> str:
@@ -43,10 +45,11 @@ def verified_proposal_id(proposal: str, caller: Caller, is_known: Callable[[str]
 
 
 def request_fields(verb: Verb, args: ChangeArgs, caller: Caller | None = None) -> EventFields:
-    """Return the event fields for a request: the change, its array, device or node, and user."""
+    """Return the event fields for a request: the change, its options, its subject and user."""
     steps = args.steps if isinstance(args, ManageArgs) else ()
     found: EventFields = {
-        "change": ", ".join(dict.fromkeys(step.verb for step in steps)) or verb.value
+        "change": ", ".join(dict.fromkeys(step.verb for step in steps)) or verb.value,
+        "options": request_options(verb, args)[:_OPTIONS_MAX_CHARS],
     }
     if array := getattr(args, "array", None) or getattr(args, "name", None):
         found["array"] = array_name_of(array)[:NAME_MAX_CHARS]

@@ -5,8 +5,10 @@ such as those that only record a sync's progress, are skipped.
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from typing import Final
 
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.quorum.stable_state import without_released
 from mdcluster.runtime import observe
@@ -33,12 +35,16 @@ class ChangeReporter:
         if before is not None and entry.version <= before.version:
             return
         self._last_entries[entry.key] = entry
+        arrays = {}
         if isinstance(entry.state, ClusterState):
+            states = (known.state for known in self._last_entries.values())
+            arrays = {one.uuid: one.name for one in states if isinstance(one, ArrayState)}
             self._last_entries = without_released(self._last_entries, entry.state)
         state = before.state if before is not None else None
         if state == entry.state:
             return
-        what = "; ".join(differences(state, entry.state, self._names(), checkpoints=False))
+        names = replace(self._names(), arrays=arrays)
+        what = "; ".join(differences(state, entry.state, names, checkpoints=False))
         if not what:
             return
         facts: observe.EventFields = {

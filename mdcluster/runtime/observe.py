@@ -9,6 +9,7 @@ import json
 import logging
 import os
 import queue
+import re
 import sys
 import threading
 import time
@@ -32,6 +33,9 @@ CLOSE_TIMEOUT_S = 1.0
 
 notifications = Signal("something happened on this node")
 
+_TEXT_FIELDS = ("what", "why", "how", "was", "options")
+_UUID_WORD = re.compile(r"(?<![\w/=-])[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}(?![\w/-])")
+"""Matches a UUID that is not part of a path or the value of an option."""
 _LOG = logging.getLogger("mdcluster")
 _WARNING_KINDS = frozenset(
     {
@@ -114,7 +118,8 @@ class EventStream:
     """Publishes notifications to a sink, such as the clients of the control socket.
 
     Each event gets the fields `time` (UTC) and `on` (this node's name). Nodes and arrays appear by
-    name if `name_of` knows it, with their UUIDs in `node_uuid` and `array_uuid`."""
+    name if `name_of` knows it, with their UUIDs in `node_uuid` and `array_uuid`. A member
+    keeps its UUID in `device`, and gets a `device_name`. Texts for people have only the names."""
 
     def __init__(
         self, sink: EventSink, node_name: str, name_of: Callable[[str], str | None]
@@ -136,7 +141,14 @@ class EventStream:
             uuid = fields.get(fact)
             if isinstance(uuid, str) and (name := self._name_of(uuid)) is not None:
                 fields |= {fact: name, f"{fact}_uuid": uuid}
+        if "device" in fields and (name := self._name_of(str(fields["device"]))):
+            fields["device_name"] = name
+        for fact in filter(fields.__contains__, _TEXT_FIELDS):
+            fields[fact] = _UUID_WORD.sub(self._name_or_uuid, str(fields[fact]))
         self._sink.publish(kind, **fields)
+
+    def _name_or_uuid(self, found: re.Match[str]) -> str:
+        return self._name_of(found[0]) or found[0]
 
 
 class _Formatter(logging.Formatter):

@@ -1,11 +1,12 @@
 """Descriptions of the differences between two states of an array or of the cluster."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import astuple, dataclass, field
+from dataclasses import astuple, dataclass, field, replace
 
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
+from mdcluster.core.model.labels import sync_label
 from mdcluster.core.quorum.stable_state import majority
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, range_in_repair
 from mdcluster.core.rules.sync.crash_repair import is_repairing
@@ -36,19 +37,23 @@ class DisplayNames:
         return self.nodes.get(incarnation.node, incarnation.node)
 
     def array(self, array: ArrayId) -> str:
-        name = self.arrays.get(array)
-        return f"{name} ({array})" if name else str(array)
+        return self.arrays.get(array, array)
 
     def device(self, device: DeviceId) -> str:
-        path = self.paths.get(device)
-        return f"{path} ({device})" if path else str(device)
+        return self.paths.get(device, device)
+
+    def with_members(self, *states: ArrayState | ClusterState | None) -> "DisplayNames":
+        """Name by their numbers those members of `states` that have no path."""
+        members = (m for state in states if isinstance(state, ArrayState) for m in state.members)
+        numbered = {m.device: f"member {m.number}" for m in members if m.device not in self.paths}
+        return replace(self, paths={**numbered, **self.paths}) if numbered else self
 
 
 def _configuration_differences(before: ClusterState, after: ClusterState) -> Iterator[str]:
     if after.level != before.level:
         yield f"feature level raised to {after.level}"
     if after.witness is not None and after.witness != before.witness:
-        yield f"witness {after.witness.id} ({after.witness.kind}), votes: {after.witness.votes}"
+        yield f"witness: {after.witness.kind}, votes: {after.witness.votes}"
     elif after.witness != before.witness:
         yield "witness removed"
     if after.sync_budget != before.sync_budget:
@@ -92,6 +97,7 @@ def differences(
                 yield f"array {names.array(one.array)} was removed from the cluster"
         return
     assert before is None or isinstance(before, ArrayState)
+    names = names.with_members(before, after)
     if before is None:
         yield f"new array {after.name}: raid{after.level}, {after.raid_disks} raid devices"
     known = {m.device: m for m in before.members} if before else {}
@@ -167,7 +173,7 @@ def _array_differences(
         "runs on": lambda s: ", ".join(sorted(map(names.node, s.running))) or "no node",
         "writable": lambda s: "no" if s.readonly else "yes",
         "paused": lambda s: "yes" if s.paused_since_s else "no",
-        "sync": lambda s: s.sync.kind.value if s.sync and not s.sync.background else "none",
+        "sync": lambda s: sync_label(s.sync.kind) if s.sync and not s.sync.background else "none",
     }
     for what, value_of in properties.items():
         yield from _property_difference(what, value_of, before, after)

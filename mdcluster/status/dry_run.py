@@ -29,7 +29,9 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.features import tag_of
 from mdcluster.core.model.ids import Incarnation
-from mdcluster.core.rules.geometry import array_size_sectors, needs_sync
+from mdcluster.core.model.labels import sync_label
+from mdcluster.core.rules.geometry import array_size_sectors, mirror_sets, needs_sync
+from mdcluster.formatting import plural
 from mdcluster.md import plan as md
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.status.differences import DisplayNames, differences
@@ -42,17 +44,40 @@ def describe_plan(changes: Sequence[Change], plan: DryRunPlan, names: DisplayNam
     for change, planned_change in zip(changes, plan.changes, strict=True):
         known = {new.device: new.path for new in _new_members(change)}
         here = replace(names, paths={**known, **names.paths})
+        here = here.with_members(planned_change.before, planned_change.after)
         plans.append(_change_plan(change, planned_change, here))
     first, last = plan.changes[0].before, plan.changes[-1].after
     lost = (names.array(one.array) for one in changes if isinstance(one, ForgetArray))
     risks = tuple(f"the cluster forgets the array {name}" for name in lost)
-    if risks or not isinstance(last, ArrayState):
+    risks = risks or tuple(_redundancy_warnings(plan.changes))
+    if not isinstance(last, ArrayState):
         return DryRunData(names.writer, tuple(plans), plan.waits, risks=risks)
     before = first if isinstance(first, ArrayState) else None
     sync = _sync_text(last) if before is None or _sync_text(before) != _sync_text(last) else ""
-    return DryRunData(
-        names.writer, tuple(plans), plan.waits, sync, tuple(_shrink_warnings(before, last))
-    )
+    risks += tuple(_shrink_warnings(before, last))
+    return DryRunData(names.writer, tuple(plans), plan.waits, sync, risks)
+
+
+def _redundancy_warnings(changes: Sequence[PlannedChange]) -> Iterator[str]:
+    """Warn if some data ends up with fewer in-sync copies than it has now."""
+    states = [x for one in changes for x in (one.before, one.after) if isinstance(x, ArrayState)]
+    if not states:
+        return
+    before, after = states[0], states[-1]
+    pairs = zip(_copy_counts(before), _copy_counts(after), strict=False)
+    if fewer := [left for had, left in pairs if left < had]:
+        recovers = any(member.state is MemberState.RECOVERING for member in after.members)
+        until = " until the recovery has finished" * recovers
+        if min(fewer) > 1:
+            yield f"the array has less redundancy{until}: {min(fewer)} copies remain"
+        else:
+            yield f"the array loses its redundancy{until}: one more failure can lose data"
+
+
+def _copy_counts(state: ArrayState) -> list[int]:
+    in_sync = {member.role for member in state.in_sync}
+    sets = mirror_sets(state.level, state.layout, state.raid_disks)
+    return [len(roles & in_sync) for roles in sets]
 
 
 def _sync_text(state: ArrayState) -> str:
@@ -149,7 +174,7 @@ def _transfer_plan(kind: str, change: TransferWriter, names: DisplayNames) -> Ch
                 target, ("commits the current state in its own term, then opens its write gate",)
             ),
         ),
-        f"done once {target} is writer; a running sync resumes at its checkpoint",
+        f"when {target} is the writer; a running sync resumes at its checkpoint",
     )
 
 
@@ -162,8 +187,8 @@ def _prepare_steps(
         devices = [names.device(change.device)]
     device_list = ", ".join(devices)
     if planned_change.round_kind == RoundKind.CLAIM:
-        yield NodePlan(names.writer, (f"writes an identification mark (nonce) to {device_list}",))
-        steps: tuple[str, ...] = (f"must find {device_list} and read the nonce back",)
+        yield NodePlan(names.writer, (f"writes an identification mark to {device_list}",))
+        steps: tuple[str, ...] = (f"must find {device_list} and read the mark back",)
     elif planned_change.round_kind == RoundKind.STOP:
         steps = ("stops the array, or refuses if it is in use there",)
     elif planned_change.round_kind == RoundKind.READONLY:
@@ -189,8 +214,8 @@ def _apply_steps(change: PlannedChange, names: DisplayNames) -> Iterator[NodePla
         return
     assert before is None or isinstance(before, ArrayState)
     plain = "plain superblocks" if after.released else "superblocks"
-    count = len(after.writable)
-    yield NodePlan(names.writer, (f"writes the commit record, then {plain}, on {count} member(s)",))
+    members = plural(len(after.writable), "member")
+    yield NodePlan(names.writer, (f"writes the commit record, then {plain}, on {members}",))
     for incarnation in sorted(change.must_apply, key=names.node):
         steps = tuple(_md_steps(before, after, incarnation, names))
         yield NodePlan(names.node(incarnation), steps or ("md: nothing to do",))
@@ -211,7 +236,7 @@ def _step_text(step: md.Step, names: DisplayNames) -> str:
     match step:
         case md.Start(state, paths):
             slot = "with its own bitmap slot; writes wait until all nodes have applied the change"
-            return f"assemble and run {state.name} from {len(paths)} member(s), {slot}"
+            return f"assemble and run {state.name} from {plural(len(paths), 'member')}, {slot}"
         case md.Stop():
             return "stop (done while preparing)"
         case md.Fail(_, device, split):
@@ -230,7 +255,7 @@ def _step_text(step: md.Step, names: DisplayNames) -> str:
         case md.SetBitmapStep(_, slot_offset_sectors):
             return "remove the bitmap" if slot_offset_sectors < 0 else "add a bitmap"
         case md.SetUnreadableStep(_, unreadable):
-            return f"fail reads of {len(unreadable)} unreadable range(s)"
+            return f"fail reads of {plural(len(unreadable), 'unreadable range')}"
         case md.SetReadOnlyStep(_, on):
             return "set read-only (done while preparing)" if on else "writable"
         case md.ResizeStep(_, size_sectors, visible_sectors):
@@ -245,10 +270,10 @@ def _completion_condition(
 ) -> str:
     must = ", ".join(sorted(map(names.node, planned_change.must_apply)))
     if isinstance(change, ReleaseArray):
-        return "done once every member has a plain md superblock and the array has left the cluster"
+        return "when every member has a plain md superblock and the array has left the cluster"
     if not must:
-        return "done once it is committed"
-    return f"done, and blocked writes resume, once {must} have applied it or are fenced"
+        return "when it is committed"
+    return f"when each of {must} has applied it or is fenced; blocked writes then resume"
 
 
 def _follow_up_texts(
@@ -260,14 +285,17 @@ def _follow_up_texts(
     if isinstance(change, SetSize) and isinstance(planned_change.before, ArrayState):
         yield from _resize_follow_up_texts(planned_change.before, after)
     kind = after.sync.kind if after.sync and not after.sync.background else needs_sync(after)
-    if kind is not None and after.running and after.sync_blocked:
-        yield f"{kind.value} waits until the array is neither paused nor read-only"
-    elif kind is not None and after.running and after.exclusive:
-        yield f"{kind.value} by {' or '.join(map(names.node, after.running))}, as the writer"
-    elif kind is not None and after.running:
-        yield f"{kind.value} by {names.writer}; other nodes suspend writes to one window at a time"
-    elif kind is not None and after.exclusive and not (after.sync_blocked or after.kept_stopped):
-        yield f"{kind.value} by the node that activates it, or else by {names.writer}"
+    if kind is None:
+        return
+    sync = sync_label(kind)
+    if after.running and after.sync_blocked:
+        yield f"{sync} waits until the array is neither paused nor read-only"
+    elif after.running and after.exclusive:
+        yield f"{sync} by {' or '.join(map(names.node, after.running))}, as the writer"
+    elif after.running:
+        yield f"{sync} by {names.writer}; other nodes suspend writes to one window at a time"
+    elif after.exclusive and not (after.sync_blocked or after.kept_stopped):
+        yield f"{sync} by the node that activates it, or else by {names.writer}"
 
 
 def _resize_follow_up_texts(before: ArrayState, after: ArrayState) -> Iterator[str]:

@@ -199,8 +199,8 @@ class HealthAssessment:
             {self._node_name(x.node) for x in view.silent.intersection(state.running)}
         ):
             if name not in explained:
-                text, ends = f"{name} ran it and does not answer", fencing_hint(name)
-                wait = WaitInfo(state.name, text, 0, WaitCause.ANSWER, (name,), ends)
+                text = f"{name} does not answer, and is not fenced yet"
+                wait = WaitInfo(state.name, text, 0, WaitCause.ANSWER, (name,), fencing_hint(name))
                 found.append((Health.DEGRADED, wait))
         absent_here = is_voter and wanted_here and view.me not in state.running
         if state.active and (absent_here or not serving):
@@ -232,8 +232,8 @@ def _rate_findings(findings: Iterable[_Finding], serving: tuple[str, ...] = ()) 
 
 
 def _not_running_wait(state: ArrayState, node: str) -> WaitInfo:
-    text = (
-        f"is started, but {node} does not serve it" if node else "is started, but no node serves it"
+    text = "the array is started, but " + (
+        f"{node} does not serve it" if node else "no node serves it"
     )
     ends = "the array's other problems are fixed; it then starts automatically"
     return WaitInfo(state.name, text, 0, WaitCause.NOT_RUNNING, (node,) if node else (), ends)
@@ -245,10 +245,11 @@ def _single_point_of_failure(
     """Return why the array lacks redundancy, or None if it survives losing any member or site."""
     name, by = state.name, tuple[str, ...]()
     if state.degraded:
-        text = f"is degraded: {len(state.in_sync)} of {state.raid_disks} members are in sync"
+        count = f"{len(state.in_sync)} of {state.raid_disks}"
+        text = f"the array is degraded: {count} members are in sync"
         ends = _degraded_advice(state, level, absent)
     elif state.raid_disks == 1:
-        text = "has no mirror"
+        text = "the array has no mirror"
         ends = Hint("you run ", add_mirror_command(state))
     elif state.suspect_ranges:
         text = f"a member may lack these sectors: {format_ranges(state.suspect_ranges)}"
@@ -301,8 +302,8 @@ def _merge_slow_member_waits(reports: Sequence[WaitInfo], serving: Sequence[str]
 def _peer_problems(status: ClusterStatus) -> Iterator[WaitInfo]:
     for node in (one for one in status.nodes if one.role is not NodeRole.SPECTATOR):
         if not node.alive or node.suspect:
-            ends = "its daemon runs and can be reached"
-            yield WaitInfo(node.name, "does not answer", 0, WaitCause.ANSWER, (node.name,), ends)
+            text, ends = "the node does not answer", "its daemon runs and can be reached"
+            yield WaitInfo(node.name, text, 0, WaitCause.ANSWER, (node.name,), ends)
         elif not all(link.up for link in node.links):
             ends = "that network is repaired; mdcadm --cluster names the link"
             yield WaitInfo(node.name, "a link to it is down", 0, WaitCause.LINK, (node.name,), ends)

@@ -262,7 +262,7 @@ def named_waits(view: NodeView, array: ArrayId | None = None) -> tuple[WaitInfo,
 def _migration_waits(state: ArrayState, names: dict[str, str]) -> Iterator[WaitInfo]:
     if state.exclusive and len(nodes := {incarnation.node for incarnation in state.running}) > 1:
         owners = tuple(sorted(names.get(node, node) for node in nodes))
-        text = f"is exclusive, but active on {' and '.join(owners)} for a migration"
+        text = f"the array is exclusive, but active on {' and '.join(owners)} for a migration"
         ends = Hint(
             "you run ", mdcadm("--deactivate", state.name, node=NODE), ", which does not use it"
         )
@@ -342,8 +342,8 @@ def _unknown_array_waits(view: NodeView, owned: Sequence[ClusterMember]) -> Iter
     for member in owned:
         if member.cluster == view.cluster.name and member.array not in known:
             found.setdefault(member.array, []).append(member)
-    for array, members in sorted(found.items()):
-        text = f"found members of array {array}, which this node has no record of"
+    for _, members in sorted(found.items()):
+        text = "found members of this array, which this node has no record of"
         if view.cluster.uuid not in ("", members[0].cluster_uuid):
             text += f"; they belong to an earlier cluster of this name ({members[0].cluster_uuid})"
         ends = Hint(

@@ -33,7 +33,7 @@ def test_a_dry_run_prints_the_plan_and_changes_nothing(
         assert (code, err) == (0, "")
         assert "new array r: raid1, 2 raid devices" in out
         for name in ("a", "b", "c"):
-            assert f"then : {name}: md: assemble and run r from 2 member(s)" in out
+            assert f"apply : {name}: md: assemble and run r from 2 members" in out
         assert not any(image.read_bytes().strip(b"\0") for image in images)
 
         cluster.create("r", images)
@@ -43,14 +43,15 @@ def test_a_dry_run_prints_the_plan_and_changes_nothing(
             follower, "/dev/md/r", "--fail", str(images[1]), "--dry-run", "-v"
         )
         assert code == 0
-        assert f"entry : {images[1]} ({before.members[1].uuid}): in sync, role 1 -> faulty" in out
+        assert f"change : {images[1]}: in sync, role 1 -> faulty" in out
+        assert "Warning: the array loses its redundancy: one more failure can lose data." in out
         assert out.count("keep its failed writes blocked") == 3
         code, out, _ = run_mdcadm(follower, "/dev/md/r", "--add", str(spare), "--dry-run", "--json")
         (result,) = json.loads(out)["results"]
         assert (code, result["state"]) == (0, "planned")
         assert [one["node"] for one in result["plan"]["changes"][0]["nodes"]][1:] == ["a", "b", "c"]
         code, out, _ = run_mdcadm(follower, "--stop", "/dev/md/r", "--dry-run", "-v")
-        assert code == 0 and "first : b: stops the array" in out
+        assert code == 0 and "prepare : b: stops the array" in out
         code, out, _ = run_mdcadm(
             follower, "--grow", "/dev/md/r", "--size", "4M", "--dry-run", "-v"
         )
@@ -61,7 +62,9 @@ def test_a_dry_run_prints_the_plan_and_changes_nothing(
         old = str(images[1])
         swap = ["/dev/md/r", "--fail", old, "--remove", old, "--add", str(spare), "--dry-run"]
         out = run_mdcadm(follower, *swap)[1]
-        assert out == f"Would fail {old}, remove {old}, add {spare} and recover 8 MiB.\n"
+        plan, warning = out.splitlines()
+        assert plan == f"Would fail {old}, remove {old}, add {spare} and recover 8 MiB."
+        assert "loses its redundancy until the recovery has finished" in warning
         assert cluster.detail("r") == before
         assert [superblock(image) for image in images] == noted
         assert not spare.read_bytes().strip(b"\0")

@@ -97,7 +97,7 @@ def test_a_cleanly_stopped_node_needs_no_fencing(admin, one_command):
         cluster[name].start()
     admin.verify(*"ab")
     assert pattern_io(cluster, "write -P 7 0 4k")
-    assert "c: does not answer" in admin("a", "--cluster", "--test", code=1)
+    assert "c: the node does not answer" in admin("a", "--cluster", "--test", code=1)
     assert all(line["event"] != "node_fenced" for d in cluster.live_daemons for line in d.log_lines)
     cluster["c"].start()
     admin.verify(*"abc")

@@ -2,12 +2,16 @@
 
 import json
 import os
+import re
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from mdcluster.control.client import Client
 from mdcluster.control.credentials import own_credentials, safe_name, user_name
+from mdcluster.control.errors import ControlError
+from mdcluster.control.verbs import StopArgs, Verb
 from mdcluster.tools import mdcadm
 from tests.cluster.harness import Daemon
 from tests.cluster.traced import FULL_SPEED, TracedCluster
@@ -72,3 +76,56 @@ def test_every_node_shows_the_same_history_even_after_a_restart(
         assert [e["event"] for e in after].count("daemon_started") == 2
         lines = run_mdcadm(follower, capsys, "--history", "/dev/md/r").splitlines()
         assert sum(f"(requested by {ME})" in line and "faulty" in line for line in lines) == 1
+
+
+def test_plans_and_history_have_values_outcomes_and_only_names(
+    tmp_path: Path, capsys: Capture
+) -> None:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
+        cluster.start_all()
+        writer = cluster.writer()
+        a, b, c = (str(cluster.image(f"m{leg}", IMAGE_MIB)) for leg in range(3))
+        lines = (
+            f"--create r -l1 -n2 --assume-clean {a} {b}",
+            f"--grow r --raid-devices=3 --add {c}",
+            f"r --fail {b} --remove {b}",
+            f"r --re-add {b}",
+            "--split r --name=snap",
+            "--rejoin snap",
+            "--grow r --size=4M",
+            "--action=check r",
+            "--sync-speed=7M",
+            "--sync-budget --max-syncs=2",
+            "--exclusive r",
+            "--release r",
+        )
+        text = ""
+        for line in lines:
+            text += run_mdcadm(writer, capsys, *line.split(), "--dry-run", "-v")
+            run_mdcadm(writer, capsys, *line.split())
+            mdcadm.main(["--wait", "r", f"--socket={writer.socket}"])
+        text += run_mdcadm(writer, capsys, "--history").replace(ME, "")
+        text = text.replace(str(tmp_path), "")
+        assert re.findall(r".*(?:[0-9a-f]{8}-[0-9a-f]{4}|[A-Z][a-z]+[A-Z][a-z]|_).*", text) == []
+        found = entries(writer, capsys)
+        asked = [e["text"] for e in found if e["event"] == "asked"]
+        assert asked == [e["text"] for e in found if e["event"] == "completed"]
+        assert len(asked) == len(lines)
+        assert {lines[2][2:], "--grow --size=4096K", "--sync-speed=7168K"} <= set(asked)
+
+
+def test_the_outcome_is_recorded_after_the_client_has_gone(tmp_path: Path, capsys: Capture) -> None:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
+        cluster.start_all()
+        cluster.create("r", [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)])
+        cluster.until_in_sync("r")
+        writer = cluster.writer()
+        next(daemon for daemon in cluster.live_daemons if daemon is not writer).freeze()
+        with (
+            pytest.raises(ControlError),
+            Client(writer.socket, silence_timeout_s=0.2, reconnect_timeout_s=0) as client,
+        ):
+            client.call(Verb.STOP, StopArgs("stop-1", "r"))
+        writer.until_event("refused", change="stop")
+        (refused,) = (e for e in entries(writer, capsys, "r") if e["event"] == "refused")
+        assert refused["text"].startswith("--stop: cannot stop r")

@@ -53,6 +53,14 @@ def test_setup_changes_nothing_unasked(hosts):
     assert not list(hosts.base.glob("*/state"))
 
 
+def test_the_plan_warns_of_a_mistyped_site_and_a_missing_agent(hosts):
+    specs = f"{hosts.spec('a')},site=east", f"{hosts.spec('b')},site=west"
+    sites = f"--sites=east={hosts.base}/e,wset={hosts.base}/w"
+    wrong = f"--fence-agent={hosts.base}/bin/nothing", sites
+    plan = hosts.mdcadm("a", "--setup", *specs, *wrong, "--dry-run")
+    assert "no node has site=wset" in plan and "a, b cannot run the fence agent" in plan
+
+
 @pytest.mark.extended
 def test_setup_finishes_after_each_interruption(hosts):
     words = [*setup_words(hosts), "--yes"]

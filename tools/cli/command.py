@@ -117,3 +117,4 @@ class Command:
 class HelpRequest(NamedTuple):
     option: str  # "help", "help-options", "help-config" or "version"
     mode: Mode | None = None  # the mode to describe, as in `--create --help`
+    verb: str = ""  # the action to describe instead, as in `--fail --help`

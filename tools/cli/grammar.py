@@ -57,6 +57,7 @@ _LAST_VALUE_WINS: Final = (
     *("home-cluster", "bitmap-chunk", "consistency-policy"),
 )
 _FIRST_VALUE_WINS: Final = ("mail", "program", "delay", "pid-file")
+_VERB_BY_COMMON_WORD: Final = {"status": "cluster", "list": "mdstat", "start": "assemble"}
 _UNCOMBINABLE_ACTIONS: Final = ("examine", "adopt", "split", "setup")
 _DROPPABLE_ACTIONS: Final = {"detail", "query", "wait", "wait-clean"}
 """Actions that are dropped if no device follows them. mdadm drops any such action, and Pacemaker's
@@ -80,7 +81,7 @@ def parse_unchecked(words: Sequence[str]) -> Command | HelpRequest:
     parser.run()
     for what in (*_HELP_OPTIONS, "version"):
         if what in parser.options:
-            return HelpRequest(what, parser.mode)
+            return HelpRequest(what, parser.mode, parser.verb)
     return parser.build_command()
 
 
@@ -89,6 +90,7 @@ class _Parser:
         self.words = words
         self.mode: Mode | None = None
         self.action = ""  # the action option that applies to the next devices
+        self.verb = ""  # the last action of misc or manage mode, which `--help` describes
         self.steps: list[Step] = []
         self.options: dict[str, str] = {}
         self.verbosity = 0
@@ -113,7 +115,9 @@ class _Parser:
         name, equals, value = word[2:].partition("=")
         option = _find_long_option(name)
         if option.needs_value and not equals:
-            value = self._next_value(f"--{option.name}", option)
+            # In `--transfer --help`, the user asks for help and does not name a node.
+            wants_help = option.kind in _MISC_KINDS and self.words[:1] in (["--help"], ["-h"])
+            value = "" if wants_help else self._next_value(f"--{option.name}", option)
         elif equals and not option.metavar:
             raise UsageError(f"--{option.name} takes no value, but '{value}' is given")
         self._apply_option(option, value, f"--{option.name}")
@@ -146,6 +150,9 @@ class _Parser:
             return
         if option.kind is not OptionKind.ANY:
             self._set_mode(option, shown)
+        is_action = option.kind in (*_MISC_KINDS, OptionKind.MEMBER) and option.name != "with"
+        if is_action and self.mode in (Mode.MISC, Mode.MANAGE):
+            self.verb = option.name
         if option.name in ("write-mostly", "readwrite") and self.mode is not Mode.MISC:
             self.write_mostly = option.name == "write-mostly"
         if option.name in ("verbose", "quiet"):
@@ -223,6 +230,7 @@ class _Parser:
         if self.mode is None and self.steps:
             raise UsageError(
                 f"An option must be given to set the mode before a second device ({word}) is listed"
+                + verb_suggestion(self.steps[0].device)
             )
         if self.mode is Mode.MANAGE and self.steps and not self.action:
             raise UsageError(f"Must give one of -a/-r/-f for subsequent devices at {word}")
@@ -284,6 +292,14 @@ def _find_long_option(name: str) -> Option:
     close = _similar_options(name)
     hint = f"; did you mean {' or '.join(f'--{one}' for one in close)}?" if close else ""
     raise UsageError(f"unknown option --{name}{hint}")
+
+
+def verb_suggestion(word: str) -> str:
+    """Return "; did you mean ...?" if `word` is a verb without its dashes, or else ''."""
+    name = _VERB_BY_COMMON_WORD.get(word, word)
+    option = OPTIONS.get(name)
+    is_verb = option and option.kind not in (OptionKind.PLAIN, OptionKind.ANY)
+    return f"; did you mean --{name}?" if is_verb or name in ("help", "version") else ""
 
 
 def _similar_options(name: str) -> list[str]:

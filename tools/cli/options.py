@@ -60,6 +60,11 @@ class Option(NamedTuple):
     def needs_value(self) -> bool:
         return bool(self.metavar) and not self.metavar.startswith("[")
 
+    @property
+    def is_usable(self) -> bool:
+        """Whether cluster arrays accept this option in any mode."""
+        return any(not self.refusal(mode) for mode in self.modes)
+
     def refusal(self, mode: Mode) -> str:
         """Return why cluster arrays do not support this option in `mode`, or '' if they do."""
         if self.support is OptionSupport.REFUSED:

@@ -1,7 +1,7 @@
 """The table of `mdcadm` options: all of mdadm's, each with its level of support, and our own.
 
 Names, letters and modes follow mdadm 4.0 to 4.6 (long_options and short_opts in ReadMe.c, and the
-mode rules in mdadm.c). The table generates the help, completions, man page and `MDADM.md`.
+mode rules in mdadm.c). The table generates the help, completions and man page.
 """
 
 from functools import partial
@@ -74,7 +74,7 @@ _MODE_OPTIONS: Final = (
 
 _REPORT_OPTIONS: Final = (
     _misc_action("detail", "print details of an array", letter="D", support=_CLUSTER,
-        note="it also works on a stopped array, with exit code 0 (2 with --test)"),
+        note="it also works on a stopped array"),
     _misc_action("examine", "print the superblock on a member", letter="E", support=_DIFFERS,
         note="a partition table is not printed; control characters in names are escaped; metadata "
         "other than 1.2 is printed by mdadm, which must be installed"),
@@ -109,16 +109,15 @@ _CLUSTER_REPORT_OPTIONS: Final = (
         note="they come from this node's record, and name the user who requested a change"),
     _own_modifier("kinds", "only these kinds of events", "KIND,..."),
     _own_action("wait-ready", "wait until arrays are usable on this node",
-        note="it prints what it waits for and changes nothing; it exits with 1 at the timeout"),
+        note="it prints what it waits for and changes nothing"),
     _own_modifier("timeout", "limit for --wait-ready (default 90) or --activate; or infinity",
         "SECONDS",
         note="with a limit, --activate also waits for the daemon, a quorum and the members"),
-    _own_deviceless("doctor", "check the configuration of all nodes, and give a verdict",
-        note="it exits with 1 for warnings, 2 for errors, and 4 without a daemon"),
+    _own_deviceless("doctor", "check the configuration of all nodes, and give a verdict"),
     _own_action("report", "write a support bundle from all nodes to a .tar.gz file",
-        note="it has no secret keys or passwords. The exit code is 1 if a node is missing"),
+        note="it has no secret keys or passwords"),
     _own_deviceless("test-fencing", "check that the fence agent sees every running node",
-        note="it only asks for the power status, and exits with 1 if a node cannot be fenced"),
+        note="it only asks for the power status"),
     _own_deviceless("check-timing", "print the proof that the timings are safe"),
 )
 
@@ -149,7 +148,7 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
         note="the wait is degraded_wait_ms of mdcluster.toml"),
     _own_action("deactivate", "stop an exclusive array on this node",
         note="it is refused while the array is open"),
-    _own_action("split", "make a raid1 member a snapshot: ARRAY --name=SNAP [MEMBER]"),
+    _own_action("split", "make a raid1 member a read-only snapshot"),
     _own_action("rejoin", "end a snapshot and resync its member into the array"),
     _own_action("resolve-fork", "keep one half of a forked array and overwrite the other",
         note="without --force it only says what would be lost"),
@@ -165,7 +164,7 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
         note="the directory has keys.psk, or ca-cert.pem, server-cert.pem and server-key.pem"),
     _own_deviceless("scheduled-check",
         "on the writer, check the arrays that are due, one at a time",
-        note="other nodes do nothing. It exits with 1 if a due array could not be checked"),
+        note="other nodes do nothing"),
     _own_modifier("older-than", "a check is due after this many days (default 25)", "DAYS"),
     _own_on_node("transfer", "make NODE the writer", "NODE"),
     _own_on_node("fence-ack", "declare NODE fenced; data may be corrupted if it can still write",
@@ -213,8 +212,9 @@ _SETUP_OPTIONS: Final = (
 )
 
 _ARRAY_CHANGE_OPTIONS: Final = (
-    _misc_by_default("stop", "stop an array; see --local", letter="S", modes=(*_MISC, *_MANAGE),
-        support=_CLUSTER, note="with --scan it stops all arrays of the cluster"),
+    _misc_by_default("stop", "stop an array, by default on all nodes", letter="S",
+        modes=(*_MISC, *_MANAGE), support=_CLUSTER,
+        note="with --scan it stops all arrays of the cluster"),
     _any_mode_option("local", "stop or assemble on this node only", support=_OWN),
     _any_mode_option("all-nodes",
         "stop or assemble on all nodes (the default unless the policy says node)", support=_OWN),
@@ -342,7 +342,8 @@ _SELECTION_OPTIONS: Final = (
     Option("metadata", "superblock version: 1.2", "VERSION", letter="e",
         modes=(*_CREATE, *_ASSEMBLE, *_MISC, *_INCREMENTAL), support=_DIFFERS,
         note="other versions are refused, except with --examine"),
-    Option("name", "name of the array", "NAME", letter="N", modes=(*_CREATE, *_ASSEMBLE, *_MISC),
+    Option("name", "name of the array, snapshot or new cluster", "NAME", letter="N",
+        modes=(*_CREATE, *_ASSEMBLE, *_MISC),
         support=_DIFFERS, note="it may have only letters, digits and _ . + -"),
     Option("uuid", "UUID of the array", "UUID", modes=(*_CREATE, *_ASSEMBLE), letter="u",
         support=_DIFFERS,
@@ -377,10 +378,8 @@ _SELECTION_OPTIONS: Final = (
         note="the daemon and udev do that"),
     Option("path", "former path of a removed device", "PATH", modes=_INCREMENTAL, support=_REFUSED,
         note="it belongs to --incremental"),
-    Option("test", "report the array's or cluster's state in the exit code", letter="t",
-        modes=(*_MISC, *_MANAGE, *_MONITOR),
-        note="with --manage, the code is 2 if no member was changed. With --monitor, it sends a "
-        "test alert"),
+    Option("test", "report the state in the exit code; with --monitor, send a test alert",
+        letter="t", modes=(*_MISC, *_MANAGE, *_MONITOR)),
     Option("sparc2.2", "read superblocks of an old sparc kernel", modes=_MISC, support=_REFUSED,
         note="only 0.90 superblocks have that fault"),
 )
@@ -421,7 +420,7 @@ _ANY_MODE_OPTIONS: Final = (
         note="reports grow as in mdadm; the additional messages are mdcadm's own"),
     _any_mode_option("quiet", "omit informational messages", letter="q"),
     _any_mode_option("socket", "control socket of the daemon", "PATH", support=_OWN),
-    _any_mode_option("help", "general help, or help for the preceding mode", letter="h",
+    _any_mode_option("help", "general help, or help for the preceding verb", letter="h",
         support=_DIFFERS, note="it describes mdcadm, on standard output"),
     _any_mode_option("help-options", "list all options", support=_DIFFERS,
         note="it lists those of mdcadm, on standard output"),

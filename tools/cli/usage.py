@@ -1,9 +1,11 @@
 """The texts of `mdcadm --help` and `--version`."""
 
+from textwrap import TextWrapper
 from typing import Final
 
-from mdcluster.tools.cli.options import Mode, Option, OptionKind
+from mdcluster.tools.cli.options import Mode, Option, OptionKind, OptionSupport
 from mdcluster.tools.cli.table import OPTION_GROUPS, OPTIONS, option_by_letter
+from mdcluster.tools.cli.verb_help import VERB_HELP, description, options_of
 from mdcluster.tools.output import PROGRAM_NAME
 
 _OVERVIEW: Final = """\
@@ -43,69 +45,13 @@ Manage nodes:
 
 Add --dry-run to preview a change, or --json for scripts.
 Exit codes: 0 done, 1 failed, 2 usage error.
-More: mdcadm --create --help (or another mode), --help-options, mdcadm(8).
+More: mdcadm --create --help (or any other verb), --help-options, mdcadm(8).
 
 Example:
   mdcadm --create /dev/md/data --level=1 --raid-devices=2 /dev/sdb /dev/sdc
 """
-_USAGE_BY_MODE: Final = {
-    Mode.CREATE: (
-        "--create /dev/md/NAME --level=LEVEL --raid-devices=N [options] devices...",
-        """\
-  mdcadm --create /dev/md/data --level=1 --raid-devices=2 /dev/sdb /dev/sdc
-  mdcadm --create /dev/md/fast -l10 -n2 -x1 /dev/sdb /dev/sdc /dev/sdd
-  mdcadm --create /dev/md/half -l1 -n2 /dev/sdb missing
-""",
-    ),
-    Mode.ASSEMBLE: (
-        "--assemble /dev/md/NAME [options] [devices...] | --assemble --scan",
-        """\
-  mdcadm --assemble /dev/md/data
-  mdcadm --assemble --scan
-""",
-    ),
-    Mode.MANAGE: (
-        "[--manage] /dev/md/NAME --fail|--remove|--add|--re-add|--replace devices...",
-        """\
-  mdcadm /dev/md/data --fail /dev/sdb --remove /dev/sdb --add /dev/sdd
-  mdcadm /dev/md/data --add /dev/sdd --replace /dev/sdb --with /dev/sdd
-  mdcadm /dev/md/data --remove faulty
-""",
-    ),
-    Mode.GROW: (
-        "--grow /dev/md/NAME --raid-devices=N [--add devices...] | --size=SIZE",
-        """\
-  mdcadm --grow /dev/md/data --raid-devices=3 --add /dev/sdd
-  mdcadm --grow /dev/md/data --size=max
-""",
-    ),
-    Mode.MISC: (
-        "ACTION [options] arrays or devices...",
-        """\
-  mdcadm --detail /dev/md/data
-  mdcadm --detail --scan
-  mdcadm --wait /dev/md/data
-  mdcadm --examine /dev/sdb /dev/sdc
-  mdcadm --stop --scan
-""",
-    ),
-    Mode.MONITOR: (
-        "--monitor --scan|arrays... [options]",
-        """\
-  mdcadm --monitor --scan --mail=root --daemonise
-  mdcadm --monitor --scan --oneshot --test --program=/usr/local/sbin/alert
-""",
-    ),
-    Mode.BUILD: (
-        "--build device --level=LEVEL --raid-devices=N devices...",
-        "  mdcadm --build /dev/md9 --level=1 --raid-devices=2 /dev/sdb /dev/sdc\n",
-    ),
-    Mode.INCREMENTAL: ("--incremental device", "  mdcadm --incremental /dev/sdb\n"),
-}
-_PASS_THROUGH_TEXT: Final = """\
-This is not supported for cluster arrays: {why}.
-For other arrays the command is passed to mdadm unchanged; see mdadm --{mode} --help.
-"""
+_PASS_THROUGH_TEXT: Final = "For other arrays the command is passed to mdadm unchanged."
+_WIDTH: Final = 79
 CONFIG_TEXT: Final = """\
 --check-timing reads mdcluster.toml (mdcluster.toml(5)). Arrays and members need no configuration
 file: the cluster knows them, and finds its members by their superblocks. With --assemble,
@@ -113,40 +59,36 @@ file: the cluster knows them, and finds its members by their superblocks. With -
 """
 
 
-def help_text(mode: Mode | None) -> str:
-    if mode not in _USAGE_BY_MODE:
+def help_text(mode: str | None) -> str:
+    """Return the help for a mode or an action, or the overview for None."""
+    if mode is None:
         return _OVERVIEW
-    usage, example = _USAGE_BY_MODE[mode]
-    option = OPTIONS[mode]
-    text = f"Usage: mdcadm {usage}\n\n{option.help_text[0].upper()}{option.help_text[1:]}.\n"
-    if why := option.refusal(mode):
-        text += _PASS_THROUGH_TEXT.format(why=why, mode=mode)
+    verb, entry = OPTIONS[mode], VERB_HELP.get(mode)
+    parts = [_fill(f"Usage: mdcadm {entry.usage}", 7)] if entry else []
+    if verb.support is OptionSupport.REFUSED:
+        parts.append(_fill(f"{description(verb)} {_PASS_THROUGH_TEXT}"))
     else:
-        text += f"\nOptions of {mode} mode:\n{_option_lines(mode)}"
-    return f"{text}\nExample:\n{example}"
+        parts.append(_fill(description(verb)))
+        in_mode = Mode(mode) if verb.kind is OptionKind.MODE else None
+        if lines := "".join(_option_line(option, in_mode) for option in options_of(mode)):
+            parts.append(f"Options:\n{lines}")
+    if entry and entry.exit_codes:
+        parts.append(_fill(f"Exit codes: {entry.exit_codes}"))
+    if entry:
+        parts.append("Example:\n" + "".join(f"  mdcadm {words}\n" for words in entry.examples))
+    return "\n".join(parts)
+
+
+def _fill(text: str, indent: int = 0) -> str:
+    wrapper = TextWrapper(_WIDTH, subsequent_indent=" " * indent, break_on_hyphens=False)
+    return f"{wrapper.fill(text)}\n"
 
 
 def options_text() -> str:
     return "\n".join(
-        f"{title}:\n"
-        + "".join(_option_line(option, None) for option in group if _is_shown_in_help(option, None))
+        f"{title}:\n" + "".join(_option_line(option, None) for option in group if option.is_usable)
         for title, group in OPTION_GROUPS.items()
     )
-
-
-def _option_lines(mode: Mode) -> str:
-    return "".join(
-        _option_line(option, mode) for option in OPTIONS.values() if _is_shown_in_help(option, mode)
-    )
-
-
-def _is_shown_in_help(option: Option, mode: Mode | None) -> bool:
-    """Return whether the help for `mode` lists the option. None means the help for all modes."""
-    if mode is not None and (
-        option.kind is OptionKind.MODE or option.required_mode not in (None, mode)
-    ):
-        return False
-    return any(not option.refusal(one) for one in option.modes if mode in (None, one))
 
 
 def version_text() -> str:
@@ -165,4 +107,4 @@ def _option_line(option: Option, mode: Mode | None) -> str:
     has_letter = any(option_by_letter(option.letter, one) is option for one in modes)
     short = f"-{option.letter}" if option.letter and has_letter else ""
     long = f"--{option.name}" + (f"={option.metavar}" if option.metavar else "")
-    return f"  {long:<24} {short:<3} : {option.help_text}\n"
+    return _fill(f"  {long:<24} {short:<3} : {option.help_text}", 33)

@@ -16,11 +16,12 @@ from mdcluster.control.credentials import own_credentials, safe_name, user_name
 from mdcluster.control.json_records import from_json
 from mdcluster.control.protocol import Reply
 from mdcluster.control.verbs import ARGS, Args, Verb
+from mdcluster.formatting import plural
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.actions import ACTIONS, CallStyle
 from mdcluster.tools.cli.command import Command, Step
-from mdcluster.tools.output import Output, array_path
+from mdcluster.tools.output import Output, array_path, waiting_text
 
 if TYPE_CHECKING:
     from mdcluster.control.arrays import StartResult
@@ -101,7 +102,7 @@ class ChangeRunner:
             actions = actions or (dry_run.describe_request(verb, **subject),)
             self.output.print(dry_run.summary(reply.data, actions))
             if self.command.verbosity > 0:
-                self.output.print(dry_run.verbose_text(reply.data, text))
+                self.output.print(dry_run.verbose_text(reply.data, ", ".join(actions)))
             return
         self.output.info(text)
         may_warn = verb in (Verb.ERASE, Verb.RELEASE, Verb.GROW, Verb.ADD)
@@ -136,7 +137,7 @@ class ChangeRunner:
     def report_waiting(self, reply: Reply) -> None:
         if reply.text and reply.text != self._last_wait_text:
             self._last_wait_text = reply.text
-            self.output.info(f"waiting: {reply.text}")
+            self.output.info(waiting_text(reply.text))
 
     def check_home_cluster(self) -> None:
         wanted = self.command.options.get("home-cluster")
@@ -171,15 +172,13 @@ def started_text(array: str, reply: Reply) -> str:
     if reply.data is None:
         return f"{array_path(array)} has been started."
     result = _parse_start_result(reply, Verb.ASSEMBLE)
-    text = (
-        f"{array_path(result.name)} has been started with {_plural(result.active_disks, 'drive')}"
-    )
+    text = f"{array_path(result.name)} has been started with {plural(result.active_disks, 'drive')}"
     if result.active_disks < result.raid_disks:
         text += f" (out of {result.raid_disks})"
     if result.rebuilding_disks:
         text += f"{',' if result.spare_disks else ' and'} {result.rebuilding_disks} rebuilding"
     if result.spare_disks:
-        text += f" and {_plural(result.spare_disks, 'spare')}"
+        text += f" and {plural(result.spare_disks, 'spare')}"
     return text + "."
 
 
@@ -187,7 +186,3 @@ def _parse_start_result(reply: Reply, verb: Verb) -> StartResult:
     from mdcluster.control.arrays import StartResult  # noqa: PLC0415
 
     return from_json(StartResult, reply.data, f"answer to {verb}", strict=False)
-
-
-def _plural(number: int, word: str) -> str:
-    return f"{number} {word}{'' if number == 1 else 's'}"

@@ -20,7 +20,7 @@ from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.commands.changes import new_proposal_id
-from mdcluster.tools.output import Output, array_link, one_line
+from mdcluster.tools.output import Output, array_link, one_line, waiting_text
 from mdcluster.tools.render.health import describe_wait
 
 DEFAULT_TIMEOUT = "90"
@@ -119,7 +119,7 @@ def activate(command: Command, path: str, output: Output) -> int:
             raise TimeoutError(text)
         if text and (key := re.sub(r"\d+", "#", text)) not in shown:
             shown.add(key)
-            output.info(f"waiting: {text}")
+            output.info(waiting_text(text))
             notifier.notify(f"STATUS={one_line(text)}")
 
     for name in command.named_devices:
@@ -179,7 +179,8 @@ def _why_not_ready(name: str, status: ClusterStatus, client: Client) -> WaitInfo
     if not status.writer or status.io_lease_ms_left == 0:
         return WaitInfo(array.name, "this node has no I/O lease", cause=WaitCause.LEASE)
     if array.stopped_here or not local_device(array):
-        return WaitInfo(array.name, "is not running on this node", cause=WaitCause.NOT_RUNNING)
+        text = "the array is not running on this node"
+        return WaitInfo(array.name, text, cause=WaitCause.NOT_RUNNING)
     if not array.nbd_uri and not os.path.exists(link := array_link(array.name)):
         return WaitInfo(array.name, f"{link} does not exist yet", cause=WaitCause.NOT_RUNNING)
     return next((wait for wait in array.waiting if wait.cause in _NOT_READY_CAUSES), None)

@@ -92,7 +92,9 @@ def cluster(command: Command, client: Client, output: Output) -> int:
     if not command.has("test"):
         return 0
     found = [*health_problems(status, queries.arrays(client))]
-    for _, text in found:
+    # The report has the problems too, unless the daemon is too old to rate the cluster.
+    is_shown = output.is_terminal and status.health is not None and not command.has("json")
+    for _, text in () if is_shown and output.err.isatty() else found:
         output.info(text)
     return max((code for code, _ in found), default=0)
 
@@ -197,6 +199,9 @@ def history(command: Command, client: Client, output: Output) -> int:
     found = printer.fetch(client)
     if command.named_devices:
         found = printer.filter_by_arrays(found, command.named_devices)
+        recorded = {word for entry in found.entries for word in (entry.array, entry.array_uuid)}
+        if unseen := tuple(x for x in command.named_devices if not {x, x.lower()} & recorded):
+            _resolve_names(unseen, client)  # Refuse a name that no array has or had.
     if command.has("json"):
         output.print_json(found)
     else:

@@ -33,7 +33,11 @@ def run(command: Command, client: Client, output: Output) -> int:
     path, missing = command.devices[0], dict[str, str]()
     if os.path.lexists(path):
         raise MdclusterError(f"{path} exists; choose another name")
-    _write_archive(path, dict(_collect_files(client, output, missing)))
+    files = dict(_collect_files(client, output, missing))
+    _write_archive(path, files)
+    for name, text in files.items():
+        if name.endswith("/daemon.log") and not text:
+            output.info(f"{name} is empty, as journald has no log of mdclusterd; send yours too")
     for node, why in missing.items():
         output.error(f"the report lacks {node}: {why}")
     output.info(f"wrote {path}; it has host names and addresses, but no keys or passwords")

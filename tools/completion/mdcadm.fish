@@ -25,7 +25,7 @@ complete -c mdcadm -l doctor -d 'check the configuration of all nodes, and give 
 complete -c mdcadm -l report -d 'write a support bundle from all nodes to a .tar.gz file'
 complete -c mdcadm -l test-fencing -d 'check that the fence agent sees every running node'
 complete -c mdcadm -l check-timing -d 'print the proof that the timings are safe'
-complete -c mdcadm -l stop -d 'stop an array; see --local'
+complete -c mdcadm -l stop -d 'stop an array, by default on all nodes'
 complete -c mdcadm -l local -d 'stop or assemble on this node only'
 complete -c mdcadm -l all-nodes -d 'stop or assemble on all nodes (the default unless the policy says node)'
 complete -c mdcadm -l run -d 'start even if degraded; create without confirmation'
@@ -44,7 +44,7 @@ complete -c mdcadm -l activate -d 'start an exclusive array on this node'
 complete -c mdcadm -l migrate -d 'with --activate - as a second node, for a live migration'
 complete -c mdcadm -l run-after-wait -d 'with --activate or --assemble - as --run, but first wait for missing members'
 complete -c mdcadm -l deactivate -d 'stop an exclusive array on this node'
-complete -c mdcadm -l split -d 'make a raid1 member a snapshot - ARRAY --name=SNAP MEMBER'
+complete -c mdcadm -l split -d 'make a raid1 member a read-only snapshot'
 complete -c mdcadm -l rejoin -d 'end a snapshot and resync its member into the array'
 complete -c mdcadm -l resolve-fork -d 'keep one half of a forked array and overwrite the other'
 complete -c mdcadm -l keep -d 'with --resolve-fork - a member of the half to keep' -r
@@ -101,7 +101,7 @@ complete -c mdcadm -l backup-file -d 'backup file for a reshape' -r
 complete -c mdcadm -l invalid-backup -d 'continue although the backup file is invalid'
 complete -c mdcadm -l freeze-reshape -d 'assemble without continuing a reshape'
 complete -c mdcadm -l metadata -d 'superblock version - 1.2' -x -a '1.2'
-complete -c mdcadm -l name -d 'name of the array' -r
+complete -c mdcadm -l name -d 'name of the array, snapshot or new cluster' -r
 complete -c mdcadm -l uuid -d 'UUID of the array' -r
 complete -c mdcadm -l scan -d 'act on all arrays of the cluster'
 complete -c mdcadm -l config -d 'configuration file, or a directory of *.conf files' -r
@@ -110,7 +110,7 @@ complete -c mdcadm -l force -d 'override safety checks; data can be lost'
 complete -c mdcadm -l no-degraded -d 'do not start arrays with missing members'
 complete -c mdcadm -l auto -d 'create device nodes' -r
 complete -c mdcadm -l symlinks -d 'create links to device nodes' -r
-complete -c mdcadm -l test -d 'report the arrays or clusters state in the exit code'
+complete -c mdcadm -l test -d 'report the state in the exit code; with --monitor, send a test alert'
 complete -c mdcadm -l mail -d 'send alerts to this mail address' -r
 complete -c mdcadm -l program -d 'run this program for each event' -r
 complete -c mdcadm -l increment -d 'percentage between RebuildNN events' -r
@@ -131,6 +131,6 @@ complete -c mdcadm -l dry-run -d 'show what a change would do, without making it
 complete -c mdcadm -l verbose -d 'print more detail'
 complete -c mdcadm -l quiet -d 'omit informational messages'
 complete -c mdcadm -l socket -d 'control socket of the daemon' -r
-complete -c mdcadm -l help -d 'general help, or help for the preceding mode'
+complete -c mdcadm -l help -d 'general help, or help for the preceding verb'
 complete -c mdcadm -l help-options -d 'list all options'
 complete -c mdcadm -l version -d 'print the version'

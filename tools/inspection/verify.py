@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
+from mdcluster.formatting import plural
 from mdcluster.metadata import bitmap, checks, plain_md
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.bitmap import BITMAP_HEADER_BYTES
@@ -85,7 +86,7 @@ def _verify_array(array: ArrayMembers, report: Report) -> None:
 
 
 def _count_cell(count: int | None) -> str:
-    return {None: "-", 0: "ok"}.get(count, f"{count} problem(s)")
+    return {None: "-", 0: "ok"}.get(count, plural(count or 0, "problem"))
 
 
 def _newest_commit_line(newest: commits.RingCommit | None) -> Iterator[str]:

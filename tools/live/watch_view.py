@@ -5,12 +5,13 @@ times and the clock's seconds. Most lines therefore stay the same and need no re
 """
 
 import os
-import textwrap
+import re
 import time
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from rich.console import Console
 from rich.text import Text
 
 from mdcluster.control.arrays import (
@@ -28,10 +29,12 @@ from mdcluster.control.arrays import (
 from mdcluster.control.event_kinds import format_fields
 from mdcluster.control.protocol import EventLine
 from mdcluster.control.status import ClusterStatus, NodeInfo
+from mdcluster.core.model.labels import sync_label
 from mdcluster.formatting import human_size_brief
 from mdcluster.tools.live.latency import Latency
 from mdcluster.tools.output import array_path, one_line
-from mdcluster.tools.render.cluster import STATE_COLOURS, link_endpoints, node_state, why_lines
+from mdcluster.tools.render.causes import Cause, cause_lines, group_by_cause
+from mdcluster.tools.render.cluster import STATE_COLOURS, link_endpoints, node_state
 from mdcluster.tools.render.history import describe_event, local_time
 
 SECTOR: Final = 512
@@ -40,6 +43,10 @@ ERROR_LINES_MAX: Final = 3
 BAR_WIDTH: Final = 20
 MIN_WAIT_SHOWN_MS: Final = 1000
 _QUIT_HINT: Final = "q:quit"
+_WRAP_WIDTH_MIN: Final = 16
+"""Text is cut instead of wrapped if it has fewer columns than this."""
+_CONSOLE: Final = Console()  # `Text.wrap` needs one, but prints nothing.
+_PATH: Final = re.compile(r"(?<!\S)/\S*[^\s,:;)]")
 _HIDDEN_EVENT_FIELDS: Final = (
     *("time", "on", "array", "array_uuid", "node", "node_uuid", "name", "by", "seq", "serial"),
 )
@@ -83,17 +90,40 @@ def layout_screen(state: WatchState, width: int, height: int) -> list[Text]:
     hint = Text(_QUIT_HINT, "dim")
     if lines and lines[0].cell_len + 2 + hint.cell_len <= width:
         lines[0].append(" " * (width - lines[0].cell_len - hint.cell_len)).append(hint)
-    sections = [section for section in _sections(state) if section.blocks]
+    sections = [
+        one._replace(blocks=[_wrap(block, width) for block in one.blocks])
+        for one in _sections(state)
+        if one.blocks
+    ]
     room = height - len(lines)
     while sections and sum(map(_min_height, sections)) > room:
         sections.pop()
-    wants = [(sum(map(len, one.blocks)), _min_height(one) - 1, one.weight) for one in sections]
+    wants, spare = [], room - sum(map(_min_height, sections))
+    for one in sections:  # Show each section's first item whole before any section's second.
+        wanted, least = sum(map(len, one.blocks)), _min_height(one) - 1
+        more = max(min(min(len(one.blocks[0]) + 1, wanted) - least, spare), 0)
+        wants.append((wanted, least + more, one.weight))
+        spare -= more
     got = allocate_lines(wants, room - len(sections))
     for section, count in zip(sections, got, strict=True):
         lines += [section.title, *fit_blocks(section.blocks, count)]
     for line in lines:
         line.truncate(width)
     return lines[:height]
+
+
+def _wrap(lines: LineGroup, width: int) -> LineGroup:
+    """Break the lines that are wider than `width`, and indent their continuations."""
+    wrapped = []
+    for line in lines:
+        indent = len(line) - len(line.plain.lstrip())
+        if line.cell_len <= width or width - indent - 2 < _WRAP_WIDTH_MIN:
+            wrapped.append(line)
+            continue
+        for number, part in enumerate(line[indent:].wrap(_CONSOLE, width - indent - 2)):
+            part.rstrip()
+            wrapped.append(Text(" " * (indent + 2 * bool(number))).append(part))
+    return wrapped
 
 
 def snapshot_text(state: WatchState) -> str:
@@ -138,16 +168,17 @@ def _header_lines(state: WatchState, width: int = WIDTH_MAX) -> Iterator[Text]:
     status = state.status
     if status is not None:
         writer = one_line(status.writer)
-        yield Text.assemble(
+        line = Text.assemble(
             (one_line(status.name), "bold"),
             f" at {_clock_text(state.now_s)}, seen from {one_line(status.node)}: ",
             f"writer {writer}" if writer else ("no writer", "red"),
             f", term {status.term}, ",
             _quorum_text(status),
         )
+        yield from _wrap([line], width)
     if state.problem:
-        wrapped = textwrap.wrap(f"RECONNECTING: {one_line(state.problem)}", width)
-        yield from (Text(line, "red") for line in wrapped[:ERROR_LINES_MAX])
+        line = Text(f"RECONNECTING: {one_line(state.problem)}", "red")
+        yield from _wrap([line], width)[:ERROR_LINES_MAX]
 
 
 def _clock_text(now_s: float) -> str:
@@ -173,16 +204,18 @@ def _sections(state: WatchState) -> Iterator[ScreenSection]:
     arrays = sorted(state.arrays, key=_array_sort_key)
     title = f"Arrays: {len(arrays)}{_syncs_summary(arrays)}"
     yield ScreenSection(Text(title, "bold"), [list(_array_lines(one, state)) for one in arrays], 4)
+    paths = {path for array in arrays for m in array.members for path in (m.path, m.former_path)}
     if status is not None:
-        blocks = [list(_wait_lines(wait)) for wait in long_waits(status.waiting)]
         waiting_keys = {wait.key for wait in status.waiting}
-        problems = [
-            list(_wait_lines(wait)) for wait in status.problems if wait.key not in waiting_keys
-        ]
-        yield ScreenSection(Text(f"Problems: {len(problems)}", "bold"), problems, 2)
-        yield ScreenSection(Text(f"Waiting: {len(blocks)}", "bold"), blocks, 2)
+        problems = (wait for wait in status.problems if wait.key not in waiting_keys)
+        waits = (*long_waits(status.waiting), *problems)
+        causes = group_by_cause(waits, has_writer=bool(status.writer))
+        for title, waiting in (("Problems", False), ("Waiting", True)):
+            shown = (one for one in causes if (one.root.key in waiting_keys) == waiting)
+            blocks = [list(_cause_lines(one, paths)) for one in shown]
+            yield ScreenSection(Text(f"{title}: {len(blocks)}", "bold"), blocks, 4)
     yield ScreenSection(Text("Member latency by node", "bold"), _latency_rows(state), 2)
-    events = [[Text(f"  {event_text(line)}")] for line in state.events]
+    events = [[Text(f"  {_shorten(event_text(line), paths)}")] for line in state.events]
     yield ScreenSection(Text("Events, newest first", "bold"), events, 1)
 
 
@@ -219,10 +252,20 @@ def long_waits(waiting: Sequence[WaitInfo]) -> list[WaitInfo]:
     return [wait for wait in waiting if wait.since_ms >= MIN_WAIT_SHOWN_MS]
 
 
-def _wait_lines(wait: WaitInfo) -> Iterator[Text]:
-    what, *more = why_lines([wait._replace(since_ms=_round_age_ms(wait.since_ms))])
+def _cause_lines(cause: Cause, paths: Container[str]) -> Iterator[Text]:
+    """Yield the lines of `--why`. A cure keeps its full paths, so that it can be typed."""
+    root, *effects = (
+        wait._replace(reason=_shorten(wait.reason, paths), since_ms=_round_age_ms(wait.since_ms))
+        for wait in (cause.root, *cause.effects)
+    )
+    what, *more = cause_lines(Cause(root, tuple(effects)))
     yield Text(f"  {what}", "yellow")
     yield from (Text(f"  {line}") for line in more)
+
+
+def _shorten(text: str, paths: Container[str]) -> str:
+    """Replace each of the members' `paths` by the short name under which its array lists it."""
+    return _PATH.sub(lambda x: os.path.basename(x[0]) if x[0] in paths else x[0], text)
 
 
 def _round_age_ms(since_ms: int) -> int:
@@ -297,13 +340,13 @@ def _member_text(member: MemberInfo) -> Text:
 
 def progress_text(sync: SyncInfo) -> str:
     if sync.state is not SyncState.RUNNING:
-        return f"{sync.kind}: {'queued' if sync.delayed else sync.state}"
+        return f"{sync_label(sync.kind)}: {'queued' if sync.delayed else sync.state}"
     milli = min(sync.position_sectors * 1000 // max(sync.end_sectors, 1), 1000)
     done = milli * BAR_WIDTH // 1000
     bar = ("=" * done + ">" * (done < BAR_WIDTH)).ljust(BAR_WIDTH)
     eta = "" if sync.eta_s is None else f"  {format_duration(sync.eta_s)} left"
     speed = f"  {sync.speed_kib} KiB/s" if sync.speed_kib else ""
-    return f"{sync.kind} [{bar}] {milli // 10:3d}.{milli % 10}%{speed}{eta}"
+    return f"{sync_label(sync.kind)} [{bar}] {milli // 10:3d}.{milli % 10}%{speed}{eta}"
 
 
 def format_duration(seconds: int) -> str:

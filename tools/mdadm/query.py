@@ -22,6 +22,7 @@ from mdcluster.metadata.errors import MetadataError, UnsupportedError
 from mdcluster.metadata.plain_md import bad_extents
 from mdcluster.metadata.superblock import FEATURE_BAD_BLOCKS, SECTOR, Superblock
 from mdcluster.tools.cli.command import Command
+from mdcluster.tools.cli.grammar import verb_suggestion
 from mdcluster.tools.cli.values import array_name
 from mdcluster.tools.mdadm.examine import examine_member
 from mdcluster.tools.output import Output
@@ -44,7 +45,7 @@ def query(command: Command, output: Output) -> int:
                 output.print("" if command.has("json") else found[1])
                 continue
             why = error.strerror if isinstance(error, OSError) else str(error)
-            output.error(f"cannot open {path}: {why}")
+            output.error(f"cannot open {path}: {why}{verb_suggestion(path)}")
             code = 1
             continue
         array = _read_md_array(number)

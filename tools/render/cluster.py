@@ -6,7 +6,8 @@ from typing import Final
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
 from mdcluster.formatting import format_local, sync_budget_text
-from mdcluster.tools.output import Output, duration, one_line
+from mdcluster.tools.output import Output, one_line
+from mdcluster.tools.render.causes import cause_lines, group_by_cause, wait_facts
 
 _COLUMN_TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "VERSION", "LINKS")
 STATE_COLOURS: Final = {"alive": "green", "suspect": "yellow", "silent": "red", "fenced": "red"}
@@ -33,15 +34,13 @@ def why_lines(waiting: Sequence[WaitInfo]) -> Iterator[str]:
     """Yield two lines per wait: its reason, then its age, who it waits on and when it will end."""
     for wait in waiting:
         yield one_line(f"{wait.subject}: {wait.reason}")
-        age = f"for {duration(wait.since_ms)}" if wait.since_ms else ""
-        by = f"waiting on {', '.join(wait.by)}" if wait.by else ""
-        ends = f"ends when {wait.ends}" if wait.ends else ""
-        if facts := "; ".join(filter(None, [age, by, ends])):
-            yield f"    {one_line(facts)}"
+        if facts := wait_facts(wait):
+            yield f"    {facts}"
 
 
 def why_text(data: WhyData) -> str:
-    lines = [*why_lines((*data.waiting, *data.problems))] or ["nothing is blocked"]
+    causes = group_by_cause((*data.waiting, *data.problems), has_writer=bool(data.writer))
+    lines = [line for cause in causes for line in cause_lines(cause)] or ["nothing is blocked"]
     if data.writer not in ("", data.node, *data.answered):
         lines.append(
             one_line(

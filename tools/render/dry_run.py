@@ -6,11 +6,12 @@ from typing import Final
 from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import Verb
+from mdcluster.core.model.labels import change_label
 from mdcluster.formatting import printable
 from mdcluster.tools.cli.actions import ACTIONS_BY_VERB
 from mdcluster.tools.output import array_path
 
-_LABEL_WIDTH: Final = 9
+_LABEL_WIDTH: Final = 10
 _MEMBER_ACTION_WORDS: Final = {Verb.ATTACH: "add", Verb.READD: "re-add"}
 
 
@@ -42,26 +43,26 @@ def _does_nothing(plan: DryRunData) -> bool:
     return not any(c.first or c.entry or c.nodes or c.afterwards for c in plan.changes)
 
 
-def verbose_text(data: object, success_text: str) -> str:
-    """Format the plan of `--dry-run --verbose`. `success_text` is the real command's message."""
+def verbose_text(data: object, request: str) -> str:
+    """Format the plan of `--dry-run --verbose`. `request` is a phrase such as "fail /dev/sdb"."""
     plan = from_json(DryRunData, data, "answer to a dry run", strict=False)
-    lines = [f"dry run, nothing is changed: {success_text.rstrip('.')}"]
-    lines += [_labelled_line("waits", why) for why in plan.waits]
-    for change in plan.changes:
-        lines += _change_lines(change)
     if _does_nothing(plan):
-        lines.append("  nothing to do")
+        return ""
+    lines = [f"Steps to {request}:"]
+    for number, change in enumerate(plan.changes, start=1):
+        if len(plan.changes) > 1:
+            lines.append(f"  {number}. {change_label(change.change)}")
+        lines += _change_lines(change)
     return "".join(f"{printable(line)}\n" for line in lines)
 
 
 def _change_lines(change: ChangePlan) -> list[str]:
-    lines = [f"  {change.change}"]
-    lines += _node_lines("first", change.first)
-    lines += [_labelled_line("entry", what) for what in change.entry]
-    lines += [_labelled_line("commit", change.commit)] if change.commit else []
-    lines += _node_lines("then", change.nodes)
-    lines += [_labelled_line("release", change.release)] if change.release else []
-    return [*lines, *(_labelled_line("after", what) for what in change.afterwards)]
+    lines = _node_lines("prepare", change.first)
+    lines += [_labelled_line("change", what) for what in change.entry]
+    lines += [_labelled_line("commit", f"when {change.commit}")] if change.commit else []
+    lines += _node_lines("apply", change.nodes)
+    lines += [_labelled_line("done", change.release)] if change.release else []
+    return [*lines, *(_labelled_line("afterwards", what) for what in change.afterwards)]
 
 
 def _node_lines(word: str, plans: tuple[NodePlan, ...]) -> list[str]:

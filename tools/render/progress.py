@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from mdcluster.control.arrays import SyncInfo
 from mdcluster.control.mdstat_text import sync_line
+from mdcluster.core.model.labels import sync_label
 from mdcluster.tools.output import Output
 
 if TYPE_CHECKING:
@@ -37,7 +38,10 @@ class LineProgress:
     def show(self, sync: SyncInfo | None, text: str) -> None:
         step = int(_percent(sync) // self.STEP_PERCENT)
         reason = _delay_reason(sync, text)
-        position = (f"{sync.kind} {sync.state} {reason}" if sync is not None else reason, step)
+        position = (
+            f"{sync_label(sync.kind)} {sync.state} {reason}" if sync is not None else reason,
+            step,
+        )
         if position == self._last_printed_step:
             return
         self._last_printed_step = position
@@ -73,7 +77,7 @@ class BarProgress:
             return
         eta = "" if sync.eta_s is None else f"  {sync.eta_s // 60}:{sync.eta_s % 60:02d} left"
         rest = f"{sync.speed_kib} KiB/s{eta}" if sync.state == "running" else text or sync.state
-        title = f"{self._device} {sync.kind}"
+        title = f"{self._device} {sync_label(sync.kind)}"
         self._bar.update(self._task, completed=_percent(sync), description=title, rest=rest)
 
     def close(self) -> None:

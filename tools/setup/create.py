@@ -59,9 +59,10 @@ def plan(
         made.sections["Disks that all hosts see"] = list(map(_disk_row, disks)) or ["none"]
     made.sections["Settings"] = files.display_lines(text)
     virtual = {host.name: host.survey.virtual for host in hosts}
-    made.sections["Warnings"] = list(
-        choices.fencing_and_quorum_risks(settings, len(voters), virtual)
-    )
+    made.sections["Warnings"] = [
+        *steps.configuration_warnings(settings, lines, hosts),
+        *choices.fencing_and_quorum_risks(settings, len(voters), virtual),
+    ]
     return made
 
 

@@ -5,11 +5,12 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
-from mdcluster.config.clusterips import NodeLine, parse_cluster_file
+from mdcluster.config.clusterips import ClusterFile, NodeLine, parse_cluster_file
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
 from mdcluster.control.provision import ConfigFile, Op, SetupError
 from mdcluster.control.status import ClusterStatus, NodeRole
+from mdcluster.daemon.sites import site_warnings
 from mdcluster.tools.setup import files
 from mdcluster.tools.setup.choices import pick_address
 from mdcluster.tools.setup.hosts import HostSession, resolve_ssh_target, run_on_all
@@ -94,8 +95,22 @@ def prepare_watchdog(settings: Settings, hosts: Sequence[HostSession]) -> Iterat
                         f"{program} on {host.name} uses {taken}, which only one program can; "
                         "give mdcluster a fence agent or another watchdog"
                     )
-        text = f"prepare {device}: load softdog if needed, turn off RebootWatchdogSec and sleep"
+        text = (
+            f"prepare {device}: load softdog if needed, turn off RebootWatchdogSec, and mask "
+            "sleep.target"
+        )
         yield step_on_all(text, hosts, Op.PREPARE_WATCHDOG, device=str(device))
+
+
+def configuration_warnings(
+    settings: Settings, nodes: Sequence[NodeLine], new_hosts: Sequence[HostSession]
+) -> Iterator[str]:
+    """Yield mistakes that `mdclusterd --check` would find only after the files are written."""
+    yield from site_warnings(settings, ClusterFile(tuple(nodes)))
+    if (agent := settings.fence.agent) is not None:
+        path = str(agent.command)
+        if lacking := [x.name for x in new_hosts if not x.call(Op.IS_EXECUTABLE, path=path)]:
+            yield f"{', '.join(lacking)} cannot run the fence agent {path}; install it there"
 
 
 def write_settings(host: HostSession, text: str) -> None:

@@ -17,6 +17,7 @@ from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.cures import DEVICE, NODE, Hint, mdcadm
 from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.reasons import Code, reason_of
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.stable_state import StableState
@@ -129,24 +130,26 @@ class WriterWaits:
             yield from self._bitmap_slot_waits(state)
         if state.active and not state.running:
             ends = "a node can access enough members to start it"
-            yield Wait(state.uuid, WaitCause.NOT_RUNNING, "is not running on any node", (), ends)
+            text = "the array is not running on any node"
+            yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (), ends)
 
     def _pending_sync_waits(self, state: ArrayState) -> Iterator[Wait]:
         """Yield a wait for a due sync that the writer cannot run, as the array is stopped here."""
         if state.is_started_on(self._env.me.node) or not (kind := due_sync(state)):
             return
+        sync = sync_label(kind)
         if names := tuple(
             sorted(self._env.name_of(incarnation.node) for incarnation in state.running)
         ):
-            text = f"a sync ({kind}) is queued: the writer {self._env.name} does not run this array"
+            text = f"a {sync} is queued: the writer {self._env.name} does not run this array"
             ends = f"the writer role has moved to {' or '.join(names)}, which is automatic"
             yield Wait(state.uuid, WaitCause.SYNC, text, names, ends)
         elif is_sync_due(state, self._stable_state.cluster.level):
-            text = f"a sync ({kind}) is due, and no node has activated this exclusive array"
+            text = f"a {sync} is due, and no node has activated this exclusive array"
             ends = f"the writer {self._env.name} has started it for the sync, which is automatic"
             yield Wait(state.uuid, WaitCause.SYNC, text, (self._env.name,), ends)
         elif state.exclusive:
-            text = f"a sync ({kind}) is due, but no node has activated this exclusive array"
+            text = f"a {sync} is due, but no node has activated this exclusive array"
             activate = Hint("you run ", mdcadm("--activate", state.name))
             yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (), activate)
 
@@ -176,11 +179,12 @@ class WriterWaits:
             return Wait(
                 array,
                 WaitCause.ANSWER,
-                f"{name}: has not answered the current writer",
+                f"{name} has not answered the current writer",
                 (name,),
                 ends,
             )
-        return Wait(array, WaitCause.FENCING, f"{name}: {why}", (name,), fencing_hint(name))
+        text = f"{name} is not fenced yet: {why}"
+        return Wait(array, WaitCause.FENCING, text, (name,), fencing_hint(name))
 
 
 def fencing_hint(name: str) -> str:
@@ -193,7 +197,7 @@ def fencing_hint(name: str) -> str:
 
 def _release_wait(state: ArrayState) -> Wait:
     devices = tuple(m.device for m in state.writable)
-    text = "is being released: converting its superblocks to plain md"
+    text = "the array is being released: converting its superblocks to plain md"
     ends = Hint(
         "all superblocks are written; if a member is lost for good, ",
         mdcadm(state.name, "--fail", "detached"),

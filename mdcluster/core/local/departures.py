@@ -352,7 +352,7 @@ class Departures:
             state = self._replica.newest_state(array)
             for device, why in found.items():
                 if state is not None and not is_dispensable(state, device, found):
-                    text = f"may return wrong data, and has no intact copy: {why}"
+                    text = f"a member may return wrong data, and has no intact copy: {why}"
                     stop, name = mdcadm(*stop_arguments(state.name), risky=True), state.name
                     ends = Hint(
                         "you accept this member: ",

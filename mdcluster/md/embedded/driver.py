@@ -20,6 +20,7 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
+from mdcluster.formatting import plural
 from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.driver import (
     LAST_COPY_GONE_MESSAGE,
@@ -529,8 +530,8 @@ def _refuse_if_in_use(array: _AssembledArray) -> None:
     target = array.array
     if array.openers or target.writes.in_flight:
         raise ArrayBusyError(
-            f"array {target.name} is in use: {array.openers} NBD client(s),"
-            f" {target.writes.in_flight} write(s) not finished"
+            f"array {target.name} is in use: {plural(array.openers, 'NBD client')},"
+            f" {plural(target.writes.in_flight, 'write')} not finished"
         )
     if target.members.failure_pending and not target.is_spectator:  # Spectators block no writes.
         raise ArrayBusyError(

@@ -131,7 +131,7 @@ class MemberSet:
         if ranges.difference([span], member.bad_ranges):
             lo, hi = span
             _LOG.warning(
-                "array %s: %s: cannot read %d sector(s) at %d",
+                "array %s: %s: cannot read %d sectors at %d",
                 self.name,
                 member.io.path,
                 hi - lo,

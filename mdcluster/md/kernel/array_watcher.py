@@ -168,7 +168,7 @@ class ArrayWatcher:
         if member.failed or member.transition_count != changes:
             return "", FailureKind.NONE
         if errors:
-            text = f"{errors} read error(s); the kernel has rewritten the blocks"
+            text = f"read errors: {errors}; the kernel has rewritten the blocks"
             return text, FailureKind.REWRITTEN
         if status.faulty:
             return "the kernel has set it faulty", FailureKind.MISSED_WRITES

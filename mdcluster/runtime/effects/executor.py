@@ -682,5 +682,5 @@ def why_writes_stay_blocked(status: md.ArrayStatus) -> str:
     if not status.thread_idle:
         return "an I/O request is being retried"
     if status.writes_in_flight:
-        return f"{status.writes_in_flight} write(s) in flight on remaining members"
+        return f"writes in flight on remaining members: {status.writes_in_flight}"
     return ""

@@ -99,6 +99,9 @@ def test_the_example_is_valid() -> None:
         ("10.0.0.1 spectator=yes", 10, "takes no value"),
         ("10.0.0.1,10.0.0.1", 10, "is listed twice"),
         ("127.0.0.1,localhost", 11, "is listed twice"),
+        ("10.0.0.1 a site = east", 12, "'site' with no spaces around ="),
+        ("10.0.0.1 a priority= 5", 12, "'priority' with no spaces around ="),
+        ("10.0.0.1 a #\r10.0.0.2 b", 13, "found the character '\\r'"),
         ("10.0.0.1 a\0b", 11, "found the character '\\x00'"),
         ("10.0.0.1 " + "x" * 1100, 1025, "over 1024 characters"),
         (",".join(f"10.0.0.{i}" for i in range(1, 10)), 73, "more than 8 addresses"),
@@ -108,6 +111,10 @@ def test_an_error_has_its_column(line: str, place: int, part: str) -> None:
     found = [m for m in errors_in(f"10.9.9.9\n{line}\n") if part in m]
     assert len(found) == 1, errors_in(f"10.9.9.9\n{line}\n")
     assert found[0].startswith(f"2:{place}: ")
+
+
+def test_a_comment_may_hold_any_text() -> None:
+    assert len(parse_cluster_file("10.0.0.1 a # rack\u00a01, site = east\n").nodes) == 1
 
 
 def test_all_errors_are_reported_at_once() -> None:

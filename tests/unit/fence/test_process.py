@@ -37,7 +37,7 @@ def test_a_incarnation_that_holds_its_lock_is_not_over(tmp_path: Path) -> None:
     lock = ProcessLock.acquire(tmp_path, incarnation("one"))
     said = confirm_by_lock(tmp_path, incarnation("one"))
     assert isinstance(said, NotConfirmed)
-    assert "is alive and holds" in said.why
+    assert "is still alive" in said.why
     lock.release()
     assert isinstance(confirm_by_lock(tmp_path, incarnation("one")), Confirmed)
 

@@ -341,7 +341,7 @@ async def test_queued_writes_are_dropped_when_a_hung_member_fails(lab: EmbeddedL
     await asyncio.wait_for(asyncio.gather(*writes), TIMEOUT_S)
     await lab.driver.remove(ARRAY, device(1))
     back = member(1, MemberState.RECOVERING)
-    with pytest.raises(DriverError, match=r"4 timed-out write\(s\) are still in flight"):
+    with pytest.raises(DriverError, match=r"timed-out writes \(4\) are still in flight"):
         await lab.driver.add(ARRAY, back, lab.path(device(1)))
     freeze.thaw()
     await _add_when_possible(lab, back)

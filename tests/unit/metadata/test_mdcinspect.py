@@ -23,6 +23,7 @@ from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.errors import DamagedError, DeviceLocation
 from mdcluster.tools import mdcinspect
 from mdcluster.tools.inspection import payload as inspect_payload
+from mdcluster.version import VERSION
 from tests.plain_images import plain_array
 from tests.unit.metadata.images import Images, record, write_images
 from tests.unit.tools.committed import CommittedArray, create_committed_array
@@ -349,6 +350,12 @@ def test_a_device_that_cannot_be_opened_exits_2(
         with pytest.raises(SystemExit) as caught:
             mdcinspect.main(wrong)
         assert caught.value.code == 2
+
+
+def test_the_version_needs_no_view(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit) as caught:
+        mdcinspect.main(["--version"])
+    assert (caught.value.code, capsys.readouterr().out) == (0, f"mdcinspect {VERSION}\n")
 
 
 def test_help_has_an_example(capsys: pytest.CaptureFixture[str]) -> None:

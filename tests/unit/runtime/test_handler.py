@@ -301,7 +301,7 @@ async def fence_ack_events(view: NodeView) -> list[FenceAcked]:
     return fed
 
 
-async def test_a_request_and_its_refusal_are_each_logged_once() -> None:
+async def test_a_request_and_its_outcome_are_each_logged_once() -> None:
     told: list[tuple[str, EventFields]] = []
 
     def receive(kind: str, facts: EventFields) -> None:
@@ -310,8 +310,9 @@ async def test_a_request_and_its_refusal_are_each_logged_once() -> None:
     notifications.connect(receive)
     try:
         asked = {"change": "grow", "array": "data", "device": "/dev/c", "by": "root@host"}
+        asked["options"] = "--grow --raid-devices=3 /dev/c"
         await grow(FakeRuntime("done", "done"), "root@host/1")
-        assert told == [("asked", asked)]
+        assert told == [("asked", asked), ("completed", asked)]
         told.clear()
         with pytest.raises(RequestError):
             await grow(FakeRuntime("refused"), "root@host/2")
@@ -321,7 +322,7 @@ async def test_a_request_and_its_refusal_are_each_logged_once() -> None:
         ]
         told.clear()
         await grow(FakeRuntime("done", "done", "done", "done"), "root@host/3", times=2)
-        assert told == [("asked", asked)]
+        assert told == [("asked", asked), ("completed", asked)]
     finally:
         notifications.disconnect(receive)
 

@@ -13,6 +13,7 @@ from mdcluster.control.server import ReplySink
 from mdcluster.tools import mdcadm
 from mdcluster.tools.commands.changes import new_proposal_id
 from tests.unit.control.fake import FakeDaemon, canned_handler
+from tests.unit.control.samples import ARRAYS
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.usefixtures("utc")
@@ -43,7 +44,7 @@ async def paged(request: Request, sink: ReplySink) -> None:
 @pytest.fixture
 def run(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Run]:
     path = tmp_path / "control.sock"
-    with FakeDaemon(path, canned_handler({"history": paged})):
+    with FakeDaemon(path, canned_handler({"history": paged, "arrays": ARRAYS})):
 
         def call(*words: str) -> tuple[int, str, str]:
             code = mdcadm.main(["--history", *words, f"--socket={path}"])
@@ -62,6 +63,11 @@ def test_of_one_array(run: Run, name: str) -> None:
     code, out, _ = run(name)
     assert code == 0
     assert out.splitlines()[1:] == TEXT.splitlines()[2:3]
+
+
+def test_an_unknown_array_is_refused_but_one_without_events_is_not(run: Run) -> None:
+    assert run("dat") == (1, "", "mdcadm: no array dat in this cluster\n")
+    assert run("old") == (0, TEXT.splitlines(keepends=True)[0], "")
 
 
 def test_json_output(run: Run) -> None:

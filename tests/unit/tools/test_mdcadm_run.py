@@ -17,6 +17,7 @@ import pytest
 
 from mdcluster.control.arrays import (
     ArrayStateName,
+    Health,
     MemberStateName,
     StartResult,
     WaitInfo,
@@ -35,6 +36,7 @@ from mdcluster.tools.cli.options import Mode
 from mdcluster.tools.cli.table import OPTIONS
 from mdcluster.tools.output import Output
 from mdcluster.tools.render import progress
+from tests.terminal import Terminal
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import ARRAYS, DETAIL, MDSTAT, STATUS, SYNC
 from tests.unit.tools import schemas
@@ -564,6 +566,18 @@ def test_check_timing_prints_the_proof(run: Run, tmp_path: Path) -> None:
     assert err.count("\n") == 1
 
 
+def test_a_terminal_gets_the_problems_of_the_cluster_once(path: Path) -> None:
+    problem = WaitInfo("c", "the node does not answer", 0, "answer", ("c",))
+    status = STATUS._replace(health=Health.DEGRADED, problems=(problem,))
+    command = [sys.executable, "-m", "mdcluster.tools.mdcadm", "--cluster", "--test"]
+    with (
+        FakeDaemon(path, canned_handler(DEFAULT_REPLIES | {"status": status})),
+        Terminal([*command, f"--socket={path}"]) as terminal,
+    ):
+        assert terminal.wait_exit() == 1
+        assert terminal.output.count(problem.reason.encode()) == 1
+
+
 def test_help_and_version(run: Run) -> None:
     code, out, err = run("--help")
     assert (code, err) == (0, "")
@@ -572,7 +586,7 @@ def test_help_and_version(run: Run) -> None:
         assert option in run("--help-options")[1]
     assert len(out.splitlines()) <= 40 and max(map(len, out.splitlines())) < 80
     assert set(re.findall(r"--([a-z-]+)", out)) <= set(OPTIONS)
-    assert "--fail" not in run("-C -h")[1].partition("Options of create")[2].partition("Example")[0]
+    assert "--fail" not in run("-C -h")[1].partition("Options:")[2].partition("Example")[0]
     assert run("--version")[1].startswith("mdcadm - v")
     assert " mdadm - v4.2" in run("--version")[1]  # libblockdev searches for this text.
 
@@ -593,7 +607,7 @@ def test_help_of_a_mode_has_its_options_alone_and_examples_that_are_understood(
         if mode not in (Mode.BUILD, Mode.INCREMENTAL):
             check(command)
         else:
-            assert "is not supported for cluster arrays" in head
+            assert "Not supported for cluster arrays" in " ".join(head.split())
 
 
 def test_a_full_stdout_gives_one_error_line() -> None:
@@ -656,6 +670,7 @@ def test_the_executable_fails_a_member_without_the_modules_of_reports(path: Path
         code, *loaded = subprocess.check_output(command, text=True, timeout=30).split()
     assert code == "0"
     slow = {"socket", "mdcluster.control.arrays", "mdcluster.tools.commands.reports"}
+    slow |= {"mdcluster.tools.cli.usage", "mdcluster.tools.cli.verb_help"}
     assert not slow & set(loaded)
 
 

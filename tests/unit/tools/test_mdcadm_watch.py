@@ -21,10 +21,13 @@ from mdcluster.control.arrays import (
     SyncState,
     WaitInfo,
 )
+from mdcluster.control.event_kinds import KINDS
 from mdcluster.control.history import HistoryData, HistoryEntry
 from mdcluster.control.protocol import EventLine, Request
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import NodeInfo, NodeRole, QuorumInfo
+from mdcluster.core.leader.waits import fencing_hint
+from mdcluster.core.model.waits import WaitCause
 from mdcluster.tools.live import watch
 from mdcluster.tools.live.latency import Latency
 from mdcluster.tools.live.screen import Screen
@@ -78,7 +81,7 @@ Nodes: 2 of 3 alive
 Arrays: 3
   /dev/md/data  raid1  1/2  1022.00MiB  on 3 nodes  degraded
     sdb faulty, sdd[1] recovering, sda[0] in sync, #2 spare
-    recover [==>                 ]  12.6%  132096 KiB/s  0:07 left
+    recovery [==>                 ]  12.6%  132096 KiB/s  0:07 left
   /dev/md/logs  raid10  4/4  2044.00MiB  on 1 node
     sde[0] in sync, sdf[1] in sync, sdg[2] in sync, sdh[3] in sync
   /dev/md/old  raid1  1/2  inactive
@@ -140,6 +143,32 @@ def test_a_small_window_counts_what_it_has_no_room_for() -> None:
     assert "Waiting: 1" in lines and lines[-1].startswith("  22:10:00")
 
 
+@pytest.mark.parametrize("width", [40, 80])
+def test_no_line_loses_its_end(width: int) -> None:
+    path = "/dev/disk/by-id/" + "wwn-0x6001405" * 6
+    members = tuple(m._replace(path=f"{path}{m.number}") for m in NAMED_ARRAYS[1].members)
+    cure = "the node answers; only if its host is powered off " * 3 + f"mdcadm r --fail {path}0"
+    waits = tuple(
+        WaitInfo("logs", f"{path}0 is {x} " * 3, 2000, x, ("c",), cure) for x in WaitCause
+    )
+    events = tuple(EventLine(kind, {"why": f"{path}1: no answer " * 3}) for kind in KINDS)
+    scene = SCENE._replace(
+        status=STATUS._replace(name="a-cluster-with-a-long-name", waiting=waits),
+        arrays=(NAMED_ARRAYS[1]._replace(members=members, mismatched_sectors=1 << 40),),
+        events=events,
+    )
+    text = "".join(render_window(scene, width, 5000).replace("q:quit", "").split())
+    assert text == "".join(snapshot_text(scene).split())
+    assert text.count("/dev/disk") == text.count("--fail/dev/disk") > 0
+
+
+def test_the_first_cure_is_whole_on_a_standard_terminal() -> None:
+    wait = WaitInfo("data", "c is not fenced yet: " + "why " * 30, 2000, "fencing", ("c",))
+    status = STATUS._replace(waiting=(wait._replace(ends=fencing_hint("c")),))
+    text = render_window(SCENE._replace(status=status, events=EVENTS * 20), 80, 24)
+    assert fencing_hint("c") in " ".join(text.split())
+
+
 def test_the_header_stays_when_the_nodes_do_not_fit() -> None:
     crowd = STATUS._replace(
         nodes=tuple(NodeInfo(f"n{n}", str(n), NodeRole.VOTER, n > 2) for n in range(32)),
@@ -189,9 +218,9 @@ def test_allot_and_cut() -> None:
 
 def test_progress() -> None:
     pending = SYNC._replace(state=SyncState.PENDING)
-    assert progress_text(pending) == "recover: pending"
+    assert progress_text(pending) == "recovery: pending"
     whole = SyncInfo(SYNC.kind, SYNC.state, 9, 9, 5, 12_000)
-    assert progress_text(whole) == f"recover [{'=' * 20}] 100.0%  5 KiB/s  3:20:00 left"
+    assert progress_text(whole) == f"recovery [{'=' * 20}] 100.0%  5 KiB/s  3:20:00 left"
 
 
 # --- output to a terminal ------------------------------------------------------------------------

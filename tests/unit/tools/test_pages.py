@@ -42,8 +42,8 @@ def test_every_option_of_the_installed_mdadm_is_in_the_table() -> None:
             ["mdadm", f"--{mode}", "--help"], capture_output=True, text=True, timeout=30, check=True
         )
         found |= set(re.findall(r"^ +--([a-z-]+)", more.stdout, re.MULTILINE))
-    table = pages.mdadm_table()
-    assert not [name for name in found if f"`--{name}`" not in table]
+    headings = re.findall(r"^\.(?:B|SS) (.*)", FILES["docs/man/mdcadm.8"].replace("\\-", "-"), re.M)
+    assert not found - set(re.findall(r"--([a-z-]+)", " ".join(headings)))
 
 
 def test_the_examples_of_the_manual_page_are_commands() -> None:

@@ -161,7 +161,7 @@ class DryRunner:
         waits = [wait.text for wait in self._get_waits() if wait.key == pipeline.key]
         busy = len(pipeline.queue) + (pipeline.stage is not Stage.IDLE)
         if busy:
-            waits.append(f"{busy} earlier change(s) in the queue")
+            waits.append(f"earlier changes in the queue: {busy}")
         for proposal in proposals:
             if early := self._commits.evaluator.why_await_apply(pipeline, proposal.change):
                 waits.append(early)

@@ -50,6 +50,7 @@ from mdcluster.core.messages import SuspendedRangeReport, SuspendRangeAck
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, RepairPolicy, SyncKind, SyncLimits
 from mdcluster.core.model.changes import ArrayChange, Checkpoint, EndSync, NoteBadSectors
 from mdcluster.core.model.ids import DeviceId, Incarnation
+from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.ranges import Range, Ranges, difference, intersection, union
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.rules import geometry
@@ -271,7 +272,7 @@ class SyncJob:
     def _make_wait(
         self, cause: WaitCause, text: str, ends: str, by: tuple[str, ...] | None = None
     ) -> Wait:
-        where = f"{self.kind} at {self._synced_to} of {self._end_sectors} sectors"
+        where = f"{sync_label(self.kind)} at {self._synced_to} of {self._end_sectors} sectors"
         by = (self._env.name,) if by is None else by
         return Wait(self.array, cause, f"{where} {text}", by, ends)
 
