@@ -361,7 +361,7 @@ class FailureDetector:
         """Start to fence `incarnation`. Work that waits for it continues once it is fenced."""
         if incarnation in self.fenced or incarnation in self.fencing:
             return
-        self.fencing[incarnation] = "a fence provider"
+        self.fencing[incarnation] = "fencing has just begun"
         if incarnation not in self._marked_for_fencing:
             self.reports.pop(incarnation, None)
         self._env.notify(

@@ -151,7 +151,7 @@ async def test_the_chain_says_what_each_waits_for(tmp_path: Path) -> None:
     assert isinstance(said, FencePending)
     assert "slow: no answer" in said.why
     assert "process: there is no process lock" in said.why
-    assert "mdcadm --fence-ack" in said.why
+    assert "--fence-ack" not in said.why  # `--why` gives that advice once, as the cure.
 
 
 def test_the_lock_lasts_as_long_as_the_address_space(tmp_path):

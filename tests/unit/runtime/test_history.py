@@ -39,7 +39,7 @@ def test_the_history_survives_a_restart(tmp_path: Path) -> None:
         (
             HistoryEntry(1, "T", "a", "node_up", TERM, node="b"),
             HistoryEntry(2, "T", "a", "changed", 3, "r", "u", by="x@a", text="w"),
-            HistoryEntry(3, "T", "a", "refused", TERM, text="StopArray, in use"),
+            HistoryEntry(3, "T", "a", "refused", TERM, text="stop the array, in use"),
         ),
         1,
         3,

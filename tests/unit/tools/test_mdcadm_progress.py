@@ -89,7 +89,7 @@ def wait_command(path: Path, *words: str) -> list[str]:
 def test_a_terminal_shows_a_bar_and_is_restored(sync: FakeRecovery, path: Path) -> None:
     with Terminal(wait_command(path)) as terminal:
         screen = terminal.until_screen(lambda text: "50.0%" in text)
-        assert re.search(r"/dev/md/r recover +\S*━+\S* +50.0% +132096 KiB/s +0:07 left", screen)
+        assert re.search(r"/dev/md/r recovery +\S*━+\S* +50.0% +132096 KiB/s +0:07 left", screen)
         sync.finish()
         assert terminal.wait_exit() == 0
         assert COLOUR.search(terminal.output)

@@ -94,16 +94,19 @@ Events, newest first
   22:10:00 a new writer b: term 3"""
 
 SMALL = """\
-blue at 22:13, seen from a: writer b, te
+blue at 22:13, seen from a: writer b,
+  term 3, 2 of 3 voters, 2 needed
 Nodes: 2 of 3 alive
-  b            writer    suspect links 1
+  b            writer    suspect links
+    1 of 2 up,
+    10.1.0.1:7600-10.1.0.2:7600 DOWN
   ... 2 more
 Arrays: 3
   /dev/md/data  raid1  1/2  1022.00MiB
   ... 2 more
 Waiting: 1
   data: c has not applied the change
-      for 1.0 s; waiting on c; ends when"""
+  ..."""
 
 
 def test_members_with_errors_come_first_then_the_slowest():
@@ -128,7 +131,7 @@ def test_a_wide_window_has_room_for_all() -> None:
 
 
 def test_a_small_window_counts_what_it_has_no_room_for() -> None:
-    assert render_window(SCENE, 40, 10) == SMALL
+    assert render_window(SCENE, 40, 13) == SMALL
     assert render_window(SCENE, 60, 1).startswith("blue at 22:13")
     assert render_window(SCENE, 1, 3) == "b"
     many = SCENE._replace(
@@ -178,8 +181,8 @@ def test_the_header_stays_when_the_nodes_do_not_fit() -> None:
     scene = SCENE._replace(status=crowd, problem="no daemon listens")
     lines = render_window(scene, 80, 24).splitlines()
     assert "no writer, term 3, NO QUORUM: 16 of 32 voters" in lines[0]
-    assert lines[1] == "RECONNECTING: no daemon listens"
-    assert lines[3].split() == ["n0", "voter", "silent"]
+    assert lines[2] == "RECONNECTING: no daemon listens"
+    assert lines[4].split() == ["n0", "voter", "silent"]
     for height in range(1, 60):
         for width in (1, 7, 39, 80):
             render_window(scene, width, height)
