@@ -27,24 +27,24 @@ class RefreshRequests:
         self._unrefreshed: dict[ArrayId, tuple[CommitVersion, int]] = {}
 
     def on_writes_counted(self, event: WritesCounted) -> None:
+        stored, now_ms = self._stable_state, self._env.now_ms
+        self._unrefreshed = {
+            array: since
+            for array, since in self._unrefreshed.items()
+            if since[0] == stored.version(array)
+        }
         for array, count in event.counts:
-            self._note_count(array, count)
-        if len(self._counts) > len(entries := self._stable_state.entries):
-            self._counts = {k: v for k, v in self._counts.items() if k in entries}
-            self._unrefreshed = {k: v for k, v in self._unrefreshed.items() if k in entries}
-
-    def _note_count(self, array: ArrayId, count: int | None) -> None:
-        state, version = self._stable_state.array(array), self._stable_state.version(array)
-        is_written = count is None or count != self._counts.get(array, 0)
-        self._counts[array] = count
-        known_version, due_ms = self._unrefreshed.get(array, (None, 0))
-        if state is None or state.readonly or self._env.me not in state.running:
-            self._unrefreshed.pop(array, None)
-        elif known_version == version:
-            may_ask = self._stable_state.cluster.level >= FEATURE_LEVEL
-            if may_ask and self._env.now_ms >= due_ms and len(self._proposer.pending) < PENDING_MAX:
+            if count is None or count != self._counts.get(array, 0):
+                self._unrefreshed.setdefault(array, (stored.version(array), now_ms + DELAY_MS))
+            self._counts[array] = count
+        if len(self._counts) > len(stored.entries):
+            self._counts = {k: v for k, v in self._counts.items() if k in stored.entries}
+        for array, (_, due_ms) in self._unrefreshed.items():
+            if now_ms >= due_ms and self._may_ask(array):
                 self._proposer.propose_internal(BumpEventCount(array), lambda *_: None)
-        elif is_written:
-            self._unrefreshed[array] = version, self._env.now_ms + DELAY_MS
-        else:
-            self._unrefreshed.pop(array, None)
+
+    def _may_ask(self, array: ArrayId) -> bool:
+        state = self._stable_state.array(array)
+        writes = state is not None and not state.readonly and self._env.me in state.running
+        has_room = len(self._proposer.pending) < PENDING_MAX
+        return writes and has_room and self._stable_state.cluster.level >= FEATURE_LEVEL

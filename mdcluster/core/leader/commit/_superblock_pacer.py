@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commit.pipeline import Pipeline
-from mdcluster.core.model.changes import DeferFence, FailMember
+from mdcluster.core.model.changes import BumpEventCount, DeferFence, FailMember
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX
 
 TIMER = "superblock pacer"
@@ -67,5 +67,5 @@ def _is_urgent(pipeline: Pipeline) -> bool:
     return any(
         one.origin is not None or isinstance(one.change, FailMember | DeferFence)
         for one in proposals
-        if one is not None
+        if one is not None and not isinstance(one.change, BumpEventCount)
     )

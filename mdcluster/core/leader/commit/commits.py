@@ -485,6 +485,10 @@ class Commits:
         ):
             pipeline.unapplied.pop()  # bounds the list while a node is silent
         pipeline.unapplied.append(commit)
+        if proposal is not None and commit.is_version_bump:
+            # Every retry would be another commit, so the reply must not wait for a silent node.
+            self.answer(proposal, "done", "")
+            proposal.origin = None
         pipeline.blocks_writes |= blocks_writes(before, commit)
         if isinstance(before, ArrayState):
             pipeline.note_failures(before, entry)

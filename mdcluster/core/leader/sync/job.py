@@ -124,6 +124,8 @@ class SyncJob:
         self._coordinator = SuspendCoordinator(
             env, term, state, self.serial, others, serial_suspend
         )
+        # A driver may suspend a scrub's window locally, and must then be the only one that moves.
+        self._moves_own_range = scrubs and serial_suspend(env.me)
         self._pacer = WindowPacer(env, limits, background=sync.background, is_scrub=scrubs)
         self._rate, self._rank = rate or TotalRate(), rank_of(state)
         self._reserved_sectors = 0  # the next window's share of the total rate, once it has one
@@ -191,9 +193,10 @@ class SyncJob:
 
     @property
     def is_stalled(self) -> bool:
-        """Whether the current window takes so long that a disk probably hangs."""
-        took_ms = self._env.now_ms - self._pacer.copy_started_ms
-        return self.copying and took_ms > self._env.timing.hold_deadline_ms
+        """Whether the current window or stop takes so long that a disk probably hangs."""
+        since_ms = self._pacer.copy_started_ms if self.copying else self._due_ms
+        is_late = self._env.now_ms - since_ms > self._env.timing.hold_deadline_ms
+        return is_late and not self.is_quiesced
 
     @property
     def contender(self) -> Contender | None:
@@ -591,7 +594,7 @@ class SyncJob:
     def _slide_suspended_range(self, copying: tuple[int, int]) -> None:
         """Resume writes to the copied range. At full speed, also suspend the next window."""
         lo, hi = self._coordinator.window
-        full_speed = self._pacer.suspends_ahead and not self._must_pause
+        full_speed = self._pacer.suspends_ahead and not (self._must_pause or self._moves_own_range)
         ahead = (
             self._window_end(hi)
             if full_speed and hi == max(copying[1], self._copy_ahead_to)

@@ -173,7 +173,7 @@ class SyncRunner:
             self._all_have_turns = False
             sync.set_turn("it has just begun")
         was_stopped = state.uuid in self._stopped_coordinators
-        sync.coordinator.inherits_ranges = was_stopped or self._any_suspended(state.uuid)
+        sync.coordinator.has_stray_ranges = was_stopped or self._any_suspended(state.uuid)
         self.jobs[state.uuid] = sync
         sync.begin()
 

@@ -39,7 +39,7 @@ class SuspendCoordinator:
         self._env, self._term, self._state, self._sync_serial = env, term, state, sync_serial
         self.other_nodes = set(other_nodes)
         self.window = (0, 0)
-        self.inherits_ranges = False  # other nodes may still suspend a range for an earlier sync
+        self.has_stray_ranges = False  # other nodes may suspend a range although `window` is empty
         self.requested_ms = env.now_ms  # when the current window was first requested
         self._request_count = env.now_ms
         self._message: SuspendRange | None = None
@@ -91,8 +91,8 @@ class SuspendCoordinator:
     def resume_others(self, complete: int) -> None:
         """Let the other nodes resume their suspended writes. The sync does not await replies, but
         the request is resent until it is answered, since the next window may be hours away."""
-        if self.window[0] < self.window[1] or self.inherits_ranges:
-            self.inherits_ranges = False
+        if self.window[0] < self.window[1] or self.has_stray_ranges:
+            self.has_stray_ranges = False
             self._request_range((complete, complete), complete, self.other_nodes)
         self._unconfirmed_nodes.clear()
         self._problems.clear()
@@ -100,6 +100,7 @@ class SuspendCoordinator:
     def resume_everywhere(self, complete: int) -> None:
         own = {self._env.me} & set(self._state.running)
         self._request_range((complete, complete), complete, self.other_nodes | own)
+        self.has_stray_ranges = True  # The request may get lost.
         self._stop_awaiting_acks()
 
     def resume_locally(self, complete: int) -> None:
