@@ -27,6 +27,7 @@ from mdcluster.daemon.reloading import settings_after_reload
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.build import check_agent_node_names, systemd_property
 from mdcluster.fence.power import query_power_state
+from mdcluster.formatting import plural
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.status.views import array_states, node_names
 from mdcluster.version import VERSION
@@ -158,7 +159,8 @@ def _array_findings(state: ArrayState) -> Iterator[Finding]:
     name, check = state.name, state.last_check
     if check is not None and check.kind is SyncKind.CHECK and check.mismatched_sectors:
         cure = mdcadm("--action=repair", name)
-        text = f"{name}: its copies differ in {check.mismatched_sectors} sectors; run {cure}"
+        sectors = plural(check.mismatched_sectors, "sector")
+        text = f"{name}: its copies differ in {sectors}; run {cure}"
         yield from warnings(Topic.HEALTH, f"{text}, which keeps the first copy")
     faulty = (m for m in state.members if m.state is MemberState.FAULTY)
     for member in faulty if not state.degraded else ():

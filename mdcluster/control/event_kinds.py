@@ -96,11 +96,19 @@ def format_fields(facts: Mapping[str, object]) -> str:
         return ": ".join(str(facts[key]) for key in ("options", "why") if key in facts)
     done, end = facts.get("complete_sectors"), facts.get("end_sectors")
     if isinstance(done, int) and isinstance(end, int):
-        return f"{sync_label(str(facts.get('sync')))}, at {done / 2048:.0f} of {end / 2048:.0f} MiB"
+        return f"{sync_label(str(facts.get('sync')))}, {_format_progress(done, end)}"
     shown = dict(facts)
     if "device_name" in shown:
         shown["device"] = shown.pop("device_name")
     return ", ".join(_format_field(key, str(value)) for key, value in shown.items())
+
+
+def _format_progress(done_sectors: int, end_sectors: int) -> str:
+    if not end_sectors:  # A bitmap resync of an array with a single copy has no extent.
+        return "nothing to copy"
+    if end_sectors < 2048:
+        return f"at {done_sectors / 2:g} of {end_sectors / 2:g} KiB"
+    return f"at {done_sectors / 2048:.0f} of {end_sectors / 2048:.0f} MiB"
 
 
 def _format_field(key: str, value: str) -> str:

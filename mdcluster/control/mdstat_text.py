@@ -168,8 +168,9 @@ def _role_status_text(array: MdstatArray) -> str:
     return f"[{array.raid_disks}/{flags.count('U')}] [{flags}]"
 
 
-def sync_line(sync: SyncInfo) -> str:
-    """Format md's progress bar line, or a line such as `resync=PENDING` if the sync is idle."""
+def sync_line(sync: SyncInfo, *, for_people: bool = False) -> str:
+    """Format md's progress bar line, or a line such as `resync=PENDING` if the sync is idle.
+    Parsers of mdstat need `finish=` even before the speed is known, but people do not."""
     if sync.delayed:
         return f"\t{_DELAYED}"  # md uses this word for every kind of sync.
     if sync.state is not SyncState.RUNNING:
@@ -177,13 +178,14 @@ def sync_line(sync: SyncInfo) -> str:
     milli = min(sync.position_sectors * 1000 // max(sync.end_sectors, 1), 1000)
     bar = "=" * (milli // 50) + ">" + "." * (20 - milli // 50)
     done_kib, end_kib = sync.position_sectors // 2, sync.end_sectors // 2
+    percent = f"{milli // 10:3d}.{milli % 10}%"
+    line = f"[{bar}]  {_SYNC_LABELS[sync.kind]} ={percent} ({done_kib}/{end_kib})"
+    if for_people and not sync.speed_kib:
+        return line
     eta_s = sync.eta_s
     if eta_s is None:
         eta_s = max(end_kib - done_kib, 0) // max(sync.speed_kib, 1)
-    return (
-        f"[{bar}]  {_SYNC_LABELS[sync.kind]} ={milli // 10:3d}.{milli % 10}% ({done_kib}/{end_kib})"
-        f" finish={_minutes(eta_s)} speed={sync.speed_kib}K/sec"
-    )
+    return f"{line} finish={_minutes(eta_s)} speed={sync.speed_kib}K/sec"
 
 
 def _minutes(seconds: int) -> str:

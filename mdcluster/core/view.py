@@ -41,6 +41,9 @@ class NodeView:
     witness_warning: str = ""
     waived: NodeId | None = None  # the peer that --continue-without has declared dead
     silent: frozenset[Incarnation] = frozenset()  # unreachable peers, which may not be serving I/O
+    replaced: frozenset[Incarnation] = frozenset()  # these run arrays, but their node has restarted
+    re_add_delay_ms: int | None = None  # as in `NodeConfig`, like the next field
+    re_add_only_after_site_loss: bool = False
 
 
 class ViewableNode(NodeComponents, Protocol):
@@ -52,6 +55,7 @@ def view_of(node: ViewableNode, *, with_waits: bool = True) -> NodeView:
     stable_state, replica, election = node.stable_state, node.replica, node.election
     jobs = node.term.syncs.jobs if node.term else {}
     others = stable_state.running_incarnations - {node.env.me}
+    up, is_connected = node.connections.up | {node.env.me.node}, node.connections.is_connected
     return NodeView(
         me=node.env.me,
         name=node.env.name,
@@ -79,6 +83,9 @@ def view_of(node: ViewableNode, *, with_waits: bool = True) -> NodeView:
         witness_warning=node.witness_setup.warning,
         waived=node.waiver.peer,
         silent=frozenset(filter(node.liveness.is_silent, others)),
+        replaced=frozenset(x for x in others if x.node in up and not is_connected(x)),
+        re_add_delay_ms=node.env.config.re_add_delay_ms,
+        re_add_only_after_site_loss=node.env.config.re_add_only_after_site_loss,
         levels=tuple(node.upgrade.feature_levels.items()),
         versions=tuple((n, profile.version) for n, profile in node.upgrade.profiles.items()),
         to_upgrade=tuple(node.upgrade.nodes_below_level(MAX_FEATURE_LEVEL))

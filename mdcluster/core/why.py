@@ -68,8 +68,8 @@ def waits(node: NodeComponents) -> list[Wait]:
     if writer not in (None, node.env.me.node):
         out.extend(_not_running_waits(node, *by))
     if node.io_lease.all_suspended and node.replica.states and node.role != "spectator":
-        text = "all writes are suspended: this node's I/O lease has expired"
-        out.append(Wait(node.env.me.node, WaitCause.LEASE, text, by, "the writer renews the lease"))
+        text = "all writes are suspended: this node has no I/O lease"
+        out.append(Wait(node.env.me.node, WaitCause.LEASE, text, by, "the writer grants one"))
     for array in node.replica.arrays_catching_up:
         text = "writes are suspended while the restarted daemon catches up"
         ends = "this node has applied the latest commit"

@@ -94,7 +94,8 @@ class HealthMonitor:
         own = self._local_why_reply(view := self._node.view())
         found = merge_waits(own, {names[node]: waits for node, waits in answers.items()})
         assessment, states = self.assess(view, own.waiting), views.array_states(view)
-        found = found._replace(waiting=assessment.with_slow_members(found.waiting, states))
+        waits = health.without_own_fencing(found.waiting, view.name)
+        found = found._replace(waiting=assessment.with_slow_members(waits, states))
         listed = {wait.key for wait in found.waiting}
         reports = assessment.rate_arrays(states).values()
         problems = dict.fromkeys(w for one in reports for w in one.problems if w.key not in listed)

@@ -20,7 +20,7 @@ from mdcluster.core.effects import ClientReply
 from mdcluster.core.events import ChangeRequested, DryRunRequested
 from mdcluster.core.model import refusal_texts
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.changes import AdoptArray, SetBitmap, SetSize, StartArray
+from mdcluster.core.model.changes import AdoptArray, SetBitmap, SetSize, StartArray, TransferWriter
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
 from mdcluster.core.model.reasons import Code, Reason
@@ -38,6 +38,7 @@ from mdcluster.status import dry_run, views
 CACHED_REQUESTS_MAX: Final = 256
 TAKE_EFFECT_TIMEOUT_S = 20.0
 """How long a command waits for a second commit that completes it, such as this node's join."""
+TRANSFER_SETTLE_TIMEOUT_S: Final = 2.0
 
 
 class Proposals:
@@ -122,7 +123,8 @@ class Proposals:
     async def _wait_until_in_effect(
         self, request: ChangeRequest, was_stopped: set[ArrayId]
     ) -> None:
-        """Wait until this node runs the array, or every node uses its new bitmap or size."""
+        """Wait until this node runs the array or has a lease from the new writer, or until every
+        node uses the array's new bitmap or size."""
         change, me = request.change, self._node.view_without_waits().me
         if isinstance(change, SetBitmap):
             if not await self._wait_for_state(change.array, lambda x: x.trusts_bitmap == change.on):
@@ -132,6 +134,8 @@ class Proposals:
             if not await self._wait_for_state(change.array, partial(self._is_resized, change)):
                 name = self._node.array(change.array).name
                 raise _outcome_unknown_error(f"not every node shows the new size of {name} yet")
+        elif isinstance(change, TransferWriter):
+            await self._wait_for_new_writer()
         elif isinstance(change, StartArray) and (change.node or change.array in was_stopped):
             joined = await self._wait_for_state(change.array, lambda state: me in state.running)
             if change.node and not joined:
@@ -139,6 +143,16 @@ class Proposals:
                 cancel = mdcadm("--stop", name, "--local")
                 hint = Hint("it will start when it can: see mdcadm --why, or cancel with ", cancel)
                 raise _outcome_unknown_error(f"{name} does not run on this node yet", hint)
+
+    async def _wait_for_new_writer(self) -> None:
+        """Wait briefly for a heartbeat that grants an I/O lease and no longer suspects this node.
+        The first heartbeat of a term does neither, so a health check would fail until the next."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(TRANSFER_SETTLE_TIMEOUT_S):
+                while (view := self._node.view_without_waits()).role != "spectator" and (
+                    view.all_suspended or view.me.node in view.suspects
+                ):
+                    await self._node.next_event()
 
     def _is_resized(self, change: SetSize, state: ArrayState) -> bool:
         """Return whether the resize is complete and every node has applied it."""

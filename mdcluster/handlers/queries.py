@@ -87,7 +87,7 @@ class Queries:
         view, state = self._node.view(), self._local_state(())
         views.record_progress(view, self._speeds, state.now_ms)
         status = self._peer_info.add_to_status(views.status(view, state, self._program_version))
-        waits = self._health.waits(view)
+        waits = health.without_own_fencing(self._health.waits(view), view.name)
         assessment, states = self._health.assess(view, waits), views.array_states(view)
         found = assessment.rate_cluster(status, states)
         waits = trim_to_fit_reply(assessment.with_slow_members(waits, states))
@@ -99,6 +99,7 @@ class Queries:
         sink.done("", views.arrays(view, self._node.default_scope))
 
     async def mdstat(self, _args: NoArgs, sink: ReplySink) -> None:
+        await self._node.registry.verify_cached_paths()
         arrays, statuses = self._node.driver.arrays(), dict[ArrayId, ArrayStatus]()
         for at in range(0, len(arrays), STATUS_BATCH_SIZE):
             statuses |= self._node.statuses(arrays[at : at + STATUS_BATCH_SIZE])
@@ -134,6 +135,7 @@ class Queries:
         return status, [health.detail_with_health(one, found[ArrayId(one.uuid)]) for one in details]
 
     async def detail(self, args: ArrayArgs, sink: ReplySink) -> None:
+        await self._node.registry.verify_cached_paths()
         if split := find_snapshot(self._node.states(), args.array):
             view, local_state = self._node.view_without_waits(), self._local_state((split[1].uuid,))
             sink.done("", views.snapshot_detail(view, local_state, split[0]))
@@ -145,7 +147,7 @@ class Queries:
             state = await self._state_from_writer(state.uuid, sink)
         view, local_state = self._node.view(), self._local_state((state.uuid,))
         views.record_progress(view, self._speeds, local_state.now_ms)
-        waits = self._health.waits(view)
+        waits = health.without_own_fencing(self._health.waits(view), view.name)
         assessment = self._health.assess(view, waits)
         own = (wait for wait in waits if wait.subject == state.name)
         waiting = assessment.with_slow_members(own, (state,))

@@ -13,10 +13,11 @@ from mdcluster.control.arrays import (
     SyncState,
     WaitInfo,
 )
-from mdcluster.control.status import ClusterStatus, NodeRole
-from mdcluster.core.leader.waits import fencing_hint
+from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
+from mdcluster.core.leader.auto_re_add import first_re_add_delay_ms
+from mdcluster.core.leader.waits import fencing_hint, restarted_node_texts
 from mdcluster.core.model.array import ArrayState, MemberState
-from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, start_arguments
+from mdcluster.core.model.cures import DEVICE, Hint, cures_of, mdcadm, start_arguments
 from mdcluster.core.model.ids import ArrayId, DeviceId, NodeId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.hints import add_mirror_command, restore_mirror_hint
@@ -93,6 +94,16 @@ def waits_to_share(waits: Iterable[WaitInfo]) -> tuple[WaitInfo, ...]:
     )
 
 
+def without_own_fencing(waits: Iterable[WaitInfo], name: str) -> tuple[WaitInfo, ...]:
+    """Replace the advice to declare the node `name` fenced, for the reports on that node."""
+    cure = mdcadm("--fence-ack", name, risky=True)
+    ends = "the writer has cleared that up; if it lasts, see --why on another node"
+    return tuple(
+        wait._replace(ends=ends, cures=()) if cure in (wait.cures or cures_of(wait.ends)) else wait
+        for wait in waits
+    )
+
+
 class HealthAssessment:
     """Rates health from this node's waits (`local`) and from `peer_waits` (by node name).
 
@@ -142,7 +153,7 @@ class HealthAssessment:
 
     def rate_array(self, state: ArrayState) -> HealthReport:
         serving = self._serving_nodes(state)
-        report = _rate_findings(self._findings(state, serving), serving)
+        report = self._rate(self._findings(state, serving), serving)
         return report._replace(sync_is_queued=True) if state.name in self._queued_arrays else report
 
     def _serving_nodes(self, state: ArrayState) -> tuple[str, ...]:
@@ -169,13 +180,48 @@ class HealthAssessment:
 
     def rate_cluster(self, status: ClusterStatus, states: Sequence[ArrayState]) -> HealthReport:
         found = [(Health.BLOCKED, wait) for wait in self._node_wide_waits]
-        found += [(Health.DEGRADED, wait) for wait in (*_peer_problems(status), *status.problems)]
+        problems = (*self._peer_problems(status), *status.problems)
+        found += [(Health.DEGRADED, wait) for wait in problems]
         for state in states:
             report = self.rate_array(state)
             found += [(report.health, wait) for wait in report.problems]
         for health, wait in (one for known in self._findings_by_name.values() for one in known):
             found.append((Health.BLOCKED if wait.cause == WaitCause.FORK else health, wait))
-        return _rate_findings(found)
+        return self._rate(found)
+
+    def _rate(self, findings: Iterable[_Finding], serving: tuple[str, ...] = ()) -> HealthReport:
+        """Rate by the worst problem. List failing I/O after the problems that may cause it."""
+        ranked = sorted(
+            findings, key=lambda x: (_WORST_FIRST.index(x[0]), x[1].cause == WaitCause.REQUESTS)
+        )
+        if not ranked:
+            return HealthReport(Health.HEALTHY, (), serving)
+        waits = without_own_fencing((with_cures(wait) for _, wait in ranked), self._view.name)
+        return HealthReport(ranked[0][0], tuple(dict.fromkeys(waits))[:PROBLEMS_MAX], serving)
+
+    def _peer_problems(self, status: ClusterStatus) -> Iterator[WaitInfo]:
+        for node in status.nodes:
+            name = node.name
+            if node.role is NodeRole.SPECTATOR or name == status.node:
+                continue
+            if not node.alive or node.suspect:
+                text, ends = self._why_unheard(node)
+                yield WaitInfo(name, text, 0, WaitCause.ANSWER, (name,), ends)
+            elif not all(link.up for link in node.links):
+                ends = "that network is repaired; mdcadm --cluster names the link"
+                yield WaitInfo(name, "a link to it is down", 0, WaitCause.LINK, (name,), ends)
+        if warning := status.witness and status.witness.warning:
+            yield WaitInfo("witness", warning, 0, WaitCause.WITNESS, (), "that is fixed")
+
+    def _why_unheard(self, node: NodeInfo) -> tuple[str, str]:
+        """Return the reason and the end of the problem of an absent or suspect node."""
+        if any(self._node_name(x.node) == node.name for x in self._view.replaced):
+            return restarted_node_texts("the node")[0], "the writer has fenced it"
+        if node.alive:  # A new writer suspects every node until that node's first answer.
+            return "the node is connected, but has not answered the writer", "it answers"
+        if node.name in map(self._node_name, self._view.up):
+            return "the node is connected, but with a new identity", "that identity is admitted"
+        return "the node does not answer", "its daemon runs and can be reached"
 
     def _node_name(self, node: NodeId) -> str:
         return self._names.get(node, node)
@@ -195,17 +241,17 @@ class HealthAssessment:
             wait for _, wait in found if wait.cause in (WaitCause.FENCING, WaitCause.ANSWER)
         )
         explained = {name for wait in silences for name in wait.by}
-        for name in sorted(
-            {self._node_name(x.node) for x in view.silent.intersection(state.running)}
-        ):
-            if name not in explained:
-                text = f"{name} does not answer, and is not fenced yet"
-                wait = WaitInfo(state.name, text, 0, WaitCause.ANSWER, (name,), fencing_hint(name))
-                found.append((Health.DEGRADED, wait))
+        silent = {self._node_name(x.node): x for x in state.running if x in view.silent}
+        for name in sorted(silent.keys() - explained):
+            text, ends = f"{name} does not answer, and is not fenced yet", fencing_hint(name)
+            if silent[name] in view.replaced:
+                text, ends = restarted_node_texts(name)
+            wait = WaitInfo(state.name, text, 0, WaitCause.ANSWER, (name,), ends)
+            found.append((Health.DEGRADED, wait))
         absent_here = is_voter and wanted_here and view.me not in state.running
         if state.active and (absent_here or not serving):
             found.append((Health.BLOCKED, _not_running_wait(state, view.name if serving else "")))
-        if weakness := _single_point_of_failure(state, view.cluster.level, self._missing_disks):
+        if weakness := _single_point_of_failure(state, view, self._missing_disks):
             found.append((Health.DEGRADED, weakness))
         if unreadable := unreadable_ranges(state):
             text = f"no member can supply these sectors, so reads fail: {format_ranges(unreadable)}"
@@ -222,15 +268,6 @@ class HealthAssessment:
         ]
 
 
-def _rate_findings(findings: Iterable[_Finding], serving: tuple[str, ...] = ()) -> HealthReport:
-    """Rate by the worst problem. List failing I/O after the problems that may have caused it."""
-    ranked = sorted(
-        findings, key=lambda x: (_WORST_FIRST.index(x[0]), x[1].cause == WaitCause.REQUESTS)
-    )
-    problems = tuple(dict.fromkeys(with_cures(wait) for _, wait in ranked))[:PROBLEMS_MAX]
-    return HealthReport(ranked[0][0] if ranked else Health.HEALTHY, problems, serving)
-
-
 def _not_running_wait(state: ArrayState, node: str) -> WaitInfo:
     text = "the array is started, but " + (
         f"{node} does not serve it" if node else "no node serves it"
@@ -240,20 +277,20 @@ def _not_running_wait(state: ArrayState, node: str) -> WaitInfo:
 
 
 def _single_point_of_failure(
-    state: ArrayState, level: int, absent: Container[DeviceId]
+    state: ArrayState, view: NodeView, absent: Container[DeviceId]
 ) -> WaitInfo | None:
     """Return why the array lacks redundancy, or None if it survives losing any member or site."""
     name, by = state.name, tuple[str, ...]()
     if state.degraded:
         count = f"{len(state.in_sync)} of {state.raid_disks}"
         text = f"the array is degraded: {count} members are in sync"
-        ends = _degraded_advice(state, level, absent)
+        ends = _degraded_advice(state, view, absent)
     elif state.raid_disks == 1:
         text = "the array has no mirror"
         ends = Hint("you run ", add_mirror_command(state))
     elif state.suspect_ranges:
         text = f"a member may lack these sectors: {format_ranges(state.suspect_ranges)}"
-        ends = Hint("their repair has finished", _sync_prerequisite_text(state, level))
+        ends = Hint("their repair has finished", _sync_prerequisite_text(state, view.cluster.level))
     elif sites := indispensable_sites(state):
         by = tuple(m.device for m in state.in_sync if m.site == sites[0])
         text = f"site {sites[0]} has every copy of some data, which would be lost with it"
@@ -264,13 +301,25 @@ def _single_point_of_failure(
     return WaitInfo(name, text, 0, WaitCause.DEGRADED, by, ends)
 
 
-def _degraded_advice(state: ArrayState, level: int, absent: Container[DeviceId]) -> str:
-    states = {member.state for member in state.members}
+def _degraded_advice(state: ArrayState, view: NodeView, absent: Container[DeviceId]) -> str:
+    states, level = {member.state for member in state.members}, view.cluster.level
     if state.snapshot is not None and state.degraded == 1:
         return Hint("you run ", mdcadm("--rejoin", state.snapshot.name))
     if MemberState.RECOVERING in states or (state.sync_blocked and MemberState.SPARE in states):
         return Hint("the recovery has finished", _sync_prerequisite_text(state, level))
+    if _count_automatic_re_adds(state, view) >= state.degraded:
+        text = "the writer has re-added what failed, which it tries by itself; if you cannot wait, "
+        return Hint(text, restore_mirror_hint(state, absent))
     return Hint("you ", restore_mirror_hint(state, absent))
+
+
+def _count_automatic_re_adds(state: ArrayState, view: NodeView) -> int:
+    """Count the members that `ReAdder` keeps trying, if the writer has this node's settings."""
+    if state.sync_blocked or not (state.running or is_unowned(state, view.cluster.level)):
+        return 0
+    policy = view.re_add_delay_ms, view.re_add_only_after_site_loss
+    covered = (member for member in state.members if member.bitmap_covered)
+    return sum(first_re_add_delay_ms(member, *policy) is not None for member in covered)
 
 
 def _sync_prerequisite_text(state: ArrayState, level: int) -> str:
@@ -297,18 +346,6 @@ def _merge_slow_member_waits(reports: Sequence[WaitInfo], serving: Sequence[str]
         text = "no other node runs the array"
     by = (*nodes, reports[0].by[-1])
     return reports[0]._replace(reason=f"{reports[0].reason}; {text}", by=by, ends=ends)
-
-
-def _peer_problems(status: ClusterStatus) -> Iterator[WaitInfo]:
-    for node in (one for one in status.nodes if one.role is not NodeRole.SPECTATOR):
-        if not node.alive or node.suspect:
-            text, ends = "the node does not answer", "its daemon runs and can be reached"
-            yield WaitInfo(node.name, text, 0, WaitCause.ANSWER, (node.name,), ends)
-        elif not all(link.up for link in node.links):
-            ends = "that network is repaired; mdcadm --cluster names the link"
-            yield WaitInfo(node.name, "a link to it is down", 0, WaitCause.LINK, (node.name,), ends)
-    if status.witness and status.witness.warning:
-        yield WaitInfo("witness", status.witness.warning, 0, WaitCause.WITNESS, (), "that is fixed")
 
 
 def state_with_health(state: ArrayStateName, report: HealthReport) -> ArrayStateName:

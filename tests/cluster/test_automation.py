@@ -61,7 +61,7 @@ def test_scheduled_checks_and_health(cluster, capsys):
     run(first, "--transfer", second.name)
     assert cluster.writer() is second
     assert check(second) == ["not_due", "not_due"]
-    assert "sectors differ" in run(third, "--detail", "--test", "s")
+    assert "1 sector differs" in run(third, "--detail", "--test", "s")
     schemas.check("detail", json.loads(run(second, "--detail", "--json", "s")))
 
     run(second, "r", "--fail", str(cluster.images / "r1"))

@@ -25,8 +25,10 @@ def test_after_a_power_cut(admin):
     admin.until_all_show("blocked")
     for node in "ab":
         detail = admin(node, "--detail", "r")
-        assert "Running On" not in detail and "Not Answering : a, b, c" in detail
-        assert "mdcadm --fence-ack c" in admin(node, "--why")
+        assert "Running On" not in detail and "Not Fenced Yet : a, b, c" in detail
+        why = admin(node, "--why")
+        assert "mdcadm --fence-ack c" in why
+        assert f"--fence-ack {node}" not in detail + why + admin(node, "--cluster")
         assert "Blocked" in admin(node, "--monitor", "--oneshot", "--config=/dev/null", "r")
         copy = cluster[node].base / "run/mdstat"
         cluster.until(lambda copy=copy: "blocked: " in copy.read_text(), "the copy shows it")

@@ -16,6 +16,7 @@ from mdcluster.tools.cli.command import Command
 from mdcluster.tools.commands.changes import new_proposal_id
 from mdcluster.tools.commands.reports import wait_for_sync
 from mdcluster.tools.output import Output, array_path
+from mdcluster.tools.render.detail import check_result_text
 
 DEFAULT_INTERVAL_DAYS = "25"
 """Days between checks. A weekly timer then checks every fourth week, even if run 3 days late."""
@@ -72,7 +73,7 @@ def _check_if_due(
     if last is None or last.started_s < started_s:
         return "failed", "the check was interrupted; the next run repeats it"
     if last.mismatched_sectors:
-        return "mismatches", f"{last.mismatched_sectors} sectors differ; see --action=repair"
+        return "mismatches", f"{check_result_text(last)}; see --action=repair"
     return "clean", "no mismatches"
 
 

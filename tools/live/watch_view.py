@@ -30,7 +30,7 @@ from mdcluster.control.event_kinds import format_fields
 from mdcluster.control.protocol import EventLine
 from mdcluster.control.status import ClusterStatus, NodeInfo
 from mdcluster.core.model.labels import sync_label
-from mdcluster.formatting import human_size_brief
+from mdcluster.formatting import human_size_brief, plural
 from mdcluster.tools.live.latency import Latency
 from mdcluster.tools.output import array_path, one_line
 from mdcluster.tools.render.causes import Cause, cause_lines, group_by_cause
@@ -320,7 +320,7 @@ def _array_lines(array: MdstatArray, state: WatchState) -> Iterator[Text]:
     if array.readonly:
         line.append("  read-only")
     if array.mismatched_sectors:
-        line.append(f"  {array.mismatched_sectors} sectors mismatched", "yellow")
+        line.append(f"  {plural(array.mismatched_sectors, 'sector')} mismatched", "yellow")
     yield line
     if array.members:
         members = sorted(

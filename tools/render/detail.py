@@ -11,13 +11,14 @@ from typing import Final
 from mdcluster.control.arrays import (
     ArrayDetail,
     ArrayStateName,
+    CheckInfo,
     Health,
     MemberInfo,
     MemberStateName,
     SyncKindName,
     SyncState,
 )
-from mdcluster.formatting import format_local, human_size, printable, shell_value
+from mdcluster.formatting import format_local, human_size, plural, printable, shell_value
 from mdcluster.tools.output import array_link, array_path, duration
 from mdcluster.tools.render.health import EXIT_CODES, describe_wait
 
@@ -202,11 +203,10 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
         percent = repair.position_sectors * 100 // max(repair.end_sectors, 1)
         yield _row("Crash Repair", f"{repair.state}, {percent}% done")
     if check := array.last_check:
-        verb = "repaired" if check.kind is SyncKindName.REPAIR else "differ"
-        found = f"{check.mismatched_sectors} sectors {verb}" if check.mismatched_sectors else ""
-        yield _row("Last Check", f"{format_local(check.started_s)}, {found or 'no mismatches'}")
+        yield _row("Last Check", f"{format_local(check.started_s)}, {check_result_text(check)}")
     if array.mismatched_sectors:
-        yield _row("Mismatches", f"{array.mismatched_sectors} sectors at the last check or repair")
+        sectors = plural(array.mismatched_sectors, "sector")
+        yield _row("Mismatches", f"{sectors} at the last check or repair")
     for first, count, groups in array.mismatches:
         # Members go by number, as scripts grep for their paths in the device table.
         agreeing = " vs ".join("=".join(map(str, group)) for group in groups)
@@ -216,12 +216,19 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
     yield ""
 
 
+def check_result_text(check: CheckInfo) -> str:
+    if not (count := check.mismatched_sectors):
+        return "no mismatches"
+    verb = "repaired" if check.kind is SyncKindName.REPAIR else "differ" + "s" * (count == 1)
+    return f"{plural(count, 'sector')} {verb}"
+
+
 def _node_rows(array: ArrayDetail) -> Iterator[str]:
     silent = [name for name in array.running if array.health and name not in array.serving]
     if serving := [name for name in array.running if name not in silent]:
         yield _row("Running On", printable(", ".join(serving)))
     if silent:
-        yield _row("Not Answering", printable(", ".join(silent)))
+        yield _row("Not Fenced Yet", printable(", ".join(silent)))
 
 
 def _problem_rows(array: ArrayDetail) -> Iterator[str]:

@@ -45,7 +45,7 @@ class LineProgress:
         if position == self._last_printed_step:
             return
         self._last_printed_step = position
-        words = (sync_line(sync).strip() if sync is not None else "", reason)
+        words = (sync_line(sync, for_people=True).strip() if sync is not None else "", reason)
         self._output.info(f"{self._device}: {': '.join(filter(None, words)) or 'waiting'}")
 
     def close(self) -> None:

@@ -34,6 +34,16 @@ class _Backoff:
     last_faulty_ms: int
 
 
+def first_re_add_delay_ms(
+    member: Member, delay_ms: int | None, only_after_site_loss: bool
+) -> int | None:
+    """Return the delay before the member's first automatic re-add, or None if it gets none."""
+    if member.io_error and member.bad_sectors:
+        return BAD_SECTOR_RE_ADD_DELAY_MS
+    covered = member.site or member.site_loss or not only_after_site_loss
+    return delay_ms if member.io_error and covered else None
+
+
 class ReAdder:
     def __init__(self, env: Env) -> None:
         self._env = env
@@ -45,9 +55,10 @@ class ReAdder:
         """Return the re-add or replacement that is due now, if any, and count it as an attempt."""
         if state.sync_blocked or not (state.running or unowned):
             return None
-        now_ms = self._env.now_ms
+        now_ms, config = self._env.now_ms, self._env.config
+        policy = config.re_add_delay_ms, config.re_add_only_after_site_loss
         for member in state.members:
-            if (delay_ms := self._first_delay_ms(member)) is None:
+            if (delay_ms := first_re_add_delay_ms(member, *policy)) is None:
                 continue
             backoff = self._backoffs.get(member.device)
             if backoff is None or backoff.failure_version != member.version_at_failure:
@@ -63,13 +74,6 @@ class ReAdder:
                 backoff.due_ms = now_ms + backoff.retry_ms if member.bitmap_covered else None
                 return ReAddMember(state.uuid, member.device, "", automatic=True)
         return None
-
-    def _first_delay_ms(self, member: Member) -> int | None:
-        if member.io_error and member.bad_sectors:
-            return BAD_SECTOR_RE_ADD_DELAY_MS
-        config = self._env.config
-        covered = member.site or member.site_loss or not config.re_add_only_after_site_loss
-        return config.re_add_delay_ms if member.io_error and covered else None
 
     def _start_backoff(self, state: ArrayState, member: Member, first_ms: int) -> _Backoff:
         now_ms = self._env.now_ms

@@ -173,6 +173,10 @@ class WriterWaits:
     def _silent_node_wait(self, array: ArrayId, incarnation: Incarnation) -> Wait:
         name = self._env.name_of(incarnation.node)
         why = self._detector.fencing.get(incarnation)
+        if self._detector.is_replaced(incarnation):
+            text, hint = restarted_node_texts(name)
+            cause = WaitCause.ANSWER if why is None else WaitCause.FENCING
+            return Wait(array, cause, f"{text}: {why}" if why else text, (name,), hint)
         if why is None:
             gone = self._detector.is_silent(incarnation)
             ends = fencing_hint(name) if gone else "the node answers or is fenced"
@@ -191,6 +195,15 @@ def fencing_hint(name: str) -> str:
     return Hint(
         "the node answers or is fenced; only if its host is powered off (or data may be "
         "corrupted): ",
+        mdcadm("--fence-ack", name, risky=True),
+    )
+
+
+def restarted_node_texts(name: str) -> tuple[str, str]:
+    """Return the reason and the end of a wait for the earlier incarnation of a running node."""
+    return f"{name} has restarted, and its earlier incarnation is not fenced yet", Hint(
+        "the writer has fenced it; only if it can no longer write (or data may be corrupted), "
+        f"on a node other than {name}: ",
         mdcadm("--fence-ack", name, risky=True),
     )
 

@@ -12,6 +12,7 @@ from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, BitmapSlot, Sync
 from mdcluster.core.model.changes import AdoptArray, ArrayChange, ReleaseArray
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.ids import ARRAYS_MAX, Incarnation, NodeId
+from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.data_loss import loss_warning
 from mdcluster.core.rules.geometry import has_redundancy, needs_sync
@@ -73,11 +74,10 @@ def release_array(state: ArrayState, force: bool) -> ArrayState | str:
         # A single copy needs no bitmap resync, so check whether a recovery is pending instead.
         due = needs_sync(replace(state, slots=()))
     syncing = state.sync is not None and state.sync.kind not in SCRUB_KINDS
-    if due is not None or syncing:
-        kind = state.sync.kind if state.sync is not None and syncing else due
+    if kind := state.sync.kind if state.sync is not None and syncing else due:
         return Reason(
             Code.BUSY,
-            f"{refused}: its members may differ until the pending sync ({kind}) finishes",
+            f"{refused}: its members may differ until the pending {sync_label(kind)} finishes",
             wait_for_sync_hint(state),
         )
     objections: dict[str, str] = {}  # `--force` overrides every objection, so the refusal lists all

@@ -12,6 +12,7 @@ from dataclasses import replace
 from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.changes import SetBitmap
 from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.geometry import bitmap_pages_needed, needs_sync
 from mdcluster.core.rules.hints import wait_for_sync_hint
@@ -29,7 +30,7 @@ def set_bitmap(state: ArrayState, change: SetBitmap) -> ArrayState | str:
     if change.on == state.writes_bitmap:
         return state
     if kind := state.sync.kind if state.sync else needs_sync(state):
-        cause = f"cannot change the bitmap of {state.name} while a sync ({kind}) is unfinished"
+        cause = f"cannot change the bitmap of {state.name} during a {sync_label(kind)}"
         return Reason(Code.BUSY, cause, wait_for_sync_hint(state))
     return replace(state, bitmap=BitmapMode.PENDING if change.on else BitmapMode.NONE)
 

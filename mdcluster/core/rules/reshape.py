@@ -16,6 +16,7 @@ from dataclasses import replace
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, Member, MemberState
 from mdcluster.core.model.changes import SetRaidDisks, SetSize
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, run_first
+from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.rules.geometry import (
     SLOT_HEADER_BITS,
@@ -104,7 +105,7 @@ def _size_problem(state: ArrayState, size: int) -> str:
     if state.sync is not None:
         return _sync_running_refusal(state)
     if (due := needs_sync(state)) is not None:
-        return Reason(Code.BUSY, f"a sync ({due}) is pending", wait_for_sync_hint(state))
+        return Reason(Code.BUSY, f"a {sync_label(due)} is pending", wait_for_sync_hint(state))
     if state.old_size_sectors is not None:
         return Reason(Code.BUSY, "the previous resize has not reached every node yet; try again")
     unit_sectors = state.chunk_sectors or 8

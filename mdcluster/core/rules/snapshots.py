@@ -12,6 +12,7 @@ from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState, BitmapMode, MemberState, Snapshot
 from mdcluster.core.model.cures import NODE, Hint, run_first
 from mdcluster.core.model.ids import NODES_MAX, ArrayId
+from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.rules.creation import name_conflict
 from mdcluster.core.rules.geometry import needs_sync, vacant_roles
@@ -49,7 +50,7 @@ def _why_not_split(state: ArrayState) -> str:
     if state.snapshot is not None:
         return snapshot_conflict(state.snapshot)
     if kind := state.sync.kind if state.sync else needs_sync(state):
-        return Reason(Code.BUSY, f"a sync ({kind}) is unfinished", wait_for_sync_hint(state))
+        return Reason(Code.BUSY, f"a {sync_label(kind)} is unfinished", wait_for_sync_hint(state))
     if state.degraded:
         return Reason(Code.CONFLICT, "it is degraded", Hint("first ", restore_mirror_hint(state)))
     if state.raid_disks == 1:

@@ -276,6 +276,11 @@ class DeviceRegistry:
             )
         return path
 
+    async def verify_cached_paths(self) -> None:
+        """Scan unless that has been done, since until then every cached device seems missing."""
+        if self._scanned_at_ms is None and self.former_paths:
+            await self.scan()
+
     async def refresh(self) -> None:
         last = self._scanned_at_ms
         if last is None or _now_ms() - last >= RESCAN_MIN_INTERVAL_MS:

@@ -120,14 +120,14 @@ def test_a_stopped_array_is_released_as_well() -> None:
 
 def test_only_a_synced_array_is_released() -> None:
     unequal = state_after(None, adopt_change(resync_sectors=0), runners=INCARNATIONS)
-    assert "sync (resync) finishes" in refusal(unequal, ReleaseArray(ARRAY), force=True)
+    assert "pending resync finishes" in refusal(unequal, ReleaseArray(ARRAY), force=True)
     state = adopted_array()
     dirty = replace(
         state,
         running=INCARNATIONS[1:],
         slots=(BitmapSlot(0, INCARNATIONS[0], True), *state.slots[1:]),
     )
-    assert "sync (bitmap) finishes" in refusal(dirty, ReleaseArray(ARRAY), force=True)
+    assert "pending bitmap resync finishes" in refusal(dirty, ReleaseArray(ARRAY), force=True)
     degraded = state_after(state, FailMember(ARRAY, state.members[1].device, "x"))
     assert "1 of 2 members are missing" in refusal(degraded, ReleaseArray(ARRAY))
     forced = apply_change(degraded, ReleaseArray(ARRAY), others=(), force=True)
@@ -143,7 +143,7 @@ def test_a_dirty_slot_does_not_hide_a_pending_recovery_from_release() -> None:
         slots=(BitmapSlot(0, INCARNATIONS[0], True), *state.slots[1:]),
     )
     recovering = replace(dirty, members=(good, replace(other, state=MemberState.RECOVERING)))
-    assert "sync (recover) finishes" in refusal(recovering, ReleaseArray(ARRAY), force=True)
+    assert "pending recovery finishes" in refusal(recovering, ReleaseArray(ARRAY), force=True)
 
 
 def test_a_tombstone_hides_older_entries() -> None:

@@ -664,7 +664,7 @@ def test_a_resync_begins_moves_and_ends() -> None:
 
 def test_a_sync_is_refused_if_one_runs_or_none_is_due() -> None:
     state = begin_sync(running_array(clean=False), SyncKind.RESYNC)
-    assert "another sync" in refusal(state, BeginSync(ARRAY, SyncKind.RESYNC))
+    assert "is running" in refusal(state, BeginSync(ARRAY, SyncKind.RESYNC))
     for kind in (SyncKind.RESYNC, SyncKind.RECOVER, SyncKind.BITMAP):
         assert "nothing to do" in refusal(running_array(), BeginSync(ARRAY, kind))
 
@@ -685,15 +685,15 @@ def test_the_mismatch_count_of_a_check_is_kept(kind: SyncKind) -> None:
 
 def test_a_check_needs_two_copies_and_nothing_due() -> None:
     check = BeginSync(ARRAY, SyncKind.CHECK)
-    assert "(resync) is pending" in refusal(running_array(clean=False), check)
-    assert "(bitmap) is pending" in refusal(
+    assert "a resync is pending" in refusal(running_array(clean=False), check)
+    assert "a bitmap resync is pending" in refusal(
         apply_changes(running_array(), EndIncarnation(ARRAY, N3)), check
     )
     assert "dev-c is still recovering; run mdcadm --wait" in refusal(
         apply_changes(running_array(spares=1), fail(A)), check
     )
     assert "redundancy" in refusal(apply_changes(running_array(), fail(A)), check)
-    assert "another sync" in refusal(begin_sync(running_array(), SyncKind.CHECK), check)
+    assert "a check is running" in refusal(begin_sync(running_array(), SyncKind.CHECK), check)
     assert "stopped" in refusal(apply_changes(running_array(), StopArray(ARRAY)), check)
     alone = apply_changes(running_array(N1), RemoveRunningNode(ARRAY, N1))
     assert "no node runs" in refusal(alone, check)

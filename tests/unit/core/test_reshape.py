@@ -220,12 +220,12 @@ def test_raid10_growth_also_resyncs_the_last_unpaired_chunk() -> None:
         (
             replace(array_with_room(size_mib=16), resync_sectors=0),
             32 * MIB_SECTORS,
-            "resync) is pending",
+            "a resync is pending",
         ),
         (
             apply_changes(array_with_room(size_mib=16), EndIncarnation(ARRAY, N3)),
             32 * MIB_SECTORS,
-            "(bitmap) is pending",
+            "a bitmap resync is pending",
         ),
         (
             apply_changes(array_with_room(size_mib=16), BeginSync(ARRAY, SyncKind.REPAIR)),
@@ -252,7 +252,7 @@ def test_raid10_growth_also_resyncs_the_last_unpaired_chunk() -> None:
         (
             apply_changes(running_array(spares=1), *fail_and_remove(A)),
             32 * MIB_SECTORS,
-            "recover) is pending",
+            "a recovery is pending",
         ),
     ],
 )

@@ -39,6 +39,17 @@ def registry(
     return DeviceRegistry(patterns, Workers(), 1000, lambda: in_use or {})
 
 
+async def test_cached_paths_are_verified_by_a_single_scan(tmp_path: Path) -> None:
+    cache = tmp_path / "members.json"
+    save_path_cache(cache, {kit.device(0): image(tmp_path, "a")})
+    found = DeviceRegistry((), Workers(), 1000, path_cache=cache)
+    await found.verify_cached_paths()
+    assert found.absent == {kit.device(0)}, "the image is blank, which only a scan can tell"
+    found.absent.clear()
+    await found.verify_cached_paths()
+    assert not found.absent
+
+
 def test_each_device_once_whatever_its_names(tmp_path: Path) -> None:
     a, b = image(tmp_path, "a"), image(tmp_path, "b")
     link = str(tmp_path / "link")

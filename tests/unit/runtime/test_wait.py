@@ -1,92 +1,13 @@
 """`--wait` and `--detail` on a node whose state may be stale, with real cores in a scenario."""
 
-import asyncio
-from collections.abc import Callable
-from pathlib import Path
-from typing import Any, cast
-
 import pytest
 
 from mdcluster.control.arrays import WaitResult
-from mdcluster.control.protocol import Reply
-from mdcluster.control.server import ReplySink
-from mdcluster.control.verbs import ArrayArgs, Verb, build_request
-from mdcluster.core.effects import ClientReply, Effect
-from mdcluster.core.events import ChangeRequested, DryRunRequested
-from mdcluster.handlers import node_access
+from mdcluster.control.verbs import ArrayArgs, Verb
 from mdcluster.requests.errors import RequestError
-from mdcluster.runtime.wait_exchange import WaitExchange
-from tests.scenarios.hosts import Host
-from tests.scenarios.runner import Runner
-from tests.unit.runtime.dispatcher_kit import dispatcher_of
+from tests.unit.runtime.scenario_kit import PendingRequest, Scenario
 
-STEP_MS = 10
 ELECTED_MS = 5_000
-
-
-class HostRuntime:
-    """An adapter that lets a `Dispatcher` use a scenario's host as its runtime."""
-
-    persist_problem = ""
-    wait_exchange = WaitExchange(lambda node, message: False)
-
-    def __init__(self, host: Host) -> None:
-        self._host = host
-        self._callbacks: dict[str, Callable[[ClientReply], None]] = {}
-        self._take = host.submit
-        host.submit = self._deliver_answers  # type: ignore[method-assign]
-        self.handler = dispatcher_of(self, lambda: cast(Any, host.core).view())
-
-    def submit(
-        self, event: ChangeRequested | DryRunRequested, hear: Callable[[ClientReply], None]
-    ) -> Callable[[], None]:
-        self._callbacks[event.proposal] = hear
-        self._host.event(event)
-        return lambda: None
-
-    def _deliver_answers(self, effects: list[Effect]) -> None:
-        self._take(effects)
-        for effect in effects:
-            if isinstance(effect, ClientReply) and effect.proposal in self._callbacks:
-                self._callbacks[effect.proposal](effect)
-
-
-class PendingRequest:
-    """A request to one node, which runs while the test advances the scenario's clock."""
-
-    def __init__(self, cluster: Runner, name: str, verb: Verb, args: ArrayArgs) -> None:
-        self._world = cluster.world
-        self.replies: list[Reply] = []
-        handler = HostRuntime(cluster.hosts[name]).handler
-        sink = ReplySink(1, self.replies.append)
-        self.task = asyncio.create_task(handler.handle(build_request(1, verb, args), sink))
-
-    async def advance(self, ms: int) -> None:
-        """Advance the scenario by `ms`, or until the request is answered."""
-        for _ in range(ms // STEP_MS):
-            for _ in range(10):  # let the handler's tasks react to the last step
-                await asyncio.sleep(0)
-            if self.task.done():
-                return
-            self._world.run(self._world.now_ms + STEP_MS)
-
-
-@pytest.fixture
-def scenario(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], Runner]:
-    """Return a function that runs scenario commands and returns the resulting cluster."""
-    monkeypatch.setattr(node_access, "PROGRESS_INTERVAL_S", 0)
-
-    def run(commands: str) -> Runner:
-        path = tmp_path / "scenario.txt"
-        path.write_text(commands.replace("; ", "\n") + "\n", encoding="utf-8")
-        runner = Runner(path)
-        runner.run()
-        return runner
-
-    return run
-
-
-Scenario = Callable[[str], Runner]
 RESYNC = "cluster a; hold-effects a LimitSync; array r0 d1 d2; advance 100; "
 
 

@@ -50,6 +50,15 @@ def test_a_pipe_gets_one_line_per_ten_percent() -> None:
     assert err.getvalue().count("\n") == 10
 
 
+def test_no_end_is_predicted_before_the_speed_is_known() -> None:
+    err = io.StringIO()
+    lines = LineProgress("/dev/md/r", Output(io.StringIO(), err))
+    lines.show(SYNC._replace(speed_kib=0, eta_s=None), "")
+    lines.show(HALF, "")
+    first, second = err.getvalue().splitlines()
+    assert "%" in first and "finish=" not in first and "finish=" in second
+
+
 def test_a_pending_sync_is_shown_with_its_reason() -> None:
     err = io.StringIO()
     lines = LineProgress("/dev/md/r", Output(io.StringIO(), err))

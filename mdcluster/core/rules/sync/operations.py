@@ -22,6 +22,7 @@ from mdcluster.core.model.array import (
 )
 from mdcluster.core.model.changes import BeginSync, Checkpoint, EndSync
 from mdcluster.core.model.cures import Hint, mdcadm, run_first, start_arguments
+from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.rules.geometry import (
     has_redundancy,
@@ -40,27 +41,20 @@ from mdcluster.core.rules.sync.crash_repair import advance_repair
 def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
     if change.ranged and state.sync is not None and state.sync.kind is SyncKind.RECOVER:
         return _begin_range_repair(state)  # the interrupted recovery resumes afterwards
+    refused = f"{state.name}: cannot start {sync_label(change.kind)}"
     if state.sync is not None:
-        return Reason(
-            Code.BUSY,
-            f"{state.name}: cannot start {change.kind}: another sync ({state.sync.kind}) is "
-            "running",
-            wait_for_sync_hint(state),
-        )
+        cause = f"{refused}: a {sync_label(state.sync.kind)} is running"
+        return Reason(Code.BUSY, cause, wait_for_sync_hint(state))
     if not state.active:
         hint = run_first(*start_arguments(state.name, exclusive=state.exclusive))
-        return Hint(f"{state.name}: cannot start {change.kind}: the array is stopped; ", hint)
+        return Hint(f"{refused}: the array is stopped; ", hint)
     if state.old_size_sectors is not None:
-        return Reason(
-            Code.BUSY,
-            f"{state.name}: cannot start {change.kind}: a resize has not reached every node "
-            "yet; try again",
-        )
+        return Reason(Code.BUSY, f"{refused}: a resize has not reached every node yet; try again")
     recovering = _recovering_members(state)
     if recovering and change.kind not in (SyncKind.RECOVER, SyncKind.BITMAP):
         return Reason(
             Code.BUSY,
-            f"{state.name}: cannot start {change.kind}: {recovering[0].device} is still recovering",
+            f"{refused}: {recovering[0].device} is still recovering",
             wait_for_sync_hint(state),
         )
     if change.ranged:
@@ -76,7 +70,7 @@ def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
     }
     start = starts[change.kind]
     if start is None:
-        return prefixed(f"{state.name}: cannot start {change.kind}", _why_no_sync(state, change))
+        return prefixed(refused, _why_no_sync(state, change))
     if why := _why_invalid_repair(state, change):
         return why
     serial = state.last_sync_serial + 1
@@ -121,7 +115,7 @@ def _why_no_sync(state: ArrayState, change: BeginSync) -> str:
     if change.kind not in SCRUB_KINDS or not state.running:
         return "there is nothing to do" if state.running else "no node runs the array"
     if due is not None:
-        return Reason(Code.BUSY, f"a sync ({due}) is pending", wait_for_sync_hint(state))
+        return Reason(Code.BUSY, f"a {sync_label(due)} is pending", wait_for_sync_hint(state))
     cause = "the array has no redundancy, so there is nothing to compare"
     return Hint(cause, "; first ", restore_mirror_hint(state))
 
@@ -129,9 +123,8 @@ def _why_no_sync(state: ArrayState, change: BeginSync) -> str:
 def cancel_scrub(state: ArrayState) -> ArrayState | str:
     if state.sync is None or state.sync.kind in SCRUB_KINDS:
         return without_scrub(state)
-    cause = (
-        f"{state.name}: cannot cancel {state.sync.kind}: the members differ until it is complete"
-    )
+    sync = sync_label(state.sync.kind)
+    cause = f"{state.name}: cannot cancel {sync}: the members differ until it is complete"
     return Hint(cause, "; to suspend it, run ", mdcadm("--pause", state.name))
 
 
