@@ -169,7 +169,7 @@ def _against_one_array(large: BenchLab, small: BenchLab) -> list[Figure]:
 def _next_commit_s(cluster: BenchLab) -> float:
     """Kill the writer, and time the removal of a spare that a survivor is asked for at once."""
     old = cluster.writer()
-    spare = str(cluster.image("spare", IMAGE_MIB))
+    spare = str(cluster.image(f"spare-{uuid.uuid4()}", IMAGE_MIB))
     old.request(Verb.ADD, MemberArgs(str(uuid.uuid4()), "r", spare))
     device = next(m.uuid for m in cluster.detail("r").members if m.state == "spare")
     with cluster.others(old)[0].client() as client:

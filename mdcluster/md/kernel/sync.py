@@ -39,6 +39,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Final
 
+from mdcluster.core.local.suspensions import ALL_SECTORS
 from mdcluster.core.model.array import SCRUB_KINDS, Mismatch, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Range, Ranges, difference, union
@@ -360,12 +361,10 @@ class KernelSync:
         the window. A member whose I/O fails is reported as failed, as md would do."""
         array = self._array
         # A check or repair of a whole array takes hours, so it must not delay writes elsewhere.
-        if self.kind in SCRUB_KINDS and not array.table.recovering_members:
-            suspended = array.ranges.also_suspended((extents[0][0], extents[-1][1]))
-        else:
-            suspended = array.ranges.all_suspended()
+        is_scrub = self.kind in SCRUB_KINDS and not array.table.recovering_members
+        span = (extents[0][0], extents[-1][1]) if is_scrub else (0, ALL_SECTORS)
         try:
-            with suspended, self._copy_lock:
+            with array.ranges.also_suspended(span), self._copy_lock:
                 # While a failed write is blocked, the member that is read could lack its data.
                 self._raise_if_failure_pending()
                 rules = self._check_may_copy, self.kind, array.bad_blocks.unreadable, self._scrub
