@@ -61,8 +61,8 @@ from mdcluster.core.upgrade import Upgrade
 SUPERBLOCK_REFRESH_MS = 60_000
 """How often each array's superblocks are rewritten. This undoes late writes by former writers, and
 makes older clones of a member recognisable as outdated."""
-_REFRESH_SPACING_MS = 4_000
-"""The least time between two refreshes, once nodes ask for those of the arrays they write to."""
+_REFRESHED_ARRAYS_MAX = 15
+"""With more arrays, the writer refreshes only one per period. Nodes ask for those they write to."""
 
 
 class WriterTerm:
@@ -228,14 +228,15 @@ class WriterTerm:
 
     def _schedule_refresh(self) -> None:
         """Schedule the next superblock refresh. Arrays are staggered so heartbeats are not late."""
-        arrays = len(self.commits.pipelines) - 1
-        delay_ms = SUPERBLOCK_REFRESH_MS * self._arrays_per_refresh() // max(arrays, 1)
-        least_ms = _REFRESH_SPACING_MS if self._nodes_request_refreshes else 0
-        self._env.set_timer_in(("patrol",), max(delay_ms, least_ms))
+        arrays = 1 if self._nodes_request_refreshes else len(self.commits.pipelines) - 1
+        self._env.set_timer_in(
+            ("patrol",), SUPERBLOCK_REFRESH_MS * self._arrays_per_refresh() // max(arrays, 1)
+        )
 
     @property
     def _nodes_request_refreshes(self) -> bool:
-        return self._stable_state.cluster.level >= _refresh_requests.FEATURE_LEVEL
+        are_many = len(self.commits.pipelines) - 1 > _REFRESHED_ARRAYS_MAX
+        return are_many and self._stable_state.cluster.level >= _refresh_requests.FEATURE_LEVEL
 
     def _arrays_per_refresh(self) -> int:
         """Return how many arrays to refresh at once. In a large cluster, several share an fsync."""

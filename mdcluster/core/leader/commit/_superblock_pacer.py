@@ -16,7 +16,7 @@ from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX
 TIMER = "superblock pacer"
 UNPACED_ARRAYS_MAX = ARRAYS_PER_MESSAGE_MAX
 WRITES_MAX = 8
-SLOW_WRITE_MS = 50
+SLOW_WRITE_MS = 500
 """A write stops counting after this time, so that hung disks cannot hold up the other arrays."""
 
 
