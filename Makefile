@@ -111,7 +111,7 @@ vm-soak: vm-tools $(READY) ## ROUNDS=10 of every proof at random moments, both k
 
 vm-bench: vm-tools $(READY) ## the figures of real kernels (UML=1, KERNEL=6.1, ROUNDS=5, FIGURE=resync, PEERS=none)
 	@tests/need-tools.sh corosync:corosync dlm_controld:dlm-controld fio:fio
-	$(BIN)/python -m tests.vm.bench $(if $(KERNEL),--kernel $(KERNEL)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
+	$(if $(UML),TMPDIR=/dev/shm) $(BIN)/python -m tests.vm.bench $(if $(KERNEL),--kernel $(KERNEL)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
 		$(addprefix --figure ,$(FIGURE)) $(addprefix --peers ,$(PEERS))
 
 vm-smoke: vm-tools $(READY) ## a two-guest proof and a few other tests, drawn at random (VM_SEED=n: again)

@@ -19,6 +19,7 @@ from tests.vm.bench.cluster import MEMBERS, RunOptions
 from tests.vm.bench.rounds import Round, format_number
 from tests.vm.bench.stacks import CLUSTERED, OURS, PLAIN, ClusteredMd, Mdcluster, PlainMd, Stack
 from tests.vm.lab import Disk, Lab, LabError
+from tests.vm.lab.accelerator import uses_uml
 
 METADATA_MIB = 256
 BUFFER_MIB = 8
@@ -88,8 +89,10 @@ def _measure(figure: Comparison, stack: Stack, run: RunOptions) -> dict[str, flo
 
 
 def _prepare(lab: Lab, size_mib: int) -> None:
+    # Under User-Mode Linux the images are in memory, so a resync's source may stay sparse.
+    source_mib = min(size_mib, writes.SPAN_MIB + METADATA_MIB) if uses_uml() else size_mib
     with ThreadPoolExecutor() as pool:
-        filled = pool.map(lambda disk: _allocate(lab.image(disk), size_mib), MEMBERS)
+        filled = pool.map(_allocate, map(lab.image, MEMBERS), (source_mib, size_mib))
         lab.each(lambda guest: guest.run(["sh", "-ec", PREPARE]))
         list(filled)
 
@@ -97,7 +100,9 @@ def _prepare(lab: Lab, size_mib: int) -> None:
 def _allocate(image: Path, size_mib: int) -> None:
     """Allocate the start of a sparse image, so that the first stack measured is not slower."""
     with (
-        open(os.open(image, os.O_WRONLY | os.O_DIRECT), "wb", buffering=0) as file,
+        open(
+            os.open(image, os.O_WRONLY | (0 if uses_uml() else os.O_DIRECT)), "wb", buffering=0
+        ) as file,
         mmap.mmap(-1, BUFFER_MIB << 20) as buffer,
     ):
         buffer[:] = b"\x5a" * len(buffer)

@@ -16,7 +16,7 @@ from tests.vm.bench.stacks import CLUSTERED, DEVICE, PLAIN, Mdcluster, Stack
 from tests.vm.cluster.harness import TIMEOUT_S
 
 SIZE_MIB = 10240
-TARGET_RATIOS = {PLAIN: 0.9, CLUSTERED: 1.2}
+TARGET_RATIOS = {PLAIN: 0.95, CLUSTERED: 1.0}
 DMESG_TIME = r"\[ *(\d+\.\d+)\] "
 
 
