@@ -14,6 +14,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
+from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX
 from mdcluster.core.rules.sync.bad_sectors import SUSPECT_RANGES_MAX, UNREADABLE_RANGES_MAX
 from mdcluster.core.rules.sync.mismatches import MEMBER_NUMBERS_MAX, MISMATCHES_MAX
 
@@ -70,7 +71,7 @@ def array(number: int) -> ArrayState:
         suspect_ranges=spans(SUSPECT_RANGES_MAX),
         unreadable=spans(UNREADABLE_RANGES_MAX),
         mismatches=tuple(
-            Mismatch(*span, ((SECTORS,),) * (MEMBER_NUMBERS_MAX // MISMATCHES_MAX))
+            Mismatch(*span, ((DEVICE_NUMBERS_MAX - 1,),) * (MEMBER_NUMBERS_MAX // MISMATCHES_MAX))
             for span in spans(MISMATCHES_MAX)
         ),
     )

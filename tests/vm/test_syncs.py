@@ -69,7 +69,8 @@ def test_a_repair_undoes_the_damage_on_the_first_member(cluster, options, disks,
     assert scrub(cluster, f"--action=repair {trust}") == []
     assert scrub(cluster, "--action=check") == [] and not cluster.detail().mismatched_sectors
     assert {run(cluster, SUM, name) for name in cluster.daemons} == {before}
-    take = "for f in $(find /var/lib/mdcluster/ -path '*/overwritten/*'); do grep -ao oops $f; rm $f; done"
+    saved = "find /var/lib/mdcluster/ -path '*/overwritten/*'"
+    take = f"for f in $({saved}); do grep -ao oops $f; rm $f; done"
     assert "".join(run(cluster, take, name) for name in cluster.daemons).count("oops") >= 2
     run(cluster, f"mdcadm --release data && for d in {paths}; do mdcadm --zero-superblock $d; done")
 

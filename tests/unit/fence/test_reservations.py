@@ -233,7 +233,7 @@ async def test_a_target_that_forgot_its_keys_is_reserved_once_all_users_are_back
     await writer.keep_reserved(san.d1, "ab")
     san.disks[san.d1] = disk = Disk()
     await writer.refresh(san.d1)
-    with pytest.raises(ReservationError, match="1 node"):
+    with pytest.raises(ReservationError, match="without a key on it: 1"):
         await writer.keep_reserved(san.d1, "ab")
     assert not disk.reserved and not writer.reserved_since_ms, "it would lock the follower out"
     await follower.refresh(san.d1)

@@ -106,7 +106,7 @@ async def test_a_hung_batch_times_out_and_is_tracked_until_it_completes(
     try:
         writes = [member.start_write(8 * n, as_aligned(b"x" * BLOCK)) for n in range(3)]
         assert await errnos_of(writes) == [errno.ETIMEDOUT] * 3
-        with pytest.raises(DriverError, match="3 timed-out"):
+        with pytest.raises(DriverError, match=r"timed-out writes \(3\)"):
             member.check_no_timed_out_writes()
     finally:
         answers.set()
