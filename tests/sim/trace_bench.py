@@ -29,8 +29,10 @@ from tests.sim.checkers import Checkers
 from tests.sim.copying import KINDS_DURING_RECOVERY, WRITE_GATE_CLOSED
 from tests.sim.disks import BLOCK_SECTORS, SLOTS, Disk
 from tests.sim.hosts import Core, Host
+from tests.sim.lost_bits import LostBits
 from tests.sim.mdmodel import MdArray, MdMember, Write
 from tests.sim.network import NetworkQuality
+from tests.sim.scrubbing import ScrubModel
 from tests.sim.workload import Workload
 from tests.sim.world import Quirks, World
 from tests.unit.md.driver_suite import ARRAY, SECTOR, SLOT_SECTORS, device
@@ -77,6 +79,7 @@ class ModelBench:
         self._programs = _WriteResults()
         world.check = cast(Checkers, _Unchecked())
         world.check.bad_sectors = BadSectorModel(world)
+        world.check.lost_bits, world.check.scrubs = LostBits(world), ScrubModel(world)
         world.workload = cast(Workload, self._programs)
         self._host = host = world.add_host("n1")
         host.incarnation, host.up, host.md_up, host.write_gate = (
