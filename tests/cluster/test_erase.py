@@ -83,7 +83,7 @@ def test_erasing_the_last_copy_removes_a_stopped_array(
         assert said(follower, "--assemble", "--run", "/dev/md/r")[0] == 0
         cluster.stop_array("r")
         code, out, _ = said(follower, ERASE, named[1], "--dry-run")
-        assert code == 0 and "Warning: the cluster forgets the array r (" in out, out
+        assert code == 0 and "Warning: the cluster forgets the array r." in out, out
         assert said(follower, ERASE, *named[1:])[0] == 0
         assert all(
             scan_device(one).md_problem == "" and scan_device(one).superblock is None

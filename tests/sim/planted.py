@@ -145,6 +145,14 @@ _checkpoint, _pause, _listed_positions = (
     SyncJob.pause,
     mismatches.listed_positions,
 )
+_resume_others = SuspendCoordinator.resume_others
+
+
+def _resume_only_own_window(coordinator, complete):
+    coordinator.has_stray_ranges = False
+    _resume_others(coordinator, complete)
+
+
 _LOSES_BITS = {"crash_loses_bits": True, "quirks": Quirks(kernel_md=True)}
 
 
@@ -891,7 +899,7 @@ PLANTED: dict[str, PlantedBug] = {
         "with a budget of",
     ),
     "queued_sync_keeps_the_old_window": PlantedBug(
-        ((runner.SyncRunner, "_any_suspended", lambda *_: False),),
+        ((SuspendCoordinator, "resume_others", _resume_only_own_window),),
         scenes.config_factory(sync_budget.writers_change_with_a_queue, arrays=2),
         "suspends writes for a queued sync",
     ),

@@ -172,8 +172,10 @@ class SyncRunner:
         if is_limited:
             self._all_have_turns = False
             sync.set_turn("it has just begun")
+        # A sync that has to wait cannot rely on its first window to replace an earlier range.
         was_stopped = state.uuid in self._stopped_coordinators
-        sync.coordinator.has_stray_ranges = was_stopped or self._any_suspended(state.uuid)
+        is_suspended = was_stopped or self._any_suspended(state.uuid)
+        sync.coordinator.has_stray_ranges = is_limited or is_suspended
         self.jobs[state.uuid] = sync
         sync.begin()
 
