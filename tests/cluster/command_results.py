@@ -19,7 +19,9 @@ class CommandResult:
     @property
     def message(self) -> str:
         """The single error message of a failed command, ignoring its progress messages."""
-        final = [line for line in self.messages if ": waiting: " not in line]
+        final = [
+            line for line in self.messages if not line.partition(": ")[2].startswith("waiting")
+        ]
         if any(line.startswith("Continue creating array? ") for line in final):
             final = ["; ".join(final)]  # An unanswered question and its reason are one message.
         assert len(final) == 1, self.messages
