@@ -325,8 +325,10 @@ class MdArray:
                 call()
 
     def _last_copies_missing(self, write: Write) -> list[MdMember]:
-        """Return the last-copy members that refused this write although a mirror accepted it."""
-        if not any(leg in write.landed for leg in self.in_sync_with_copy(write.block)):
+        """Return the last-copy members that refused this write although a mirror accepted it.
+        The kernel driver also copies from a mirror that has failed since (`copy_missed_writes`)."""
+        embedded = self.host.world.quirks.embedded
+        if not any(leg.in_sync and not (embedded and leg.faulty) for leg in write.landed):
             return []
         return [leg for leg in write.failed if self.is_last_good(leg)]
 
