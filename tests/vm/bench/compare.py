@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from mdcluster.errors import MdclusterError
@@ -18,7 +19,7 @@ from tests.vm.bench import fail, resync, writes
 from tests.vm.bench.cluster import MEMBERS, RunOptions
 from tests.vm.bench.rounds import Round, format_number
 from tests.vm.bench.stacks import CLUSTERED, OURS, PLAIN, ClusteredMd, Mdcluster, PlainMd, Stack
-from tests.vm.lab import Disk, Lab, LabError
+from tests.vm.lab import Disk, Guest, Lab, LabError
 from tests.vm.lab.accelerator import uses_uml
 
 METADATA_MIB = 256
@@ -89,12 +90,24 @@ def _measure(figure: Comparison, stack: Stack, run: RunOptions) -> dict[str, flo
 
 
 def _prepare(lab: Lab, size_mib: int) -> None:
-    # Under User-Mode Linux the images are in memory, so a resync's source may stay sparse.
-    source_mib = min(size_mib, writes.SPAN_MIB + METADATA_MIB) if uses_uml() else size_mib
+    if uses_uml():
+        size_mib = writes.SPAN_MIB + METADATA_MIB
+        lab.each(_fold_disks)
     with ThreadPoolExecutor() as pool:
-        filled = pool.map(_allocate, map(lab.image, MEMBERS), (source_mib, size_mib))
+        filled = pool.map(partial(_allocate, size_mib=size_mib), map(lab.image, MEMBERS))
         lab.each(lambda guest: guest.run(["sh", "-ec", PREPARE]))
         list(filled)
+
+
+def _fold_disks(guest: Guest) -> None:
+    """Repeat one span of each image all along its disk, because the images are in memory."""
+    head, span = METADATA_MIB * 2048, writes.SPAN_MIB * 2048
+    for disk in MEMBERS:
+        device = guest.run(f"dmsetup table {disk}").out.split()[3]
+        starts = range(head, head + writes.ARRAY_MIB * 2048, span)
+        lines = [f"0 {head} linear {device} 0"]
+        lines += [f"{start} {span} linear {device} {head}" for start in starts]
+        guest.run(f"dmsetup load {disk} && dmsetup resume {disk}", stdin="\n".join(lines).encode())
 
 
 def _allocate(image: Path, size_mib: int) -> None:

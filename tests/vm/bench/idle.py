@@ -58,9 +58,9 @@ def _once(made: BenchCluster) -> Round:
     writer = made.writer()
     made.close_clients()
     time.sleep(SETTLE_S)
-    before = made.lab.each(lambda guest: _sample(made, guest))
+    before = made.lab.each(lambda guest: sample(made, guest))
     time.sleep(IDLE_S)
-    after = made.lab.each(lambda guest: _sample(made, guest))
+    after = made.lab.each(lambda guest: sample(made, guest))
     found: dict[str, float] = {"rss_mib": max(look[1] for look in after) / 1024}
     for guest, old, new in zip(made.lab.guests, before, after, strict=True):
         who = "writer" if guest.name == writer else "follower"
@@ -72,7 +72,7 @@ def _once(made: BenchCluster) -> Round:
     return found
 
 
-def _sample(made: BenchCluster, guest: Guest) -> list[float]:
+def sample(made: BenchCluster, guest: Guest) -> list[float]:
     return [
         float(line)
         for line in guest.run(SAMPLE_COMMAND.format(pid=made.daemons[guest.name].pid)).lines

@@ -9,13 +9,16 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from tests.bench.figures import Figure
+from tests.vm.bench import idle
 from tests.vm.bench.cluster import EventListener
 from tests.vm.bench.comparison_rows import ComparisonRows
 from tests.vm.bench.rounds import Round
 from tests.vm.bench.stacks import CLUSTERED, DEVICE, PLAIN, Mdcluster, Stack
 from tests.vm.cluster.harness import TIMEOUT_S
+from tests.vm.lab.accelerator import uses_uml
 
-SIZE_MIB = 10240
+SIZE_MIB = (28 if uses_uml() else 10) << 10
+"""A resync of this size lasts over 20 s."""
 TARGET_RATIOS = {PLAIN: 0.95, CLUSTERED: 1.0}
 DMESG_TIME = r"\[ *(\d+\.\d+)\] "
 
@@ -40,7 +43,9 @@ def _run_mdcluster_resync(stack: Mdcluster) -> dict[str, float]:
         stack.cluster, [first.name], "sync_started", "sync_moved", "sync_finished"
     ) as ears:
         stack.create(SIZE_MIB, clean=False)
+        before = idle.sample(stack.cluster, first)
         ears.until(lambda one: one.kind == "sync_finished")
+        after = idle.sample(stack.cluster, first)
     began_s, ended_s = copy_span_s(first.run("dmesg").out)
     started_s, finished_s = (
         datetime.fromisoformat(one.fields["time"]).timestamp()
@@ -48,6 +53,7 @@ def _run_mdcluster_resync(stack: Mdcluster) -> dict[str, float]:
     )
     return {
         "windows": sum(one.kind == "sync_moved" for one in ears.events),
+        "daemon_percent": (after[0] - before[0]) / 1e7 / (after[3] - before[3]),
         "before_ms": 1000 * (began_s - started_s),
         "after_ms": 1000 * (finished_s - ended_s),
     }
@@ -70,6 +76,7 @@ def table(rounds: Sequence[Round]) -> list[Figure]:
         *sides.ratio("resync_mib_s", CLUSTERED, TARGET_RATIOS[CLUSTERED], "at_least"),
         *sides.values("resync_mib_s", "speed", "MiB/s"),
         *sides.values("windows", "windows", ""),
+        *sides.values("daemon_percent", "CPU of the daemon", "%"),
         *sides.values("before_ms", "before the first copy", "ms"),
         *sides.values("after_ms", "after the last copy", "ms"),
     ]

@@ -14,6 +14,8 @@ ARRAY_MIB = 100 << 10
 SPAN_MIB = 4 << 10
 DEPTHS = (1, 8)
 IOPS_TARGET_RATIO = 0.95
+IOPS_RUN_S = 4
+"""Runs are short, because the host's speed drifts. More rounds give a better ratio."""
 STALL_MIB = {10: 384, 40: 1536}
 """For each resync speed in MB/s, an array size whose resync lasts longer than the fio run."""
 STALL_TARGET_RATIO = 0.1
@@ -36,7 +38,9 @@ def measure_iops(stack: Stack) -> dict[str, float]:
     stack.create(ARRAY_MIB, clean=True)
     stack.wait_running()
     jobs = " ".join(f"--name=depth{depth} --iodepth={depth} --stonewall" for depth in DEPTHS)
-    results = run_fio(stack.lab.guests[0], f"--size={SPAN_MIB}M --ramp_time=1 --runtime=20 {jobs}")
+    results = run_fio(
+        stack.lab.guests[0], f"--size={SPAN_MIB}M --ramp_time=1 --runtime={IOPS_RUN_S} {jobs}"
+    )
     stack.destroy()
     return {f"depth{depth}_iops": job["iops"] for depth, job in zip(DEPTHS, results, strict=True)}
 
