@@ -64,6 +64,7 @@ class Proposer:
         self._why_no_writer = why_no_writer
         self.pending: dict[str, PendingProposal] = {}
         self._proposal_count = 0
+        self._backoff_from_ms = 0
 
     def propose_internal(self, change: Change, outcome: OnOutcome) -> None:
         """Propose a change on the daemon's own behalf, unless that change is already pending."""
@@ -101,6 +102,8 @@ class Proposer:
     def _send(self, proposal: str) -> None:
         pending = self.pending[proposal]
         t = self._env.timing
+        if self._env.now_ms < self._backoff_from_ms:
+            pending.retry_delay_ms = 0
         pending.retry_delay_ms = min(
             max(2 * pending.retry_delay_ms, 2 * t.retry_min_ms), t.retry_max_ms
         )
@@ -142,8 +145,9 @@ class Proposer:
             self._send(proposal)
 
     def on_new_writer(self) -> None:
-        for proposal, pending in list(self.pending.items()):
-            pending.retry_delay_ms = 0
+        """Resend without backoff at first. The writer drops proposals until it is ready."""
+        self._backoff_from_ms = self._env.now_ms + self._env.timing.retry_max_ms
+        for proposal in list(self.pending):
             self._send(proposal)
 
     def on_reply(self, msg: ProposeReply) -> None:
