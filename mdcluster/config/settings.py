@@ -73,7 +73,7 @@ class PolicySettings:
 class ResyncSettings:
     speed_max_kib: int = 0  # in KiB/s; 0 means no limit
     window_min_kib: int = 1024
-    window_max_kib: int = 256 * 1024
+    window_max_kib: int = 1024 * 1024
     repair_after_crash: bool = True
 
 

@@ -152,7 +152,7 @@ def test_directories_follow_the_run_directory_unless_given() -> None:
         ("[driver]\nmembers = '/dev/sd*'", "driver.members: expected an array of up to 256"),
         ("[driver]\nmembers = ['/a', 'b']", "or 'partitions', in place of a string, 'b'; found"),
         ("[policy]\nlocal_fault = 'stay'", 'policy.local_fault: expected "fail" or "leave"'),
-        ("[resync]\nwindow_min_kib = 524288", "2:1: resync.window_min_kib = 524288 is above"),
+        ("[resync]\nwindow_max_kib = 512", "resync.window_min_kib = 1024 is above"),
         ("[fence]\nwatchdogs = '/dev/w'", "2:1: unknown key 'watchdogs' in [fence], did you mean"),
         ("[fence]\nwatchdog = 'w'", "2:1: fence.watchdog: expected an absolute path"),
         ("[fence]\nwatchdog = '/dev/w'", "2:1: fence.watchdog is /dev/w, but timing.watchdog_ms"),
