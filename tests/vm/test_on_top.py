@@ -8,6 +8,7 @@ import re
 
 import pytest
 
+from tests.cluster.images import assert_identical
 from tests.vm.cluster.installed import FileLoad, installed_lab_args
 from tests.vm.cluster.recipes import run_recipe, shell
 
@@ -104,3 +105,34 @@ def test_recipe(lab, hosts, file_system, lvm):
     hosts.until_in_sync("data")
     hosts.until_in_sync("pool")
     hosts.assert_mirrors_equal()
+
+
+def test_backup_of_gfs2(lab, hosts):
+    """The recipe of `BACKUP.md`, while both hosts write."""
+    node1, node2 = lab.guests
+    hosts.create("data", "d1", "d2", options="--assume-clean --size=160M")
+    run_recipe(lab, "COROSYNC.md", "Set up corosync")
+    run_recipe(lab, "COROSYNC.md", "Set up the DLM")
+    run_recipe(lab, "FILE-SYSTEMS.md", "GFS2")
+    shell(node2, "mkdir -p /backup /tmp/restored")
+    loads = [FileLoad(hosts, node1), FileLoad(hosts, node2)]
+    for load in loads:
+        load.progress()
+
+    run_recipe(lab, "BACKUP.md", "Back up GFS2")
+    shell(node1, "touch /srv/data/after")
+    shell(node2, "test -e /srv/data/after; test ! -e /mnt/snap/after")
+    assert "Replayed" in shell(node2, "dmesg | grep backup:snap")
+    shell(node2, "tar -C /tmp/restored -xf /backup/data.tar")
+    for load in loads:
+        load.verify(node2, "/tmp/restored")
+
+    run_recipe(lab, "BACKUP.md", "Clean up")
+    hosts.until_in_sync("data")
+    for load in loads:
+        load.stop()
+        load.verify(node1)
+    hosts.each("umount /srv/data")
+    shell(node2, FSCK["GFS2"])
+    assert_identical([hosts.image("d1"), hosts.image("d2")])
+    assert not hosts.fenced()

@@ -169,9 +169,10 @@ class FileLoad:
         self.progress()
         self._process.kill()
 
-    def verify(self, guest):
+    def verify(self, guest, directory=None):
         numbers = range(1, self.acknowledged + 1)
         names = " ".join(f"{self._name}-{n}" for n in numbers)
-        found = guest.run(f"cd {self._directory} && cat {names} | md5sum", timeout_s=LIMIT_S)
+        directory = directory or self._directory
+        found = guest.run(f"cd {directory} && cat {names} | md5sum", timeout_s=LIMIT_S)
         expected = "".join(f"{n + i}\n" for n in numbers for i in range(1000))
         assert found.out.split()[0] == hashlib.md5(expected.encode()).hexdigest(), found.err
