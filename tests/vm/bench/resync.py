@@ -70,7 +70,7 @@ def copy_span_s(log: str) -> tuple[float, float]:
 
 
 def table(rounds: Sequence[Round]) -> list[Figure]:
-    sides = ComparisonRows(rounds, f"resync of {SIZE_MIB} MiB")
+    sides = ComparisonRows(rounds, "resync")
     return [
         *sides.ratio("resync_mib_s", PLAIN, TARGET_RATIOS[PLAIN], "at_least"),
         *sides.ratio("resync_mib_s", CLUSTERED, TARGET_RATIOS[CLUSTERED], "at_least"),
