@@ -103,11 +103,19 @@ class ScrubModel:
         elif begun and state.last_check not in (None, before.last_check):
             self._check_result(self._begun.pop(state.uuid), state)
 
+    def _not_being_written(self, state, block, values):
+        """Leave out the copies that a write in flight has reached. It began after the sync."""
+        arrays = (host.md.arrays.get(state.uuid) for host in self.world.hosts if host.md_up)
+        writes = (w for array in arrays if array for w in array.in_flight if w.block == block)
+        reached = {leg.device for write in writes if write.pending for leg in write.landed}
+        return {device: value for device, value in values.items() if device not in reached}
+
     def _check_result(self, begun, state):
         sync, world = begun.sync, self.world
         if state.last_sync_serial != sync.serial or state.last_check.kind is not sync.kind:
             return
-        for block, values in enumerate(world.check.copies(state)[: size_blocks(begun)]):
+        for block, copies in enumerate(world.check.copies(state)[: size_blocks(begun)]):
+            values = self._not_being_written(state, block, copies)
             old = [x for x in values.values() if isinstance(x, Damaged) and x.serial < sync.serial]
             if not old or len({content(x) for x in values.values()} - {None}) < 2:
                 continue
