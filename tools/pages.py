@@ -43,7 +43,7 @@ These options are refused, with the reason:
 These are accepted and have no effect:
 {ignored}.
 
-Any command also takes `--json`, and any change takes `--dry-run`.
+Any command on the cluster or its arrays also takes `--json`, and any change takes `--dry-run`.
 """
 
 
@@ -211,7 +211,7 @@ def _man_page() -> str:
         ".SH DESCRIPTION\n"
         "mdcadm is mdadm for arrays on disks that several hosts share: the same grammar, messages\n"
         "and exit codes, carried out by the local\n.BR mdclusterd (8)\n"
-        "and effective on every node when it returns.\n"
+        "and effective on every node when it returns, unless it names nodes that are to follow.\n"
         "Commands on other arrays and devices are passed to\n"
         ".BR mdadm (8)\nunchanged.\n"
         ".PP\nAn array is /dev/md/NAME on every node; one named by a number from 0 to 511 is\n"

@@ -33,6 +33,10 @@ _IDENTITY_LINE = re.compile(
 )
 _FILE_BYTES_MAX = 256
 _NON_STATE_FILES = frozenset({LOCK_FILE, IDENTITY_FILE, KEYS_DIR, "lost+found"})
+_LOST_IDENTITY_ADVICE = (
+    "restore only that file from a backup, never the other state, or empty the directory and "
+    "replace the node (docs/guide/NODES.md#replace-a-node)"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,8 +139,7 @@ def _parse(path: Path, data: bytes) -> uuid.UUID:
     if line is None or zlib.crc32(line[1]) != int(line[2], 16):
         raise IdentityError(
             f"{path} is damaged ({len(data)} bytes, no valid identity) and cannot be regenerated "
-            f"safely; restore the file from a backup, or move all of {path.parent} away to join "
-            "as a new node"
+            f"safely; {_LOST_IDENTITY_ADVICE}"
         )
     return uuid.UUID(line[1].decode())
 
@@ -151,8 +154,7 @@ def _require_no_state(state_dir: Path) -> None:
     if others:
         raise IdentityError(
             f"{state_dir} holds state ({', '.join(map(ascii, others[:5]))}) but no identity file "
-            f"{IDENTITY_FILE!r}; restore it from a backup, or move all of {state_dir} away to "
-            "join as a new node"
+            f"{IDENTITY_FILE!r}; {_LOST_IDENTITY_ADVICE}"
         )
 
 

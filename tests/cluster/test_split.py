@@ -27,7 +27,8 @@ async def test_a_spectator_reads_one_point_in_time(tmp_path, capsys):
             assert snapshot["ready"] and snapshot["by_bitmap"] and snapshot["pause_ms"] > 0
             chain.await_progress()
             for node in "ca":
-                admin.run(node, "--assemble /dev/md/snap")
+                started = admin.json(node, "--assemble /dev/md/snap")
+                assert "pending" not in started  # No other node is to start a snapshot.
                 assert (
                     first <= await newest_write(cluster.traced(node).nbd_socket("snap")) <= last + 1
                 )

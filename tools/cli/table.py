@@ -112,7 +112,8 @@ _CLUSTER_REPORT_OPTIONS: Final = (
         note="it prints what it waits for and changes nothing"),
     _own_modifier("timeout", "limit for --wait-ready (default 90) or --activate; or infinity",
         "SECONDS",
-        note="with a limit, --activate also waits for the daemon, a quorum and the members"),
+        note="with a limit, --activate also waits for the daemon, a quorum and the members; "
+        "after a timeout it may still succeed, until --deactivate cancels it"),
     _own_deviceless("doctor", "check the configuration of all nodes, and give a verdict"),
     _own_action("report", "write a support bundle from all nodes to a .tar.gz file",
         note="it has no secret keys or passwords"),

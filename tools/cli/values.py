@@ -22,7 +22,7 @@ _UNSUPPORTED_LEVELS: Final = (
     *("multipath", "mp", "faulty", "container"),
 )
 _SYNC_ACTIONS: Final = ("check", "repair", "idle")
-_UNSUPPORTED_SYNC_ACTIONS: Final = ("frozen", "resync", "recover")
+_UNSUPPORTED_SYNC_ACTIONS: Final = ("resync", "recover")
 _SUPPORTED_METADATA: Final = ("1.2", "1", "default")
 _UNSUPPORTED_METADATA: Final = ("0", "0.90", "1.0", "1.1", "ddf", "imsm")
 
@@ -164,6 +164,8 @@ def parse_sync_action(text: str) -> str:
     if text in _SYNC_ACTIONS:
         return text
     hint = "the writer does that automatically; " if text in _UNSUPPORTED_SYNC_ACTIONS else ""
+    if text == "frozen":
+        hint = "--pause holds a sync; "
     raise UsageError(f"invalid action {text}: {hint}expected {', '.join(_SYNC_ACTIONS)}")
 
 

@@ -86,7 +86,7 @@ def role_for_re_add(state: ArrayState, member: Member, refused: str) -> int | st
     if not state.writes_bitmap:
         return full_recovery_refusal(state, member.device, f"{refused}: the array has no bitmap")
     if not member.bitmap_covered:
-        cause = f"{refused}: the bitmaps do not cover all the writes it missed"
+        cause = f"{refused}: it may differ where the bitmaps show no writes"
         return full_recovery_refusal(state, member.device, cause)
     if why := unfenced_problem(state, member.device):
         return Reason(Code.BUSY, f"{refused} now: {why}")

@@ -144,7 +144,7 @@ class LocalSnapshots:
             view = self._view()
             self.stop_ended_snapshots()
             result = views.assemble_reply(view, array, driver.status(array.uuid))
-            return result._replace(running=(view.name,))
+            return result._replace(running=(view.name,), pending=())
 
     async def _stop(self, array: ArrayId) -> None:
         if array in self._driver.arrays():

@@ -365,6 +365,7 @@ FORBIDDEN = [
     ("--with b", 2, "--with must follow --replace"),
     ("--action=scrub x", 2, "invalid action scrub: expected check, repair, idle"),
     ("--action=resync x", 2, "the writer does that automatically"),
+    ("--action=frozen x", 2, "--pause holds a sync"),
     ("--action=check", 2, "No devices given."),
     ("--action=check --scan", 2, "No devices given."),
     ("--release x --test", 2, "--test is only meaningful with --detail"),

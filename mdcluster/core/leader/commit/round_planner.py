@@ -203,7 +203,7 @@ class RoundPlanner:
             self._run_round(
                 pipeline,
                 state,
-                "make read-only",
+                "write-protect",
                 self._with_unused_check(self._rounds.make_readonly),
                 incarnations,
             )
@@ -426,7 +426,9 @@ class RoundPlanner:
                 failures += self._failures_for_outdated(state, round_, failures)
             return StartPlan(tuple(sorted(running_nodes)), failures)
         cure = mdcadm("--assemble", *["--local"] * state.exclusive, "--run", state.name)
-        hint: str = Hint("to start it without them, run ", cure)
+        hint: str = Hint("to start it without those members, run ", cure)
+        if unlisted:  # `cure` names no devices, so it would use the omitted members.
+            hint = "to start it without them, repeat the command with --run"
         if found and not failures:
             hint = "no node can start it without them"
         return Hint(f"{state.name}: {text}; ", hint)
