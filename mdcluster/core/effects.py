@@ -2,8 +2,8 @@
 
 * Effects run in order, from one queue. An effect behind a `PersistHardState` or `PersistEntry`
   waits until that record is durable, so a node never sends state that it could forget.
-* `SetTimer`, `OpenWriteGate`, `CloseWriteGate`, `AllowFeeding`, `AllowReads` and urgent sends
-  bypass the queue. Urgent messages, such as heartbeats and vote requests, promise nothing durable.
+* `SetTimer`, `OpenWriteGate`, `CloseWriteGate`, `AllowFeeding`, `AllowReads`, urgent sends and
+  refusals bypass the queue. Urgent messages, such as heartbeats, promise nothing durable.
 * Slow effects (driver calls, fencing) start in order, and each ends with an event. The slow effects
   of one array run one at a time. The exceptions are `SetSuspendedRange`, which drains writes that
   may need the next `Apply`, and `LimitSync`, which copies for a long time.
@@ -360,6 +360,12 @@ class ClientReply:
     state: str  # 'done', 'refused' or 'waiting' (another reply will follow)
     text: str  # the reason for `state`
     plan: DryRunPlan | None = None  # the result of a dry run
+
+    @property
+    def urgent(self) -> bool:
+        """Whether the reply bypasses the effect queue. The core has forgotten a refused proposal,
+        so a delayed refusal could reach a client whose retry is then committed."""
+        return self.state == "refused"
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 """The ordered effect queue, which persists state before it sends the messages that rely on it.
 
 * An effect queued behind a journal write waits until that write is durable, as
-  `mdcluster.core.effects` requires. Heartbeats, their replies and `_IMMEDIATE_EFFECTS` bypass the
+  `mdcluster.core.effects` requires. Urgent effects and `_IMMEDIATE_EFFECTS` bypass the
   queue. That includes log notifications, which matter most when the disk fails.
 * One thread writes the journal. Waiting records share one fdatasync: persisting early is safe.
 * A failed write is retried with backoff, and blocks the queue. A write that misses its deadline
@@ -30,6 +30,7 @@ from mdcluster.core.effects import (
     AccessWitness,
     AllowFeeding,
     AllowReads,
+    ClientReply,
     CloseWriteGate,
     Effect,
     ExtendWatchdog,
@@ -148,7 +149,7 @@ class EffectQueue:
             return
         for effect in effects:
             if isinstance(effect, _IMMEDIATE_EFFECTS) or (
-                isinstance(effect, Send) and effect.urgent
+                isinstance(effect, Send | ClientReply) and effect.urgent
             ):
                 self._owner.carry_out(effect)
             else:

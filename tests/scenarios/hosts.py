@@ -33,7 +33,6 @@ IMMEDIATE_EFFECTS = (
     fx.AllowFeeding,
     fx.ExtendWatchdog,
     fx.AllowReads,
-    fx.ClientReply,
     fx.Notify,
     fx.ShutdownComplete,
 )
@@ -184,6 +183,8 @@ class Host(Md):
                 self._run_immediate(effect)
             elif isinstance(effect, fx.Send) and effect.urgent:
                 self._send(effect)
+            elif isinstance(effect, fx.ClientReply) and effect.urgent:
+                self._note(effect)
             else:
                 self.effect_queue.append(effect)
         self._drain_effect_queue()
@@ -294,7 +295,7 @@ class Host(Md):
         elif isinstance(effect, fx.SuspendAllWrites):
             self.all_suspended = effect.on
             self._note(effect)
-        elif isinstance(effect, fx.DropNonces | fx.ForgetPrepared):
+        elif isinstance(effect, fx.DropNonces | fx.ForgetPrepared | fx.ClientReply):
             self._note(effect)
             if isinstance(effect, fx.ForgetPrepared):
                 self.prepared_readonly.pop(effect.op, None)

@@ -1,7 +1,9 @@
-"""A planted bug in the handling of terms."""
+"""Planted bugs in the handling of terms, and of proposals that outlast one."""
 
 from pathlib import Path
 
+from mdcluster.core.effects import ClientReply
+from tests.scenarios.planted import assert_caught
 from tests.scenarios.runner import Runner
 
 
@@ -11,3 +13,7 @@ def test_a_writer_that_ignores_a_spectators_term_is_caught(monkeypatch):
         "b: spectator of a"
         not in Runner(Path(__file__).with_name("spectator-higher-term.txt")).run()
     )
+
+
+def test_a_refusal_that_waits_for_the_journal_is_caught(monkeypatch):
+    assert_caught(monkeypatch, (ClientReply, "urgent", False, "refusal-before-journal"))

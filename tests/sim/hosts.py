@@ -390,6 +390,8 @@ class Host:
             kind = type(effect)
             if kind is Send and effect.urgent:  # type: ignore[union-attr]
                 self._send(effect)  # type: ignore[arg-type]
+            elif kind is ClientReply and effect.urgent:
+                self._run_effect(effect)
             elif kind is SetTimer:
                 self._set_timer(effect.at_ms)  # type: ignore[union-attr]
             elif kind is OpenWriteGate:

@@ -305,6 +305,7 @@ def test_violation_returns_only_without_its_fix(name):
         200006504,  # a member fails while no host runs the array, which is then released
         200013324,  # a forced start from an old copy is committed, but not yet applied
         200064808,  # a write is replacing the same damage on all copies when a check ends
+        200067965,  # a command is retried while its refusal waits behind a full state directory
     ],
 )
 def test_seed_settles(seed):

@@ -325,6 +325,16 @@ async def test_a_journal_error_is_reported_to_waiting_clients(
     assert answers == [ClientReply("p1", "waiting", "full")]
 
 
+async def test_only_a_refusal_overtakes_a_journal_write(rig: Rig) -> None:
+    done, refused = ClientReply("p1", "done", ""), ClientReply("p1", "refused", "busy")
+    effects = [PersistHardState(HardState(1, None)), done, refused]
+    rig.core.respond = lambda event: effects if isinstance(event, ChangeRequested) else []
+    rig.runtime.start()
+    answers: list[ClientReply] = []
+    rig.runtime.submit(ChangeRequested("p1", RemoveVoter("b")), answers.append)
+    assert answers == [refused]
+
+
 async def test_the_bootstrap_is_announced_once_it_is_durable(rig: Rig) -> None:
     births: list[bool] = []
     rig.runtime.on_bootstrapped = lambda: births.append(True)
