@@ -148,6 +148,19 @@ def test_reads_are_repinned_only_when_no_write_is_blocked(md: FakeMd, tmp_path: 
     assert written.index("array_state") < len(written) - 1 - written[::-1].index("dev-1/state")
 
 
+def test_a_write_that_fails_during_a_needless_activation_stays_held(md, tmp_path, monkeypatch):
+    found = md.kernel_array(tmp_path)
+
+    def fail_right_after_the_check(_table):
+        md.set_member(0, "in_sync,blocked")
+        md.set_attribute("array_state", "write-pending")
+        return ""
+
+    monkeypatch.setattr(MemberTable, "pending_failure", fail_right_after_the_check)
+    found.admission.activate()
+    assert found.md.dir.state == "write-pending"
+
+
 def test_pinned_reads_avoid_a_recovering_member(md: FakeMd, tmp_path: Path) -> None:
     """md reads a recovering member below its recovery position (raid1.c, rdev_in_recovery)."""
     found = md.kernel_array(tmp_path)

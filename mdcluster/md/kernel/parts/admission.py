@@ -39,24 +39,27 @@ class WriteAdmission:
     def activate(self) -> None:
         """Admit new writes and unblock waiting writes, unless a member failure is pending."""
         with self.activation_lock:
+            # If writes already flow, one could fail right after the check, and "active" would
+            # acknowledge it. The state is read first, since a failure changes it.
+            is_active = self.md.dir.state in ("active", "active-idle")
             if self.md.read_only or self.table.pending_failure():
                 return
             self.writes_allowed = True
             # Keep writes blocked if a member has just failed and its mirror is unreachable: a write
             # may exist only on the failed member. `ArrayWatcher` unblocks once the mirror is back.
             if not (self.table.failed_since_unblock and self.table.has_path_outage):
-                self._unblock_writes()
+                self._unblock_writes(is_active=is_active)
         for name, step in list(self._postponed_steps.items()):
             self.run_or_postpone(name, step)
 
-    def _unblock_writes(self) -> None:
+    def _unblock_writes(self, *, is_active: bool = False) -> None:
         """Unblock all writes. The members that have just failed are out of date from now on."""
         if self.table.failed_since_unblock:
             self.table.failed_since_unblock = ()
             self.takeover.save()
         for member in self.table.members.values():
             member.copied_from_failed_mirror.clear()
-        if not self.md.rejects_writes:
+        if not (is_active or self.md.rejects_writes):
             self.md.dir.write("array_state", "active")
 
     def end_write_pending(self) -> None:
