@@ -112,6 +112,7 @@ class MdArray:
         self.write_pending = True  # md's `write-pending` state: writes wait for `activate`
         self.started = False
         self.activations = 0
+        self.was_active_when_sampled = False
         self.closing = False
         self.mounted = False  # the array stays open even while no write is in flight
         self.bitmap = True

@@ -600,13 +600,17 @@ class ArrayShell(SyncSteps):
     def _sample(self, effect: SampleMemberStates) -> None:
         array = self.md(effect.array)
         clean = array is None or array.may_activate
+        if array is not None:
+            array.was_active_when_sampled = not array.write_pending
         what = "" if clean else "a member is blocked or writes are in flight"
         self.done(effect, MemberStatesSampled(effect.array, clean, what))
 
     def _activate(self, effect: ResumeWrites) -> None:
         array = self.md(effect.array)
         if array is not None:
-            array.activate()
+            # Both drivers leave alone the writes that have failed since on an active array.
+            if not (array.was_active_when_sampled and any(x.blocked for x in array.members)):
+                array.activate()
         elif effect.array in self.stopped:
             self.stopped[effect.array].activated = True
         self.done(effect, None)

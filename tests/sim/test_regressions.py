@@ -306,6 +306,7 @@ def test_violation_returns_only_without_its_fix(name):
         200013324,  # a forced start from an old copy is committed, but not yet applied
         200064808,  # a write is replacing the same damage on all copies when a check ends
         200067965,  # a command is retried while its refusal waits behind a full state directory
+        200070241,  # after a daemon's restart, a write fails just before `ResumeWrites` runs
     ],
 )
 def test_seed_settles(seed):
