@@ -259,7 +259,7 @@ def test_a_failed_recovering_member_is_faulty_and_the_next_spare_follows() -> No
     state = apply_changes(running_array(spares=2), fail(A), fail(C))
     assert state_of(state, C) is MemberState.FAULTY
     assert state_of(state, D) is MemberState.RECOVERING
-    assert "do not cover all" in refusal(apply_changes(state, fail(D)), re_add(C))
+    assert "the bitmaps show no writes" in refusal(apply_changes(state, fail(D)), re_add(C))
 
 
 def test_a_failed_spare_is_faulty() -> None:
@@ -356,14 +356,14 @@ def test_a_removed_member_may_be_re_added_while_its_role_is_vacant() -> None:
 def test_a_member_that_fails_during_recovery_is_not_re_added_at_level_4() -> None:
     """Feature level 4 refuses this re-add. `test_re_add.py` covers the rules of level 5."""
     back = apply_changes(running_array(), fail(A), re_add(A), fail(A), level=4)
-    assert "do not cover all" in refusal(back, re_add(A))
+    assert "the bitmaps show no writes" in refusal(back, re_add(A))
     assert apply_changes(back, RemoveMember(ARRAY, A)).removed == ()
 
 
 def test_a_crash_with_one_copy_left_prevents_a_re_add_at_level_4() -> None:
     failed = apply_changes(running_array(), fail(A))
     ended = apply_changes(failed, EndIncarnation(ARRAY, failed.running[0]), level=4)
-    assert "do not cover all" in refusal(ended, re_add(A))
+    assert "the bitmaps show no writes" in refusal(ended, re_add(A))
     three = apply_changes(running_array(raid_disks=3), fail(A))
     ended = apply_changes(three, EndIncarnation(ARRAY, three.running[0]))
     assert ended.removed_member(A) is None
@@ -408,7 +408,7 @@ def test_a_leaving_nodes_slot_is_kept_for_a_removed_member() -> None:
 def test_no_re_add_by_bitmap_after_bits_may_have_been_cleared() -> None:
     state = begin_sync(apply_changes(running_array(spares=1), fail(A)), SyncKind.RECOVER)
     state = apply_changes(state, EndSync(ARRAY, 1), fail(C))
-    assert "do not cover all" in refusal(state, re_add(A))
+    assert "the bitmaps show no writes" in refusal(state, re_add(A))
     assert state_of(apply_changes(state, re_add(C)), C) is MemberState.RECOVERING
 
 
@@ -416,17 +416,17 @@ def test_no_re_add_by_bitmap_once_a_spare_was_written_in_its_place() -> None:
     """No role is vacant while the spare recovers, so md clears the bits of writes that A missed."""
     state = apply_changes(running_array(spares=1), fail(A))
     assert state_of(state, C) is MemberState.RECOVERING
-    assert "do not cover all" in refusal(apply_changes(state, fail(C)), re_add(A))
+    assert "the bitmaps show no writes" in refusal(apply_changes(state, fail(C)), re_add(A))
 
 
 def test_no_re_add_by_bitmap_of_a_member_that_md_has_rewritten() -> None:
     state = apply_changes(running_array(), FailMember(ARRAY, A, "read errors", rewritten=True))
-    assert "do not cover all" in refusal(state, re_add(A))
+    assert "the bitmaps show no writes" in refusal(state, re_add(A))
 
 
 def test_no_re_add_by_bitmap_of_a_member_that_failed_before_it_was_equal() -> None:
     state = apply_changes(running_array(raid_disks=3, clean=False), fail(A))
-    assert "do not cover all" in refusal(state, re_add(A))
+    assert "the bitmaps show no writes" in refusal(state, re_add(A))
 
 
 def test_raid10_re_adds_only_into_the_role_the_member_had() -> None:
@@ -434,8 +434,8 @@ def test_raid10_re_adds_only_into_the_role_the_member_had() -> None:
     back = apply_changes(state, re_add(B)).member(B)
     assert back is not None and back.role == 1
     two = apply_changes(state, fail(D), level=4)
-    assert "do not cover all" in refusal(two, re_add(B))
-    assert "do not cover all" in refusal(two, re_add(D))
+    assert "the bitmaps show no writes" in refusal(two, re_add(B))
+    assert "the bitmaps show no writes" in refusal(two, re_add(D))
 
 
 # --- running nodes and their bitmap slots ------------------------------------------------------
@@ -469,7 +469,7 @@ def test_reserved_slots_are_given_up_for_a_joining_node() -> None:
     state = without_a_member_after_a_power_cut(slots=4)
     joined = apply_changes(state, AddRunningNode(ARRAY, N1))
     assert N1 in joined.running and joined.reserved_slots == ()
-    assert "do not cover all" in refusal(joined, re_add(B))
+    assert "the bitmaps show no writes" in refusal(joined, re_add(B))
 
 
 def test_while_a_member_recovers_by_the_bitmap_its_slots_are_not_given_out() -> None:
@@ -512,7 +512,7 @@ def test_a_member_that_fails_as_a_node_dies_is_not_re_added_by_bitmap(order: int
     """The dead node's last write may have reached only the member that failed."""
     both: list[ArrayChange] = [FailMember(ARRAY, B, "gone", N1.node), EndIncarnation(ARRAY, N2)]
     state = apply_changes(running_array(N1, N2), *both[::order], level=4)
-    assert "do not cover all" in refusal(state, ReAddMember(ARRAY, B, "/dev/b"))
+    assert "the bitmaps show no writes" in refusal(state, ReAddMember(ARRAY, B, "/dev/b"))
 
 
 def eight_incarnations(boot: str) -> tuple[Incarnation, ...]:

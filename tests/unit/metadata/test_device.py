@@ -64,7 +64,7 @@ def test_open_errors_are_explained(path: str, tmp_path: Path) -> None:
         (str(tmp_path), "neither a block device nor a regular file"),
         ("/dev/null", "neither a block device nor a regular file"),
         (str(fifo), "neither a block device nor a regular file"),
-        ("a\0b", "null byte"),
+        ("a\0b", "embedded null"),
     ):
         with pytest.raises(DeviceError, match=text):
             DeviceReader(bad)

@@ -201,6 +201,9 @@ class FakeFencing:
 
 
 class FakeGatedDriver(FakeDriver):
+    def postpone_gates(self, until):
+        """Since Python 3.12, a protocol check ignores `__getattr__`, so this must exist."""
+
     def committed(self, state):
         self.calls.append("committed")
 
