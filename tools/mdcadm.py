@@ -37,6 +37,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return EXIT_FAILED
     except OSError as error:
         output.error(f"cannot print: {error.strerror}")
+        discard_stdout()  # Python would otherwise flush it again at exit, and return 120.
         return EXIT_FAILED
     except KeyboardInterrupt:
         output.error("interrupted; the daemon may still complete the request; see --history")

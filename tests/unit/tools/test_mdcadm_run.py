@@ -610,7 +610,9 @@ def test_help_of_a_mode_has_its_options_alone_and_examples_that_are_understood(
             assert "Not supported for cluster arrays" in " ".join(head.split())
 
 
-def test_a_full_stdout_gives_one_error_line() -> None:
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+def test_a_full_stdout_gives_one_error_line(unbuffered, monkeypatch) -> None:
+    monkeypatch.setenv("PYTHONUNBUFFERED", unbuffered)
     with open("/dev/full", "w") as full:
         done = subprocess.run(
             [sys.executable, "-m", "mdcluster.tools.mdcadm", "--help"],
