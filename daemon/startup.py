@@ -132,6 +132,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
         path_cache=settings.paths.state_dir / PATH_CACHE_FILE,
         is_only_daemon=here_alone,
         in_use_by=driver.in_use_by,
+        member_on=driver.member_on,
         ownership=ownership,
         version_on_members=node.stable_state.version_on_members,
     )

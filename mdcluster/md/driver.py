@@ -160,6 +160,9 @@ class MdDriver(Protocol):
     def in_use_by(self, array: ArrayId) -> dict[DeviceId, DiskIdentity]:
         """Like `in_use`, but return only the members of one array."""
 
+    def member_on(self, disk: DiskIdentity) -> DeviceId | None:
+        """Return the member, even a faulty one, as which md has this disk attached on this host."""
+
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
         """Take over the arrays that an earlier daemon left running, and return their IDs.
 

@@ -93,6 +93,7 @@ class MemberDisks:
         path_cache: Path | None = None,
         is_only_daemon: Callable[[], bool] = lambda: True,
         in_use_by: Callable[[ArrayId], Mapping[DeviceId, DiskIdentity]] | None = None,
+        member_on: Callable[[DiskIdentity], DeviceId | None] = lambda _: None,
         ownership: Ownership | None = None,
         version_on_members: Callable[[ArrayId], CommitVersion] = lambda _: ZERO_VERSION,
     ) -> None:
@@ -105,6 +106,7 @@ class MemberDisks:
         self._now_s = now_s
         self.workers = Workers()
         self._in_use_by = in_use_by or (lambda _: in_use())
+        self._member_on = member_on
         self._is_only_daemon = is_only_daemon
         self.registry = DeviceRegistry(
             patterns, self.workers, timing.probe_deadline_ms, in_use, path_cache
@@ -421,6 +423,9 @@ class MemberDisks:
         if lost := next((m.device for m in members if not m.path), None):
             return Reason(Code.NOT_FOUND, f"member {lost} was not found"), ()
         scans = await self.registry.scan_devices(m.path for m in members)
+        for member, seen in zip(members, scans, strict=True):
+            if problem := self._why_attached(seen, member.device):
+                return problem, ()
         if adopt is not None and resolves_fork(adopt):
             problem = _why_fork_members_changed(adopt, scans)
         elif adopt is not None:
@@ -438,6 +443,13 @@ class MemberDisks:
             return await self._claim_all(op, array, members, scans)
         finally:
             self._disks_being_claimed -= wanted
+
+    def _why_attached(self, seen: DeviceScan, device: DeviceId) -> str:
+        """Refuse a disk that md has attached as another member, whatever its metadata says now."""
+        attached = None if seen.identity is None else self._member_on(seen.identity)
+        if attached is None or attached == device:
+            return ""
+        return why_not_erase(attached, seen.path, (a for a in self.arrays() if a.member(attached)))
 
     async def _why_forked(
         self, members: Sequence[NewMember], scans: Sequence[DeviceScan], force: bool
@@ -637,6 +649,8 @@ class MemberDisks:
             if seen[0].lost_header and not claim.nonce:
                 why = why or _overwritten_hint(seen[0], self.arrays())
             why = why or self._why_too_small_after_grow(seen[0], claim)
+            if claim.nonce:
+                why = why or self._why_attached(seen[0], claim.device)
             if why := why or await self._in_use_problem(seen[0], claim):
                 missing.append((claim.device, why))
                 continue

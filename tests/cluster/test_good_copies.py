@@ -43,6 +43,20 @@ def test_an_overwritten_member_is_failed_and_never_copied(mirror, how):
     assert mirror.rig.detail().health is Health.DEGRADED
 
 
+def test_an_overwritten_member_is_added_again_only_after_its_removal(mirror):
+    d0, d1, *_ = mirror.rig.disks
+    device = str(d0.superblock.device_uuid)
+    d0.write((0, bytes(SIZE_BYTES)))
+    d0.damaged = True
+    mirror.rig.until("it is failed", lambda: mirror.members(MemberStateName.IN_SYNC) == [d1])
+    assert not mirror.succeeds(Verb.ADD, device=str(d0.path), force=True)
+    assert len(mirror.rig.detail().members) == 2
+    mirror.must_succeed(Verb.REMOVE, device=device)
+    mirror.must_succeed(Verb.ADD, device=str(d0.path))
+    d0.damaged = False
+    mirror.settle()
+
+
 @extended
 def test_an_overwritten_last_copy_is_reported_until_it_is_accepted(mirror):
     d0, d1, *_ = mirror.rig.disks

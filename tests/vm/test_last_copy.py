@@ -30,6 +30,7 @@ def test_an_overwritten_member_is_failed_and_never_copied(proof):
     assert any("overwritten outside the cluster" in why for why in told), told
     assert not any(cluster.image("d1").read_bytes()[: 12 << 20]), "it has a new superblock"
 
+    run(proof, culprit, f"mdcadm {PATH} --add {D1} 2>&1 | grep 'is a member of array'")
     mdcadm(proof, f"{PATH} --remove {D1}")
     run(proof, culprit, f"mdcadm {PATH} --re-add {D1}", 1)
     mdcadm(proof, f"{PATH} --add {D1}")

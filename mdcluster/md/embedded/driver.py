@@ -112,6 +112,10 @@ class EmbeddedDriver:
         members = assembled_array.array.members if assembled_array else ()
         return {m.entry.device: m.io.identity for m in members if not m.faulty}
 
+    def member_on(self, disk: DiskIdentity) -> DeviceId | None:
+        members = (m for running in self._arrays.values() for m in running.array.members)
+        return next((m.entry.device for m in members if m.io.identity == disk), None)
+
     def io_counters(self) -> Iterator[tuple[ArrayId, DeviceId, IoCounters]]:
         for array, assembled_array in self._arrays.items():
             yield from (

@@ -151,6 +151,10 @@ class KernelDriver:
         members = running.array.table.members.values() if running else ()
         return {m.device: (0, os.makedev(*m.disk_number)) for m in members if not m.failed}
 
+    def member_on(self, disk: DiskIdentity) -> DeviceId | None:
+        members = (m for one in self._arrays.values() for m in [*one.array.table.members.values()])
+        return next((m.device for m in members if (0, os.makedev(*m.disk_number)) == disk), None)
+
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
         """Take over the running arrays in `states`, and only log the others. Raise DriverError if
         an array has no takeover file in /run, as its UUID is unknown and it would seem stopped."""
