@@ -649,8 +649,6 @@ class MemberDisks:
             if seen[0].lost_header and not claim.nonce:
                 why = why or _overwritten_hint(seen[0], self.arrays())
             why = why or self._why_too_small_after_grow(seen[0], claim)
-            if claim.nonce:
-                why = why or self._why_attached(seen[0], claim.device)
             if why := why or await self._in_use_problem(seen[0], claim):
                 missing.append((claim.device, why))
                 continue
@@ -718,6 +716,8 @@ class MemberDisks:
         with several daemons, where another daemon may be the writer and have locked the disk.
         """
         known = (a.member(claim.device) or a.removed_member(claim.device) for a in self.arrays())
+        if claim.nonce and (why := self._why_attached(seen, claim.device)):
+            return why
         if not claim.nonce or any(known) or not self._is_only_daemon():
             return ""
         for one in self._claimed_disks:

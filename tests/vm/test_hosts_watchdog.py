@@ -1,5 +1,7 @@
 """Restarts, shutdowns and the CPU share of a host that has a watchdog of 10 s."""
 
+import time
+
 import pytest
 
 from tests.vm.cluster import gates, tenant
@@ -34,6 +36,7 @@ def test_other_programs_keep_most_of_the_cpu(cluster):
     cluster.make_writer(host)
     cluster.create("raw", "d3", "d4", options="--assume-clean")
     shell(host, "systemctl stop write-files; mdcadm --action=repair /dev/md/raw")
+    time.sleep(5)  # At full speed, the repair leaves a new program too little to be noticed easily.
     shares = [cluster.cpu_share("in a repair")]
     assert cluster.detail("raw").sync is not None
     shell(host, "mdcadm --action=idle /dev/md/raw")

@@ -152,12 +152,16 @@ class SyncJob:
         """Apply new speed and window limits, and end any pause that the old limits caused."""
         pacer, total_kib = self._pacer, self._rate.speed_kib
         before = replace(pacer.limits, cpu_is_scarce=limits.cpu_is_scarce), pacer.total_speed_kib
+        is_paced = self._due_ms == pacer.next_window_ms
         pacer.limits, pacer.total_speed_kib = limits, total_kib
-        if (limits, total_kib) == before:
-            return  # only the CPU flag changed, which is too frequent to end a speed-limit pause
-        self._reserved_sectors = 0
+        if (limits, total_kib) != before:
+            self._reserved_sectors = due_ms = 0
+        elif is_paced:  # Only the demand for the CPU has changed, so a speed limit's pause stays.
+            due_ms = pacer.next_window_ms
+        else:
+            return
         if self._phase is SyncPhase.RUNNING and self._env.now_ms < self._due_ms:
-            self._due_ms = self._env.now_ms
+            self._due_ms = max(self._env.now_ms, due_ms)
             self._env.timers.set(self._timer_key, self._due_ms)
 
     @property

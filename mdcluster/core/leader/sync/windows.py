@@ -27,6 +27,7 @@ THROTTLED_WINDOW_MS = 250  # under a speed limit, longer windows would gain no s
 BUSY_ARRAY_PAUSE_FACTOR = 4  # while applications write, a background sync runs a fifth of the time
 _BUSY_CPU_PAUSE_FACTOR = 19  # while CPU time is scarce, a check or repair runs 5% of the time
 PAUSE_MAX_MS = 5_000
+_BUSY_CPU_PAUSE_MAX_MS = 30_000  # This can be long, because the pause ends with the demand.
 
 
 def window_end(state: ArrayState, lo_sectors: int, size_sectors: int, max_sectors: int) -> int:
@@ -90,6 +91,7 @@ class WindowPacer:
         self._suspended_since_ms: dict[int, int] = {}  # time of the suspend request, by window end
         self.copy_started_ms = 0
         self._done_ms = 0  # when the last window was completed
+        self._due_ms = self._cpu_pause_end_ms = 0
         self._windows_done = 0
         self._trial_window_ends: set[int] = set()  # trial windows are resized to measure overhead
         self._last_normal_window = (0, 0)  # sectors and ms of the last window of normal size
@@ -166,17 +168,18 @@ class WindowPacer:
                 self._effective_limits(),
             )
         self._trial_window_ends = {end for end in self._trial_window_ends if end > hi}
-        due_ms = since_ms + min_duration_ms(sectors, self.limits.speed_max_kib)
-        if not (self.background or self.yields_cpu):
-            return due_ms
-        factor = (
-            _BUSY_CPU_PAUSE_FACTOR
-            if self.yields_cpu
-            else 1
-            if self.array_idle
-            else BUSY_ARRAY_PAUSE_FACTOR
-        )
-        return max(due_ms, now_ms + min(took_ms * factor, PAUSE_MAX_MS))
+        self._due_ms = since_ms + min_duration_ms(sectors, self.limits.speed_max_kib)
+        if self.background:
+            factor = 1 if self.array_idle else BUSY_ARRAY_PAUSE_FACTOR
+            self._due_ms = max(self._due_ms, now_ms + min(took_ms * factor, PAUSE_MAX_MS))
+        pause_ms = min(took_ms * _BUSY_CPU_PAUSE_FACTOR, _BUSY_CPU_PAUSE_MAX_MS)
+        self._cpu_pause_end_ms = now_ms + pause_ms
+        return self.next_window_ms
+
+    @property
+    def next_window_ms(self) -> int:
+        """The earliest time for the next window, given the current demand for the CPU."""
+        return max(self._due_ms, self._cpu_pause_end_ms if self.yields_cpu else 0)
 
     def _idle_window_ms(self) -> int:
         """Return a window's target duration while no node writes: a third of the suspension."""
