@@ -158,9 +158,10 @@ def merge_measured_waits(
     waits: Sequence[WaitInfo], measured: Sequence[WaitInfo]
 ) -> tuple[WaitInfo, ...]:
     """Merge the core's `waits` with the `measured` ones. Of two duplicates, keep the core's, except
-    for a path failure: only the measured wait knows whether the lost disk has returned."""
-    paths = {wait.key for wait in measured if wait.cause == WaitCause.PATH}
-    kept = [wait for wait in waits if wait.key not in paths]
+    for a path failure: only the measured wait knows whether the lost disk has returned. It
+    also comes first, because the core's waits and their cures may only be its consequences."""
+    paths = {wait.key: wait for wait in measured if wait.cause == WaitCause.PATH}
+    kept = [*paths.values(), *(wait for wait in waits if wait.key not in paths)]
     kept_keys = {wait.key for wait in kept}
     return (*kept, *(wait for wait in measured if wait.key not in kept_keys))
 

@@ -39,6 +39,27 @@ def test_a_last_copy_is_unplugged_and_returns_under_another_name(mirror):
 
 
 @extended
+@pytest.mark.parametrize("mirror", [True], indirect=True, ids=["exclusive"])
+def test_a_returned_last_copy_is_cured_before_its_failed_superblock_write(mirror):
+    rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
+    (owner,) = rig.detail().running
+    assert rig.writer() == owner or rig.succeeds(owner, Verb.TRANSFER, node=owner)
+    mirror.must_succeed(Verb.FAIL, d1)
+    mirror.fault("unplugged", d0.unplug)
+    mirror.must_succeed(Verb.PAUSE)
+    mirror.fault("back", lambda: d0.plug_in("other"))
+    bystander = next(node for node in rig.nodes.awake if node != owner)
+
+    def causes():
+        return [wait.cause for wait in rig.admin.status(bystander).problems if wait.cures]
+
+    rig.until("both are reported", lambda: {"path", "superblocks"} <= set(causes()))
+    assert causes()[0] == "path"
+    mirror.must_succeed(Verb.RESUME)
+    assert Administrator(rig, mirror.new_disk).restore_health()
+
+
+@extended
 @pytest.mark.parametrize("verb", [Verb.STOP, Verb.PAUSE])
 def test_an_idle_array_is_healthy_only_while_its_members_are_read(mirror, verb):
     rig = mirror.rig

@@ -152,6 +152,6 @@ def test_the_better_informed_of_two_equal_waits_is_shown():
     )
     lacks = [wait._replace(reason="evidence") for wait in (member, path)]
     assert [wait.reason for wait in merge_measured_waits((member, path), lacks)] == [
+        "evidence",  # of the path, which comes first
         "core",
-        "evidence",
     ]

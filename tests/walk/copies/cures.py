@@ -8,7 +8,7 @@ from collections import Counter
 
 from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import NoArgs, Verb
-from mdcluster.core.model.cures import DEVICE, Cure
+from mdcluster.core.model.cures import DEVICE, NODE, Cure
 from tests.walk.copies.disks import BLOCKS
 from tests.walk.copies.health import exit_codes
 from tests.walk.report import Violation
@@ -72,6 +72,9 @@ class Administrator:
         disk = any(DEVICE in command for command in cure.commands) and self._new_disk()
         for command in cure.commands:
             words = [str(disk.path) if word == DEVICE else word for word in command]
+            if NODE in words:
+                others = [one for one in rig.nodes.awake if one != rig.writer()]
+                words[words.index(NODE)] = others[self._tries[cure, members] % len(others)]
             added = {one: one.superblock for one in rig.disks if str(one.path) in words}
             refusal = self._run(cure.node or rig.nodes.awake[0], words)
             for one, before in added.items():
