@@ -29,6 +29,7 @@ class Model:
         self._serials = itertools.count(1)
         self.allowed = [set() for _ in range(BLOCKS)]  # An empty set means an accepted loss.
         self._holders = [set() for _ in range(BLOCKS)]
+        self._given_up = [set() for _ in range(BLOCKS)]  # what was allowed before an accepted loss
 
     def begin_write(self, block, like_filler=False):
         """Return new data for a block. Until `acknowledged`, the old data is still allowed too."""
@@ -39,12 +40,13 @@ class Model:
         return data
 
     def acknowledged(self, block, data):
-        self.allowed[block] = {data}
+        self.allowed[block], self._given_up[block] = {data}, set()
         self._holders[block] = {"the acknowledged write"}
 
     def accept_loss(self, blocks=range(BLOCKS)):
         """Stop checking these blocks, because the administrator has confirmed their loss."""
         for block in blocks:
+            self._given_up[block] |= self.allowed[block]
             self.allowed[block], self._holders[block] = set(), set()
 
     def holders(self):
@@ -74,6 +76,8 @@ class Model:
         self._holders = self.holders()
 
     def check_read(self, block, data, who):
+        """A block whose loss was accepted may hold anything but filler that nobody wrote."""
         allowed = self.allowed[block]
-        if data not in allowed and (allowed or data == poison_block(block)):
+        is_invented = data == poison_block(block) and data not in self._given_up[block]
+        if data not in allowed and (allowed or is_invented):
             raise Violation(f"wrong data: {who} reads {describe(data)} from block {block}")
