@@ -22,8 +22,9 @@ option, how it differs, and all exit codes; `mdcadm --VERB --help` describes one
 * **Levels.** Only raid1, and raid10 with the near layout, can be shared. Metadata is always 1.2.
 * **`--scan`** covers the cluster's arrays, which need no mdadm.conf. For the host's own arrays, run
   mdadm. `--examine --scan` lists both.
-* **`--assemble`** keeps the array's name. A start without all members always needs `--run`. If you
-  list members, the others with data are marked faulty.
+* **`--assemble`** keeps the array's name. A start needs `--run` only if a member that was in sync
+  is missing, whatever `--no-degraded` says. If you list members, the others with data are
+  marked faulty.
 * **`--force`** with `--create` or `--add` never overwrites a member of another array of the
   cluster. Run `--zero-superblock` first.
 * **`--grow`** changes the size, the bitmap, or the number of devices of a raid1. Nothing that moves
@@ -40,7 +41,7 @@ option, how it differs, and all exit codes; `mdcadm --VERB --help` describes one
 These options are refused, with the reason:
 {refused}.
 
-These are accepted and have no effect:
+These have no effect, and are accepted where mdadm accepts them:
 {ignored}.
 
 Any command on the cluster or its arrays also takes `--json`, and any change takes `--dry-run`.
