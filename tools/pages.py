@@ -15,8 +15,8 @@ _MDADM_MD: Final = """\
 <!-- Made by `make generated` from tools/pages.py and tools/cli/table.py; do not edit. -->
 
 `mdcadm` takes the command line of mdadm 4.0 to 4.6. The differences below apply to cluster arrays.
-Commands on other arrays and devices go to the real mdadm unchanged. `man mdcadm` describes every
-option, how it differs, and all exit codes; `mdcadm --VERB --help` describes one verb.
+Most commands on other arrays go to the real mdadm unchanged; `--create` never does. `man mdcadm`
+describes every option and exit code; `mdcadm --VERB --help` describes one verb.
 
 * **Scope.** A change takes effect on every node. `--stop` and `--assemble` take `--local` for one.
 * **Levels.** Only raid1, and raid10 with the near layout, can be shared. Metadata is always 1.2.
@@ -32,13 +32,13 @@ option, how it differs, and all exit codes; `mdcadm --VERB --help` describes one
 * **`--bitmap`.** Every node has its own bitmap, and `clustered` means the same as `internal`. With
   `none`, the crash of any node causes a full resync.
 * **`--action=frozen`** is refused. Use `--pause` and `--resume`.
-* **`--monitor`** must run on every node. Only the one on the writer (the elected leader) sends
+* **`--monitor`** must run on every node. Normally the writer's (the elected leader's) sends
   alerts. Spares never move between arrays.
 * **Dropped options.** mdadm silently drops an action that no device follows (`--detail x --stop`),
-  and one of two options that contradict each other. `mdcadm` refuses these, unless the dropped
-  action only reports or waits.
+  and one of two options that contradict each other. `mdcadm` refuses most of these.
 
-These options are refused, with the reason:
+These options are refused, except that `--auto-detect`, `--detail-platform`, `--dump` and
+`--udev-rules` always go to mdadm:
 {refused}.
 
 These have no effect, and are accepted where mdadm accepts them:
@@ -213,15 +213,14 @@ def _man_page() -> str:
         "mdcadm is mdadm for arrays on disks that several hosts share: the same grammar, messages\n"
         "and exit codes, carried out by the local\n.BR mdclusterd (8)\n"
         "and effective on every node when it returns, unless it names nodes that are to follow.\n"
-        "Commands on other arrays and devices are passed to\n"
-        ".BR mdadm (8)\nunchanged.\n"
-        ".PP\nAn array is /dev/md/NAME on every node; one named by a number from 0 to 511 is\n"
-        "/dev/md0 as well, unless the host has an array of its own there.\n",
+        "Most commands on other arrays and devices are passed to\n"
+        ".BR mdadm (8)\nunchanged, but never \\-\\-create.\n"
+        ".PP\nWith the kernel driver, an array is /dev/md/NAME; one named N, from 0 to 511, is\n"
+        "/dev/mdN as well, unless the host has an array of its own there.\n",
         ".PP\nEvery long option of mdadm 4.0 to 4.6 is listed here, with the modes in which it is\n"
         "valid and how it compares with mdadm's; any exception is in its description.\n"
         "mdadm silently drops an action that no device follows, and one of two options that\n"
-        "contradict each other. mdcadm refuses these, unless the dropped action only reports or\n"
-        "waits.\n",
+        "contradict each other. mdcadm refuses most of these.\n",
         ".SH COMMANDS\n",
         *map(_man_verb, verbs),
         ".SH OPTIONS\n",

@@ -23,9 +23,7 @@ _GEOMETRY_MODES: Final = (*_CREATE_OR_BUILD, Mode.GROW)
 _AUTO_OPTION_MODES: Final = (*_CREATE_OR_BUILD, Mode.ASSEMBLE, Mode.INCREMENTAL)
 
 _WHY_NO_WRITE_BEHIND: Final = "every node must read and write each member in the same way"
-_WHY_NO_BACKUP: Final = (
-    "only a reshape that moves data needs one, and cluster arrays do not support that"
-)
+_WHY_NO_BACKUP: Final = "they support no reshape that moves data"
 _WHY_NO_CONTAINER: Final = "cluster arrays use native superblocks, not containers"
 _WHY_NO_JOURNAL: Final = "journals are for raid4, raid5 and raid6, which nodes cannot share"
 
@@ -58,12 +56,12 @@ _MODE_OPTIONS: Final = (
         note="superblocks are needed to record which members are up to date"),
     _mode_option("manage", "change the members of an array (implied)", required_mode=Mode.MANAGE,
         support=_CLUSTER),
-    _mode_option("grow", "change the number of devices or the component size",
+    _mode_option("grow", "change the device count, component size or bitmap",
         required_mode=Mode.GROW, letter="G", support=_CLUSTER),
     _mode_option("misc", "report on arrays and devices (implied)", required_mode=Mode.MISC),
     _mode_option("monitor", "monitor arrays and send alerts", required_mode=Mode.MONITOR,
         letter="F", synonyms=("follow",), support=_CLUSTER,
-        note="run it on every node; only the monitor on the writer sends alerts"),
+        note="run it on every node; normally the writer's monitor sends the alerts"),
     _mode_option("incremental", "add a newly detected device to its array",
         required_mode=Mode.INCREMENTAL, letter="I", support=_REFUSED,
         note="the daemon finds the members of its arrays by itself"),
@@ -81,7 +79,7 @@ _REPORT_OPTIONS: Final = (
     _misc_action("examine-bitmap", "print the bitmaps on a member", letter="X", support=_DIFFERS,
         note="a member of the cluster has a slot for each node, without event counts"),
     _misc_action("examine-badblocks", "print the bad blocks of a member"),
-    _misc_action("query", "print a one-line summary of an array or member", letter="Q",
+    _misc_action("query", "print a short summary of an array or member", letter="Q",
         support=_DIFFERS, note="an array of the cluster is described as the daemon knows it"),
     _misc_by_default("detail-platform", "print the platform's firmware RAID capabilities",
         support=_REFUSED, note=_WHY_NO_CONTAINER),
@@ -172,7 +170,7 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
         "NODE"),
     _own_on_node("fence-drill", "make NODE fall silent, and wait until it is fenced", "NODE",
         note="NODE loses its power or its disks, as in a real failure"),
-    _own_deviceless("sync-speed", "limit resyncs and checks to SIZE a second; or max, or default",
+    _own_deviceless("sync-speed", "limit each resync or check to SIZE a second; or max, or default",
         "SIZE",
         note="it overrides [resync] speed_max_kib on each voter until its daemon is reloaded or "
         "restarted"),
@@ -185,7 +183,9 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
     _own_modifier("same-disk", "with --sync-budget: turns (the default) or parallel", "MODE",
         default_mode=Mode.MISC, note="it applies to arrays that have members on the same disk"),
     _own_modifier("trust", "with --action=repair: keep this member's data", "DEVICE",
-        default_mode=Mode.MISC, note="otherwise the majority wins, and in a tie the first member"),
+        default_mode=Mode.MISC,
+        note="otherwise the majority wins; in a tie, or until the repair after a crash ends, the "
+        "first member"),
     _own_modifier("listed-only", "with --action=repair: only the ranges that --detail lists",
         default_mode=Mode.MISC),
     _own_on_node("continue-without", "two nodes, no witness: go on alone; NODE must be powered off",
@@ -202,7 +202,7 @@ _SETUP_OPTIONS: Final = (
     _own_on_node("add-node", "add HOST to this node's cluster, over ssh", "HOST",
         note="HOST takes the same options as with --setup"),
     _own_on_node("remove-node", "remove NODE from the cluster, over ssh", "NODE",
-        note="it is refused while NODE has an array open, or is dead and not yet fenced"),
+        note="it is refused while NODE has an array open or awaits fencing, or another is down"),
     _own_modifier("witness", "with --setup: a blank quorum disk, or etcd's URLs", "WHERE",
         default_mode=Mode.MISC),
     _own_modifier("sites", "with --setup: the disks at each site, as SITE=GLOB,...", "DISKS",
@@ -223,7 +223,7 @@ _ARRAY_CHANGE_OPTIONS: Final = (
         support=_CLUSTER, modes=(*_CREATE_OR_BUILD, *_ASSEMBLE, *_MANAGE, *_MISC, *_INCREMENTAL)),
     _misc_by_default("readonly", "make an array read-only", letter="o",
         modes=(*_CREATE, *_ASSEMBLE, *_MANAGE, *_MISC), support=_CLUSTER,
-        note="it is refused while the array is open, and lasts until --readwrite or --stop",
+        note="it is refused while the array is open, and lasts until --readwrite or a full --stop",
         refused_in={Mode.CREATE: "the initial resync must write; set the array read-only "
         "afterwards"}),
     _misc_by_default("readwrite", "make an array writable", letter="w", modes=(*_MANAGE, *_MISC),
@@ -253,14 +253,14 @@ _MEMBER_OPTIONS: Final = (
         note="it also accepts faulty, detached, or set-A, ... after --fail of that set"),
     _member_action("add", "add the listed devices", modes=(*_MANAGE, *_GROW), letter="a",
         support=_CLUSTER,
-        note="a recent member is re-added if possible; a device that appears to hold another array "
-        "or a file system needs --force, or a confirmation on a terminal, unless the cluster has "
-        "forgotten that array"),
+        note="a removed member is re-added if possible; a device that appears to hold another "
+        "array or a file system needs --force, or a confirmation on a terminal, unless the cluster "
+        "has forgotten that array"),
     _member_action("add-spare", "add the listed devices as spares", support=_CLUSTER,
         note="a spare takes a vacant role at once"),
     _member_action("re-add", "re-add failed or removed members", support=_CLUSTER,
-        note="it also accepts missing or faulty, and needs the member's role to be vacant; "
-        "only the writes that the member missed are copied"),
+        note="it also accepts missing or faulty, and needs a bitmap and a vacant role; "
+        "normally only the writes that the member missed are copied"),
     _member_action("replace", "replace the listed devices with spares", support=_CLUSTER),
     _member_action("with", "spares to use for --replace, in the same order", support=_CLUSTER),
     _member_action("add-journal", "add a journal device", support=_REFUSED, note=_WHY_NO_JOURNAL),
@@ -346,7 +346,7 @@ _SELECTION_OPTIONS: Final = (
     Option("name", "name of the array, snapshot or new cluster", "NAME", letter="N",
         modes=(*_CREATE, *_ASSEMBLE, *_MISC),
         support=_DIFFERS,
-        note="it may have only letters, digits and _ . + - :, and may not begin with . or -"),
+        note="an array's has only letters, digits and _ . + -, and may not begin with . + or -"),
     Option("uuid", "UUID of the array", "UUID", modes=(*_CREATE, *_ASSEMBLE), letter="u",
         support=_DIFFERS,
         note="--assemble needs the name that the array has in the cluster, or --scan"),
@@ -388,10 +388,9 @@ _SELECTION_OPTIONS: Final = (
 
 _MONITOR_OPTIONS: Final = (
     Option("mail", "send alerts to this mail address", "ADDRESS", modes=_MONITOR, letter="m",
-        support=_DIFFERS, note="only the writer's node does so, unless --everywhere is given"),
+        support=_DIFFERS, note="normally only the writer's node does so"),
     Option("program", "run this program for each event", "PROGRAM", modes=_MONITOR, letter="p",
-        synonyms=("alert",), support=_DIFFERS,
-        note="only the writer's node does so, unless --everywhere is given"),
+        synonyms=("alert",), support=_DIFFERS, note="normally only the writer's node does so"),
     Option("increment", "percentage between RebuildNN events", "N", modes=_MONITOR, letter="r"),
     Option("delay", "polling interval in seconds", "SECONDS", letter="d",
         modes=(*_MONITOR, *_GEOMETRY_MODES), support=_DIFFERS,
@@ -399,7 +398,7 @@ _MONITOR_OPTIONS: Final = (
     Option("oneshot", "check once and exit", modes=_MONITOR, letter="1"),
     Option("pid-file", "file for the process id", "FILE", modes=_MONITOR, letter="i"),
     Option("syslog", "also report events to syslog", modes=_MONITOR, letter="y", support=_DIFFERS,
-        note="only the writer's node does so, unless --everywhere is given"),
+        note="normally only the writer's node does so"),
     _own_modifier("everywhere", "send alerts from every node, not only the writer", modes=_MONITOR),
     Option("no-sharing", "do not move spares between arrays", required_mode=Mode.MONITOR,
         support=_IGNORED, note="spares never move, and spare-group= has no effect"),

@@ -34,12 +34,11 @@ GENERAL_EXIT_CODES: Final = {
     "0": "Done.",
     "1": "The command failed or was refused, the daemon cannot be reached, or cluster arrays do "
     "not support an option. As in mdadm, some invalid commands also exit with 1.",
-    "2": "Usage error.",
+    "2": "Usage error, or unsupported value.",
     "130": "Interrupted. The daemon may still complete the request; --history shows the outcome.",
 }
 _SETUP_CODES: Final = (
-    "0 if all steps are done and the doctor finds no errors, or after --dry-run; 1 otherwise, "
-    "also if the plan is not confirmed."
+    "0 if all steps are done and the doctor finds no errors, or after --dry-run; 1 otherwise."
 )
 
 # fmt: off
@@ -50,7 +49,7 @@ VERB_HELP: Final = {
         "--create /dev/md/half -l1 -n2 /dev/sdb missing", options="homehost"),
     "assemble": _change("--assemble ARRAY [options] [DEVICE...] | --assemble --scan",
         "--assemble /dev/md/data", "--assemble --scan", options="local all-nodes",
-        text="A snapshot starts on this node only."),
+        text="A snapshot starts on this node only. --scan skips exclusive arrays."),
     "build": _report("--build DEVICE --level=LEVEL --raid-devices=N DEVICE...",
         "--build /dev/md9 --level=1 --raid-devices=2 /dev/sdb /dev/sdc"),
     "manage": _change("[--manage] ARRAY --fail|--remove|--add|--re-add|--replace DEVICE...",

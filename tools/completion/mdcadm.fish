@@ -2,14 +2,14 @@
 complete -c mdcadm -l create -d 'create a new array'
 complete -c mdcadm -l assemble -d 'start an existing array'
 complete -c mdcadm -l manage -d 'change the members of an array (implied)'
-complete -c mdcadm -l grow -d 'change the number of devices or the component size'
+complete -c mdcadm -l grow -d 'change the device count, component size or bitmap'
 complete -c mdcadm -l misc -d 'report on arrays and devices (implied)'
 complete -c mdcadm -l monitor -d 'monitor arrays and send alerts'
 complete -c mdcadm -l detail -d 'print details of an array'
 complete -c mdcadm -l examine -d 'print the superblock on a member'
 complete -c mdcadm -l examine-bitmap -d 'print the bitmaps on a member'
 complete -c mdcadm -l examine-badblocks -d 'print the bad blocks of a member'
-complete -c mdcadm -l query -d 'print a one-line summary of an array or member'
+complete -c mdcadm -l query -d 'print a short summary of an array or member'
 complete -c mdcadm -l wait -d 'wait for resync, recovery or check to finish'
 complete -c mdcadm -l wait-clean -d 'wait until an array is marked clean'
 complete -c mdcadm -l cluster -d 'print writer, term, lease, nodes and links'
@@ -58,7 +58,7 @@ complete -c mdcadm -l older-than -d 'a check is due after this many days (defaul
 complete -c mdcadm -l transfer -d 'make NODE the writer' -r
 complete -c mdcadm -l fence-ack -d 'declare NODE fenced; data may be corrupted if it can still write' -r
 complete -c mdcadm -l fence-drill -d 'make NODE fall silent, and wait until it is fenced' -r
-complete -c mdcadm -l sync-speed -d 'limit resyncs and checks to SIZE a second; or max, or default' -r
+complete -c mdcadm -l sync-speed -d 'limit each resync or check to SIZE a second; or max, or default' -r
 complete -c mdcadm -l sync-budget -d 'set the limits that the syncs of all arrays share'
 complete -c mdcadm -l total-speed -d 'with --sync-budget - SIZE a second for all syncs; or max' -r
 complete -c mdcadm -l max-syncs -d 'with --sync-budget - how many syncs copy at once; or max' -r
