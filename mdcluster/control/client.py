@@ -123,8 +123,8 @@ class Client:
             except errors.ConnectionLostError as error:
                 self.close()
                 lost = error
-                if isinstance(error, errors.DaemonSilentError):
-                    break
+                if isinstance(error, errors.DaemonSilentError) or verb is Verb.FENCE_DRILL:
+                    break  # A repeated drill would fence the node again.
             if time.monotonic() - self._last_received_s >= timeout_s:
                 break
             time.sleep(RETRY_S)

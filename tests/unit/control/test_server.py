@@ -40,7 +40,7 @@ from mdcluster.control.protocol import (
     encode,
 )
 from mdcluster.control.server import ControlServer, ReplySink
-from mdcluster.control.verbs import ArrayArgs, NoArgs, StopArgs, Verb
+from mdcluster.control.verbs import ArrayArgs, NoArgs, NodeArgs, StopArgs, Verb
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import DETAIL, SYNC
 
@@ -228,6 +228,17 @@ def test_a_lost_request_is_sent_again_under_the_same_proposal(path: Path) -> Non
     with scripted_server(path, b"", b"", last) as lines, Client(path) as client:
         assert client.call(Verb.STOP, StopArgs("p1", "data")).text == "once"
     assert [json.loads(line)["args"]["proposal"] for line in lines] == ["p1"] * 3
+
+
+def test_a_lost_fence_drill_is_not_sent_again(path: Path, clock: list[float]) -> None:
+    with (
+        scripted_server(path, b"") as lines,
+        Client(path) as client,
+        pytest.raises(ConnectionLostError, match="may have been made"),
+    ):
+        client.call(Verb.FENCE_DRILL, NodeArgs("p1", "b"))
+    assert len(lines) == 1
+    assert clock[0] == 0
 
 
 def test_a_daemon_that_dies_for_good_leaves_the_outcome_unknown(
