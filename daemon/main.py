@@ -57,8 +57,8 @@ exit codes:
   2 state directory in use,   3 state directory not usable, or damaged
     wrong options
   4 address not available     5 control socket not available
-  6 state directory is full   7 no such watchdog (yet)
-  70 internal error
+  6 state directory is full   7 watchdog missing or unusable
+  70 internal or md driver error
 """
 
 

@@ -161,7 +161,7 @@ def _array_findings(state: ArrayState) -> Iterator[Finding]:
         cure = mdcadm("--action=repair", name)
         sectors = plural(check.mismatched_sectors, "sector")
         text = f"{name}: its copies differ in {sectors}; run {cure}"
-        yield from warnings(Topic.HEALTH, f"{text}, which keeps the first copy")
+        yield from warnings(Topic.HEALTH, f"{text}, which keeps the majority or the first copy")
     faulty = (m for m in state.members if m.state is MemberState.FAULTY)
     for member in faulty if not state.degraded else ():
         cure = mdcadm(name, "--remove", str(member.number), "--add", DEVICE)

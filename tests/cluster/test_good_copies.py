@@ -72,6 +72,18 @@ def test_an_overwritten_last_copy_is_reported_until_it_is_accepted(mirror):
 
 
 @extended
+def test_giving_up_a_visible_last_copy_spares_the_older_one(mirror):
+    rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
+    mirror.must_succeed(Verb.FAIL, d1)
+    mirror.must_succeed(Verb.STOP)
+    refusal = rig.run("a", Verb.FORGET).text
+    assert "still sees member" in refusal and "d0" in refusal and "d1" not in refusal
+    assert rig.succeeds("a", Verb.ERASE, device=str(d0.path))
+    assert rig.succeeds("a", Verb.ADOPT, devices=(str(d1.path),), force=True)
+    assert mirror.members(MemberStateName.IN_SYNC) == [d1]
+
+
+@extended
 @pytest.mark.parametrize("how", ["partitioned", "overwritten behind the superblock"])
 def test_a_forced_start_recovers_an_overwritten_member(mirror, how):
     d0, d1, *_ = mirror.rig.disks

@@ -47,14 +47,13 @@ from mdcluster.core.model.changes import (
     StopArray,
     TrustBitmap,
 )
-from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.exclusive import nodes_to_stop
 from mdcluster.core.rules.geometry import survives_without
-from mdcluster.core.rules.hints import destroy_hint
 from mdcluster.core.rules.old_copies import AcceptedOldCopies
 from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL, full_recovery_refusal
 from mdcluster.core.rules.sync.unowned import must_start_for_scrub
@@ -320,7 +319,8 @@ class RoundPlanner:
             if found:
                 incarnation, device = found[0]
                 cause = f"node {self._env.name_of(incarnation.node)} still sees member {device}"
-                problem = Hint(cause, "; ", destroy_hint(state.name))
+                erase = mdcadm("--zero-superblock", DEVICE, risky=True)
+                problem = Hint(cause, "; unmap it, or give up its data: ", erase)
             if problem:
                 self._commits.round_failed(pipeline, "refused", prefixed(state.name, problem))
             elif busy := self._commits.evaluator.retry_reason(pipeline, change):
