@@ -90,7 +90,7 @@ _REPORT_OPTIONS: Final = (
     _misc_by_default("udev-rules", "print udev rules for POLICY lines", "[FILE]", support=_REFUSED,
         note="POLICY lines do not apply to cluster members"),
     _misc_action("dump", "copy superblocks to files in DIRECTORY", "DIRECTORY", support=_REFUSED,
-        note="restoring a dump would undo committed changes"),
+        note="it goes to mdadm, but restoring a dump would undo committed changes"),
 )
 
 _CLUSTER_REPORT_OPTIONS: Final = (
@@ -278,7 +278,7 @@ _MEMBER_OPTIONS: Final = (
 
 _GEOMETRY_OPTIONS: Final = (
     Option("level", "raid1 or raid10", "LEVEL", modes=_GEOMETRY_MODES, letter="l", support=_DIFFERS,
-        note="only mirrors can be shared by nodes; --grow takes only the present level"),
+        note="only mirrors can be shared by nodes; --grow cannot change the level"),
     Option("raid-devices", "number of active devices", "N", modes=_GEOMETRY_MODES, letter="n",
         synonyms=("raid-disks",), support=_CLUSTER, note="it cannot be changed for raid10"),
     Option("spare-devices", "number of spares", "N", modes=_CREATE, letter="x",

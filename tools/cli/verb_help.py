@@ -100,7 +100,9 @@ VERB_HELP: Final = {
         text="Each entry is one cause: what is wrong, what ends it, and what waits for it.",
         codes="0 even if something is blocked; 1 for an unknown array."),
     "events": _report("--events [--kinds=KIND,...] [ARRAY...]",
-        "--events --kinds=member_failed,node_fenced", options="kinds",
+        "--events --kinds=changed,health_changed", options="kinds",
+        text="The events are this node's. Every node reports changed, but only one that notices "
+        "an I/O error reports member_failed. For alerts, use --monitor.",
         codes="1 if the daemon cannot be reached at the start, or later for ten minutes."),
     "watch": _report("--watch", "--watch", codes="0 after q."),
     "history": _report("--history [ARRAY...]", "--history", "--history /dev/md/data",
