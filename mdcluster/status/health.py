@@ -21,7 +21,7 @@ from mdcluster.core.model.cures import DEVICE, Hint, cures_of, mdcadm, start_arg
 from mdcluster.core.model.ids import ArrayId, DeviceId, NodeId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.hints import add_mirror_command, restore_mirror_hint
-from mdcluster.core.rules.site_placement import indispensable_sites
+from mdcluster.core.rules.site_placement import mirrors_at_one_site
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
 from mdcluster.core.rules.sync.unowned import is_unowned
 from mdcluster.core.view import NodeView
@@ -291,9 +291,9 @@ def _single_point_of_failure(
     elif state.suspect_ranges:
         text = f"a member may lack these sectors: {format_ranges(state.suspect_ranges)}"
         ends = Hint("their repair has finished", _sync_prerequisite_text(state, view.cluster.level))
-    elif sites := indispensable_sites(state):
-        by = tuple(m.device for m in state.in_sync if m.site == sites[0])
-        text = f"site {sites[0]} has every copy of some data, which would be lost with it"
+    elif mirrors := mirrors_at_one_site(state):
+        by = tuple(m.device for m in mirrors)
+        text = f"site {mirrors[0].site} has every copy of some data, which would be lost with it"
         cure = mdcadm(name, "--add", DEVICE, "--replace", by[-1], "--with", DEVICE)
         ends = Hint("you move a copy to a disk at another site: ", cure)
     else:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster.core.model.cures import DEVICE
 from mdcluster.hostfiles import SHARE_DIR
 from mdcluster.tools import ocf
 from tests.cluster.arrays import noisy_images, serving
@@ -78,3 +79,20 @@ def test_an_exclusive_array_fails_over_without_a_member(tmp_path, monkeypatch, b
             subprocess.run(hook, input=domain, text=True, check=True)
         assert serving(cluster) == "a"
         assert [m.state for m in cluster.detail("r").members] == ["in_sync", "faulty"]
+
+
+@pytest.mark.parametrize(("level", "disks"), [(1, "e1 e2"), (10, "e1 e2 w1 e3")])
+def test_the_cure_for_copies_at_one_site_works(tmp_path, level, disks):
+    sites = "".join(f"{at} = ['{tmp_path}/images/{at[0]}?']\n" for at in ("east", "west"))
+    with TracedCluster(tmp_path, settings=f"{FULL_SPEED}\n[sites]\n{sites}") as cluster:
+        *members, new = (str(cluster.image(name, 13)) for name in (*disks.split(), "w9"))
+        cluster.start_all()
+        cluster.until(lambda: cluster["a"].status().feature_level >= 6, "the level has risen")
+        shape = f"-l{level}", f"-n{len(members)}", "--assume-clean", "--force"
+        assert_succeeded(mdcadm(cluster, "a", "-CR", "r", *shape, *members))
+
+        problems = json.loads(mdcadm(cluster, "a", "--why", "--json").stdout)["problems"]
+        (problem,) = (one for one in problems if "site east has every copy" in one["reason"])
+        for _, *words in problem["cures"][0]["commands"]:
+            assert_succeeded(mdcadm(cluster, "a", *(new if x == DEVICE else x for x in words)))
+        cluster.until(lambda: not mdcadm(cluster, "a", "-Dt", "r").returncode, "r is healthy")

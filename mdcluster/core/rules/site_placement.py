@@ -11,7 +11,7 @@ from itertools import chain, zip_longest
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.changes import CreateArray, NewMember, SetSites
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.geometry import mirror_sets, survives_without
+from mdcluster.core.rules.geometry import mirror_sets
 
 
 def set_sites(state: ArrayState, change: SetSites) -> ArrayState:
@@ -33,13 +33,13 @@ def sites_without_full_copy(state: ArrayState) -> tuple[str, ...]:
     return tuple(sorted(frozenset().union(*lacking)))
 
 
-def indispensable_sites(state: ArrayState) -> list[str]:
-    """Return the sites that have the only in-sync copies of some data."""
-    return [
-        site
-        for site in sorted(sites_of(state.members))
-        if not survives_without(state, *(m.device for m in state.members if m.site == site))
-    ]
+def mirrors_at_one_site(state: ArrayState) -> list[Member]:
+    """Return the first set of in-sync mirrors that are all at one site, or an empty list."""
+    for roles in mirror_sets(state.level, state.layout, state.raid_disks):
+        mirrors = [m for m in state.in_sync if m.role in roles]
+        if all(m.site for m in mirrors) and len(sites_of(mirrors)) == 1:
+            return mirrors
+    return []
 
 
 def site_conflict(state: ArrayState, new: Member) -> str:
