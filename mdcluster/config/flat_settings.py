@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import fields, is_dataclass
 
+from mdcluster.config.address import Address
 from mdcluster.config.settings import Settings
 
 HIDDEN = "(hidden)"
@@ -66,7 +67,7 @@ def _is_secret(key: str) -> bool:
 
 
 def _flatten(key: str, value: object) -> Iterator[tuple[str, str]]:
-    if is_dataclass(value):
+    if is_dataclass(value) and not isinstance(value, Address):
         value = {f.name: getattr(value, f.name) for f in fields(value) if f.compare}
     if isinstance(value, Mapping) and value:
         for name, item in value.items():

@@ -120,6 +120,11 @@ def test_which_setting_changes_need_a_restart(old, new, needs_restart):
     assert bool(changed_keys(settings_after_reload(running, file), file)) == needs_restart
 
 
+def test_a_changed_address_is_named_as_in_the_settings_file():
+    old, new = (parse_settings(f"[metrics]\nlisten = '{at}'") for at in ("", "127.0.0.1:9100"))
+    assert changed_keys(old, new) == ["metrics.listen"]
+
+
 def test_latency_is_the_mean_between_two_readings():
     def reading(*counters):
         return MemberIoData((NodeCounters("a", (MemberCounters("r", "m", *counters),)),))
