@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from mdcluster.daemon.service import Service
 
 _UNSUPPORTED_ARCHITECTURES = ("ppc", "mips", "sparc", "alpha", "parisc")
+_WOULD_NOT_START = "mdclusterd would not start"
 
 EPILOG = """\
 signals:
@@ -149,6 +150,8 @@ def _run_node(args: argparse.Namespace) -> int:
         line = find_own_line(file, args.name, local_hosts(hosts) if args.name is None else ())
         load_key_pair(settings.paths.state_dir, line, args.clusterips)  # Report a bad key early.
     except MdclusterError as error:
+        if args.check and args.json:
+            _print_verdict(_WOULD_NOT_START, [], checkup.errors(Topic.SETTINGS, str(error)))
         return _report_error(error)
     if args.check:
         return _check(settings, file, line, args)
@@ -186,12 +189,12 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine, args: argparse.N
     paths = Path(args.config or SETTINGS_FILE), Path(args.clusterips)
     found = [*configuration_findings(settings, file, *paths), *witness_findings(settings, file)]
     found += checkup.warnings(Topic.SETTINGS, *address_warnings)
-    verdict = "mdclusterd would not start" if errors else "mdclusterd can start"
+    verdict = _WOULD_NOT_START if errors else "mdclusterd can start"
     if found:
         verdict += f"; {len(found)} warning{'s' * (len(found) > 1)} to act on"
     if args.json:
         found += checkup.errors(Topic.HOST, *map(str, errors))
-        print(json.dumps(to_json({"verdict": verdict, "examined": [me.name], "findings": found})))
+        _print_verdict(verdict, [me.name], found)
         return exit_code(errors[0]) if errors else 0
     rows = [f"this node: {me.name}", "nodes:", *_node_rows(file), *describe_fencing(settings)]
     print("\n".join(rows), flush=True)
@@ -200,6 +203,10 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine, args: argparse.N
     codes = [_report_error(error) for error in errors]
     print(f"Verdict: {verdict}.")
     return codes[0] if codes else 0
+
+
+def _print_verdict(verdict: str, examined: list[str], findings: list[checkup.Finding]) -> None:
+    print(json.dumps(to_json({"verdict": verdict, "examined": examined, "findings": findings})))
 
 
 def _node_rows(file: ClusterFile) -> list[str]:

@@ -1,5 +1,6 @@
 """The daemon's command line: the findings of `--check`, exit codes and process priority."""
 
+import json
 import os
 import re
 import subprocess
@@ -13,6 +14,7 @@ from mdcluster.daemon.checks import host
 from mdcluster.daemon.exit_codes import EXIT_INTERNAL_ERROR
 from mdcluster.daemon.main import main
 from mdcluster.daemon.service import Service
+from tests.unit.tools import schemas
 
 
 @pytest.fixture(autouse=True)
@@ -24,11 +26,11 @@ def no_chronyd(monkeypatch: pytest.MonkeyPatch) -> None:
 LOCAL = "127.0.0.1:7001 a\n127.0.0.1:7002 b\n127.0.0.1:7003 c\n"
 
 
-def check(folder: Path, clusterips: str, settings: str = "") -> int:
+def check(folder: Path, clusterips: str, settings: str = "", *options: str) -> int:
     (folder / "clusterips").write_text(clusterips)
     (folder / "a.toml").write_text(settings)
     files = [f"--config={folder}/a.toml", f"--clusterips={folder}/clusterips"]
-    code: int = main(["--check", "--name=a", *files])
+    code: int = main(["--check", "--name=a", *files, *options])
     return code
 
 
@@ -42,6 +44,15 @@ def test_check_lists_the_nodes_as_parsed(tmp_path, capsys):
         "  127.0.0.2  voter, priority 100   127.0.0.2 port 17946",
         "  c          spectator             127.0.0.3 port 17946, ::1 port 7003",
     ]
+
+
+@pytest.mark.parametrize(("lines", "settings"), [(LOCAL, "[timing"), ("127.0.0.1:x a", "")])
+def test_check_reports_an_invalid_file_in_json(tmp_path, capsys, lines, settings):
+    assert check(tmp_path, lines, settings, "--json") == 1
+    report = json.loads(capsys.readouterr().out)
+    schemas.check("doctor", report)
+    (finding,) = report["findings"]
+    assert finding["severity"] == "error" and str(tmp_path) in finding["text"]
 
 
 def test_two_voters_are_warned_of(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
