@@ -141,3 +141,14 @@ def test_a_last_copy_that_answers_passes_errors_for_a_while_and_only_without_a_m
 def test_an_inherited_closed_gate_opens_for_nothing_but_a_commit():
     for event in set(GateEvent) - {GateEvent.COMMITTED_IN_USE, GateEvent.COMMITTED_FAULTY}:
         assert not GateState(GatePolicy(), GatePhase.INHERITED).apply(event, 0)
+
+
+@pytest.mark.parametrize(
+    ("now_ms", "is_idle", "succeeded"),
+    [(300, True, True), (1500, False, False), (2100, False, True)],
+)
+def test_a_retry_succeeds_only_once_the_held_requests_had_their_turn(now_ms, is_idle, succeeded):
+    failure = in_outage()
+    assert not failure.has_retry_succeeded(now_ms, is_idle=is_idle)
+    failure.apply(GateEvent.PROBE_ANSWERED, 100)
+    assert failure.has_retry_succeeded(now_ms, is_idle=is_idle) == succeeded

@@ -157,7 +157,12 @@ class GateDevice:
 
     @property
     def retry_in_flight(self) -> bool:
-        return read_attribute(_sysfs_dir(self._park_device_path), "inflight").split() != ["0", "0"]
+        return _has_io_in_flight(self._park_device_path)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether every request has completed, including those that were queued or parked."""
+        return not _has_io_in_flight(_major_minor(self.major_minor))
 
     def suspend_park_device(self) -> None:
         self._park.suspend()
@@ -265,6 +270,10 @@ def _try_remove(device: DmDevice) -> bool:
             raise
         return False
     return True
+
+
+def _has_io_in_flight(number: str) -> bool:
+    return read_attribute(_sysfs_dir(number), "inflight").split() != ["0", "0"]
 
 
 def _has_device_handler(device: Path) -> bool:

@@ -342,6 +342,7 @@ class ErrorGate:
                 self.handle(event)
         elif self.phase is GatePhase.RETRYING:
             done = self._dm_position is GatePosition.RETRY and not self.device.retry_in_flight
+            done &= self.state.has_retry_succeeded(monotonic_ms(), is_idle=self.device.is_idle)
             self.check_paths()
             if done and self.phase is GatePhase.RETRYING and self.phase_age_s >= PROBE_INTERVAL_S:
                 log.info("%s: I/O works again", self.disk.path)

@@ -22,6 +22,8 @@ SLOW_PROBE_MS: Final = 2000
 PASS_ERRORS_WINDOW_MS: Final = 30_000
 """Once an error of the only remaining copy has reached md, further errors pass at once for this
 long. md retries a failed request sector by sector, and each retry would wait `path_retry_ms`."""
+_RETRY_SETTLE_MS: Final = 2000
+"""A kernel thread resubmits the held requests. Real-time tasks can delay it for about a second."""
 
 
 class GatePhase(Enum):
@@ -182,6 +184,13 @@ class GateState:
             if is_over and not answers and (gone or not self.policy.queue_if_no_path):
                 return GateEvent.LAST_COPY_UNREACHABLE
         return GateEvent.PROBE_ANSWERED if answers else None
+
+    def has_retry_succeeded(self, now_ms: int, *, is_idle: bool) -> bool:
+        """Return whether a retry without errors has succeeded. Unless the gate `is_idle`, some held
+        requests may not have reached the disk yet. Their errors must not begin a new outage, or
+        `path_retry_ms` would never run out."""
+        is_settled = is_idle or now_ms >= self.phase_start_ms + _RETRY_SETTLE_MS
+        return self.phase is GatePhase.RETRYING and is_settled
 
     def should_propose_failure(
         self, now_ms: int, own: Reachability, mirrors: Sequence[Sequence[Reachability]]
