@@ -29,7 +29,7 @@ from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.io_counters import IoCounters, disk_counters
 from mdcluster.md.kernel.array import CLOSE_RETRY_S, CLOSE_WAIT_S, METADATA_TYPE, KernelArray
 from mdcluster.md.kernel.array_watcher import ArrayWatcher, FailureCallback
-from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S, kernel_version
+from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S, kernel_version, poll_delays_s
 from mdcluster.md.kernel.device.block_size import block_bytes_of
 from mdcluster.md.kernel.device.takeover_file import read_takeover_file
 from mdcluster.md.kernel.error_gates.device import remove_unused_gates
@@ -608,10 +608,11 @@ class KernelDriver:
     async def _wait_for_timed_out_call(self, key: str) -> bool:
         """Wait a little longer for the timed-out call under `key`. Return whether it has ended."""
         end_s = time.monotonic() + self._suspend_deadline_ms / 1000
+        delays_s = poll_delays_s(POLL_S)
         while self._workers.is_overdue(key):
             if time.monotonic() >= end_s:
                 return False
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(next(delays_s))
         return True
 
     def _suspend_in_background(self, target: KernelArray) -> None:

@@ -6,7 +6,7 @@ import os
 import re
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from itertools import takewhile
 from pathlib import Path
@@ -25,6 +25,7 @@ log = logging.getLogger(__name__)
 DEV: Final = Path("/dev")
 _KERNEL_THREADS: Final = KernelThreads()
 POLL_S: Final = 0.005
+_POLL_MAX_S: Final = 0.1
 RECHECK_DELAY_S: Final = 0.1
 """The gap between two checks that must both show no failing member before writes are unblocked."""
 MD_TIMEOUT_S: Final = 10.0
@@ -129,11 +130,11 @@ class ArrayDevice:
     def wait_until(
         self, condition: Callable[[], bool], problem: str, timeout_s: float = MD_TIMEOUT_S
     ) -> None:
-        end_s = time.monotonic() + timeout_s
+        end_s, delays_s = time.monotonic() + timeout_s, poll_delays_s()
         while not condition():
             if time.monotonic() >= end_s:
                 raise DriverError(f"array {self.name}: {problem} within {timeout_s:g} s")
-            time.sleep(POLL_S)
+            time.sleep(next(delays_s))
 
     def set_faulty(self, number: tuple[int, int]) -> None:
         """Fail a member, preferably by ioctl, which needs no md lock. If the running array is not
@@ -187,6 +188,14 @@ class ArrayDevice:
         return self.dir.member(block_name(number, self.root).replace("/", "!"))
 
 
+def poll_delays_s(delay_s: float = POLL_S) -> Iterator[float]:
+    """Yield growing delays for a polling loop. The daemon has real-time priority, so fast polling
+    in a long wait could starve the kernel threads that it waits for."""
+    while True:
+        yield delay_s
+        delay_s = min(delay_s * 1.1, _POLL_MAX_S)
+
+
 def run_in_thread(step: Callable[[], None], poll: Callable[[], None]) -> None:
     """Run `step` in a thread, calling `poll` until it ends. If `poll` raises, `step` goes on."""
     ended, problems = threading.Event(), list[DriverError]()
@@ -200,7 +209,8 @@ def run_in_thread(step: Callable[[], None], poll: Callable[[], None]) -> None:
             ended.set()
 
     threading.Thread(target=work, name="md step", daemon=True).start()
-    while not ended.wait(POLL_S):
+    delays_s = poll_delays_s()
+    while not ended.wait(next(delays_s)):
         poll()
     if problems:
         raise problems[0]

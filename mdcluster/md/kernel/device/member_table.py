@@ -14,8 +14,8 @@ from mdcluster.md.kernel.device.array_device import (
     DISK_TIMEOUT_S,
     DISK_UNRESPONSIVE_AFTER_S,
     MD_TIMEOUT_S,
-    POLL_S,
     ArrayDevice,
+    poll_delays_s,
 )
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
 from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGates
@@ -79,7 +79,7 @@ class MemberTable:
     def why_members_cannot_change(self) -> str:
         """Return why a change of members would block, or ''. The reason is a pending failure, or a
         member that has completed none of its requests for `DISK_UNRESPONSIVE_AFTER_S`."""
-        end_s = time.monotonic() + DISK_UNRESPONSIVE_AFTER_S
+        end_s, delays_s = time.monotonic() + DISK_UNRESPONSIVE_AFTER_S, poll_delays_s()
         before = {member: member.dir.completed_requests for member in self.members.values()}
         while True:
             silent = [
@@ -90,7 +90,7 @@ class MemberTable:
             why = self.pending_failure() or (f"{silent[0].path} does not answer" if silent else "")
             if not why or time.monotonic() >= end_s:
                 return why and f"{why}; md cannot change members until that is resolved"
-            time.sleep(POLL_S)
+            time.sleep(next(delays_s))
 
     def pending_failure(self) -> str:
         """Return a text that names a member whose failure still blocks writes, or ''."""
@@ -218,7 +218,7 @@ class MemberTable:
     def retry_while_busy(self, step: Callable[[], None]) -> None:
         """Repeat `step` while md is busy: for `MD_TIMEOUT_S`, or for `DISK_TIMEOUT_S` while md
         waits for a disk. Then raise the last SysfsError."""
-        now_s = time.monotonic()
+        now_s, delays_s = time.monotonic(), poll_delays_s()
         end_s, last_s = now_s + MD_TIMEOUT_S, now_s + DISK_TIMEOUT_S
         while True:
             try:
@@ -229,4 +229,4 @@ class MemberTable:
                 late = now_s >= end_s and (now_s >= last_s or not self.waits_for_devices)
                 if late or error.errno not in _TRANSIENT_ERRNOS:
                     raise
-            time.sleep(POLL_S)
+            time.sleep(next(delays_s))

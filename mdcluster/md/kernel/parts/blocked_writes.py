@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.md.kernel.device.array_device import POLL_S, RECHECK_DELAY_S, ArrayDevice
+from mdcluster.md.kernel.device.array_device import RECHECK_DELAY_S, ArrayDevice, poll_delays_s
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.parts.userspace_copy import (
@@ -57,7 +57,7 @@ class BlockedWrites:
         """End md's wait for writes that failed only on the `failed` members or on an only copy.
         Only writing "active" works without md's lock. md then acknowledges each write that any
         in-sync member has, so a member that stays in use first gets the writes that it missed."""
-        failed = frozenset(failed)
+        failed, delays_s = frozenset(failed), poll_delays_s()
         while self.allow_unblock_for(failed):
             if self._may_unblock():
                 time.sleep(RECHECK_DELAY_S)
@@ -67,7 +67,8 @@ class BlockedWrites:
                     and self._copy_all_missed_writes(self._last_copies_with_errors())
                 ):
                     self.md.dir.write("array_state", "active")
-            time.sleep(POLL_S)
+                    delays_s = poll_delays_s()
+            time.sleep(next(delays_s))
 
     def allow_unblock_for(self, failed: Iterable[DeviceId]) -> bool:
         """If md may be awaiting failed writes, let `unblock` cover `failed` too and return True."""

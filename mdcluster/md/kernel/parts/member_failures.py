@@ -15,7 +15,7 @@ from functools import partial
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.driver import DriverError, MemberLostError
-from mdcluster.md.kernel.device.array_device import POLL_S, ArrayDevice
+from mdcluster.md.kernel.device.array_device import ArrayDevice, poll_delays_s
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.device.takeover_state import TakeoverState
@@ -101,8 +101,9 @@ class MemberFailures:
         if member.entry.role >= 0:
             self._block_writes(member)
             end_s = time.monotonic() + drain_s
+            delays_s = poll_delays_s()
             while self._may_have_writes_in_flight(member) and time.monotonic() < end_s:
-                time.sleep(POLL_S)
+                time.sleep(next(delays_s))
         self.md.set_faulty(member.md_major_minor)
         self.reads.set_read_error_policy()
 
@@ -197,8 +198,9 @@ class MemberFailures:
         if any(m.has_path_outage for m in self.table.members.values() if m is not member):
             member.gate.fail_io_for_good()
             end_s = time.monotonic() + GATE_RELEASE_DELAY_S
+            delays_s = poll_delays_s()
             while member.dir.writes_in_flight and time.monotonic() < end_s:
-                time.sleep(POLL_S)
+                time.sleep(next(delays_s))
         try:
             if "faulty" not in member.dir.flags and not self.table.is_last_in_sync_copy(member):
                 self.md.set_faulty(member.md_major_minor)

@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from mdcluster.core.local.suspensions import ALL_SECTORS
 from mdcluster.md.kernel.device.array_device import (
     MD_TIMEOUT_S,
-    POLL_S,
     ArrayDevice,
     kernel_version,
+    poll_delays_s,
     run_in_thread,
 )
 from mdcluster.md.kernel.device.member_table import MemberTable
@@ -61,8 +61,9 @@ class SuspendedRanges:
                 done = wanted
 
     def _wait_for_unblock(self, timeout_s: float) -> None:
+        delays_s = poll_delays_s()
         while self.table.has_path_outage and not self.table.pending_failure():
-            time.sleep(10 * POLL_S)  # Linux 6.1 would await the gate's delayed I/O under md's lock.
+            time.sleep(next(delays_s))  # Linux 6.1 would await the gate's held I/O under md's lock.
         problem = "failure pending: not every node has applied it"
         self.md.wait_until(lambda: not self.table.pending_failure(), problem, timeout_s)
 
