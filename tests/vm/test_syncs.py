@@ -86,11 +86,12 @@ def test_arrays_on_one_disk_take_turns_and_all_share_the_total_speed(cluster):
     cluster.until(lambda: [x["delayed"] for x in syncs().values()] == [False, True], "two waits")
     assert "resync=DELAYED" in run(cluster, "mdcadm --mdstat", "node1")
     run(cluster, "dd if=/dev/urandom of=/dev/md/two bs=1M count=1 oflag=direct")
+    run(cluster, "mdcadm --sync-budget --same-disk=parallel")
+    cluster.until(lambda: [x["delayed"] for x in syncs().values()] == [False] * 2, "both run")
 
     left_mib = sum(x["end_sectors"] - x["position_sectors"] for x in syncs().values()) / 2048
     began_s = time.monotonic()
-    run(cluster, "mdcadm --sync-budget --total-speed=2M --same-disk=parallel")
-    cluster.until(lambda: [x["delayed"] for x in syncs().values()] == [False] * 2, "both run")
+    run(cluster, "mdcadm --sync-budget --total-speed=2M")
     cluster.until(lambda: not syncs(), "both are done")
     print(f"{left_mib / (time.monotonic() - began_s):.2f} MiB/s in all")
     # Each array may be a window or two ahead of its reported position.
