@@ -307,6 +307,7 @@ def test_violation_returns_only_without_its_fix(name):
         200064808,  # a write is replacing the same damage on all copies when a check ends
         200067965,  # a command is retried while its refusal waits behind a full state directory
         200070241,  # after a daemon's restart, a write fails just before `ResumeWrites` runs
+        200087061,  # md applies a failure while a shutdown tries to stop an array that is in use
     ],
 )
 def test_seed_settles(seed):

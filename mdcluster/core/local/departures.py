@@ -236,7 +236,7 @@ class Departures:
 
     def _stop_array(self, array: ArrayId, *, force: bool) -> None:
         self._leaving.add(array)
-        self._replica.on_stopping(array)
+        self._replica.on_stopping(array, may_stay=not force)
         self._env.emit(LeaveArray(array, force))
 
     def still_runs(self, array: ArrayId) -> bool:

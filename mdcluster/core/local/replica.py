@@ -74,6 +74,7 @@ class Replica:
         # Members that md may be using because of a commit that was superseded while being applied.
         self._members_of_superseded: dict[str, set[DeviceId]] = {}
         self._leaving: set[str] = set()  # arrays that the driver is stopping
+        self._may_stay: set[str] = set()  # those of `_leaving` that keep running if they are in use
         self._newly_started_arrays: set[str] = set()  # their writes wait for `UnblockWrites`
         self._inherited: set[str] = set()  # inherited arrays, until a commit is applied to them
         self._blocked_inherited_arrays: set[str] = set()  # until their first `UnblockWrites`
@@ -228,7 +229,8 @@ class Replica:
         del self._applying[ev.key]
         self._digest = None
         self.applied[ev.key] = ev.version
-        if isinstance(entry.state, ArrayState) and not self._has_left_array(ev.key):
+        may_run = ev.key in self._may_stay or not self._has_left_array(ev.key)
+        if isinstance(entry.state, ArrayState) and may_run:
             self._note_blocked_since(entry.state.uuid)
             self._note_array_start(entry.state)
             self._note_failures(entry.state)
@@ -311,9 +313,12 @@ class Replica:
     def accepts_commits(self, array: str) -> bool:
         return array not in self._leaving
 
-    def on_stopping(self, array: ArrayId) -> None:
-        """Apply no commits to the array until `on_stopped` or `on_stop_cancelled` is called."""
+    def on_stopping(self, array: ArrayId, *, may_stay: bool = False) -> None:
+        """Apply no commits to the array until `on_stopped` or `on_stop_cancelled` is called. If it
+        `may_stay`, a commit that md is already applying still counts, as it may block writes."""
         self._leaving.add(array)
+        if may_stay:
+            self._may_stay.add(array)
 
     def on_stopped(self, array: ArrayId) -> None:
         self.states.pop(array, None)
@@ -331,6 +336,7 @@ class Replica:
 
     def _resume_applying(self, array: ArrayId) -> None:
         self._leaving.discard(array)
+        self._may_stay.discard(array)
         entry = self._applying.get(array)
         if entry is not None:
             self._begin_apply(entry)
