@@ -81,3 +81,10 @@ def test_a_stop_that_ignores_an_adoption_is_caught(monkeypatch):
     monkeypatch.setattr(Departures, "note_join_prepared", lambda *_: None)
     path = Path(__file__).with_name("shutdown-during-adoption.txt")
     assert Runner(path).run() != path.read_text()
+
+
+def test_a_failure_that_is_forgotten_in_a_shutdown_is_caught(monkeypatch):
+    on_stopping = Replica.on_stopping
+    monkeypatch.setattr(Replica, "on_stopping", lambda self, array, **_: on_stopping(self, array))
+    with pytest.raises(ScenarioError):
+        Runner(Path(__file__).with_name("shutdown-in-failure.txt")).run()
