@@ -346,7 +346,7 @@ _SELECTION_OPTIONS: Final = (
     Option("name", "name of the array, snapshot or new cluster", "NAME", letter="N",
         modes=(*_CREATE, *_ASSEMBLE, *_MISC),
         support=_DIFFERS,
-        note="an array's has only letters, digits and _ . + -, and may not begin with . + or -"),
+        note="an array name has only letters, digits and _ . + -, and cannot begin with . + or -"),
     Option("uuid", "UUID of the array", "UUID", modes=(*_CREATE, *_ASSEMBLE), letter="u",
         support=_DIFFERS,
         note="--assemble needs the name that the array has in the cluster, or --scan"),
