@@ -314,8 +314,9 @@ class Replica:
         return array not in self._leaving
 
     def on_stopping(self, array: ArrayId, *, may_stay: bool = False) -> None:
-        """Apply no commits to the array until `on_stopped` or `on_stop_cancelled` is called. If it
-        `may_stay`, a commit that md is already applying still counts, as it may block writes."""
+        """Apply no commits to the array until `on_stopped` or `on_stop_cancelled` is called.
+        `may_stay` means that the stop can be cancelled. A commit that md is already applying is
+        then still recorded, so that the writes which it blocks are unblocked later."""
         self._leaving.add(array)
         if may_stay:
             self._may_stay.add(array)
