@@ -1,5 +1,6 @@
-"""A wait for tests that start their daemons without the harness."""
+"""Waits for tests that start their daemons without the harness."""
 
+import socket
 import time
 
 LIMIT_S = 90
@@ -10,3 +11,9 @@ def wait_for(condition):
     while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.2)
+
+
+def is_listening(path):
+    """Whether a Unix socket accepts connections. Its file alone can be left by a killed daemon."""
+    with socket.socket(socket.AF_UNIX) as client:
+        return client.connect_ex(str(path)) == 0

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster import hostfiles
-from tests.cluster.polling import wait_for
+from tests.cluster.polling import is_listening, wait_for
 from tests.cluster.user_shell import UserShell
 from tests.unit.tools import schemas
 
@@ -68,7 +68,7 @@ def test_a_sandbox_loses_a_site_and_gets_it_back():
             second.run(write)
             second.run(on)
             wait_for(lambda: "west: full copy" in second.run(detail))
-            wait_for((home / "trial/beta/nbd/data.sock").exists)
+            wait_for(lambda: is_listening(home / "trial/beta/nbd/data.sock"))
             assert "read 1048576/" in second.run(
                 write.replace("write", "read").replace("alpha", "beta")
             )
@@ -105,5 +105,5 @@ def test_quick_start(home):
     assert [Path(f"/proc/{pid}").exists() for pid in pids] == [False] * 3
 
     with first.running(start, until="Ctrl-C"):
-        wait_for((root / "alpha/nbd/data.sock").exists)
+        wait_for(lambda: is_listening(root / "alpha/nbd/data.sock"))
         assert "read 1048576/1048576" in second.run(f"qemu-io -f raw -c 'read -P 42 0 1M' '{uri}'")
