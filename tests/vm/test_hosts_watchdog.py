@@ -42,10 +42,11 @@ def test_other_programs_keep_most_of_the_cpu(cluster):
     shell(host, "mdcadm --action=idle /dev/md/raw")
     cluster.lose_storage(("d3", "d4"))
     writing = host.spawn("write", "dd if=/bin/sh of=/dev/md/raw bs=4096 count=1 oflag=direct")
+    reading = host.spawn("read", "dd if=/dev/md/raw of=/dev/null bs=1M skip=99 count=1")
     cluster.until(lambda: gates.is_closed(host, "d3"), "the gate holds the write")
     shares.append(cluster.cpu_share("in an outage"))
     cluster.restore_storage(("d3", "d4"))
-    assert writing.wait(tenant.SHUTDOWN_S) == 0
+    assert writing.wait(tenant.SHUTDOWN_S) == reading.wait(tenant.SHUTDOWN_S) == 0
     shell(host, "mdcadm --stop --all-nodes /dev/md/raw; systemctl start write-files")
     cluster.verify()
     assert min(shares) >= 0.7

@@ -13,12 +13,14 @@ from mdcluster.core.model.array import MemberState, SyncKind
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.error_gates.device import GateDevice
 from mdcluster.md.kernel.error_gates.state import GatePolicy
+from mdcluster.md.kernel.linux.dm import DmDevice
 from mdcluster.md.kernel.selftest_fixtures import BLOCK, write
 from mdcluster.members.discovery.device_scan import candidate_paths
 from tests.unit.md.driver_suite import (
     ARRAY,
     DATA_OFFSET_SECTORS,
     SIZE_SECTORS,
+    TIMEOUT_S,
     array,
     fail_and_remove,
     member,
@@ -107,10 +109,39 @@ async def daemon_down(lab, state):
     lab.driver.listen(lab)
 
 
+async def fail_inherited_member(lab, state, number):
+    lab.driver.committed(with_member_failed(state, number))
+    await lab.driver.hasten(ARRAY, [member(number).device], free=True)
+    await lab.driver.stop_sync(ARRAY)
+    await lab.driver.fail(ARRAY, member(number).device)
+    await unblock_member(lab, number)
+
+
 async def resume_writes(lab):
     await lab.driver.stop_sync(ARRAY)
     await lab.driver.activate(ARRAY)
     await lab.driver.hold(ARRAY, 0, 0)
+
+
+async def buffered_read():
+    """Read the first block through the page cache, which marks its requests as read-ahead."""
+
+    def read():
+        with open("/dev/md_data", "rb", buffering=0) as device:
+            os.posix_fadvise(device.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            return device.read(BLOCK)
+
+    return await asyncio.to_thread(read)
+
+
+async def until_cpu_idles():
+    def idle_ticks():
+        return sum(map(int, Path("/proc/stat").read_text().split()[4:6]))
+
+    before = idle_ticks()
+    async with asyncio.timeout(TIMEOUT_S):
+        while idle_ticks() < before + 10:  # noqa: ASYNC110
+            await asyncio.sleep(0.2)
 
 
 @LONG_RETRY
@@ -229,6 +260,72 @@ async def test_a_last_copy_that_answers_passes_its_errors_on(lab):
     assert await lab.read(0, BLOCK) == DATA
 
 
+@LEVELS
+async def test_read_ahead_waits_out_an_outage_without_using_the_cpu(lab, level):
+    await started(lab, array(level))
+    for number in (0, 1):
+        lab.disks.set(number, "dead")
+    reading = await assert_blocks(buffered_read())
+    writing = await assert_blocks(lab.write(1 << 19, DATA))
+    await until_cpu_idles()
+    lab.disks.heal()
+    assert await reading == OLD
+    await writing
+    await wait_until(lambda: not lab.driver.unreachable())
+    assert not lab.failures() and not faulty_in_md() and len(gate_names()) == 4
+    assert all(DATA in lab.data_of(member(n).device) for n in (0, 1))
+
+
+async def test_read_ahead_is_held_and_retried_without_dm_delay(lab, monkeypatch):
+    def set_table(device, sectors, target, arguments="", real=DmDevice.set_table):
+        real(device, sectors, target.replace("delay", "missing"), arguments)
+
+    monkeypatch.setattr(DmDevice, "set_table", set_table)
+    await started(lab, array())
+    await fail_and_remove(lab, member(0).device)
+    (gate,) = lab.driver._gates._gates.values()
+    lab.disks.set(1, "dead")
+    reading = await assert_blocks(buffered_read())
+    lab.disks.heal()
+    assert await reading == OLD
+    await wait_until(lambda: not lab.driver.unreachable())
+    assert gate.path_errors == 1 and len(gate_names()) == 2
+
+
+async def test_read_ahead_that_the_last_copy_rejects_fails_no_write(lab):
+    await started(lab, array())
+    await fail_and_remove(lab, member(0).device)
+    lab.disks.set(1, "bad_reads")
+    reading = await assert_blocks(buffered_read())
+    while not reading.done():
+        await lab.write(1 << 19, DATA)
+    assert isinstance(reading.exception(), OSError)
+    assert DATA in lab.data_of(member(1).device)
+
+
+@pytest.mark.parametrize("outcome", ["returns", "failed"])
+async def test_the_next_daemon_takes_over_parked_read_ahead(lab, outcome):
+    state = await started(lab, array())
+    await lab.driver.pin_reads(ARRAY, True)
+    lab.driver.committed(with_member_failed(state, 0))  # This closes the gate of a healthy disk.
+    reading = await assert_blocks(buffered_read())
+    writing = await assert_blocks(asyncio.to_thread(write, "/dev/md_data", 1 << 19, DATA))
+    async with daemon_down(lab, state):
+        await until_cpu_idles()
+        lab.new_driver = lambda: KernelLab.new_driver(lab, hold_deadline_ms=1000)
+    await until_cpu_idles()
+    assert not reading.done() and not writing.done()
+    if outcome == "failed":
+        lab.put(member(0).device, 0, b"stale".ljust(BLOCK))
+        await fail_inherited_member(lab, state, 0)
+    else:
+        lab.driver.committed(state)
+    await resume_writes(lab)
+    assert await reading == OLD
+    await writing
+    assert (DATA in lab.data_of(member(0).device)) == (outcome == "returns")
+
+
 async def test_an_unreachable_last_copy_can_give_errors_instead(bench):
     lab = KernelLab(bench, GatePolicy(500, queue_if_no_path=False))
     await started(lab, array())
@@ -267,11 +364,7 @@ async def test_a_gate_closes_without_a_daemon_and_the_next_daemon_takes_over(lab
     await asyncio.sleep(OBSERVE_S)
     assert not writing.done(), "only a commit tells whether the member may be used"
     if outcome == "failed":
-        lab.driver.committed(with_member_failed(state, 1))
-        await lab.driver.hasten(ARRAY, [member(1).device], free=True)
-        await lab.driver.stop_sync(ARRAY)
-        await lab.driver.fail(ARRAY, member(1).device)
-        await unblock_member(lab, 1)
+        await fail_inherited_member(lab, state, 1)
     else:
         lab.driver.committed(state)
     await resume_writes(lab)

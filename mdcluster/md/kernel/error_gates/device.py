@@ -6,6 +6,11 @@
 A path error fails the main path, and the gate queues the I/O instead of failing it. That needs no
 daemon. But queueing keeps a CPU busy, so the daemon moves the I/O into the suspended park device.
 
+A suspended device rejects read-ahead, which fails the park path and leaves all I/O queued again.
+For the rest of such an outage, the park device delays reads, and a device below it is suspended:
+
+    gate -> park (delay) -> hold (linear) -> member
+
 The gate itself is controlled only by messages, which are atomic and wait for no I/O. It is never
 suspended while md must not see errors. dm-multipath stops queueing when a suspend is interrupted,
 so killing the daemon would let the errors through.
@@ -29,6 +34,8 @@ REMOVE_WAIT_S: Final = 3.0
 """How long to wait for programs to close an error gate's device before it is removed."""
 DM_SUSPEND_START_WAIT_S: Final = 0.01
 """The time that a starting dm suspend needs to block new I/O after it clears `queue_if_no_path`."""
+_READ_DELAY_MS: Final = 2**31 - 1
+"""Delayed reads wait until the park device's table is replaced."""
 
 
 class GateDevice:
@@ -39,6 +46,7 @@ class GateDevice:
         name = f"{ERROR_GATE_PREFIX}{disk_major_minor[0]}_{disk_major_minor[1]}"
         self._gate = DmDevice(name)
         self._park = DmDevice(f"{name}-park")  # where I/O waits during an outage
+        self._hold = DmDevice(f"{name}-hold")  # exists only while the park device delays reads
         self._linear_shim = DmDevice(f"{name}-path")  # hides a SCSI device handler from multipath
         self._main_path = self._park_device_path = ""  # dm-multipath's two paths, as MAJOR:MINOR
         self._sectors = 0
@@ -93,7 +101,7 @@ class GateDevice:
         elif not queues or self.failed_paths()[0]:
             self.close()
             self._gate.message("queue_if_no_path")
-            if self._park.status().target == "error":
+            if self._lowest_park_device().status().target == "error":
                 self._reset_park_device()
             return GatePosition.CLOSED
         self.open(retry=False)  # The earlier daemon may have died halfway through `open`.
@@ -102,10 +110,10 @@ class GateDevice:
 
     def remove(self, *, deferred: bool = True) -> None:
         """Remove the devices. A busy one raises DmError, or with `deferred` is removed on close."""
-        if self._park.exists() and self._park.status().suspended:
+        if self._park.exists():
             self.fail_parked_io()
         end_s = time.monotonic() + REMOVE_WAIT_S
-        for device in (self._gate, self._park, self._linear_shim):
+        for device in (self._gate, self._park, self._hold, self._linear_shim):
             while not _try_remove(device):
                 if time.monotonic() >= end_s:
                     device.remove(deferred=deferred)
@@ -157,7 +165,7 @@ class GateDevice:
 
     @property
     def retry_in_flight(self) -> bool:
-        return _has_io_in_flight(self._park_device_path)
+        return _has_io_in_flight(_major_minor(self._lowest_park_device().status().number))
 
     @property
     def is_idle(self) -> bool:
@@ -165,7 +173,22 @@ class GateDevice:
         return not _has_io_in_flight(_major_minor(self.major_minor))
 
     def suspend_park_device(self) -> None:
-        self._park.suspend()
+        self._lowest_park_device().suspend()
+
+    def delay_parked_reads(self) -> None:
+        """Make the park device accept read-ahead. Call `suspend_park_device` first."""
+        if self._delays_reads():
+            return
+        self._hold.remove()  # An earlier daemon may have left it half built.
+        hold = self._create_linear(self._hold)
+        self._hold.suspend()
+        self._park.set_table(self._sectors, "delay", f"{hold} 0 {_READ_DELAY_MS} {hold} 0 0")
+
+    def _delays_reads(self) -> bool:
+        return self._park.status().target == "delay"
+
+    def _lowest_park_device(self) -> DmDevice:
+        return self._hold if self._delays_reads() else self._park
 
     def prepare_for_no_daemon(self) -> None:
         """Prepare to run without a daemon: after a path error, I/O is parked and uses no CPU."""
@@ -177,12 +200,20 @@ class GateDevice:
         self.resume_parked_io()
 
     def resume_parked_io(self) -> None:
+        """Send the parked I/O to the member. If reads were delayed, also wait until it ends."""
+        if self._hold.exists():
+            self._hold.resume()
+            self._reset_park_device()
+            _try_remove(self._hold)
         self._park.resume()
 
     def fail_parked_io(self) -> None:
-        """Fail the requests that wait in the suspended `_park` device. Empty flushes succeed."""
-        if self._park.status().suspended:
+        """Fail the requests that wait in the park device. Empty flushes succeed."""
+        if delays_reads := self._delays_reads():
+            self._hold.set_table(self._sectors or 1, "error")
+        if delays_reads or self._park.status().suspended:
             self._park.set_table(self._sectors or 1, "error")
+            _try_remove(self._hold)
 
     def retry_and_pass_errors(self) -> None:
         """Retry the delayed requests once, give md their results, and open the error gate. The gate

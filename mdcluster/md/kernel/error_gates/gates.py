@@ -120,6 +120,7 @@ class ErrorGate:
         self.path_errors = 0
         self._dm_position = dm_position
         self._parked = False  # I/O waits in the park device.
+        self._parks_read_ahead = False
         self._probe = _Probe(disk, policy.retry_ms)
         self._lock = threading.Lock()  # guards `state` and dm messages; never held across I/O
         self._dm_change_lock = threading.Lock()
@@ -149,6 +150,7 @@ class ErrorGate:
 
     def check_paths(self) -> None:
         """Close the error gate and start retrying if dm-multipath has failed a path in use."""
+        self._check_park_path()
         with self._lock:
             if self._stopped_managing or self._dm_position not in (
                 GatePosition.OPEN,
@@ -159,6 +161,14 @@ class ErrorGate:
             if not (main or (park and self._dm_position is GatePosition.RETRY)):
                 return
         self.begin_outage()
+
+    def _check_park_path(self) -> None:
+        """Park the I/O again if read-ahead has failed the path to the suspended park device."""
+        with self._lock:
+            if self._parks_read_ahead or not self._parked or not self.device.failed_paths()[1]:
+                return
+            self._parks_read_ahead, self._parked = True, False
+        self.wake_thread()
 
     def begin_outage(self) -> None:
         if self.phase is GatePhase.IN_USE and monotonic_ms() >= self.state.pass_errors_until_ms:
@@ -243,6 +253,8 @@ class ErrorGate:
             elif position is GatePosition.CLOSED:
                 self._park_queued_io()
             elif position is GatePosition.PASS_ERRORS:
+                with self._lock:  # Requests that queue behind read-ahead would fail untried.
+                    self._parks_read_ahead, self._parked = True, False
                 self._park_queued_io()
                 if self._parked:
                     self._replace_table(self.device.retry_and_pass_errors)
@@ -260,12 +272,22 @@ class ErrorGate:
         finally:
             with self._lock:
                 self._dm_position, self._parked = GatePosition.OPEN, False
+                self._parks_read_ahead = False
                 self._close_if_required()
 
     def _park_queued_io(self) -> None:
         if self._parked or self.device.retry_in_flight:
             return
         self.device.suspend_park_device()
+        if self._parks_read_ahead:
+            try:
+                self.device.delay_parked_reads()
+            except DriverError as error:
+                log.warning(
+                    "%s: held reads may keep a CPU busy; check that the kernel has dm-delay (%s)",
+                    self.disk.path,
+                    error,
+                )
         with self._lock:
             if self._dm_position is GatePosition.CLOSED:
                 self.device.park_queued_io()
@@ -275,10 +297,11 @@ class ErrorGate:
         with self._lock:
             if self.state.position is not position:
                 return
-            if position is GatePosition.RETRY:
-                self.device.park_queued_io()
             self.device.open(retry=position is GatePosition.RETRY)
-            self._dm_position, self._parked = position, False
+            if position is GatePosition.RETRY:
+                # The main path opens first, or queued read-ahead would fail the park path.
+                self.device.park_queued_io()
+            self._dm_position, self._parked, self._parks_read_ahead = position, False, False
         self.device.resume_parked_io()
 
     def _run(self) -> None:
