@@ -34,7 +34,7 @@ def test_batched_writes(lab, capsys):
 
 
 def test_error_gates(lab, capsys):
-    run_pytest_in_guest(lab["node1"], capsys, "-rP", "tests/vm/guest/test_gates.py", limit_s=600)
+    run_pytest_in_guest(lab["node1"], capsys, "-rP", "tests/vm/guest/test_gates.py", limit_s=900)
 
 
 def test_the_whole_driver_suite(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:

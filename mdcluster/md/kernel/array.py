@@ -327,9 +327,12 @@ class KernelArray:
                 self.table.gates.remove(member.gate)
 
     def pause_gates(self, on: bool) -> None:
-        for member in self.table.members.values():
-            if member.gate:
-                member.gate.pause(on)
+        gates = [member.gate for member in self.table.members.values() if member.gate]
+        if on:  # `pause` may wait for a member, and no gate may stay open meanwhile.
+            for gate in gates:
+                gate.begin_pause()
+        for gate in gates:
+            gate.pause(on)
 
     @property
     def keeps_broken_flag_until_reboot(self) -> bool:

@@ -776,6 +776,16 @@ async def test_hasten_unblocks_writes_that_the_last_copy_and_a_recovering_member
         hastened.result(TIMEOUT_S)
 
 
+def test_a_pause_closes_all_gates_before_it_waits_for_a_member(md, tmp_path):
+    found, devices = md.kernel_array(tmp_path), MagicMock(retry_in_flight=False)
+    for n in (0, 1):
+        gate = ErrorGate(Disk("/dev/x", (7, n)), devices, GatePolicy(), GatePosition.OPEN)
+        found.table.members[device(n)].gate = gate
+    found.pause_gates(True)
+    calls = [name for name, *_ in devices.method_calls]
+    assert calls == ["close"] * 2 + ["suspend_park_device", "park_queued_io"] * 2
+
+
 async def test_a_gate_is_released_while_an_earlier_hasten_still_waits(md, tmp_path):
     """Linux 6.1 waits under md's lock for I/O at the error gate, and `hasten` waits for md."""
     found, md_returns = md.kernel_array(tmp_path), Event()

@@ -1,6 +1,7 @@
 """The kernel driver's error gates, tested on the guest's kernel."""
 
 import asyncio
+import mmap
 import os
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -131,7 +132,8 @@ async def buffered_read():
             os.posix_fadvise(device.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
             return device.read(BLOCK)
 
-    return await asyncio.to_thread(read)
+    # The limit is below the park device's delay, whose end would hide a read that was forgotten.
+    return await asyncio.wait_for(asyncio.to_thread(read), 50)
 
 
 async def until_cpu_idles():
@@ -272,7 +274,7 @@ async def test_read_ahead_waits_out_an_outage_without_using_the_cpu(lab, level):
     assert await reading == OLD
     await writing
     await wait_until(lambda: not lab.driver.unreachable())
-    assert not lab.failures() and not faulty_in_md() and len(gate_names()) == 4
+    assert not lab.failures() and not faulty_in_md()
     assert all(DATA in lab.data_of(member(n).device) for n in (0, 1))
 
 
@@ -324,6 +326,44 @@ async def test_the_next_daemon_takes_over_parked_read_ahead(lab, outcome):
     assert await reading == OLD
     await writing
     assert (DATA in lab.data_of(member(0).device)) == (outcome == "returns")
+
+
+@pytest.mark.parametrize("offline", ["before", "after"])
+async def test_read_ahead_outlasts_a_disk_that_cannot_be_opened(scsi, lab, offline):
+    lab.disks.substitutes[1] = scsi.path
+    await started(lab, array())
+    await fail_and_remove(lab, member(0).device)
+    state = Path(f"/sys/block/{Path(scsi.path).name}/device/state")
+    await lab.driver.hold_all(ARRAY, True)
+    state.write_text("offline\n" if offline == "before" else "running\n")
+    reading = await assert_blocks(buffered_read())
+    state.write_text("offline\n")
+    resuming = asyncio.create_task(lab.driver.hold_all(ARRAY, False))
+    await wait_until(lab.driver.unreachable)
+    state.write_text("running\n")
+    await resuming
+    assert await reading == OLD
+
+
+async def test_a_table_that_a_killed_daemon_has_loaded_never_becomes_active(lab):
+    """An error table would let parked flushes succeed without reaching the disk."""
+    state = await started(lab, array())
+    park = next(name for name in gate_names() if name.endswith("-park"))
+    async with daemon_down(lab, state):
+        sh("dmsetup", "load", park, stdin=f"0 {DATA_OFFSET_SECTORS + SIZE_SECTORS} error")
+    assert DmDevice(park).status().target == "linear"
+
+
+async def test_nonblocking_writes_do_not_reach_the_members(lab):
+    """md ignores a member's refusal of such a write, so the mirrors could differ."""
+    await started(lab, array())
+    fd = os.open("/dev/md_data", os.O_WRONLY | os.O_DIRECT)
+    try:
+        with mmap.mmap(-1, BLOCK) as zeros, pytest.raises(OSError):
+            os.pwritev(fd, [zeros], 0, os.RWF_NOWAIT)
+    finally:
+        os.close(fd)
+    assert all(lab.data_of(member(n).device).startswith(OLD) for n in (0, 1))
 
 
 async def test_an_unreachable_last_copy_can_give_errors_instead(bench):

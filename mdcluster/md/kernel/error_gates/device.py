@@ -7,7 +7,8 @@ A path error fails the main path, and the gate queues the I/O instead of failing
 daemon. But queueing keeps a CPU busy, so the daemon moves the I/O into the suspended park device.
 
 A suspended device rejects read-ahead, which fails the park path and leaves all I/O queued again.
-For the rest of such an outage, the park device delays reads, and a device below it is suspended:
+Once that has happened, a hold device is suspended instead, and the park device keeps reads away
+from it. Safety never depends on that delay.
 
     gate -> park (delay) -> hold (linear) -> member
 
@@ -18,6 +19,7 @@ so killing the daemon would let the errors through.
 
 import errno
 import os
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
@@ -34,8 +36,8 @@ REMOVE_WAIT_S: Final = 3.0
 """How long to wait for programs to close an error gate's device before it is removed."""
 DM_SUSPEND_START_WAIT_S: Final = 0.01
 """The time that a starting dm suspend needs to block new I/O after it clears `queue_if_no_path`."""
-_READ_DELAY_MS: Final = 2**31 - 1
-"""Delayed reads wait until the park device's table is replaced."""
+_READ_DELAY_MS: Final = 60_000
+"""A table reload ends the delay early. This limit frees a read that has just missed the reload."""
 
 
 class GateDevice:
@@ -47,6 +49,7 @@ class GateDevice:
         self._gate = DmDevice(name)
         self._park = DmDevice(f"{name}-park")  # where I/O waits during an outage
         self._hold = DmDevice(f"{name}-hold")  # exists only while the park device delays reads
+        self._read_release: threading.Thread | None = None
         self._linear_shim = DmDevice(f"{name}-path")  # hides a SCSI device handler from multipath
         self._main_path = self._park_device_path = ""  # dm-multipath's two paths, as MAJOR:MINOR
         self._sectors = 0
@@ -91,6 +94,8 @@ class GateDevice:
         """Take over an earlier daemon's error gate, and return whether it is open, closed or
         failing I/O. `faulty` means that md has already failed the member."""
         self.load_device_numbers()
+        for device in (self._park, self._blocking_device()):
+            device.clear_inactive_table()
         table = self._gate.status(table=True)
         queues = "queue_if_no_path" in table.fields
         if table.suspended:  # The earlier daemon was killed in `retry_and_pass_errors`.
@@ -101,7 +106,7 @@ class GateDevice:
         elif not queues or self.failed_paths()[0]:
             self.close()
             self._gate.message("queue_if_no_path")
-            if self._lowest_park_device().status().target == "error":
+            if self._blocking_device().status().target == "error":
                 self._reset_park_device()
             return GatePosition.CLOSED
         self.open(retry=False)  # The earlier daemon may have died halfway through `open`.
@@ -112,6 +117,7 @@ class GateDevice:
         """Remove the devices. A busy one raises DmError, or with `deferred` is removed on close."""
         if self._park.exists():
             self.fail_parked_io()
+        self._join_read_release(REMOVE_WAIT_S)
         end_s = time.monotonic() + REMOVE_WAIT_S
         for device in (self._gate, self._park, self._hold, self._linear_shim):
             while not _try_remove(device):
@@ -165,7 +171,7 @@ class GateDevice:
 
     @property
     def retry_in_flight(self) -> bool:
-        return _has_io_in_flight(_major_minor(self._lowest_park_device().status().number))
+        return _has_io_in_flight(_major_minor(self._blocking_device().status().number))
 
     @property
     def is_idle(self) -> bool:
@@ -173,25 +179,58 @@ class GateDevice:
         return not _has_io_in_flight(_major_minor(self.major_minor))
 
     def suspend_park_device(self) -> None:
-        self._lowest_park_device().suspend()
+        self._blocking_device().suspend()
 
     def delay_parked_reads(self) -> None:
-        """Make the park device accept read-ahead. Call `suspend_park_device` first."""
+        """Make the park device accept read-ahead. Call `suspend_park_device` first. This raises
+        DmError without dm-delay, or if the member cannot be opened, like an offline SCSI disk."""
         if self._delays_reads():
             return
         self._hold.remove()  # An earlier daemon may have left it half built.
-        hold = self._create_linear(self._hold)
-        self._hold.suspend()
+        try:
+            self._create_linear(self._hold)
+            self._hold.suspend()
+            self._load_delay_table()
+        except DmError:
+            self._park.clear_inactive_table()
+            _try_remove(self._hold)
+            raise
+
+    def _load_delay_table(self) -> None:
+        hold = _major_minor(self._hold.status().number)
         self._park.set_table(self._sectors, "delay", f"{hold} 0 {_READ_DELAY_MS} {hold} 0 0")
 
     def _delays_reads(self) -> bool:
         return self._park.status().target == "delay"
 
-    def _lowest_park_device(self) -> DmDevice:
+    def _blocking_device(self) -> DmDevice:
+        """Return the device whose suspension keeps parked I/O from the member."""
         return self._hold if self._delays_reads() else self._park
+
+    def _release_delayed_reads(self) -> None:
+        """End the reads' delay. A thread reloads the table, since that waits for the member."""
+        if not self._delays_reads() or self._park.status().fields[0] == "0":
+            return
+        earlier = self._read_release
+
+        def reload() -> None:
+            if earlier:
+                earlier.join()
+            with suppress(DmError):  # The reads then wait until their delay ends.
+                self._load_delay_table()
+
+        thread = threading.Thread(target=reload, name="gate reads", daemon=True)
+        thread.start()
+        self._read_release = thread
+
+    def _join_read_release(self, timeout_s: float | None = None) -> None:
+        if self._read_release:
+            self._read_release.join(timeout_s)
 
     def prepare_for_no_daemon(self) -> None:
         """Prepare to run without a daemon: after a path error, I/O is parked and uses no CPU."""
+        if self._delays_reads() and not _has_io_in_flight(self._park_device_path):
+            self._reset_park_device()  # A daemon of an older release would not know the hold.
         self.suspend_park_device()
         self.park_queued_io()
 
@@ -200,20 +239,14 @@ class GateDevice:
         self.resume_parked_io()
 
     def resume_parked_io(self) -> None:
-        """Send the parked I/O to the member. If reads were delayed, also wait until it ends."""
-        if self._hold.exists():
-            self._hold.resume()
-            self._reset_park_device()
-            _try_remove(self._hold)
-        self._park.resume()
+        self._blocking_device().resume()
+        self._release_delayed_reads()
 
     def fail_parked_io(self) -> None:
         """Fail the requests that wait in the park device. Empty flushes succeed."""
-        if delays_reads := self._delays_reads():
-            self._hold.set_table(self._sectors or 1, "error")
-        if delays_reads or self._park.status().suspended:
-            self._park.set_table(self._sectors or 1, "error")
-            _try_remove(self._hold)
+        if (device := self._blocking_device()).status().suspended:
+            device.set_table(self._sectors or 1, "error")
+        self._release_delayed_reads()
 
     def retry_and_pass_errors(self) -> None:
         """Retry the delayed requests once, give md their results, and open the error gate. The gate
@@ -224,6 +257,8 @@ class GateDevice:
                 time.sleep(0.002)
             wait([suspending], timeout=DM_SUSPEND_START_WAIT_S)
             self.resume_parked_io()
+            while wait([suspending], timeout=0.1).not_done:  # The kernel may resubmit reads late.
+                self._release_delayed_reads()
             suspending.result()
         self.load_table()
 
@@ -261,10 +296,12 @@ class GateDevice:
         return "queue_if_no_path" in self._gate.status(table=True).fields
 
     def _reset_park_device(self) -> None:
+        self._join_read_release()
         self._park.set_table(self._sectors, "linear", f"{_major_minor(self.disk_major_minor)} 0")
+        _try_remove(self._hold)
 
     def load_table(self) -> None:
-        if self._park.status().target == "error":
+        if self._blocking_device().status().target == "error":
             self._reset_park_device()
         # dm-multipath would apply a SCSI device handler (ALUA) to both paths, and refuse the table.
         shim = self._linear_shim.exists() or _has_device_handler(
@@ -285,9 +322,10 @@ def remove_unused_gates() -> None:
     """Remove the error gates of arrays that were stopped without a daemon. They lock the disks."""
     names = {read_attribute(device, "dm/name"): device for device in SYS.glob("block/dm-*")}
     for name in names:
-        major, _, minor = name.removeprefix(ERROR_GATE_PREFIX).removesuffix("-park").partition("_")
-        if name.startswith(ERROR_GATE_PREFIX) and name.endswith("-park"):
-            gate = names.get(name.removesuffix("-park"))
+        gate_name, _, kind = name.rpartition("-")
+        major, _, minor = gate_name.removeprefix(ERROR_GATE_PREFIX).partition("_")
+        if name.startswith(ERROR_GATE_PREFIX) and kind in ("park", "hold"):
+            gate = names.get(gate_name)
             if gate is None or not any(gate.glob("holders/*")):
                 with suppress(DriverError):
                     GateDevice((int(major), int(minor))).remove()

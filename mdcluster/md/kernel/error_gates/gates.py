@@ -38,6 +38,8 @@ PROBE_INTERVAL_S: Final = 0.25
 _TOTAL_OUTAGE_PROBE_INTERVAL_S: Final = 1.0
 """Replaces `PROBE_INTERVAL_S` to save CPU time once no disk answers for `_TOTAL_OUTAGE_AFTER_S`."""
 _TOTAL_OUTAGE_AFTER_S: Final = 2.0
+_REPARK_INTERVAL_MS: Final = 1000
+_FAILED_REPARK_INTERVAL_MS: Final = 60_000
 MODULES: Final = ("dm_multipath", "dm_round_robin")
 
 
@@ -55,8 +57,8 @@ def has_multipath() -> bool:
     return (SYS / "module/dm_multipath").exists() or _modprobe("--dry-run")
 
 
-def _modprobe(*options: str) -> bool:
-    command = [shutil.which("modprobe") or "/sbin/modprobe", *options, "--all", *MODULES]
+def _modprobe(*arguments: str) -> bool:
+    command = [shutil.which("modprobe") or "/sbin/modprobe", "--all", *arguments, *MODULES]
     try:
         return not subprocess.run(command, check=False, capture_output=True, timeout=30).returncode
     except (OSError, subprocess.SubprocessError):
@@ -120,7 +122,8 @@ class ErrorGate:
         self.path_errors = 0
         self._dm_position = dm_position
         self._parked = False  # I/O waits in the park device.
-        self._parks_read_ahead = False
+        self._park_path_failed = False  # Read-ahead has made the gate queue its I/O again.
+        self._next_repark_ms = 0
         self._probe = _Probe(disk, policy.retry_ms)
         self._lock = threading.Lock()  # guards `state` and dm messages; never held across I/O
         self._dm_change_lock = threading.Lock()
@@ -163,12 +166,10 @@ class ErrorGate:
         self.begin_outage()
 
     def _check_park_path(self) -> None:
-        """Park the I/O again if read-ahead has failed the path to the suspended park device."""
         with self._lock:
-            if self._parks_read_ahead or not self._parked or not self.device.failed_paths()[1]:
-                return
-            self._parks_read_ahead, self._parked = True, False
-        self.wake_thread()
+            self._park_path_failed = self._parked and self.device.failed_paths()[1]
+        if self._park_path_failed:
+            self.wake_thread()
 
     def begin_outage(self) -> None:
         if self.phase is GatePhase.IN_USE and monotonic_ms() >= self.state.pass_errors_until_ms:
@@ -190,6 +191,12 @@ class ErrorGate:
         else:
             return
         self._dm_position, self._parked = position, False
+
+    def begin_pause(self) -> None:
+        """Close the error gate at once. Call `pause` afterwards, which parks its I/O."""
+        with self._lock:
+            self.state.paused = True
+            self._close_if_required()
 
     def wake_thread(self) -> None:
         with self._lock:
@@ -213,7 +220,7 @@ class ErrorGate:
 
     def pause(self, on: bool) -> None:
         with self._lock:
-            if self._stopped_managing or self.state.paused == on:
+            if self._stopped_managing or not (on or self.state.paused):
                 return
             self.state.paused = on
             self._close_if_required()
@@ -252,11 +259,13 @@ class ErrorGate:
                 self._replace_table(self.device.load_table)
             elif position is GatePosition.CLOSED:
                 self._park_queued_io()
+                is_due = self._park_path_failed and monotonic_ms() >= self._next_repark_ms
+                if self._parked and is_due:
+                    self._park_read_ahead()
             elif position is GatePosition.PASS_ERRORS:
-                with self._lock:  # Requests that queue behind read-ahead would fail untried.
-                    self._parks_read_ahead, self._parked = True, False
                 self._park_queued_io()
                 if self._parked:
+                    self._park_read_ahead()  # Requests that are still queued would fail untried.
                     self._replace_table(self.device.retry_and_pass_errors)
                     self.handle(GateEvent.ERRORS_PASSED_TO_MD)
             elif position is not self._dm_position:
@@ -272,26 +281,32 @@ class ErrorGate:
         finally:
             with self._lock:
                 self._dm_position, self._parked = GatePosition.OPEN, False
-                self._parks_read_ahead = False
                 self._close_if_required()
 
     def _park_queued_io(self) -> None:
         if self._parked or self.device.retry_in_flight:
             return
         self.device.suspend_park_device()
-        if self._parks_read_ahead:
-            try:
-                self.device.delay_parked_reads()
-            except DriverError as error:
-                log.warning(
-                    "%s: held reads may keep a CPU busy; check that the kernel has dm-delay (%s)",
-                    self.disk.path,
-                    error,
-                )
         with self._lock:
             if self._dm_position is GatePosition.CLOSED:
                 self.device.park_queued_io()
                 self._parked = True
+
+    def _park_read_ahead(self) -> None:
+        interval_ms = _REPARK_INTERVAL_MS
+        try:
+            self.device.delay_parked_reads()
+        except DriverError as error:
+            interval_ms = _FAILED_REPARK_INTERVAL_MS
+            log.warning(
+                "%s is offline, or the kernel lacks dm-delay; held reads may keep a CPU busy (%s)",
+                self.disk.path,
+                error,
+            )
+        with self._lock:
+            self._park_path_failed, self._next_repark_ms = False, monotonic_ms() + interval_ms
+            if self._parked:
+                self.device.park_queued_io()
 
     def _open(self, position: GatePosition) -> None:
         with self._lock:
@@ -301,7 +316,7 @@ class ErrorGate:
             if position is GatePosition.RETRY:
                 # The main path opens first, or queued read-ahead would fail the park path.
                 self.device.park_queued_io()
-            self._dm_position, self._parked, self._parks_read_ahead = position, False, False
+            self._dm_position, self._parked = position, False
         self.device.resume_parked_io()
 
     def _run(self) -> None:
@@ -349,7 +364,8 @@ class ErrorGate:
         if self.state.in_outage or self.phase is GatePhase.FAILING:
             return False
         closed = self._dm_position is GatePosition.CLOSED
-        return self._dm_position is self.state.position and (self._parked or not closed)
+        parked = self._parked and not self._park_path_failed
+        return self._dm_position is self.state.position and (parked or not closed)
 
     def _probe_and_advance(self, mirrors: dict[Disk, _Probe]) -> None:
         if self.phase in (GatePhase.OUTAGE, GatePhase.FAILING):
@@ -399,7 +415,7 @@ class ErrorGates:
 
     def create(self, disk: Disk) -> ErrorGate:
         if self._stop_fd is None:
-            _modprobe()
+            _modprobe("dm_delay")  # The gates also work without this module.
         device = GateDevice(disk.number)
         device.create(disk.path)
         return self._watch(ErrorGate(disk, device, self.policy, GatePosition.OPEN))

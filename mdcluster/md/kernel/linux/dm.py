@@ -17,6 +17,7 @@ _HEADER: Final = struct.Struct("=3IIIIiIIIQ128s129s7x")
 _TARGET_SPEC: Final = struct.Struct("=QQiI16s")
 _IOCTL_BASE: Final = 3 << 30 | _HEADER.size << 16 | 0xFD << 8
 _CREATE, _REMOVE, _SUSPEND, _LOAD, _STATUS, _MESSAGE, _ARM_POLL = 3, 4, 6, 9, 12, 14, 16
+_CLEAR: Final = 10
 _SUSPENDED, _TABLE, _SKIP_LOCKFS, _NOFLUSH, _DEFERRED = 1 << 1, 1 << 4, 1 << 10, 1 << 11, 1 << 17
 _UDEV_COOKIE: Final = 0x4F << 16
 """libdevmapper's flags that turn off udev's dm, subsystem, disk and other rules for a device."""
@@ -52,6 +53,10 @@ class DmDevice:
         )
         _call(_LOAD, self.name, table, targets=1)
         self.resume()
+
+    def clear_inactive_table(self) -> None:
+        """Drop the table of an interrupted `set_table`, which `resume` would activate."""
+        _call(_CLEAR, self.name)
 
     def suspend(self) -> None:
         """Make new I/O wait, and return when the I/O in flight has ended."""
