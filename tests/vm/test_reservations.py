@@ -1,6 +1,7 @@
 """Two nodes on iSCSI with a quorum disk, fenced only by persistent reservations."""
 
 import random
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -9,10 +10,11 @@ from mdcluster.control.verbs import ReleaseArgs, Verb
 from tests.blocks import scattered_blocks
 from tests.cluster.images import data_area, superblock
 from tests.vm.cluster.harness import TIMEOUT_S
-from tests.vm.cluster.iscsi import IscsiCluster
+from tests.vm.cluster.iscsi import CONFIG, IscsiCluster
 from tests.vm.cluster.proof import BLOCKS, Proof
 from tests.vm.conftest import MD_STATE, SEED
 from tests.vm.lab import Disk, Lab
+from tests.vm.lab.boot import CHECKOUT
 
 LAB = {
     "nodes": 3,
@@ -26,6 +28,8 @@ pytestmark = pytest.mark.kernel("6.12")
 
 @pytest.fixture
 def cluster(lab: Lab) -> Iterator[IscsiCluster]:
+    if lab["node3"].run(f"test -e {CONFIG}", check=False).ok:
+        lab.reset()
     made = IscsiCluster(lab)
     made.lab.each(made.log_in)
     lab["node1"].run("mdcadm --init-quorum-disk /dev/mapper/quorum", timeout_s=TIMEOUT_S)
@@ -108,3 +112,19 @@ def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> 
     cluster.client(first).call(Verb.RELEASE, ReleaseArgs(cluster.new_proposal_id(), "data"))
     cluster.until(lambda: not any(map(cluster.registered, MEMBERS)), "keys are cleared", FENCE_S)
     assert not any(map(cluster.is_reserved, MEMBERS))
+
+
+def test_the_manual_ends_the_use_of_reservations(lab, cluster):
+    cluster.start_all()
+    cluster.create("data", *MEMBERS, options="--assume-clean")
+    cluster.until(lambda: all(map(cluster.is_reserved, MEMBERS)), "members are reserved", FENCE_S)
+    lab["node1"].run("mdcadm --shutdown", timeout_s=TIMEOUT_S)
+    cluster.until(lambda: all(map(cluster.has_exited, cluster.daemons)), "the daemons have ended")
+    assert all(map(cluster.is_reserved, MEMBERS))
+
+    page = (CHECKOUT / "docs/guide/FENCING.md").read_text()
+    for disk in MEMBERS:
+        for command in re.findall(r"`(sg_persist [^`]*)DEVICE`", page):
+            lab["node1"].run(f"{command}/dev/mapper/{disk}")
+        assert not cluster.registered(disk) and not cluster.is_reserved(disk)
+        lab["node2"].run(f"dd if=/dev/mapper/{disk} of=/dev/null count=1 iflag=direct")
