@@ -1,8 +1,12 @@
 """Entry points of the executables. They start faster by removing the `compat` import hook."""
 
+import sys
 from importlib import import_module
 
 from mdcluster import compat
+
+_NODE_OPTIONS = {"--config", "--clusterips", "--name", "--log-format", "--reset-timing"}
+"""With only these options, `mdclusterd` runs a node."""
 
 
 def _run_entry_point(module: str, function: str = "main") -> int:
@@ -12,6 +16,10 @@ def _run_entry_point(module: str, function: str = "main") -> int:
 
 
 def mdclusterd() -> int:
+    if {word.partition("=")[0] for word in sys.argv[1:] if word.startswith("-")} <= _NODE_OPTIONS:
+        # Imports are most of a start. At normal priority, a busy host could be fenced meanwhile.
+        compat.disable()
+        import_module("mdcluster.daemon.resources").tune_process()
     return _run_entry_point("daemon.main")
 
 

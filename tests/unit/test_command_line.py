@@ -141,3 +141,19 @@ def test_background_work_ranks_below_the_rest_of_the_daemon() -> None:
     )
     shown = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert shown in (["2", "1", "2"], ["1"] * 3, ["0"] * 3)  # The host may limit the priority.
+
+
+@pytest.mark.parametrize(
+    ("options", "tuned_early"),
+    [([], True), (["--name", "a"], True), (["--check"], False), (["-h"], False)],
+)
+def test_only_a_node_takes_its_priority_before_the_slow_imports(tmp_path, options, tuned_early):
+    script = (
+        "import sys; from mdcluster import _launch; from mdcluster.daemon import resources\n"
+        "resources.tune_process = lambda: print('tuned', 'mdcluster.core' in sys.modules)\n"
+        "_launch.mdclusterd()"
+    )
+    words = [sys.executable, "-c", script, f"--config={tmp_path}/missing", *options]
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert done.stdout.startswith("tuned False") is tuned_early
+    assert "Traceback" not in done.stderr
