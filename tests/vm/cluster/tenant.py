@@ -18,6 +18,8 @@ ISCSI_LAB = LAB | {
 GAVE_UP = "ending all programs"
 MEMBERS = ("d1", "d2")
 SHUTDOWN_S = 90
+SLOW_START_S = 38
+"""This is midway between the limits for an unannounced restart (15 s) and an announced one."""
 WRITER = """#!/bin/sh -e
 cd /srv/data
 n=$(date +%s)000
@@ -124,17 +126,29 @@ class Tenant(InstalledCluster):
         return console
 
     def restart_slowly(self, role):
-        """The new daemon starts 20 s late, which is beyond every usual limit."""
+        """Delay the new daemon so that its start takes `SLOW_START_S`, however fast the guest."""
         self.make_writer(self.host if role == "writer" else self.peer)
         fences = self.fence_count()
         drop_in = "/run/systemd/system/mdclusterd.service.d"
         self.host.run(f"mkdir -p {drop_in}")
-        self.host.write_text(f"{drop_in}/slow.conf", "[Service]\nExecStartPre=sleep 20\n")
+        delay_s = max(0, SLOW_START_S - self.seconds_to_ready("ExecMainStart"))
+        self.host.write_text(f"{drop_in}/slow.conf", f"[Service]\nExecStartPre=sleep {delay_s}\n")
         shell(self.host, "systemctl daemon-reload; systemctl restart mdclusterd")
+        took_s = self.seconds_to_ready("ActiveExit")
+        print(f"the restart took {took_s} s, with a delay of {delay_s} s")
+        assert took_s > 20, "an unannounced restart could have been in time too"
         shell(self.host, f"rm {drop_in}/slow.conf; systemctl daemon-reload")
         self.until_all_vote()
         self.verify()
         assert self.fence_count() == fences
+
+    def seconds_to_ready(self, since):
+        """Return the time from one of the unit's timestamps until the daemon was ready."""
+        began_us, ready_us = (
+            int(self.daemon_property(f"{name}TimestampMonotonic"))
+            for name in (since, "ActiveEnter")
+        )
+        return (ready_us - began_us) // 1_000_000
 
     def fence_count(self):
         return self.peer.run("journalctl -u mdclusterd -o cat").out.count('"node_fenced"')
