@@ -102,8 +102,14 @@ class Tenant(InstalledCluster):
             self.host.disks[disk].fail()
 
     def restore_storage(self, disks=MEMBERS):
-        for disk in disks:
-            self.host.disks[disk].heal()
+        """Heal the disks at once. A member that returns 5 s after its mirror is rightly failed."""
+        script = ""
+        for disk in (self.host.disks[name] for name in disks):
+            script += f"echo 0 {disk.sectors} linear /dev/disk/lab/{disk.name} 0"
+            script += f" | dmsetup load {disk.name}\n"
+            disk.forget_faults()
+        script += "".join(f"dmsetup resume --noflush --nolockfs {name} &\n" for name in disks)
+        self.host.run(["sh", "-ec", f"{script}wait"], timeout_s=LIMIT_S)
 
     def until_writes_wait(self):
         def waits():
