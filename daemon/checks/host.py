@@ -50,6 +50,7 @@ def findings(
     yield from errors(Topic.FENCING, *unfenced)
     if settings.driver.kind == "kernel":
         yield from errors(Topic.HOST, *_error_gate_problems(settings))
+        yield from warnings(Topic.HOST, *_kernel_panic_warnings(settings))
         yield from warnings(Topic.CACHES, *_write_cache_warnings(settings))
         yield from warnings(Topic.VERSIONS, *_untested_kernel_warnings())
 
@@ -77,6 +78,16 @@ def _error_gate_problems(settings: Settings) -> Iterator[str]:
         yield (
             f"dm_multipath.queue_if_no_path_timeout_secs is set, so while the daemon is down {risk}"
             "; set it to 0"
+        )
+
+
+def _kernel_panic_warnings(settings: Settings) -> Iterator[str]:
+    """dm-multipath adds a fail-fast flag that blk_rq_set_mixed_merge does not expect."""
+    panics = read_attribute(ROOT / "proc/sys/kernel", "panic_on_warn") not in ("", "0")
+    if panics and settings.driver.error_gate:
+        yield (
+            "kernel.panic_on_warn is set, and read-ahead through an error gate can cause a "
+            "harmless kernel warning, which would crash this host; set it to 0"
         )
 
 

@@ -41,6 +41,11 @@ def test_missing_error_gates_draw_a_warning(warnings, monkeypatch):
     assert "no dm-multipath" in warnings("")
 
 
+def test_a_kernel_that_panics_on_warnings_draws_a_warning(warnings):
+    assert "would crash this host" in warnings("", {"proc/sys/kernel/panic_on_warn": "1\n"})
+    assert warnings("", {"proc/sys/kernel/panic_on_warn": "0\n"}) == ""
+
+
 def o2cb(threshold):
     return {
         "etc/ocfs2/cluster.conf": "",
