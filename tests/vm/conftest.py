@@ -66,7 +66,7 @@ def pytest_report_header() -> str:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    if "proof" in metafunc.fixturenames:
+    if "round_" in metafunc.fixturenames:
         metafunc.parametrize("round_", range(max(ROUNDS, 1)), indirect=True)
 
 
@@ -78,7 +78,7 @@ def pytest_collection_modifyitems(
     items.sort(key=_round)  # An interrupted soak has then completed whole rounds.
     if not ROUNDS and not CHOSEN_KERNELS:
         items[:] = [item for item in items if not _is_omitted_by_default(item)]
-    proofs = [item for item in items if "proof" in getattr(item, "fixturenames", ())]
+    proofs = [item for item in items if "round_" in getattr(item, "fixturenames", ())]
     for item in proofs:
         item.add_marker(pytest.mark.proof)
     for item in smoke.sample_tests([item for item in items if HERE in item.path.parents], SEED):

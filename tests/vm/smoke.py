@@ -15,7 +15,7 @@ def sample_tests(items, seed):
             two_guests.append(item)
         elif item.path.name in LAB_ITSELF:
             lab.append(item)
-        elif item.get_closest_marker("proof") and not item.get_closest_marker("long"):
+        elif "proof" in item.fixturenames and not item.get_closest_marker("long"):
             proofs.append(item)
     rng = random.Random(seed)
     return [rng.choice(group) for group in (two_guests, rng.choice((proofs, lab))) if group]

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.kernel("6.12")
 
 
 @pytest.fixture
-def cluster(lab, request):
+def cluster(lab, request, round_):
     yield from tenant.tenants(lab, request)
 
 
@@ -23,7 +23,7 @@ def test_a_daemon_is_replaced_while_sync_waits_at_a_gate(cluster):
     host = cluster.host
     cluster.make_writer(cluster.peer)
     cluster.lab.fence.mode = FenceMode.FAILS  # an emulated daemon may start too slowly
-    cluster.create("raw", "d3", "d4", options="--assume-clean")
+    cluster.ensure_array("raw", "d3", "d4")
     cluster.lose_storage(("d3", "d4"))
     syncing = host.spawn("sync", "head -c4096 /bin/sh >/dev/md/raw; exec sync")
     waits = f"grep -q sync_bdevs /proc/{syncing.pid}/stack"

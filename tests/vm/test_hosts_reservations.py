@@ -10,7 +10,7 @@ pytestmark = pytest.mark.kernel("6.12")
 
 
 @pytest.fixture
-def cluster(lab, request):
+def cluster(lab, request, round_):
     yield from tenant.tenants(lab, request, tenant.IscsiTenant)
 
 
@@ -33,7 +33,7 @@ def test_a_host_that_dies_in_its_restart_is_preempted_and_can_shut_down(cluster)
 
 def test_the_writer_of_eight_idle_luns_leaves_most_of_the_cpu(cluster):
     for first, second in zip(tenant.LUNS[2::2], tenant.LUNS[3::2], strict=True):
-        cluster.create(f"on-{first}", first, second, options="--assume-clean")
+        cluster.ensure_array(f"on-{first}", first, second)
     cluster.make_writer(cluster.host)
     shell(cluster.host, "systemctl stop write-files; udevadm settle")
     share = cluster.cpu_share("with reservations")

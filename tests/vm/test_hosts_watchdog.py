@@ -12,7 +12,7 @@ pytestmark = pytest.mark.kernel("6.12")
 
 
 @pytest.fixture
-def cluster(lab, request):
+def cluster(lab, request, round_):
     yield from tenant.tenants(lab, request, watchdog_ms=10_000)
 
 
@@ -34,7 +34,7 @@ def test_a_host_that_dies_in_its_restart_is_reset_before_it_counts_as_fenced(clu
 def test_other_programs_keep_most_of_the_cpu(cluster):
     host = cluster.host
     cluster.make_writer(host)
-    cluster.create("raw", "d3", "d4", options="--assume-clean")
+    cluster.ensure_array("raw", "d3", "d4")
     shell(host, "systemctl stop write-files; mdcadm --action=repair /dev/md/raw")
     time.sleep(5)  # At full speed, the repair leaves a new program too little to be noticed easily.
     shares = [cluster.cpu_share("in a repair")]

@@ -76,11 +76,22 @@ class Tenant(InstalledCluster):
     def install(self):
         super().install()
         self.peer, self.host = self.lab.guests
+        self._created = set()
         self.host.write_text("/usr/local/bin/write-files", WRITER)
         self.host.write_text("/etc/systemd/system/write-files.service", UNIT)
         shell(self.host, SET_UP)
         self.each("sync")
         self.progress()
+
+    def ensure_array(self, array, *disks):
+        """Run a further array on both hosts. An earlier round may have created it."""
+        if array not in self._created:
+            self.create(array, *disks, options="--assume-clean")
+            self._created.add(array)
+        for guest in self.lab.guests:
+            if guest.name not in self.detail(array).running:
+                shell(guest, f"mdcadm --assemble /dev/md/{array}")
+        self.until_in_sync(array, LIMIT_S)
 
     def acknowledged(self):
         return int(self.host.run("wc -l </persist/acknowledged").out)

@@ -27,8 +27,10 @@ FAST_BOOT_PARAMETERS = (
     "rodata=off",
     "acpi=noirq",  # ACPI routing would take a third of a second per interrupt line.
     "cryptomgr.notests",
+    "modprobe.blacklist=ata_generic,ata_piix,drm,floppy,i2c_piix4,kvm_amd,pcspkr,psmouse",
+    "systemd.getty_auto=0",
 )
-"""Kernel parameters that speed up a guest. None of them affects md or the block layer."""
+"""Kernel parameters that speed up a guest. None of them affects md or the lab's disks."""
 
 
 @dataclass(frozen=True, slots=True)
