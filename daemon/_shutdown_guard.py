@@ -75,6 +75,8 @@ def _is_shutdown_stuck(sigterm: threading.Event) -> bool:
     """Watch the arrays, and return whether their blocked I/O stalls the shutdown. It does if a task
     stays in uninterruptible sleep, or if I/O is still blocked when the guard gets SIGTERM."""
     blocked, sleeping = PresenceTimer(), PresenceTimer()
+    # The guard starts slowly on a busy host, and that time must not add to the timeout.
+    blocked.longest_duration_s([a.name for a in external_arrays(METADATA_TYPE)], _started_at_s())
     while arrays := [array for array in external_arrays(METADATA_TYPE) if _is_running(array)]:
         is_last = sigterm.wait(POLL_S)
         names = [array.name for array in arrays if _blocks_io(array)]
@@ -92,6 +94,12 @@ def _is_shutdown_stuck(sigterm: threading.Event) -> bool:
         if is_last:
             break
     return False
+
+
+def _started_at_s() -> float:
+    """Return when this process was created, on the clock of `time.monotonic`."""
+    since_boot_s = int(_proc_stat_fields(_PROC / "self")[19]) / os.sysconf("SC_CLK_TCK")
+    return time.monotonic() - (time.clock_gettime(time.CLOCK_BOOTTIME) - since_boot_s)
 
 
 def _is_running(array: ArrayDir) -> bool:

@@ -136,9 +136,12 @@ class Tenant(InstalledCluster):
         self.host.run("systemd-run --no-block systemctl poweroff")
         began_s = time.monotonic()
         meanwhile()
-        self.host.wait_dead(began_s + SHUTDOWN_S - time.monotonic())
+        try:
+            self.host.wait_dead(began_s + SHUTDOWN_S - time.monotonic())
+        finally:
+            console = self.host.machine.console.read_bytes()[mark:].decode(errors="replace")
+            print(console)
         print(f"node2 is off after {time.monotonic() - began_s:.0f} s")
-        console = self.host.machine.console.read_bytes()[mark:].decode(errors="replace")
         assert "reboot: Power down" in console
         return console
 
