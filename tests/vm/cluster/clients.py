@@ -31,6 +31,8 @@ from tests.vm.cluster import aio
 
 PORT = 4711
 SAVE_INTERVAL_S = 0.25
+READ_AHEAD_BYTES = 16 * 1024
+READ_AHEAD_INTERVAL_S = 0.5
 STUCK_AFTER_S = 8.0
 """Time after SIGTERM until a request that is still pending is reported as stuck."""
 
@@ -42,6 +44,7 @@ class ClientConfig:
     `numbers` lists all blocks, and entry i belongs to node i % nodes. `known` is the file for the
     acknowledged versions. `incarnation` must rise with every run, because it is the high part of
     each version. `fua` selects asynchronous writes with forced unit access, as databases use.
+    `read_ahead` adds buffered reads of the array's end, which the block layer may reject and retry.
     """
 
     device: str
@@ -56,6 +59,7 @@ class ClientConfig:
     read_only: bool = False
     write_only: bool = False
     fua: bool = False
+    read_ahead: bool = False
 
 
 @dataclass(slots=True)
@@ -92,6 +96,8 @@ class Clients:
         works = [("hear", self._receive_announcements)]
         if not self._config.write_only:
             works.append(("read", self._read))
+        if self._config.read_ahead:
+            works.append(("read ahead", lambda: self._run_and_record_errors(self._read_ahead)))
         if not self._config.read_only:
             works += [(f"write {n}", self._writer(n)) for n in range(self._config.writers)]
         threads = [threading.Thread(target=work, name=name, daemon=True) for name, work in works]
@@ -183,6 +189,16 @@ class Clients:
                 os.close(file)
 
         self._run_and_record_errors(work)
+
+    def _read_ahead(self) -> None:
+        """Check only that the reads succeed, because the nodes' page caches are not coherent."""
+        with open(self._config.device, "rb", buffering=0) as file:
+            offset = file.seek(-READ_AHEAD_BYTES, os.SEEK_END)
+            while not self._end.wait(READ_AHEAD_INTERVAL_S):
+                began_s = self._begin("buffered read")
+                os.posix_fadvise(file.fileno(), offset, 0, os.POSIX_FADV_DONTNEED)
+                os.pread(file.fileno(), READ_AHEAD_BYTES, offset)
+                self._done(began_s)
 
     def _read_one(self, file: int, buffer: mmap.mmap, index: int) -> None:
         """Read and check a block. Retry a torn read, since it may have raced with a write."""

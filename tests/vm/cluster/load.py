@@ -49,6 +49,7 @@ class Load:
     """The guests that run clients. Empty means all guests."""
     write_only: bool = False
     fua: bool = False
+    read_ahead: bool = False
     reports: dict[str, dict[str, Any]] = field(default_factory=dict)
     """The latest status report of each guest's clients."""
     _running: dict[str, GuestProcess] = field(default_factory=dict)
@@ -86,6 +87,7 @@ class Load:
             "read_only": read_only,
             "write_only": self.write_only,
             "fua": self.fua,
+            "read_ahead": self.read_ahead,
         }
         guest.run(f"rm -f {STATUS}")
         command = ["nice", "-n", "10", "python", "-I", "-S", "-X", "faulthandler"]

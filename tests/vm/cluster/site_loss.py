@@ -39,7 +39,8 @@ class SitesProof(Proof):
         self.blocks = scattered_blocks(BLOCKS, self.cluster.detail().array_sectors // 32, 2, seed=1)
 
     def load(self):
-        return Load(self.lab.guests, self.blocks, "/persist/known", pause_ms=150, fua=True)
+        known = "/persist/known"
+        return Load(self.lab.guests, self.blocks, known, pause_ms=150, fua=True, read_ahead=True)
 
     def make_writer(self, name):
         """Begin a round: restore the link's latency, and transfer the writer role to `name`."""
