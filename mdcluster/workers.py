@@ -102,8 +102,12 @@ class Workers:
                 await self._wait_for_thread(key, deadline_ms)
                 end_s += loop.time() - queued_s  # The wait for a thread extends the deadline.
                 future = self._start_call(key, queue, call)
+                # A lone call holds up no other, so watching it closely would only cost CPU time.
+                is_alone = self._busy_threads == 1
                 await _wait_until_done_or_in_io(
-                    future, min(loop.time() + THREAD_START_PAUSE_MAX_S, end_s)
+                    future,
+                    min(loop.time() + THREAD_START_PAUSE_MAX_S, end_s),
+                    THREAD_START_PAUSE_MAX_S if is_alone else THREAD_START_PAUSE_S,
                 )
         finally:
             if future is None:
@@ -181,12 +185,14 @@ class Workers:
             self._jobs.put(None)
 
 
-async def _wait_until_done_or_in_io(access: "asyncio.Future[T]", end_s: float) -> None:
+async def _wait_until_done_or_in_io(
+    access: "asyncio.Future[T]", end_s: float, poll_s: float
+) -> None:
     """Wait until `access` is done, or is waiting for its device rather than for the CPU."""
     clock_s = asyncio.get_running_loop().time
     while not access.done() and (began_s := clock_s()) < end_s:
         cpu_s = time.process_time()
-        await asyncio.wait({access}, timeout=min(THREAD_START_PAUSE_S, end_s - began_s))
+        await asyncio.wait({access}, timeout=min(poll_s, end_s - began_s))
         if time.process_time() - cpu_s < (clock_s() - began_s) / 2:
             return
 

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import threading
 import time
+from itertools import count
 from types import SimpleNamespace
 
 import pytest
@@ -123,6 +124,15 @@ async def test_slow_accesses_take_more_threads_only_while_there_is_cpu_time(monk
     finally:
         go.set()
         await runs
+
+
+async def test_a_lone_access_is_not_polled_in_a_busy_process(monkeypatch) -> None:
+    readings = count(step=1000)
+    clocks = SimpleNamespace(monotonic=time.monotonic, process_time=lambda: next(readings))
+    monkeypatch.setattr(module, "time", clocks)
+    monkeypatch.setattr(module, "THREAD_START_PAUSE_MAX_S", 60)
+    await Workers().run("a", 60_000, lambda: time.sleep(10 * module.THREAD_START_PAUSE_S))
+    assert next(readings) == 2000  # one reading before the access, and one after it
 
 
 async def test_hung_devices_do_not_shut_out_a_healthy_one_in_a_busy_process(monkeypatch) -> None:
