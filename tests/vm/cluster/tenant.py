@@ -54,11 +54,12 @@ assert numbers and all(pathlib.Path(f"/srv/data/{n}").read_text() == wanted(n) f
 
 SPIN = """
 import time
-for span_s in (4, 8):  # the daemon has the first span to notice the demand
+# The daemon has the first span to notice the demand. The second covers its slowest periodic check.
+for span_s in (4, 30):
     end_s, used_s = time.monotonic() + span_s, time.process_time()
     while time.monotonic() < end_s:
         pass
-print((time.process_time() - used_s) / 8)
+print((time.process_time() - used_s) / span_s)
 """
 LOG_IN_UNIT = """[Unit]
 Before=mdclusterd.service

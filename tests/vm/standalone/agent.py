@@ -260,7 +260,10 @@ def _feed(pipe: IO[bytes], data: bytes) -> None:
 def _wait_or_kill(process: "subprocess.Popen[bytes]", timeout_s: float) -> tuple[int | None, str]:
     """Return (exit code, ""), or kill on timeout and return (None, the kernel stack if stuck)."""
     try:
-        return process.wait(timeout_s), ""
+        # `Popen.wait` polls, which would take a few percent of an emulated CPU.
+        with open(os.pidfd_open(process.pid), "rb", buffering=0) as exited:
+            select.select([exited], [], [], timeout_s)
+        return process.wait(0), ""
     except subprocess.TimeoutExpired:
         os.killpg(process.pid, signal.SIGKILL)
     try:
