@@ -1,5 +1,7 @@
 """The error gates of an array, as a guest's kernel shows them."""
 
+import re
+
 GATE_PREFIX = "mdcluster-gate-"
 NO_GATES = "error_gate = false\n"
 """The line in the `[driver]` table of the settings that disables error gates."""
@@ -26,6 +28,5 @@ def is_gated(guest, disks, array="data"):
 
 def is_closed(guest, disk):
     """Whether the disk's error gate has failed its path, and therefore queues all I/O."""
-    name = gate_name(guest, disk)
-    number = name.removeprefix(GATE_PREFIX).replace("_", ":")
-    return f" {number} F " in guest.run(["dmsetup", "status", "--noflush", name]).out
+    status = guest.run(["dmsetup", "status", "--noflush", gate_name(guest, disk)]).out
+    return re.search(r"\d+:\d+ ([AF]) ", status)[1] == "F"

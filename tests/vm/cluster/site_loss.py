@@ -145,7 +145,7 @@ class SitesProof(Proof):
         """Return the disks that md marks write-mostly on this node, and so does not read."""
         script = """
         for dev in /sys/block/md_data/md/dev-*; do
-            grep -q write_mostly $dev/state && ls $dev/block/slaves
+            grep -q write_mostly $dev/state && ls $dev/block/slaves/*/slaves
         done; true"""
         guest = self.lab[name]
         avoided = guest.run(script).lines

@@ -340,6 +340,7 @@ async def test_read_ahead_outlasts_a_disk_that_cannot_be_opened(scsi, lab, offli
     state.write_text("offline\n")
     resuming = asyncio.create_task(lab.driver.hold_all(ARRAY, False))
     await wait_until(lab.driver.unreachable)
+    await until_cpu_idles()
     state.write_text("running\n")
     await resuming
     assert await reading == OLD

@@ -12,6 +12,9 @@ from it. Safety never depends on that delay.
 
     gate -> park (delay) -> hold (linear) -> member
 
+An offline or deleted SCSI disk cannot be opened, so no device can be put on it in an outage. Such a
+member therefore gets a linear shim from the start, which stands in for it.
+
 The gate itself is controlled only by messages, which are atomic and wait for no I/O. It is never
 suspended while md must not see errors. dm-multipath stops queueing when a suspend is interrupted,
 so killing the daemon would let the errors through.
@@ -50,7 +53,7 @@ class GateDevice:
         self._park = DmDevice(f"{name}-park")  # where I/O waits during an outage
         self._hold = DmDevice(f"{name}-hold")  # exists only while the park device delays reads
         self._read_release: threading.Thread | None = None
-        self._linear_shim = DmDevice(f"{name}-path")  # hides a SCSI device handler from multipath
+        self._linear_shim = DmDevice(f"{name}-path")  # keeps a SCSI disk open, hides its handler
         self._main_path = self._park_device_path = ""  # dm-multipath's two paths, as MAJOR:MINOR
         self._sectors = 0
         self.major_minor = (0, 0)
@@ -73,6 +76,8 @@ class GateDevice:
         self._sectors = self.member_sectors
         try:
             self._park_device_path = self._create_linear(self._park)
+            if (_hardware_dir(self.disk_major_minor) / "scsi_disk").exists():
+                self._create_linear(self._linear_shim)
             self._gate.create(self._uuid(self._gate))
             self.major_minor = self._gate.status().number
             self.load_table()
@@ -126,10 +131,11 @@ class GateDevice:
                     break
                 time.sleep(0.02)
 
-    def _create_linear(self, device: DmDevice) -> str:
+    def _create_linear(self, device: DmDevice, below: str = "") -> str:
         if not device.exists():
             device.create(self._uuid(device))
-            device.set_table(self._sectors, "linear", f"{_major_minor(self.disk_major_minor)} 0")
+            below = below or _major_minor(self.disk_major_minor)
+            device.set_table(self._sectors, "linear", f"{below} 0")
         return _major_minor(device.status().number)
 
     def _uuid(self, device: DmDevice) -> str:
@@ -183,12 +189,12 @@ class GateDevice:
 
     def delay_parked_reads(self) -> None:
         """Make the park device accept read-ahead. Call `suspend_park_device` first. This raises
-        DmError without dm-delay, or if the member cannot be opened, like an offline SCSI disk."""
+        DmError without dm-delay, or if the member has no shim and cannot be opened."""
         if self._delays_reads():
             return
         self._hold.remove()  # An earlier daemon may have left it half built.
         try:
-            self._create_linear(self._hold)
+            self._create_linear(self._hold, self._main_path)
             self._hold.suspend()
             self._load_delay_table()
         except DmError:
@@ -285,11 +291,11 @@ class GateDevice:
     def reload(self) -> None:
         """Pick up the disk's size and cache mode. The error gate must be open, with no writes."""
         self._sectors = self.member_sectors
-        self._reset_park_device()
         if self._linear_shim.exists():
             self._linear_shim.set_table(
                 self._sectors, "linear", f"{_major_minor(self.disk_major_minor)} 0"
             )
+        self._reset_park_device()
         self.load_table()
 
     def _has_queue_if_no_path(self) -> bool:
@@ -297,16 +303,14 @@ class GateDevice:
 
     def _reset_park_device(self) -> None:
         self._join_read_release()
-        self._park.set_table(self._sectors, "linear", f"{_major_minor(self.disk_major_minor)} 0")
+        self._park.set_table(self._sectors, "linear", f"{self._main_path} 0")
         _try_remove(self._hold)
 
     def load_table(self) -> None:
         if self._blocking_device().status().target == "error":
             self._reset_park_device()
         # dm-multipath would apply a SCSI device handler (ALUA) to both paths, and refuse the table.
-        shim = self._linear_shim.exists() or _has_device_handler(
-            _sysfs_dir(_major_minor(self.disk_major_minor))
-        )
+        shim = self._linear_shim.exists() or _has_device_handler(self.disk_major_minor)
         self._main_path = (
             self._create_linear(self._linear_shim) if shim else _major_minor(self.disk_major_minor)
         )
@@ -345,9 +349,13 @@ def _has_io_in_flight(number: str) -> bool:
     return read_attribute(_sysfs_dir(number), "inflight").split() != ["0", "0"]
 
 
-def _has_device_handler(device: Path) -> bool:
-    disk = device / ".." if read_attribute(device, "partition") else device
-    return read_attribute(disk, "device/dh_state") not in ("", "detached")
+def _hardware_dir(number: tuple[int, int]) -> Path:
+    block = _sysfs_dir(_major_minor(number))
+    return block / ("../device" if read_attribute(block, "partition") else "device")
+
+
+def _has_device_handler(number: tuple[int, int]) -> bool:
+    return read_attribute(_hardware_dir(number), "dh_state") not in ("", "detached")
 
 
 def _major_minor(number: tuple[int, int]) -> str:
