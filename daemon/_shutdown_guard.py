@@ -161,7 +161,9 @@ def _fail_all_io(watchdog: Path | None, sigterm: threading.Event) -> None:
     """Fail all array I/O repeatedly, since a later write, as by an unmount, can block md again."""
     failure, rounds_left = ForcedIoFailure(external_arrays(METADATA_TYPE)), 3
     while rounds_left:
-        if failure.advance() and watchdog is not None:
+        if is_cut_off := failure.advance():
+            failure.stop_unused_arrays()
+        if is_cut_off and watchdog is not None:
             # No write can land now, so disarm the watchdog: it could turn power-off into reboot.
             with suppress(MdclusterError, OSError):  # The daemon may still have the watchdog open.
                 WatchdogDevice(watchdog, 0).close(stop=True)

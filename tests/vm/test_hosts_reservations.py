@@ -26,7 +26,9 @@ def test_a_host_that_dies_in_its_restart_is_preempted_and_can_shut_down(cluster)
     shell(cluster.host, "systemctl start --no-block mdclusterd")
     cluster.wait_for(cluster.host, "journalctl -b -u mdclusterd | grep 'node2 is fenced'")
     cluster.until_writes_wait()
-    assert tenant.GAVE_UP in cluster.power_off()
+    console = cluster.power_off()
+    assert tenant.GAVE_UP in console
+    assert "frozen action in progress" not in console, "blkdeactivate waits for the array"
     cluster.power_on()
     cluster.verify()
 

@@ -70,6 +70,16 @@ class ForcedIoFailure:
                 done &= self._advance_array(array)
         return done
 
+    def stop_unused_arrays(self) -> None:
+        """Try to stop each array; md refuses while it is open. `advance` must have returned True.
+        LVM's blkdeactivate would otherwise wait 15 s for each array, since its sync is frozen."""
+        for array in self._arrays:
+            with suppress(DriverError):  # The array has just been stopped.
+                if array.state != "write-pending" and not array.suspended_sectors[1]:
+                    self._start_write_thread(
+                        array.path, "stop", partial(array.write, "array_state", "clear")
+                    )
+
     def _advance_array(self, array: ArrayDir) -> bool:
         members = [member for member in array.members() if member.slot >= 0]
         for member in members:
