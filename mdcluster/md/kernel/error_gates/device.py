@@ -12,8 +12,9 @@ from it. Safety never depends on that delay.
 
     gate -> park (delay) -> hold (linear) -> member
 
-An offline or deleted SCSI disk cannot be opened, so no device can be put on it in an outage. Such a
-member therefore gets a linear shim from the start, which stands in for it.
+An offline or deleted SCSI disk cannot be opened, so no device can be put on it in an outage. Every
+SCSI member therefore gets a linear device, the shim, from the start. The gate and the hold device
+reach the member through it.
 
 The gate itself is controlled only by messages, which are atomic and wait for no I/O. It is never
 suspended while md must not see errors. dm-multipath stops queueing when a suspend is interrupted,
