@@ -542,6 +542,22 @@ async def test_a_disk_with_a_device_handler_gets_a_gate(scsi, lab):
     assert gated_members() == 2 and len(gate_names()) == 5
 
 
+def test_a_reload_passes_a_new_cache_mode_to_every_layer(scsi):
+    (cache,) = Path("/sys/block", Path(scsi.path).name).glob("device/scsi_disk/*/cache_type")
+    number = os.stat(scsi.path).st_rdev
+    gate = GateDevice((os.major(number), os.minor(number)))
+    cache.write_text("temporary write through\n")
+    gate.create(scsi.path)
+    try:
+        cache.write_text("temporary write back\n")
+        assert gate.drops_flushes
+        gate.reload()
+        layers = [one for one in Path("/sys/block").glob("dm-*") if gate_names(one.name)]
+        assert [(one / "queue/write_cache").read_text() for one in layers] == ["write back\n"] * 3
+    finally:
+        gate.remove()
+
+
 async def test_scans_find_the_members_and_not_their_gates(lab):
     sh("mkswap", lab.disks.path(0))
     await started(lab, array())
