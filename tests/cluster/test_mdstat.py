@@ -11,7 +11,7 @@ import pytest
 
 from tests.cluster.command_results import create, mdcadm
 from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.traced import PACED, TracedCluster
+from tests.cluster.traced import UNENDING, TracedCluster
 
 pytestmark = pytest.mark.cluster
 
@@ -25,7 +25,7 @@ unused devices: <none>
 
 
 def test_each_node_keeps_an_up_to_date_copy(tmp_path: Path) -> None:
-    with TracedCluster(tmp_path, settings=PACED) as cluster:
+    with TracedCluster(tmp_path, settings=UNENDING) as cluster:
         cluster.start_all()
         cluster.create("r", [cluster.image(f"m{leg}", 29) for leg in range(2)])
         copies = [daemon.base / "run/mdstat" for daemon in cluster.live_daemons]
@@ -35,6 +35,7 @@ def test_each_node_keeps_an_up_to_date_copy(tmp_path: Path) -> None:
 
         cluster.until(lambda: all_show("resync = +[1-9]"), "the resync is told on every node")
         assert {copy.stat().st_mode & 0o777 for copy in copies} == {0o644}
+        cluster.set_sync_speed(0)
         cluster.until_in_sync("r")
         shown = mdcadm(cluster["a"], "--mdstat").out
         assert "md_r : active raid1" in shown and "[2/2] [UU]" in shown

@@ -7,7 +7,7 @@ from tests.blocks import BLOCK_BYTES, scattered_blocks
 from tests.cluster.arrays import noisy_images, serving
 from tests.cluster.commands import assert_succeeded, mdcadm
 from tests.cluster.images import assert_has_writes, assert_identical, superblock
-from tests.cluster.traced import FULL_SPEED, PACED, TracedCluster
+from tests.cluster.traced import FULL_SPEED, UNENDING, TracedCluster
 from tests.cluster.workload import Workload
 from tests.nbd_client import NbdClient
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.cluster
 
 
 def test_the_copying_node_stops_and_starts_alone(tmp_path):
-    with TracedCluster(tmp_path, settings=PACED) as cluster:
+    with TracedCluster(tmp_path, settings=UNENDING) as cluster:
         cluster.start_all()
         images = noisy_images(cluster, 41)
         size_sectors = cluster.create("r", images).size_sectors
@@ -25,8 +25,10 @@ def test_the_copying_node_stops_and_starts_alone(tmp_path):
         with Workload(cluster.sockets("r", others), blocks, 1) as load:
             assert_succeeded(mdcadm(cluster, writer.name, "--stop", "--local", "r"))
             assert serving(cluster) == others
+            assert cluster.detail("r").sync is not None
             writer.stop()
             writer.start()
+            cluster.set_sync_speed(16384)
             cluster.until_in_sync("r")
             load.await_progress(others)
             cluster.writer()

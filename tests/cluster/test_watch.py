@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import Daemon
-from tests.cluster.traced import PACED, TracedCluster
+from tests.cluster.traced import PACED, UNENDING, TracedCluster
 from tests.terminal import Terminal
 from tests.unit.tools import schemas
 
@@ -27,6 +27,8 @@ def test_a_resync_a_restart_and_a_lost_writer_are_seen(tmp_path: Path) -> None:
         cluster.start_all()
         writer = cluster.writer()
         follower = next(daemon for daemon in cluster.live_daemons if daemon is not writer)
+        hold = cluster.traced(writer.name).faults / "hold-copy"
+        hold.write_text(str(IMAGE_MIB * 3 // 4))
         with Terminal(command(follower)) as terminal:
             terminal.until_screen(lambda text: f"writer {writer.name}" in text)
             terminal.until_screen(lambda text: "Nodes: 3 of 3 alive" in text)
@@ -39,6 +41,7 @@ def test_a_resync_a_restart_and_a_lost_writer_are_seen(tmp_path: Path) -> None:
             terminal.until_screen(lambda text: "resync [===========" in text)
             sent = terminal.output[before:]  # --watch must redraw only the lines that change.
             assert sent.count(b"Nodes: ") < max(sent.count(b"resync ["), 2)
+            hold.unlink()
             cluster.until_in_sync("r")
             terminal.until_screen(lambda text: "resync" not in text.partition("Events")[0])
 
@@ -60,13 +63,16 @@ def test_a_resync_a_restart_and_a_lost_writer_are_seen(tmp_path: Path) -> None:
 
 
 def test_json_lines_of_a_real_daemon_fit_their_schema(tmp_path: Path) -> None:
-    with TracedCluster(tmp_path, settings=PACED) as cluster:
+    with TracedCluster(tmp_path, settings=UNENDING) as cluster:
         cluster.start_all()
         process = subprocess.Popen(command(cluster["a"], "--json"), stdout=subprocess.PIPE)
         assert process.stdout is not None
         documents = [json.loads(process.stdout.readline())]
         cluster.create("r", [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)])
-        while not documents[-1]["arrays"] or documents[-1]["arrays"][0]["sync"]:
+        while not any(array["sync"] for array in documents[-1]["arrays"]):
+            documents.append(json.loads(process.stdout.readline()))
+        cluster.set_sync_speed(0)
+        while documents[-1]["arrays"][0]["sync"]:
             documents.append(json.loads(process.stdout.readline()))
         process.terminate()
         process.wait(20)

@@ -24,6 +24,7 @@ from mdcluster.control.verbs import (
     MemberArgs,
     NoArgs,
     StopArgs,
+    SyncSpeedArgs,
     Verb,
 )
 from tests.blocks import BLOCK_BYTES, Block
@@ -49,6 +50,8 @@ level = "debug"
 """Settings for a full-speed sync: the writer announces the next 1 MiB window during each copy."""
 PACED = FULL_SPEED.replace("[resync]", "[resync]\nspeed_max_kib = 16384")
 """Settings for a sync at 16 MiB/s: writes to a window resume before the next one is suspended."""
+UNENDING = FULL_SPEED.replace("[resync]", "[resync]\nspeed_max_kib = 256")
+"""Settings for a test that must find a sync still running: 4 s per MiB until `set_sync_speed`."""
 SLOW_COPY_MS = 40
 """The delay that tests add to each sync write, so that a full-speed resync lasts long enough."""
 
@@ -138,6 +141,10 @@ class TracedCluster(Cluster):
             done = pool.submit(self.change_member, verb, array, device, via)
             yield
             done.result(TIMEOUT_S)
+
+    def set_sync_speed(self, speed_max_kib):
+        """Override the limit of the settings on all nodes. 0 is unlimited."""
+        self.writer().request(Verb.SYNC_SPEED, SyncSpeedArgs(str(uuid.uuid4()), speed_max_kib))
 
     def stop_array(self, array: str) -> None:
         """Stop the array, retrying until the daemons notice that its clients have disconnected."""
