@@ -99,7 +99,7 @@ class ArrayWatcher:
         if unfrozen:
             self._refreeze_job.run()
         # md sends no notification when it counts a read error of its own sync.
-        unannounced = array.freezer.syncing or not self._health_files.has_notifications
+        unannounced = array.freezer.md_is_syncing or not self._health_files.has_notifications
         return may_have_failed or pending or unfrozen or unannounced
 
     def close(self) -> None:

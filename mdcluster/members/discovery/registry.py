@@ -265,8 +265,8 @@ class DeviceRegistry:
         return one.path == self._paths.get(device) if known is None else one.identity == known
 
     async def find(self, device: DeviceId) -> str:
-        """Return the device's path, or raise MembersError. Scan at most once per RESCAN_MIN_MS."""
-        if device not in self._paths:
+        """Return the device's path, or raise MembersError. Scan for the device if necessary."""
+        if device not in self._paths and not await self._is_open_and_unreadable(device):
             await self.refresh()
         path = self._paths.get(device)
         if path is None:
@@ -275,6 +275,15 @@ class DeviceRegistry:
                 f"members = {list(self._patterns)} in the settings"
             )
         return path
+
+    async def _is_open_and_unreadable(self, device: DeviceId) -> bool:
+        """Return whether the disk that md has open for the device fails a read. No other disk would
+        be accepted in its place, so the retries during an outage need not scan all disks."""
+        path, identity = self._cached_paths.get(device), self._disks_in_use().get(device)
+        if path is None or identity is None:
+            return False
+        seen = await self._read(path, probe=False)
+        return seen.identity == identity and bool(seen.problem)
 
     async def verify_cached_paths(self) -> None:
         """Scan unless that has been done, since until then every cached device seems missing."""

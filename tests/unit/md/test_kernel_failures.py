@@ -265,6 +265,20 @@ def test_an_array_that_was_stopped_leaves_no_file_open(md: FakeMd, tmp_path: Pat
     assert len(os.listdir("/proc/self/fd")) <= before
 
 
+def test_only_a_sync_that_md_runs_needs_polling(md, tmp_path):
+    found = md.kernel_array(tmp_path)
+    watch = ArrayWatcher(found, lambda *_: None)
+    md.set_attribute("sync_completed", "none")
+    for name in ("sync_min", "sync_max"):
+        md.set_attribute(name, "0")
+    found.freezer.freeze()
+    found.freezer.syncing = True
+    assert not watch.check(lambda _: True)
+    found.freezer.disable_refreeze()
+    assert watch.check(lambda _: True)
+    watch.close()
+
+
 def being_marked_in_sync(md: FakeMd, member: AttachedMember) -> MemberStatus:
     """Sample a recovered member while the driver briefly sets it faulty to mark it in sync."""
     member.set_in_transition(True)

@@ -1,6 +1,7 @@
 """Tests of finding member devices: patterns, aliases, clones, the path cache and rescans."""
 
 import asyncio
+import errno
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -193,6 +194,30 @@ async def test_found_by_uuid_wherever_it_is(tmp_path: Path) -> None:
     os.rename(a, moved)
     await places.scan()
     assert await places.find(kit.device(0)) == moved
+
+
+async def test_retries_for_an_unreadable_open_member_read_no_other_disk(tmp_path, monkeypatch):
+    a, b = image(tmp_path, "a"), image(tmp_path, "b")
+    await Host(tmp_path).create(kit.create_request(a, b))
+    in_use, cache = {kit.device(0): identity_of(a)}, tmp_path / "members.json"
+    save_path_cache(cache, {kit.device(0): a})
+    places = DeviceRegistry([str(tmp_path)], Workers(), 60_000, lambda: in_use, cache)
+    monkeypatch.setattr(registry_module, "RESCAN_MIN_INTERVAL_MS", 0)
+    read = set()
+
+    def fail(fd, *_):
+        read.add(os.readlink(f"/proc/self/fd/{fd}"))
+        raise OSError(errno.EIO, "Input/output error")
+
+    with monkeypatch.context() as outage:
+        outage.setattr(os, "preadv", fail)
+        with pytest.raises(MembersError, match="not found"):
+            await places.find(kit.device(0))
+    assert read == {a}
+    assert await places.find(kit.device(0)) == a
+    places.forget(kit.device(0))
+    os.rename(a, tmp_path / "z")
+    assert await places.find(kit.device(0)) == str(tmp_path / "z")
 
 
 async def test_rescans_for_a_missing_device_are_rate_limited(

@@ -3,6 +3,7 @@
 import asyncio
 import mmap
 import os
+import threading
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -53,6 +54,7 @@ async def lab(bench, request):
     yield lab
     await lab.close()
     assert not gate_names(), "a stopped array leaves no gate behind"
+    await wait_until(lambda: all(thread.name != "probe" for thread in threading.enumerate()))
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@ import subprocess
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from queue import SimpleQueue
 from typing import Final, NamedTuple
 
 from mdcluster.md.driver import DriverError
@@ -66,39 +67,56 @@ def _modprobe(*arguments: str) -> bool:
 
 
 def is_reachable(disk: Disk) -> bool:
+    with mmap.mmap(-1, BLOCK) as buffer:
+        return _can_read(disk, buffer)
+
+
+def _can_read(disk: Disk, buffer: mmap.mmap) -> bool:
     try:
         fd = os.open(disk.path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
     except OSError:
         return False
     try:
-        with mmap.mmap(-1, BLOCK) as buffer:
-            for offset in (SUPER_OFFSET_BYTES, 0):  # One bad sector must not count as a lost path.
-                with suppress(OSError):
-                    os.preadv(fd, [buffer], offset)
-                    return os.fstat(fd).st_rdev == os.makedev(*disk.number)
+        for offset in (SUPER_OFFSET_BYTES, 0):  # One bad sector must not count as a lost path.
+            with suppress(OSError):
+                os.preadv(fd, [buffer], offset)
+                return os.fstat(fd).st_rdev == os.makedev(*disk.number)
         return False
     finally:
         os.close(fd)
 
 
 class _Probe:
-    """A background test of whether a disk can be read, with one request at a time."""
+    """A background test of whether a disk can be read, with one request at a time. It keeps its
+    thread and buffer until `close`, because creating them costs more than the read."""
 
     def __init__(
         self, disk: Disk, retry_ms: int, on_done: Callable[[], None] = lambda: None
     ) -> None:
         self.reachability = Reachability()
         self._disk, self._retry_ms, self._on_done = disk, retry_ms, on_done
-        self._is_reading = False
+        self._is_reading = self._has_thread = False
+        self._requests: SimpleQueue[bool] = SimpleQueue()  # False ends the thread.
 
     def poll(self) -> Reachability:
+        if not self._has_thread:
+            self._has_thread = True
+            threading.Thread(target=self._run, name="probe", daemon=True).start()
         if not self._is_reading:
             self._is_reading = True
-            threading.Thread(target=self._read, name="probe", daemon=True).start()
+            self._requests.put(True)
         return self.reachability
 
-    def _read(self) -> None:
-        began_ms, answered = monotonic_ms(), is_reachable(self._disk)
+    def close(self) -> None:
+        self._requests.put(False)
+
+    def _run(self) -> None:
+        with mmap.mmap(-1, BLOCK) as buffer:
+            while self._requests.get():
+                self._read(buffer)
+
+    def _read(self, buffer: mmap.mmap) -> None:
+        began_ms, answered = monotonic_ms(), _can_read(self._disk, buffer)
         self.reachability.record(
             began_ms, monotonic_ms(), answered=answered, retry_ms=self._retry_ms
         )
@@ -339,6 +357,8 @@ class ErrorGate:
                 if self._stopped_managing or (
                     self.phase is phase and not problem and self._is_idle()
                 ):
+                    for probe in (self._probe, *mirrors.values()):
+                        probe.close()
                     self._has_thread = False
                     return
             answered = any(

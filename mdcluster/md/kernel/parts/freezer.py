@@ -53,6 +53,11 @@ class Freezer:
         self._frozen = True
 
     @property
+    def md_is_syncing(self) -> bool:
+        """Whether md itself runs the sync. The array stays frozen during a user-space copy."""
+        return self.syncing and not self._frozen
+
+    @property
     def was_unfrozen(self) -> bool:
         should_be_frozen = self._frozen and not (self.md.read_only or self.md.rejects_writes)
         return should_be_frozen and self.md.dir.read("sync_action") != "frozen"
