@@ -35,7 +35,9 @@ def test_other_programs_keep_most_of_the_cpu(cluster):
     host = cluster.host
     cluster.make_writer(host)
     cluster.ensure_array("raw", "d3", "d4")
-    shell(host, "systemctl stop write-files; mdcadm --action=repair /dev/md/raw")
+    shell(host, "systemctl stop write-files")
+    cluster.cpu_share("idle, for comparison")
+    shell(host, "mdcadm --action=repair /dev/md/raw")
     time.sleep(5)  # At full speed, the repair leaves a new program too little to be noticed easily.
     shares = [cluster.cpu_share("in a repair")]
     assert cluster.detail("raw").sync is not None

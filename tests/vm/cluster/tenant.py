@@ -53,13 +53,16 @@ assert numbers and all(pathlib.Path(f"/srv/data/{n}").read_text() == wanted(n) f
 
 
 SPIN = """
-import time
+import sys, time
+daemon_s = lambda: sum(map(int, open(f"/proc/{sys.argv[1]}/stat").read().split()[13:15])) / 100
 # The daemon has the first span to notice the demand. The second covers its slowest periodic check.
 for span_s in (4, 30):
     end_s, used_s = time.monotonic() + span_s, time.process_time()
+    daemon_used_s, loops = daemon_s(), 0
     while time.monotonic() < end_s:
-        pass
-print((time.process_time() - used_s) / span_s)
+        loops += 1
+used_s = time.process_time() - used_s
+print(used_s / span_s, (daemon_s() - daemon_used_s) / span_s, loops / used_s)
 """
 LOG_IN_UNIT = """[Unit]
 Before=mdclusterd.service
@@ -186,8 +189,10 @@ class Tenant(InstalledCluster):
 
     def cpu_share(self, when):
         """The part of the host's only CPU that an ordinary program gets."""
-        share = float(self.host.run(["python", "-I", "-S", "-c", SPIN], timeout_s=LIMIT_S).out)
-        print(f"{when}: an ordinary program gets {share:.0%}")
+        command = ["python", "-I", "-S", "-c", SPIN, self.daemon_property("MainPID")]
+        share, daemon, speed = map(float, self.host.run(command, timeout_s=LIMIT_S).out.split())
+        print(f"{when}: an ordinary program gets {share:.1%}, and the daemon {daemon:.1%}")
+        print(f"the emulated CPU runs {speed:.0f} loops per second")
         return share
 
     def daemon_property(self, name):
