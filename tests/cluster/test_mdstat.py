@@ -11,7 +11,7 @@ import pytest
 
 from tests.cluster.command_results import create, mdcadm
 from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.traced import UNENDING, TracedCluster
+from tests.cluster.traced import VERY_SLOW, TracedCluster
 
 pytestmark = pytest.mark.cluster
 
@@ -25,7 +25,7 @@ unused devices: <none>
 
 
 def test_each_node_keeps_an_up_to_date_copy(tmp_path: Path) -> None:
-    with TracedCluster(tmp_path, settings=UNENDING) as cluster:
+    with TracedCluster(tmp_path, settings=VERY_SLOW) as cluster:
         cluster.start_all()
         cluster.create("r", [cluster.image(f"m{leg}", 29) for leg in range(2)])
         copies = [daemon.base / "run/mdstat" for daemon in cluster.live_daemons]

@@ -7,7 +7,7 @@ from tests.blocks import BLOCK_BYTES, scattered_blocks
 from tests.cluster.arrays import noisy_images, serving
 from tests.cluster.commands import assert_succeeded, mdcadm
 from tests.cluster.images import assert_has_writes, assert_identical, superblock
-from tests.cluster.traced import FULL_SPEED, UNENDING, TracedCluster
+from tests.cluster.traced import FULL_SPEED, VERY_SLOW, TracedCluster
 from tests.cluster.workload import Workload
 from tests.nbd_client import NbdClient
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.cluster
 
 
 def test_the_copying_node_stops_and_starts_alone(tmp_path):
-    with TracedCluster(tmp_path, settings=UNENDING) as cluster:
+    with TracedCluster(tmp_path, settings=VERY_SLOW) as cluster:
         cluster.start_all()
         images = noisy_images(cluster, 41)
         size_sectors = cluster.create("r", images).size_sectors

@@ -10,7 +10,7 @@ from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import ArrayModeArgs, Verb
 from tests.cluster.harness import Daemon
 from tests.cluster.pattern_io import can_write
-from tests.cluster.traced import FULL_SPEED, UNENDING, TracedCluster
+from tests.cluster.traced import FULL_SPEED, VERY_SLOW, TracedCluster
 from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster
@@ -58,7 +58,7 @@ def _try_change(cluster: TracedCluster, verb: Verb) -> bool:
 
 
 def test_a_pause_outlasts_the_writer(tmp_path: Path) -> None:
-    with TracedCluster(tmp_path, settings=UNENDING) as cluster:
+    with TracedCluster(tmp_path, settings=VERY_SLOW) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
         cluster.create("r", images)

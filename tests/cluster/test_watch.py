@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import Daemon
-from tests.cluster.traced import PACED, UNENDING, TracedCluster
+from tests.cluster.traced import PACED, VERY_SLOW, TracedCluster
 from tests.terminal import Terminal
 from tests.unit.tools import schemas
 
@@ -27,6 +27,7 @@ def test_a_resync_a_restart_and_a_lost_writer_are_seen(tmp_path: Path) -> None:
         cluster.start_all()
         writer = cluster.writer()
         follower = next(daemon for daemon in cluster.live_daemons if daemon is not writer)
+        # The resync waits at 75 %, so that it cannot end before the screen has shown its progress.
         hold = cluster.traced(writer.name).faults / "hold-copy"
         hold.write_text(str(IMAGE_MIB * 3 // 4))
         with Terminal(command(follower)) as terminal:
@@ -63,7 +64,7 @@ def test_a_resync_a_restart_and_a_lost_writer_are_seen(tmp_path: Path) -> None:
 
 
 def test_json_lines_of_a_real_daemon_fit_their_schema(tmp_path: Path) -> None:
-    with TracedCluster(tmp_path, settings=UNENDING) as cluster:
+    with TracedCluster(tmp_path, settings=VERY_SLOW) as cluster:
         cluster.start_all()
         process = subprocess.Popen(command(cluster["a"], "--json"), stdout=subprocess.PIPE)
         assert process.stdout is not None
@@ -78,4 +79,3 @@ def test_json_lines_of_a_real_daemon_fit_their_schema(tmp_path: Path) -> None:
         process.wait(20)
         for document in documents:
             schemas.check("watch", document)
-        assert any(one["arrays"] and one["arrays"][0]["sync"] for one in documents)

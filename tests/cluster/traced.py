@@ -50,7 +50,7 @@ level = "debug"
 """Settings for a full-speed sync: the writer announces the next 1 MiB window during each copy."""
 PACED = FULL_SPEED.replace("[resync]", "[resync]\nspeed_max_kib = 16384")
 """Settings for a sync at 16 MiB/s: writes to a window resume before the next one is suspended."""
-UNENDING = FULL_SPEED.replace("[resync]", "[resync]\nspeed_max_kib = 256")
+VERY_SLOW = FULL_SPEED.replace("[resync]", "[resync]\nspeed_max_kib = 256")
 """Settings for a test that must find a sync still running: 4 s per MiB until `set_sync_speed`."""
 SLOW_COPY_MS = 40
 """The delay that tests add to each sync write, so that a full-speed resync lasts long enough."""
