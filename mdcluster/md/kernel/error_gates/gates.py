@@ -88,7 +88,7 @@ def _can_read(disk: Disk, buffer: mmap.mmap) -> bool:
 
 class _Probe:
     """A background test of whether a disk can be read, with one request at a time. It keeps its
-    thread and buffer until `close`, because creating them costs more than the read."""
+    thread and buffer until `close`, to save CPU time during a long outage."""
 
     def __init__(
         self, disk: Disk, retry_ms: int, on_done: Callable[[], None] = lambda: None
