@@ -70,14 +70,16 @@ class Revocations:
             self._feed_event(KeysRevoked(self._revoked_names))
 
     def warnings(self) -> list[str]:
-        view = self._view()
-        if view.role == "writer":
+        if self._view().role == "writer":
             return []  # No warning is needed: the writer itself removes revoked nodes' votes.
+        return self._remaining_vote_warnings()
+
+    def _remaining_vote_warnings(self) -> list[str]:
         return [
             f"the key of {voter.name} is revoked, but it still has a vote: with the witness it can "
             f"be the writer and fence this node; power {voter.name} off, or withdraw its access to "
             "the witness"
-            for voter in revoked_voters_if_quorum(view.cluster, self._revoked_names)
+            for voter in revoked_voters_if_quorum(self._view().cluster, self._revoked_names)
         ]
 
     def _could_be_elected(self, names: set[str]) -> bool:
@@ -116,6 +118,8 @@ class Revocations:
             peers.revoke(names)
             self.revoke(names)
         await self._wait_for_vote_removal()
+        for warning in self._remaining_vote_warnings():
+            log.error("%s", warning)
 
     async def _wait_for_vote_removal(self) -> None:
         loop = asyncio.get_running_loop()

@@ -90,6 +90,16 @@ def test_a_follower_with_a_replaced_key_cannot_win_the_witness(cluster, tmp_path
     cluster.assert_not_electable(revoked, trusted)
 
 
+def test_a_stop_that_cannot_remove_the_vote_says_so(cluster, tmp_path):
+    trusted, revoked = cluster.writer_and_follower()
+    (tmp_path / "quorum").unlink()
+    revoked.kill()
+    trusted.until_event("writer_stood_down")
+    cluster.list_keys(revoked, "revoked")
+    assert trusted.stop() == 0
+    assert f"the key of {revoked.name} is revoked, but it still has a vote" in trusted.log()
+
+
 def test_a_deleted_line_removes_one_of_two(cluster):
     trusted, _ = cluster.writer_and_follower()
     cluster.write_clusterips([trusted.name])
