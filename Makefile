@@ -45,9 +45,12 @@ extended: $(READY)
 
 SPREAD := -n $(JOBS) --dist worksteal
 # These tests also wait, so they get more processes than there are cores. The harness has ports for 24.
-workers = -n $(shell expr $(JOBS) \* $1) --maxprocesses 24 --dist worksteal
-UNIT := $(BIN)/pytest -q $(call workers,2) tests/unit
-CLUSTER := $(BIN)/pytest -q $(call workers,3) tests/cluster
+WORKERS := -n $(shell expr $(JOBS) \* 2) --maxprocesses 24 --dist worksteal
+UNIT := $(BIN)/pytest -q $(WORKERS) tests/unit
+# The cluster tests write 7 GiB. On one disk, that can delay a journal or a quorum disk for longer
+# than their short leases. So they use /dev/shm if it has 1 GiB free per core and is not noexec.
+IN_MEMORY = $(shell findmnt -bno AVAIL,OPTIONS /dev/shm | tail -1 | awk '$$1 > $(JOBS) * 2^30 && !/noexec/ {print "TMPDIR=/dev/shm"}')
+CLUSTER = $(IN_MEMORY) $(BIN)/pytest -q $(WORKERS) -o tmp_path_retention_policy=failed tests/cluster
 # Tests of several guests need all cores, so only those of one guest run side by side.
 SIDE_BY_SIDE := -n $(JOBS) --maxprocesses 4 --dist loadgroup
 ifdef UML

@@ -108,9 +108,10 @@ def test_alerts_in_syslog(tmp_path: Path) -> None:
         assert create(cluster["a"], "r", *images).code == 0
         cluster.change_member(Verb.FAIL, "r", str(images[1]))
         words = mdcadm_command(cluster["a"], "--monitor", "--oneshot", "--syslog", "--test", "r")
-        script = (
-            "mount -t tmpfs none /dev && mknod -m 666 /dev/null c 1 3 && "
-            f"ln -s {shlex.quote(str(tmp_path))}/log /dev/log && {shlex.join(words)}"
+        script = (  # The new /dev keeps /dev/shm, because `tmp_path` may be there.
+            f"cd {shlex.quote(str(tmp_path))} && mkdir dev && mount -t tmpfs none dev && "
+            "mkdir dev/shm && mount --bind /dev/shm dev/shm && mknod -m 666 dev/null c 1 3 && "
+            f'ln -s "$PWD/log" dev/log && mount --rbind dev /dev && {shlex.join(words)}'
         )
         subprocess.run(["unshare", "--mount", "sh", "-c", script], timeout=TIMEOUT_S, check=True)
         said = [log.recv(4096).decode() for _ in range(2)]
