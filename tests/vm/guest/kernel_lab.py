@@ -181,6 +181,41 @@ class ScsiDisk:
         sh("modprobe", "--remove", "scsi_debug")
 
 
+class NvmeDisk:
+    """The device `below`, reached over NVMe/TCP on loopback. It can be removed while in use."""
+
+    _EXPORT = """
+    modprobe -a configfs nvmet-tcp nvme-tcp
+    mountpoint -q /sys/kernel/config || mount -t configfs none /sys/kernel/config
+    cd /sys/kernel/config/nvmet
+    mkdir -p ports/1 subsystems/disk/namespaces/1
+    (cd ports/1; echo ipv4 >addr_adrfam; echo tcp >addr_trtype
+     echo 127.0.0.1 >addr_traddr; echo 4420 >addr_trsvcid)
+    (cd subsystems/disk; echo 1 >attr_allow_any_host
+     printf $0 >namespaces/1/device_path; echo 1 >namespaces/1/enable)
+    ln -s $PWD/subsystems/disk ports/1/subsystems/
+    echo transport=tcp,traddr=127.0.0.1,trsvcid=4420,nqn=disk >/dev/nvme-fabrics
+    until test -b /dev/nvme0n1; do sleep 0.1; done
+    """
+    _UNEXPORT = """
+    cd /sys/kernel/config/nvmet
+    rm ports/1/subsystems/disk
+    rmdir ports/1 subsystems/disk/namespaces/1 subsystems/disk
+    """
+    path = "/dev/nvme0n1"
+
+    def __init__(self, below: str) -> None:
+        sh("sh", "-ec", self._EXPORT, below)
+
+    def pull(self) -> None:
+        Path("/sys/class/nvme/nvme0/delete_controller").write_text("1")
+
+    def close(self) -> None:
+        with suppress(FileNotFoundError):
+            self.pull()
+        sh("sh", "-ec", self._UNEXPORT)
+
+
 class KernelLab(DriverLab[KernelDriver]):
     """The lab of the shared driver tests, with a `KernelDriver` on `disks`."""
 

@@ -28,7 +28,7 @@ from tests.unit.md.driver_suite import (
     member,
     wait_until,
 )
-from tests.vm.guest.kernel_lab import Disks, KernelLab, ScsiDisk, sh
+from tests.vm.guest.kernel_lab import Disks, KernelLab, NvmeDisk, ScsiDisk, sh
 
 DATA = b"x" * BLOCK
 OLD = b"o" * BLOCK
@@ -61,6 +61,14 @@ async def lab(bench, request):
 def scsi():
     """List this fixture before `lab`, so that the array stops before the disk is removed."""
     disk = ScsiDisk()
+    yield disk
+    disk.close()
+
+
+@pytest.fixture(params=["scsi", "nvme"])
+def removable(bench, request):
+    """Like `scsi`, for each kind of disk that the kernel deletes when its connection is lost."""
+    disk = ScsiDisk() if request.param == "scsi" else NvmeDisk(bench.path(0))
     yield disk
     disk.close()
 
@@ -345,6 +353,20 @@ async def test_read_ahead_outlasts_a_disk_that_cannot_be_opened(scsi, lab, offli
     await until_cpu_idles()
     state.write_text("running\n")
     await resuming
+    assert await reading == OLD
+
+
+async def test_read_ahead_for_a_deleted_disk_waits_without_using_the_cpu(removable, lab):
+    lab.disks.substitutes[0] = removable.path
+    state = await started(lab, array())
+    await lab.driver.pin_reads(ARRAY, True)
+    removable.pull()
+    reading = await assert_blocks(buffered_read())
+    await lab.wait_for_failure(member(0).device)
+    try:
+        await until_cpu_idles()
+    finally:
+        await fail_inherited_member(lab, state, 0)
     assert await reading == OLD
 
 

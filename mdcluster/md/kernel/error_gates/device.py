@@ -12,9 +12,9 @@ from it. Safety never depends on that delay.
 
     gate -> park (delay) -> hold (linear) -> member
 
-An offline or deleted SCSI disk cannot be opened, so no device can be put on it in an outage. Every
-SCSI member therefore gets a linear device, the shim, from the start. The gate and the hold device
-reach the member through it.
+An offline or deleted disk cannot be opened, so no device can be put on it in an outage. A member
+therefore gets a linear device, the shim, from the start. The gate and the hold device reach the
+member through it. A device-mapper member needs no shim, because it stays while it is in use.
 
 The gate itself is controlled only by messages, which are atomic and wait for no I/O. It is never
 suspended while md must not see errors. dm-multipath stops queueing when a suspend is interrupted,
@@ -54,7 +54,7 @@ class GateDevice:
         self._park = DmDevice(f"{name}-park")  # where I/O waits during an outage
         self._hold = DmDevice(f"{name}-hold")  # exists only while the park device delays reads
         self._read_release: threading.Thread | None = None
-        self._linear_shim = DmDevice(f"{name}-path")  # keeps a SCSI disk open, hides its handler
+        self._linear_shim = DmDevice(f"{name}-path")  # keeps the disk open, hides its handler
         self._main_path = self._park_device_path = ""  # dm-multipath's two paths, as MAJOR:MINOR
         self._sectors = 0
         self.major_minor = (0, 0)
@@ -77,7 +77,7 @@ class GateDevice:
         self._sectors = self.member_sectors
         try:
             self._park_device_path = self._create_linear(self._park)
-            if (_hardware_dir(self.disk_major_minor) / "scsi_disk").exists():
+            if not (_sysfs_dir(_major_minor(self.disk_major_minor)) / "dm").exists():
                 self._create_linear(self._linear_shim)
             self._gate.create(self._uuid(self._gate))
             self.major_minor = self._gate.status().number
@@ -350,13 +350,10 @@ def _has_io_in_flight(number: str) -> bool:
     return read_attribute(_sysfs_dir(number), "inflight").split() != ["0", "0"]
 
 
-def _hardware_dir(number: tuple[int, int]) -> Path:
-    block = _sysfs_dir(_major_minor(number))
-    return block / ("../device" if read_attribute(block, "partition") else "device")
-
-
 def _has_device_handler(number: tuple[int, int]) -> bool:
-    return read_attribute(_hardware_dir(number), "dh_state") not in ("", "detached")
+    block = _sysfs_dir(_major_minor(number))
+    disk = block / ".." if read_attribute(block, "partition") else block
+    return read_attribute(disk, "device/dh_state") not in ("", "detached")
 
 
 def _major_minor(number: tuple[int, int]) -> str:
