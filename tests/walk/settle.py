@@ -93,13 +93,26 @@ def _repair_array(walk, array, rng, heal):
     if not isinstance(detail, ArrayDetail):
         return False
     view = ArrayView(walk.nodes, array, detail, rng)
-    move = _next_start_move(view, node) or (heal and _next_heal_move(view, node))
+    move = _next_start_move(view, node)
+    if not move and detail.exclusive and len(detail.running) > 1:
+        _end_migration(walk, view)
+        return False
+    move = move or (heal and _next_heal_move(view, node))
     if not move:
         return True
     command = walk.issue(*move[1:], array=array)
     if move.verb is Verb.READD and command.outcome == REFUSED and command.code not in TRY_AGAIN:
         walk.issue(node, Verb.REMOVE, move.args, array=array)
     return False
+
+
+def _end_migration(walk, view):
+    """Deactivate one of two owners. The clients disconnect first, or the owner would refuse."""
+    array, owner = view.array, view.awake_of(view.detail.running)
+    was_quiet, array.quiet = array.quiet, True
+    until(walk, f"the I/O to {array.name} ends", lambda: not array.connections)
+    walk.issue(*view.move(1, Verb.DEACTIVATE, owner)[1:], array=array)
+    array.quiet = was_quiet
 
 
 def _next_start_move(view, node):
