@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster import hostfiles
+
 CHECKS = sorted((Path(__file__).parents[1] / "released_api").glob("check_*.py"))
 
 
@@ -35,3 +37,12 @@ def test_only_other_programs_load_the_tables(script, loads_tables):
     check = f"assert ('mdcluster.compat.tables' in sys.modules) is {loads_tables}"
     env = os.environ | {"MDCLUSTER_COMPAT": "on"}
     subprocess.run([sys.executable, "-c", f"import sys; {script}; {check}"], env=env, check=True)
+
+
+def test_the_resource_agent_does_not_load_the_tables(tmp_path):
+    (agent,) = (path for path in hostfiles.install(tmp_path, None) if path.name == "array")
+    env = {"OCF_RESKEY_array": "data", "PYTHONPROFILEIMPORTTIME": "1"}
+    imports = subprocess.run(
+        [agent, "validate-all"], env=env, check=True, capture_output=True
+    ).stderr
+    assert b"mdcluster.control" in imports and b"compat.tables" not in imports
