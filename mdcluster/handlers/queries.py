@@ -19,9 +19,9 @@ from mdcluster.control.server import ReplySink
 from mdcluster.control.status import ClusterStatus, LinkInfo
 from mdcluster.control.verbs import ArrayArgs, NoArgs
 from mdcluster.core.events import DryRunRequested
-from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.changes import BumpEventCount
-from mdcluster.core.model.ids import ArrayId, CommitVersion, NodeId
+from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, NodeId
 from mdcluster.core.model.reasons import Reason, reason_of
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
@@ -48,6 +48,8 @@ REFRESH_DELAY_S: Final = 0.1
 """The minimum delay between an event and the status refresh that it triggers."""
 STATUS_BATCH_SIZE: Final = 32
 """How many arrays' sysfs status is read without yielding. Hundreds would delay heartbeats."""
+_APPLY_TIMEOUT_MS: Final = 5_000
+"""How long one commit may delay `detail`. After that, the answer names what the commit awaits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +79,7 @@ class Queries:
         self._connected_since_s: dict[NodeId, int] = {}
         self._seen_commit_versions: dict[str, CommitVersion] = {}
         self._commit_times_s: dict[str, int] = {}
+        self._apply_deadlines_ms: dict[ArrayId, tuple[CommitVersion, int]] = {}
         self._refresh_delay_s, self._refresh_scheduled = REFRESH_DELAY_S, False
         observe.notifications.connect(self._on_event)
 
@@ -142,9 +145,11 @@ class Queries:
             return
         state = self._node.array(args.array)
         if args.newest:
-            view = self._node.view_without_waits()
-            await self._node.runtime.wait_exchange.query_waits(view.up - view.suspects)
+            await self._refresh_waits()
             state = await self._state_from_writer(state.uuid, sink)
+            if any(member.state is MemberState.FAULTY for member in state.members):
+                # Nodes read from a failed member until they have applied its failure.
+                await self._wait_until_applied_everywhere(state.uuid, sink)
         view, local_state = self._node.view(), self._local_state((state.uuid,))
         views.record_progress(view, self._speeds, local_state.now_ms)
         waits = health.without_own_fencing(self._health.waits(view), view.name)
@@ -157,6 +162,24 @@ class Queries:
         if self._forks:
             detail = self._forks.with_forks(detail)
         sink.done("", await with_write_caches(detail._replace(waiting=waiting)))
+
+    async def _refresh_waits(self) -> None:
+        view = self._node.view_without_waits()
+        await self._node.runtime.wait_exchange.query_waits(view.up - view.suspects)
+
+    async def _wait_until_applied_everywhere(self, array: ArrayId, sink: ReplySink) -> None:
+        view = self._node.view_without_waits
+        version = next((e.version for e in view().entries if e.key == array), ZERO_VERSION)
+        awaited, deadline_ms = self._apply_deadlines_ms.get(array, (ZERO_VERSION, 0))
+        if awaited != version:
+            deadline_ms = boottime_ms() + _APPLY_TIMEOUT_MS
+            self._apply_deadlines_ms[array] = version, deadline_ms
+        while dict(view().unblocked).get(array, ZERO_VERSION) < version:
+            if boottime_ms() >= deadline_ms:
+                await self._refresh_waits()
+                return
+            sink.waiting("the nodes are applying a change")
+            await self._node.next_event()
 
     async def wait(self, args: ArrayArgs, sink: ReplySink) -> None:
         state, waited = self._node.array(args.array), False

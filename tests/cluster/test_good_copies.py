@@ -43,6 +43,33 @@ def test_an_overwritten_member_is_failed_and_never_copied(mirror, how):
     assert mirror.rig.detail().health is Health.DEGRADED
 
 
+@extended
+def test_no_node_reads_a_member_that_the_writer_shows_as_failed(mirror):
+    rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
+    # The writer updates the superblocks between the commit and the nodes' apply.
+    (slow := rig.nodes[rig.writer()].base / "slow-d1").touch()
+    mirror.overwrite(d0, "zeroed")
+    rig.until("it is failed", lambda: mirror.members(MemberStateName.IN_SYNC) == [d1])
+    slow.unlink()
+    for node in rig.nodes.awake:
+        before = rig.report.counts["reads"]
+        checks.check_reads(rig, node)
+        assert rig.report.counts["reads"] == before + BLOCKS
+
+
+@extended
+def test_the_writers_detail_names_a_node_that_does_not_apply_a_failure(mirror):
+    rig, (d0, *_) = mirror.rig, mirror.rig.disks
+    writer = rig.writer()
+    rig.nodes.freeze(hung := max(set(rig.nodes.awake) - {writer}))
+    command = rig.send(writer, Verb.FAIL, 0, device=str(d0.path))
+    rig.until("it is failed", lambda: mirror.members(MemberStateName.FAULTY) == [d0])
+    waits = rig.detail().problems
+    assert any(hung in wait.by for wait in waits), waits
+    rig.nodes.thaw(hung)
+    rig.until("the command ends", lambda: not command.is_alive())
+
+
 def test_an_overwritten_member_is_added_again_only_after_its_removal(mirror):
     d0, d1, *_ = mirror.rig.disks
     device = str(d0.superblock.device_uuid)
