@@ -41,6 +41,7 @@ def cluster(started):
     yield started
     print(started.logs(50), guest.run(MD_STATE).out)
     guest.run(f"echo 0 > {SCSI}/opts; mdcadm --release --force data", timeout_s=TIMEOUT_S)
+    guest.run("rm -rf /var/lib/mdcluster/overwritten")
     guest.run(
         "for n in 1 2 3; do dd if=/dev/zero of=/dev/mapper/d$n bs=1M count=1 conv=fsync; done"
     )
