@@ -5,10 +5,12 @@ import pytest
 from tests.vm.cluster import reserved
 from tests.vm.cluster.iscsi import CONFIG, IQN
 from tests.vm.cluster.multipath import PORTALS, MultipathCluster
+from tests.vm.cluster.recipes import code_blocks, shell
 
 LAB = reserved.LAB | {"udev": True}
 MAP = "/sys/dev/block/$(stat -L -c %Hr:%Lr /dev/mapper/d1)"
 CACHE_MODE = f"cat {MAP}/queue/write_cache"
+RESERVATION_CONFLICT = 24  # the exit code of sg3-utils
 
 
 class Cluster(MultipathCluster):
@@ -35,6 +37,20 @@ def enlarge_one_path(cluster):
     rescan = f"set -- {MAP}/slaves/*; echo 1 >$1/device/rescan; cat $1/size $2/size"
     for guest in cluster.lab.guests:
         assert [*map(int, guest.run(rescan).lines)] == [sectors + 2048, sectors]
+
+
+def read_hidden_sizes(cluster, guest):
+    """Follow the manual's steps for a target that refuses READ CAPACITY without a key."""
+    ((_, line),) = code_blocks("FENCING.md", "The disks have size 0 after a reboot")
+    cluster.until(
+        lambda: guest.run("ls /dev/sda /dev/sdb /dev/sdc /dev/sdd", check=False).ok, "paths"
+    )
+    for path in ("sda", "sdb", "sdc", "sdd"):
+        shell(guest, f"sg_readcap /dev/{path}", RESERVATION_CONFLICT)
+        shell(guest, line.partition("# ")[2].replace("sdX", path))
+        shell(guest, f"sg_readcap /dev/{path}", RESERVATION_CONFLICT)
+    shell(guest, "multipathd reconfigure")
+    cluster.until_paths(d1=2, d2=2)
 
 
 def test_a_late_path_forgotten_keys_and_a_frozen_writer(cluster):
@@ -68,8 +84,11 @@ def test_a_late_path_forgotten_keys_and_a_frozen_writer(cluster):
     cluster.power_cut(victim.name)
     victim.boot()
     cluster.log_in(victim)
-    cluster.until_paths(d1=2, d2=2)
-    assert victim.run(CACHE_MODE).out == "write through\n"
+    if cluster.target.run("uname -r").out.startswith("6.1."):
+        read_hidden_sizes(cluster, victim)
+    else:
+        cluster.until_paths(d1=2, d2=2)
+        assert victim.run(CACHE_MODE).out == "write through\n"
     cluster.start(victim.name)
     cluster.until_running("data", *proof.names)
     assert victim.run(CACHE_MODE).out == "write back\n"
