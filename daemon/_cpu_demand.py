@@ -1,10 +1,11 @@
 """Detection of other programs that are waiting for the CPUs of a small host."""
 
-import asyncio
 import os
 import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
+
+from mdcluster._timers import sleep_aligned
 
 SMALL_HOST_CPUS: Final = 3
 """CPU demand is watched only up to this many CPUs. The daemon and md's sync need about one."""
@@ -51,7 +52,7 @@ async def watch_cpu_demand(on_change: Callable[[bool], None]) -> None:
         return
     before, was_scarce = read_ticks(), False
     while True:
-        await asyncio.sleep(SAMPLE_INTERVAL_S)
+        await sleep_aligned(SAMPLE_INTERVAL_S)
         now = read_ticks()
         if now.was_scarce_since(before) != was_scarce:
             on_change(was_scarce := not was_scarce)

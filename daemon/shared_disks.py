@@ -4,6 +4,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 
+from mdcluster._timers import sleep_aligned
 from mdcluster.blockdev import disks_below, sysfs_dir
 from mdcluster.core.events import Event, SharedDisksFound
 from mdcluster.core.model.ids import ArrayId, DeviceId
@@ -26,7 +27,7 @@ async def report_shared_disks(disks: MemberDisks, feed: Callable[[Event], None])
             known = members
             if (found := await asyncio.to_thread(_find_shared, members)) != reported:
                 feed(reported := found)
-        await asyncio.sleep(POLL_S)
+        await sleep_aligned(POLL_S)
 
 
 def _find_shared(members: _Members) -> SharedDisksFound:

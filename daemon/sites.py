@@ -5,6 +5,7 @@ import os
 from collections.abc import Callable, Iterator
 from urllib.parse import urlsplit
 
+from mdcluster._timers import sleep_aligned
 from mdcluster.config.clusterips import ClusterFile
 from mdcluster.config.settings import Settings
 from mdcluster.config.sites import SiteSettings
@@ -29,7 +30,7 @@ async def report_member_sites(
             mine = {m.device: paths[m.device] for m in known if m.device in paths}
             if (found := await asyncio.to_thread(_sites_of, sites(), mine)) != reported:
                 feed(reported := found)
-        await asyncio.sleep(POLL_S)
+        await sleep_aligned(POLL_S)
 
 
 def _sites_of(settings: SiteSettings, paths: dict[DeviceId, str]) -> SitesFound:

@@ -4,11 +4,11 @@ An agent that reports a running node as off, for example because of a wrong plug
 fence without stopping the node. Such an agent is distrusted for that node until it reports "on".
 """
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 
+from mdcluster._timers import sleep_aligned
 from mdcluster.core.effects import Fence
 from mdcluster.fence.program import RunResult
 
@@ -48,7 +48,7 @@ class AgentMonitor:
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(POLL_S)
+            await sleep_aligned(POLL_S)
             await self.check()
 
     async def check(self) -> None:

@@ -26,6 +26,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
+from mdcluster._timers import aligned_delay_s
 from mdcluster.core.effects import ALWAYS
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
@@ -218,9 +219,9 @@ class Watchdog:
         self._feed_periodically()
 
     def _feed_periodically(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(
-            self._feed_interval_s, self._feed_periodically
-        )
+        loop = asyncio.get_running_loop()
+        delay_s = aligned_delay_s(loop.time(), self._feed_interval_s)
+        self._timer = loop.call_later(delay_s, self._feed_periodically)
         self._feed()
 
     def _feed(self) -> None:

@@ -1,10 +1,10 @@
 """Periodic scans for forked members: disks that ran apart from their array in a split brain."""
 
-import asyncio
 import logging
 from collections.abc import Iterator
 from typing import Final
 
+from mdcluster._timers import sleep_aligned
 from mdcluster.control.arrays import ArrayDetail, WaitInfo
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cures import Hint
@@ -35,7 +35,7 @@ class ForkMonitor:
         """Scan for diverged members at start-up, then with backoff while a member is absent."""
         before, pause_s, left_s = None, TICK_S, 0
         while True:
-            await asyncio.sleep(TICK_S)
+            await sleep_aligned(TICK_S)
             watched, left_s = self._members_to_check(), left_s - TICK_S
             if watched != before or (left_s <= 0 and (watched or self._forked_members)):
                 pause_s = TICK_S if watched != before else min(2 * pause_s, RESCAN_MAX_S)

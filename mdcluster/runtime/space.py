@@ -1,6 +1,5 @@
 """Preallocation of disk space for the journal, and a warning when its file system is full."""
 
-import asyncio
 import ctypes
 import logging
 import os
@@ -9,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from mdcluster._timers import sleep_aligned
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.workers import IoTimeoutError, Workers
@@ -41,7 +41,7 @@ class FreeSpaceMonitor:
                 if full and not self._full:
                     log.warning("%s", self._warning_text)
                 self._full = full
-            await asyncio.sleep(CHECK_INTERVAL_S)
+            await sleep_aligned(CHECK_INTERVAL_S)
 
     @property
     def _warning_text(self) -> str:

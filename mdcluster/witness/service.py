@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
+from mdcluster._timers import sleep_aligned
 from mdcluster.config.quorum import QuorumSettings
 from mdcluster.core.effects import AccessWitness
 from mdcluster.core.events import Event, WitnessAccessed, WitnessConfigured
@@ -101,7 +102,7 @@ class WitnessService:
                 quota_due_s = time.monotonic() + QUOTA_CHECK_INTERVAL_S
                 self._spawn(self._check_quota(settings))
             self._close_unused_clients(settings)
-            await asyncio.sleep(ID_POLL_INTERVAL_S)
+            await sleep_aligned(ID_POLL_INTERVAL_S)
 
     async def _check_quota(self, settings: QuorumSettings) -> None:
         if warning := await self._run_in_thread("quota", partial(quota_warning, settings)):

@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from mdcluster._timers import sleep_aligned
 from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId, DeviceId
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.array import KernelArray
@@ -58,7 +59,7 @@ class FlushMonitor:
 
     async def _run(self) -> None:
         while True:
-            await asyncio.sleep(INTERVAL_S)
+            await sleep_aligned(INTERVAL_S)
             arrays = (array for array in self._arrays() if not array.md.read_only)
             members = {
                 m: array for array in arrays for m in array.table.members.values() if _in_use(m)
