@@ -22,6 +22,7 @@ def test_stock_kernels_pass(lab: Lab) -> None:
 
 def test_the_self_test_leaves_nothing_behind(lab: Lab) -> None:
     node = lab["node1"]
+    node.run("modprobe loop")  # The module creates eight unused devices when it is loaded.
     before = node.run("losetup -a; dmsetup ls; ls /tmp /sys/block").out
 
     text = node.run(COMMAND, timeout_s=180).out
