@@ -26,6 +26,8 @@ from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.md.kernel import _udev
+from mdcluster.md.kernel.driver import KernelDriver
 from mdcluster.requests.build import DEVICE_KEYWORDS
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.errors import RequestError
@@ -110,6 +112,10 @@ class Proposals:
         # Only the last step of `--grow` produces the state to wait for.
         for request in requests[-1:] if verb is Verb.GROW else requests:
             await self._wait_until_in_effect(request, stopped)
+        if isinstance(self._node.driver, KernelDriver):
+            me = self._node.runtime.me
+            for name in (s.name for s in states if s.uuid in starts and me not in s.running):
+                await _udev.settle(name)
         if verb is Verb.RESOLVE_FORK and self._forks:
             await self._forks.refresh()
         data = await self._snapshot_reply(verb, args, proposal)

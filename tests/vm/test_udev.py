@@ -134,3 +134,24 @@ def test_a_member_without_a_path_is_not_read(lab):
     properties = node.run("udevadm info /dev/mapper/box").out
     assert "DM_NOSCAN=1" in properties and "MDCLUSTER_MEMBER=1" in properties
     node.run("dmsetup remove --retry box && umount /sbin/multipath")
+
+
+RESTART_AHEAD_OF_UDEV = """
+udevadm settle; udevadm control --stop-exec-queue
+mdcadm --stop data
+(until test -e /dev/md/data; do sleep 0.2; done; sleep 5; udevadm control --start-exec-queue) &
+mdcadm --assemble data
+while test -e /run/udev/queue; do test -e /dev/md/data || echo vanished; sleep 0.1; done
+wait; test -e /dev/md/data
+"""
+
+
+def test_the_link_stays_after_a_restart_that_udev_learns_of_late(lab):
+    lab.reset()
+    node, cluster = lab["node1"], VmCluster(lab, "")
+    node.run(f"cp {RULES} /etc/udev/rules.d/; udevadm control -R")
+    cluster.start_all()
+    cluster.create("data", "d1", "d2", options="--assume-clean")
+
+    assert "vanished" not in node.run(["sh", "-ec", RESTART_AHEAD_OF_UDEV], timeout_s=TIMEOUT_S).out
+    assert cluster.stop("node1") == 0

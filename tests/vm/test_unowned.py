@@ -11,7 +11,7 @@ from tests.vm.lab import Disk
 pytestmark = pytest.mark.kernel("6.12")
 
 LAB = {"nodes": 1, "disks": tuple(Disk(f"d{n}", 32) for n in range(1, 4)), "udev": True}
-SUM = "dd if=/dev/md/data bs=1M iflag=direct status=none | md5sum"
+SUM = "dd if=/dev/md/data of=/tmp/copy bs=1M iflag=direct status=none && md5sum /tmp/copy"
 
 
 @pytest.fixture(scope="module")
