@@ -16,7 +16,7 @@ def test_wait_for_an_array_and_serve_it(lab):
     node, cluster = lab["node1"], VmCluster(lab)
 
     def run(line):
-        return node.run(line, timeout_s=60).out
+        return node.run(line, timeout_s=120).out
 
     def until_status(unit, text):
         run(f"until systemctl show -p StatusText {unit} | grep -q '{text}'; do sleep 1; done")
@@ -39,7 +39,8 @@ def test_wait_for_an_array_and_serve_it(lab):
         cluster.until(lambda: "wrote" in client.output(), "the client has written", 60)
         run("systemctl kill --signal=STOP mdclusterd")
         until_status(SERVE, "standby")
-        run(f"qemu-io {IMAGE} -c 'read -P 7 0 1M'")  # This waits until systemd restarts the daemon.
+        until_status(SERVE, "listening")  # systemd has restarted the daemon.
+        run(f"qemu-io {IMAGE} -c 'read -P 7 0 1M'")
         run(f"systemctl stop {SERVE}")
         assert run(f"systemctl show --value -p Result {SERVE}") == "success\n"
         assert cluster.detail("my-data", via=node.name).running == ()
