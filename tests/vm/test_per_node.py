@@ -1,6 +1,6 @@
 """Stops and starts on single nodes, Pacemaker's Raid1 agent, and arrays without a bitmap."""
 
-from mdcluster.control.verbs import Verb
+from mdcluster.control.verbs import Scope, StopArgs, Verb
 from tests.vm.cluster.commands import PATH, run
 from tests.vm.lab import Disk
 
@@ -32,7 +32,9 @@ def test_another_node_continues_the_resync(proof):
         load.progress()
         cluster.set_pause(Verb.RESUME)
         cluster.until_synced_to(1)
-        run(proof, writer, f"mdcadm --stop --local {PATH}")
+        # In a busy guest, mdcadm can take longer to start than the resync takes to finish.
+        stop = StopArgs(cluster.new_proposal_id(), "data", Scope.NODE)
+        cluster.client(writer).call(Verb.STOP, stop)
         assert nodes_with_array(proof) == others
         cluster.writer(other_than=writer)
         proof.until_in_sync()
