@@ -12,6 +12,9 @@ from tests.vm.cluster.recipes import code_blocks, shell
 LAB = installed_lab_args(48) | {"nodes": 3}
 pytestmark = pytest.mark.kernel("6.12")
 
+# One command runs many steps on three emulated hosts, and a single step can take minutes.
+COMMAND_LIMIT_S = 1500
+
 # At every boot, the lab links `/etc/mdcluster.toml` to `/persist`, so the file must move there.
 INSTALL = """
 rm -f /etc/mdcluster.toml /var/lib/man-db/auto-update; dpkg -i /tmp/mdcluster.deb
@@ -44,7 +47,7 @@ STEPS = (
 
 
 def shell_with_package(guest, command, code=0):
-    return shell(guest, f"PATH=/usr/sbin:/usr/bin\n{command}", code)
+    return shell(guest, f"PATH=/usr/sbin:/usr/bin\n{command}", code, COMMAND_LIMIT_S)
 
 
 def install(lab, deb):

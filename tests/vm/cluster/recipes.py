@@ -57,8 +57,8 @@ def run_recipe(lab, page, heading):
     return "".join(printed)
 
 
-def shell(guest, command, code=0):
-    done = guest.run(["bash", "-ec", command], timeout_s=LIMIT_S, check=False, cwd="/")
+def shell(guest, command, code=0, limit_s=LIMIT_S):
+    done = guest.run(["bash", "-ec", command], timeout_s=limit_s, check=False, cwd="/")
     print(f"{guest.name} {done.took_s:.0f} s: {command}\n{done.out[-600:]}{done.err[-600:]}")
     assert done.rc == code, f"{guest.name}: {command}: exit code {done.rc}\n{done.out}{done.err}"
     return done.out + done.err
