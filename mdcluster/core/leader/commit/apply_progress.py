@@ -121,20 +121,23 @@ class ApplyProgress:
         return _delays_progress(pipeline) or self._detector.died_after_leaving(incarnation)
 
     def why_late(self, pipeline: Pipeline) -> str:
-        """Describe the nodes that are late or fail to apply a commit, or return ''."""
+        """Describe the nodes that are late, silent or failing to apply a commit, or return ''."""
         missing = self.lagging_nodes(pipeline, pipeline.unapplied[0]) if pipeline.unapplied else []
+        silent = []
         if missing and pipeline.unapplied[0].first_applied_ms is None:  # no deadline has started
             failing = [
                 self._wait_record(pipeline, x, "").text
                 for x in missing
                 if x in pipeline.apply_errors
             ]
-            return f"{'; '.join(failing)}; see --why on {self._env.name}" if failing else ""
-        late = [incarnation for incarnation in missing if self.is_late(pipeline, incarnation)]
+            if failing:
+                return f"{'; '.join(failing)}; see --why on {self._env.name}"
+            silent = [x for x in missing if x != self._env.me and self._detector.is_silent(x)]
+        late = silent or [x for x in missing if self.is_late(pipeline, x)]
         if not late:
             return ""
         text = "; ".join(self._wait_record(pipeline, incarnation, "").text for incarnation in late)
-        fenced = ", or the node is fenced" * _delays_progress(pipeline)
+        fenced = ", or the node is fenced" * (bool(silent) or _delays_progress(pipeline))
         ends = f"it goes on when that is done{fenced}: see --why on {self._env.name}"
         return f"{text}; {ends}"
 
