@@ -54,11 +54,12 @@ def create_or_replace(
     With `Scope.NODE`, a stopped array counts as absent, as in mdadm, so no reuse is required."""
     old = next((state for state in arrays if state.name == array_name_of(args.name)), None)
     reused = old and any(seen.device and old.member(seen.device) for seen in scans.values())
-    # `--force` without `--run` skips the confirmation, so it must not replace a stopped array.
-    unconfirmed = args.force and not args.run
-    keeps_name = unconfirmed or not (reused or scope is Scope.NODE)
+    keeps_name = not (reused or scope is Scope.NODE)
     if old is None or keeps_name or old.active or old.running or old.released:
         return (create(args, scans, arrays, now_s),)
+    if args.force and not args.run:  # `--force` skips the confirmation, so it must not replace.
+        cause = f"cannot create {old.name}: the name is taken by a stopped array"
+        raise RequestError(Reason(Code.CONFLICT, cause, "to replace that array, add --run"))
     if parse_uuid(args.uuid or "") == parse_uuid(old.uuid):
         raise RequestError(
             Hint(

@@ -11,6 +11,7 @@ from mdcluster.control.verbs import MemberArgs, ResolveForkArgs
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.changes import AdoptArray, ArrayChange, FailMember, RemoveMember
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.refusal_texts import FORCE_HINT
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.forks import is_forked, state_of_half
 from mdcluster.core.rules.geometry import survives_without
@@ -49,7 +50,8 @@ async def resolve_fork(
     requests = _change_requests(args, state, arrays, changes, lost)
     if not args.force:
         cause = _describe_loss(state, lost)
-        raise RequestError(Reason(Code.NEEDS_FORCE, cause, "confirm with --force"))
+        # The client can separate this hint from the cause, which it prints as the loss.
+        raise RequestError(Reason(Code.NEEDS_FORCE, cause, FORCE_HINT))
     return requests
 
 

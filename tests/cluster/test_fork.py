@@ -107,6 +107,7 @@ def test_a_fork_is_named_left_alone_and_resolved_for_the_running_half(tmp_path):
 
         done = sites.mdcadm("a", "--json", *keep, "--force")
         assert done.returncode == 0, done.stderr
+        assert "will be overwritten" in done.stdout and "--force" not in done.stdout + done.stderr
         check("change", json.loads(done.stdout))
         sites.assert_resolved(used)
 

@@ -126,6 +126,7 @@ def test_create_over_a_stopped_array(cluster, mdcadm, make_stopped_array, monkey
     )
     monkeypatch.setattr("sys.stdin", io.StringIO("n\ny\n"))
     assert "would be replaced" in mdcadm("-C", "r", *MIRROR, a, b, code=1)
+    assert "add --run" in mdcadm("-C", "r", *MIRROR, a, b, "--force", code=1)
     mdcadm("-CR", "r", *MIRROR, a, b, "--uuid", old, code=1)
     mdcadm("-CR", "r", *MIRROR, a, b, "--size=1T", code=1)
     mdcadm("-CR", "r", *MIRROR, a, b, "--dry-run")

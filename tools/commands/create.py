@@ -28,7 +28,7 @@ def _confirm(runner: ChangeRunner, refusal: Reason) -> None:
     """Ask "Continue creating array?", as mdadm does. Raise RefusedError unless the user agrees."""
     answer = runner.output.ask(refusal.cause, "Continue creating array? ")
     if not answer:
-        text = f"no answer; {refusal.hint}" if answer is None else "create aborted."
+        text = "no answer; add --run to create it anyway" if answer is None else "create aborted."
         raise RefusedError(Verb.CREATE, Reason(refusal.code, text))
 
 

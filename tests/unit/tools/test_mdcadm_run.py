@@ -480,7 +480,8 @@ def test_create_explains_its_refusal_if_stdin_is_empty(
     monkeypatch.setattr(sys, "stdin", io.StringIO(""))
     create, reason = "-C data -l1 -n2 /dev/sdb /dev/sdc", "/dev/sdb appears to contain swap space"
     with FakeDaemon(path, canned_handler({"create": refuse_unless_run})):
-        told = f"mdcadm: {reason}\nContinue creating array? \nmdcadm: no answer; {OVERWRITE_HINT}\n"
+        hint = "add --run to create it anyway"
+        told = f"mdcadm: {reason}\nContinue creating array? \nmdcadm: no answer; {hint}\n"
         assert run(create) == (1, "", told)
         results = json.loads(run(f"{create} --json")[1])["results"]
         assert results[0]["text"] == f"{reason}; {OVERWRITE_HINT}"
