@@ -187,7 +187,7 @@ class Listener:
         if failure:
             refusal = handshake.explain_failure(*failure, keyed=bool(self.key)) or MeshRefusal(
                 RefusalReason.NOT_ZEROMQ,
-                "no ZeroMQ handshake; this port is only for mdclusterd peers",
+                "no ZeroMQ handshake: the client is not mdclusterd, or a host was stalled",
             )
         elif self._auth_failures_to_skip:
             self._auth_failures_to_skip -= 1  # `ZapHandler` has already reported the rejected key.
