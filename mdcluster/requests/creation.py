@@ -59,7 +59,7 @@ def create_or_replace(
         return (create(args, scans, arrays, now_s),)
     if args.force and not args.run:  # `--force` skips the confirmation, so it must not replace.
         cause = f"cannot create {old.name}: the name is taken by a stopped array"
-        raise RequestError(Reason(Code.CONFLICT, cause, "to replace that array, add --run"))
+        raise RequestError(Reason(Code.CONFLICT, cause, "to overwrite that array, add --run"))
     if parse_uuid(args.uuid or "") == parse_uuid(old.uuid):
         raise RequestError(
             Hint(

@@ -138,10 +138,10 @@ REFUSED = [
     (CREATE + "{i0} --force", 1, ("{i0} is a member of array taken",)),
     ("taken --add {i0}", 1, ("{i0} is already a member (in sync",)),
     (CREATE + "{foreign}", 1, ("{foreign} appears to be part of a raid array (other:home)",)),
-    (CREATE + "{cluster}", 1, ("(east:data, of a cluster)", "--force")),
-    (CREATE + "{damaged}", 1, ("{damaged} appears to be part of a raid array", "--force")),
+    (CREATE + "{cluster}", 1, ("(east:data, of a cluster)", "add --run")),
+    (CREATE + "{damaged}", 1, ("{damaged} appears to be part of a raid array", "add --run")),
     ("taken --add {foreign}", 1, ("{foreign} appears to be part of a raid array",)),
-    (CREATE + "{ext4}", 1, ("{ext4} appears to contain an ext2fs file system", "--force")),
+    (CREATE + "{ext4}", 1, ("{ext4} appears to contain an ext2fs file system", "add --run")),
     ("taken --re-add {foreign}", 1, ("{foreign}", "not a member of array taken")),
     ("taken --fail {free}", 1, ("{free} is not a member of array taken",)),
     # The array name is taken, or does not exist.

@@ -78,6 +78,9 @@ def test_erasing_the_last_copy_removes_a_stopped_array(
 
         assert said(follower, ERASE, named[0])[0] == 0
         code, _, err = said(follower, "--create", "/dev/md/r", "-l1", "-n1", "-f", named[1])
+        assert code == 1 and "to overwrite that array, add --run" in err
+        blank = str(cluster.image("blank", IMAGE_MIB))
+        code, _, err = said(follower, "--create", "/dev/md/r", "-l1", "-n1", "-f", blank)
         assert code == 1 and "which is stopped; to destroy r, run mdcadm --zero-" in err
         assert said(follower, "--pause", "/dev/md/r")[0] == 0  # keeps the spare from recovering
         assert said(follower, "--assemble", "--run", "/dev/md/r")[0] == 0
