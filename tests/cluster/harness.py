@@ -8,8 +8,6 @@ The harness uses no fixed sleeps. It waits for a log line, a process exit or a r
 wait times out, the error includes the daemons' logs.
 """
 
-import contextlib
-import itertools
 import json
 import os
 import select
@@ -20,7 +18,7 @@ import sys
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -32,6 +30,7 @@ from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Args, NoArgs, NodeArgs, Verb
 from tests.cluster import fork_server
+from tests.cluster.ports import free_ports
 from tests.timings import with_short_timings
 from tests.writer_agreement import agreed_writer
 
@@ -44,27 +43,6 @@ DAEMON = (sys.executable, "-m", "mdcluster.daemon.main")
 
 class WaitTimeoutError(AssertionError):
     """A wait of the test harness has timed out."""
-
-
-def _ports() -> Iterator[int]:
-    """Cycle through this pytest worker's own ports. They lie below the ephemeral range (32768 up),
-    so an outgoing connection cannot take a daemon's port while the daemon is down."""
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    first = 20_000 + worker % 24 * 500
-    return itertools.cycle(range(first, first + 500))
-
-
-_candidates = _ports()
-
-
-def free_ports(count: int) -> list[int]:
-    """Return `count` different loopback ports that are currently unused."""
-    found: list[int] = []
-    while len(found) < count:
-        port = next(_candidates)
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            found.append(port)
-    return found
 
 
 @dataclass(slots=True)

@@ -1,8 +1,6 @@
 """The daemons of a walk: their topology, their faults and their logs."""
 
-import contextlib
 import json
-import os
 import signal
 import socket
 from typing import NamedTuple
@@ -37,14 +35,6 @@ TOPOLOGIES = {
 }
 
 
-def _ports():
-    """Yield free ports from a range of their own, so no other test takes a killed daemon's port."""
-    for port in range(10_000 + os.getpid() % 900 * 10, 20_000):
-        with contextlib.suppress(OSError):
-            socket.create_server(("127.0.0.1", port)).close()
-            yield port
-
-
 def _listens(path):
     with socket.socket(socket.AF_UNIX) as probe:
         probe.setblocking(False)
@@ -54,7 +44,6 @@ def _listens(path):
 class Nodes(Cluster):
     def __init__(self, base, topology, report, settings=SETTINGS, default_timings=True):
         self.topology, self._report = topology, report
-        self._ports = _ports()
         self.started = set()
         self.frozen = set()
         self.reinstalled = ""  # the voter that lost its state directory, until it is admitted
@@ -66,9 +55,6 @@ class Nodes(Cluster):
             settings += f"[quorum]\ndisk = '{disk}'\n"
         count = len(topology.voters + topology.spectators)
         super().__init__(base, count, settings=settings, default_timings=default_timings)
-
-    def _daemon(self, name, port):
-        return super()._daemon(name, next(self._ports))
 
     def _line(self, name):
         line = super()._line(name)
