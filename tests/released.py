@@ -13,6 +13,7 @@ RELEASES = {
     "589c7a5": ("0.3.0", 3),
     "227e223": ("0.4.0", 4),
     "fc30869": ("0.4.0", 5),  # The changelog calls this release 0.5.0.
+    "aeb0b32d": ("0.6.0", 6),
 }
 """The reported version and the feature level of each release, by git commit."""
 ROOT = Path(__file__).parents[1]

@@ -1,15 +1,20 @@
 """Recording of a release's public Python interface, and comparison with the current code.
 
-    python -P tests/released_api/api.py | xz > tests/fixtures/RELEASE/api.txt.xz
+    python -P tests/released_api/api.py tests/fixtures/RELEASE
 
-RELEASE must be importable. Each name has one line: `module:name`, then the parameters of a
-function, constructor or method. `=` marks a parameter that has a default.
+RELEASE must be importable. In `api.txt.xz` each name has one line: `module:name`, then the
+parameters of a function, constructor or method. `=` marks a parameter that has a default.
+`attributes.txt.xz` lists the attributes that methods assign. Each line of `imported-names.txt.xz`
+has a module, a name that it imports, and the module that the name comes from.
 """
 
 import ast
 import inspect
+import lzma
+import os
+import sys
 from enum import Enum
-from functools import reduce
+from functools import cache, reduce
 from importlib import import_module
 from inspect import Parameter
 from pathlib import Path
@@ -19,15 +24,26 @@ NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
+@cache
+def _public_modules(package):
+    """Return each public module with its syntax tree. `compat` only serves earlier releases."""
+    root = Path(import_module(package).__file__).parent
+    found = []
+    # A checkout has daemon/ and tools/ beside the package, and an installation has them inside.
+    beside = [root.parent / name for name in ("daemon", "tools") if not (root / name).exists()]
+    for folder in (root, *beside):
+        for path in sorted(folder.rglob("*.py")):
+            parts = path.relative_to(root if folder == root else root.parent).with_suffix("").parts
+            name = ".".join((package, *parts)).removesuffix(".__init__")
+            if "._" not in name and parts[0] != "compat":
+                found.append((import_module(name), ast.parse(path.read_text())))
+    return found
+
+
 def record(package):
     """Yield a line for every public name that a module of the package defines."""
-    root = Path(import_module(package).__file__).parent
-    for path in sorted(root.rglob("*.py")):
-        parts = path.relative_to(root.parent).with_suffix("").parts
-        if parts[-1] == "__main__":
-            continue
-        module = import_module(".".join(parts).removesuffix(".__init__"))
-        for name in _defined_in(path):
+    for module, tree in _public_modules(package):
+        for name in _defined_in(tree, getattr(module, "__all__", ())):
             value = getattr(module, name)
             yield f"{module.__name__}:{name}{_parameters(value, package)}"
             if inspect.isclass(value) and value.__module__ == module.__name__:
@@ -36,14 +52,44 @@ def record(package):
                     yield f"{module.__name__}:{name}.{member}{parameters}"
 
 
-def _defined_in(path):
-    names = []
-    for node in ast.parse(path.read_text()).body:
+def attributes(package):
+    """Yield `module:Class.name` for every public attribute that a public class assigns."""
+    for module, tree in _public_modules(package):
+        for cls in (node for node in tree.body if isinstance(node, ast.ClassDef)):
+            for name in sorted(assigned_in(cls)):
+                if not cls.name.startswith("_") and not name.startswith("_"):
+                    yield f"{module.__name__}:{cls.name}.{name}"
+
+
+def assigned_in(tree):
+    return {
+        node.attr
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Attribute)
+        and isinstance(node.ctx, ast.Store)
+        and getattr(node.value, "id", "") == "self"
+    }
+
+
+def imported_names(package):
+    prefix = f"{package}."
+    for module, tree in _public_modules(package):
+        for node in (node for node in tree.body if isinstance(node, ast.ImportFrom)):
+            for name in (alias.name for alias in node.names if not alias.asname):
+                is_public = node.module.startswith(prefix) and "._" not in f"{node.module}.{name}"
+                if is_public and not inspect.ismodule(getattr(module, name)):
+                    yield f"{module.__name__} {name} {node.module}".replace(prefix, "")
+
+
+def _defined_in(tree, exported):
+    names = list(exported)
+    for node in tree.body:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
             names.append(node.name)
         elif isinstance(node, ast.Assign | ast.AnnAssign) and node.value:
             for target in getattr(node, "targets", None) or [node.target]:
-                names += [n.id for n in ast.walk(target) if isinstance(n, ast.Name)]
+                used = (n for n in ast.walk(target) if isinstance(n, ast.Name))
+                names += [n.id for n in used if isinstance(n.ctx, ast.Store)]
     return [name for name in dict.fromkeys(names) if not name.startswith("_")]
 
 
@@ -87,17 +133,22 @@ def breakage(line):
     if not callable(value):
         return "is no longer callable"
     old = eval(f"lambda {parameters[:-1].replace('=', '=None')}: None")
-    return incompatibility(inspect.signature(old), _with_old_keywords(value))
+    reasons = [incompatibility(inspect.signature(old), new) for new in _signatures(value)]
+    return reasons[0] if all(reasons) else None
 
 
-def _with_old_keywords(value):
-    """Return the signature, with the released names of the keywords that `compat` translates."""
+def _signatures(value):
+    """Yield each form of call that `compat` lets `value` accept."""
     function = value
     if inspect.isclass(value):
         function = value.__new__ if issubclass(value, tuple) else value.__init__
     old = {new: old for old, new in getattr(function, "old_keywords", {}).items()}
     parameters = inspect.signature(value).parameters.values()
-    return inspect.Signature([p.replace(name=old.get(p.name, p.name)) for p in parameters])
+    yield inspect.Signature([p.replace(name=old.get(p.name, p.name)) for p in parameters])
+    yield inspect.signature(value)
+    if present := getattr(function, "present", None):
+        parameters = list(inspect.signature(present).parameters.values())
+        yield inspect.Signature(parameters[inspect.isclass(value) :])
 
 
 def _bases(owner):
@@ -129,5 +180,18 @@ def incompatibility(old, new):
     return None
 
 
+def read(path):
+    return lzma.decompress(path.read_bytes()).decode().splitlines()
+
+
+def main(folder):
+    os.environ["MDCLUSTER_COMPAT"] = "off"  # The old names are in the earlier releases' files.
+    folder.mkdir(exist_ok=True)
+    files = {"api": record, "attributes": attributes, "imported-names": imported_names}
+    for name, lines in files.items():
+        text = "".join(f"{line}\n" for line in lines("mdcluster"))
+        (folder / f"{name}.txt.xz").write_bytes(lzma.compress(text.encode()))
+
+
 if __name__ == "__main__":
-    print(*record("mdcluster"), sep="\n")
+    main(Path(sys.argv[1]))

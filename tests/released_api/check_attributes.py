@@ -13,19 +13,10 @@ import pytest
 
 from mdcluster.core.node import Node
 from tests.released import RELEASES
+from tests.released_api.api import assigned_in
 from tests.support.writer_world import elected
 
 ROOT = Path(__file__).parents[2]
-
-
-def assigned_in(tree):
-    return {
-        node.attr
-        for node in ast.walk(tree)
-        if isinstance(node, ast.Attribute)
-        and isinstance(node.ctx, ast.Store)
-        and getattr(node.value, "id", "") == "self"
-    }
 
 
 def released_attributes(release):
@@ -34,6 +25,8 @@ def released_attributes(release):
     with tarfile.open(fileobj=io.BytesIO(subprocess.check_output(command, cwd=ROOT))) as archive:
         for file in (file for file in archive if file.isfile() and file.name.endswith(".py")):
             module = file.name.removeprefix("mdcluster/").removesuffix(".py").replace("/", ".")
+            if "._" in f".{module}".removesuffix(".__init__") or module.startswith("compat."):
+                continue
             body = ast.parse(archive.extractfile(file).read()).body
             classes = {node.name: node for node in body if isinstance(node, ast.ClassDef)}
             for name, node in classes.items():

@@ -2,7 +2,6 @@
 
 import asyncio
 import inspect
-import lzma
 import pkgutil
 import subprocess
 import sys
@@ -30,13 +29,14 @@ OVERLOADED = {
     "bb6213a": ("mdcluster.core.tracks:Track(",),
     "227e223": ("mdcluster.md.member_io:MemberIo(",),
     "fc30869": (),
+    "aeb0b32d": ("mdcluster.md.member_io:MemberIo(",),
 }
 """For each release, the constructors that the signature check skips. Releases disagree on their
 argument order, so no single signature fits. Separate tests below call them in both orders."""
 
 
 def interface(release):
-    return lzma.decompress((FIXTURES / release / "api.txt.xz").read_bytes()).decode().splitlines()
+    return api.read(FIXTURES / release / "api.txt.xz")
 
 
 @pytest.mark.parametrize("release", OVERLOADED)
@@ -81,7 +81,7 @@ def test_changed_methods_and_fields_are_noticed(monkeypatch):
 
 def test_a_name_that_a_module_only_imported_is_still_there():
     """Each line has a released module, a name that it imported, and the name's own module."""
-    rows = lzma.decompress((FIXTURES / "imported-names.txt.xz").read_bytes()).decode().splitlines()
+    rows = [row for path in FIXTURES.rglob("imported-names.txt.xz") for row in api.read(path)]
 
     def value(module, name):
         return getattr(import_module(f"mdcluster.{module}"), name, None)
