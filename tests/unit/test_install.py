@@ -3,12 +3,14 @@
 import subprocess
 from pathlib import Path
 
+from tests.unit.limits import LIMIT_S
+
 ROOT = Path(__file__).parents[2]
 
 
 def make(*words: str) -> str:
     done = subprocess.run(
-        ["make", *words], cwd=ROOT, capture_output=True, text=True, timeout=60, check=True
+        ["make", *words], cwd=ROOT, capture_output=True, text=True, timeout=LIMIT_S, check=True
     )
     return done.stdout
 

@@ -18,6 +18,7 @@ from mdcluster.hostfiles import SHARE_DIR
 from mdcluster.metrics import server
 from mdcluster.metrics.recorder import Recorder
 from tests.cluster.harness import free_ports
+from tests.unit.limits import LIMIT_S
 
 
 @pytest.mark.extended
@@ -52,6 +53,7 @@ def test_a_suspended_range_ages_until_it_moves():
 async def test_a_busy_port_and_slow_scrapers_block_nothing(monkeypatch, caplog):
     for name, value in (("RETRY_S", 0.01), ("PAGE_CACHE_TTL_S", 600), ("CONNECTIONS_MAX", 2)):
         monkeypatch.setattr(server, name, value)
+    monkeypatch.setattr(server, "TIMEOUT_S", 10 * LIMIT_S)
     caplog.set_level("INFO")
     (port,), renderings, writers = free_ports(1), [], []
     size = 8 << 20  # The reply must not fit into the socket buffers.
@@ -70,7 +72,7 @@ async def test_a_busy_port_and_slow_scrapers_block_nothing(monkeypatch, caplog):
         writer.write(request)
         return reader
 
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(LIMIT_S):
         with socket.create_server(("127.0.0.1", port)):
             serving = asyncio.create_task(server.MetricsServer("127.0.0.1", port, collect).run())
             await logged("cannot serve metrics")

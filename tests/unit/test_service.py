@@ -32,9 +32,8 @@ from mdcluster.runtime import effect_queue, observe
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.store import Record, Store
 from tests.cluster.harness import free_ports
+from tests.unit.limits import LIMIT_S
 from tests.unit.mesh.kit import hello
-
-LIMIT_S = 60
 
 
 @pytest.fixture(autouse=True)

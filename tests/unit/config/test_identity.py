@@ -23,6 +23,7 @@ from mdcluster.config.identity import (
     load_or_create_identity,
 )
 from mdcluster.daemon.exit_codes import EXIT_STATE_FULL, EXIT_STATE_UNUSABLE, exit_code
+from tests.unit.limits import LIMIT_S
 
 
 def start(state_dir: Path) -> identity.Identity:
@@ -156,7 +157,7 @@ def test_the_lock_ends_with_its_process(tmp_path: Path) -> None:
             StateLock.acquire(tmp_path)
         assert caught.value.pid == holder.pid
         holder.send_signal(signal.SIGKILL)
-        holder.wait(timeout=10)
+        holder.wait(timeout=LIMIT_S)
     StateLock.acquire(tmp_path).release()
 
 

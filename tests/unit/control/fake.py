@@ -9,8 +9,9 @@ from typing import Any
 
 from mdcluster.control.protocol import Request
 from mdcluster.control.server import ControlServer, ReplySink, RequestHandler
+from tests.unit.limits import LIMIT_S
 
-READY_MAX_S = 60.0
+READY_MAX_S = LIMIT_S
 
 
 class FakeDaemon:

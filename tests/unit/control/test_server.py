@@ -43,8 +43,9 @@ from mdcluster.control.server import ControlServer, ReplySink
 from mdcluster.control.verbs import ArrayArgs, NoArgs, NodeArgs, StopArgs, Verb
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import DETAIL, SYNC
+from tests.unit.limits import LIMIT_S
 
-WAIT_MAX_S = 60.0
+WAIT_MAX_S = LIMIT_S
 
 
 @pytest.fixture

@@ -1,5 +1,6 @@
 """Fence agents, tested with scripts that work, fail, hang, flood the output or ignore signals."""
 
+import asyncio
 import os
 import select
 import stat
@@ -8,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from tenacity import stop_after_delay
 
 from mdcluster.config.fencing import AgentSettings
 from mdcluster.core.events import Fenced, FencePending
@@ -18,6 +20,8 @@ from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.passive import WatchdogFence
 from mdcluster.fence.provider import RESTART_GRACE_MS, Confirmed, NotConfirmed
 from tests.support.fence_requests import Clock, fence_request, wait_reason
+from tests.unit.limits import LIMIT_MS, LIMIT_S, skip_time
+from tests.unit.md.driver_suite import wait_until
 
 SETTLE_MS = 5000
 Script = Callable[[str], Path]
@@ -44,12 +48,14 @@ def script(tmp_path: Path) -> Script:
 WORKING_AGENT = 'if [ "$action" = off ]; then touch off; exit 0; fi\n[ -e off ] && exit 2; exit 0'
 
 
-def agent(command: Path, deadline_ms: int = 20_000) -> AgentSettings:
+def agent(command: Path, deadline_ms: int = LIMIT_MS) -> AgentSettings:
     nodes = {"c": {"plug": "7", "ip": "10.0.0.3"}, "b": {"plug": "6"}}
     return AgentSettings(command, {"ip": "10.0.0.1", "password": "secret"}, nodes, deadline_ms)
 
 
-def agent_fence(command: Path, clock: Clock | None = None, deadline_ms: int = 20_000) -> AgentFence:
+def agent_fence(
+    command: Path, clock: Clock | None = None, deadline_ms: int = LIMIT_MS
+) -> AgentFence:
     return AgentFence(agent(command, deadline_ms), 0, clock or Clock())
 
 
@@ -107,9 +113,12 @@ async def test_status_is_asked_until_it_is_off(script: Script, tmp_path: Path) -
 
 
 @pytest.mark.parametrize("code", [0, 1])
-async def test_only_off_is_believed(script: Script, code: int) -> None:
-    provider = agent_fence(script(f'[ "$action" = off ] || exit {code}'), deadline_ms=500)
-    text = await wait_reason(provider)
+async def test_only_off_is_believed(script: Script, code: int, monkeypatch) -> None:
+    """Only the polling gets a short deadline, so a slow run of the agent is not killed."""
+    monkeypatch.setattr(
+        "mdcluster.fence.agent.stop_after_delay", lambda delay_s: stop_after_delay(delay_s / 500)
+    )
+    text = await wait_reason(agent_fence(script(f'[ "$action" = off ] || exit {code}')))
     assert f"does not report c as off: status: exit code {code}" in text
 
 
@@ -161,11 +170,19 @@ async def test_a_host_that_booted_again_is_not_touched(script: Script, tmp_path:
     assert actions_run(tmp_path) == []
 
 
+async def reason_after_deadline(command: Path) -> str:
+    """Let the deadline pass once the agent has written its process ID to `self`."""
+    reason, pid = asyncio.create_task(wait_reason(agent_fence(command))), command.with_name("self")
+    await wait_until(lambda: pid.exists() and pid.read_text())
+    for _ in range(10):  # The deadline is set a few turns of the loop after the agent's start.
+        await asyncio.sleep(0)
+    skip_time(LIMIT_S)
+    return await reason
+
+
 async def test_a_hanging_agent_is_killed_with_its_children(script: Script, tmp_path: Path) -> None:
-    provider = agent_fence(
-        script("sleep 1000 & echo $! >child; echo $$ >self; wait"), deadline_ms=500
-    )
-    assert "timed out after 0.5 s, killed" in await wait_reason(provider)
+    hanging = script("sleep 1000 & echo $! >child; echo $$ >self; wait")
+    assert f"timed out after {LIMIT_S} s, killed" in await reason_after_deadline(hanging)
     for name in ("self", "child"):
         _assert_gone(int((tmp_path / name).read_text()))
 
@@ -175,12 +192,12 @@ async def test_an_agent_that_ignores_sigterm_is_killed(
 ) -> None:
     monkeypatch.setattr(program, "KILL_WAIT_S", 0.2)
     text = "trap '' TERM INT; echo $$ >self; while :; do sleep 0.05; done"
-    assert "timed out after 0.5 s" in await wait_reason(agent_fence(script(text), deadline_ms=500))
+    assert f"timed out after {LIMIT_S} s" in await reason_after_deadline(script(text))
     _assert_gone(int((tmp_path / "self").read_text()))
 
 
 async def test_an_agent_that_floods_its_output_is_killed(script: Script, tmp_path: Path) -> None:
-    text = await wait_reason(agent_fence(script("echo $$ >self; exec yes"), deadline_ms=20_000))
+    text = await wait_reason(agent_fence(script("echo $$ >self; exec yes")))
     assert f"more than {program.OUTPUT_MAX_BYTES} bytes of output, killed" in text
     _assert_gone(int((tmp_path / "self").read_text()))
 
@@ -231,12 +248,12 @@ async def test_where_the_agent_fails_the_watchdog_follows(script: Script) -> Non
 
 
 def _assert_gone(pid: int) -> None:
-    """Assert that the process has ended, or ends within 5 seconds."""
+    """Assert that the process has ended, or ends soon."""
     try:
         fd = os.pidfd_open(pid)
     except ProcessLookupError:
         return
-    assert select.select([fd], [], [], 5)[0]
+    assert select.select([fd], [], [], LIMIT_S)[0]
     os.close(fd)
 
 

@@ -21,6 +21,7 @@ from mdcluster.fence.process import (
     is_only_daemon,
 )
 from mdcluster.fence.provider import Confirmed, NotConfirmed
+from tests.unit.limits import LIMIT_S
 
 NODE = NodeId("47f13322-d046-4f80-9f4e-7d71e8235954")
 
@@ -123,7 +124,7 @@ def test_a_killed_process_has_released_its_lock(tmp_path: Path) -> None:
         assert process.stdout.readline() == b"held\n"
         assert isinstance(confirm_by_lock(tmp_path, incarnation("one")), NotConfirmed)
         process.kill()
-        process.wait(10)
+        process.wait(LIMIT_S)
     assert isinstance(confirm_by_lock(tmp_path, incarnation("one")), Confirmed)
 
 

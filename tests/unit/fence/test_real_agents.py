@@ -17,6 +17,7 @@ from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.passive import WatchdogFence
 from mdcluster.fence.provider import Confirmed, FenceObserver
 from tests.support.fence_requests import Clock, fence_request, wait_reason
+from tests.unit.limits import LIMIT_S
 from tests.unit.md.driver_suite import wait_until
 
 pytestmark = pytest.mark.extended
@@ -153,7 +154,7 @@ async def test_a_hanging_agent_does_not_delay_the_watchdog(tmp_path):
     hangs.chmod(0o755)
     agent = AgentFence(AgentSettings(hangs, {}, {"c": {}}, deadline_ms=600_000), 0)
     chain = FenceChain([agent, WatchdogFence(Timing(watchdog_ms=10_000), Clock())])
-    assert isinstance(await asyncio.wait_for(chain.fence(fence_request()), 30), Fenced)
+    assert isinstance(await asyncio.wait_for(chain.fence(fence_request()), LIMIT_S), Fenced)
 
 
 async def test_agents_do_not_inherit_the_scheduling_policy(monkeypatch):

@@ -12,6 +12,7 @@ from mdcluster.core.effects import ALWAYS
 from mdcluster.core.timing import Timing
 from mdcluster.fence import watchdog as wd
 from mdcluster.fence.watchdog import NoWatchdog, Watchdog, WatchdogDevice, WatchdogError
+from tests.unit.limits import LIMIT_S
 
 FEED_MS = 5
 
@@ -53,7 +54,7 @@ class FakeDevice:
 
     async def next_feed(self) -> None:
         self.fed.clear()
-        await asyncio.wait_for(self.fed.wait(), 5)
+        await asyncio.wait_for(self.fed.wait(), LIMIT_S)
 
     async def assert_no_feed(self, ticks: int = 5) -> None:
         """Wait for `ticks` feed intervals of the event loop, and assert that nothing was logged."""

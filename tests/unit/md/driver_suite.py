@@ -19,6 +19,7 @@ from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.md.raid import Geometry, geometry_of
 from mdcluster.md.scrub import Scrub
 from mdcluster.write_gate import WriteGateClosedError
+from tests.unit.limits import LIMIT_S
 
 ARRAY = ArrayId("0f4c1c63-2a1e-4e0e-9d0a-6b1c7e5a1d20")
 SECTOR = 512
@@ -27,7 +28,7 @@ CHUNK_SECTORS = 128  # the size of a bitmap chunk
 DATA_OFFSET_SECTORS = 2048
 SIZE_SECTORS = 4096  # the size of each member's data area
 SLOT_SECTORS = (1024, 1032, 1040)
-TIMEOUT_S = 60.0
+TIMEOUT_S = LIMIT_S
 
 
 class Lab(Protocol):

@@ -4,10 +4,11 @@ import os
 import threading
 
 from mdcluster.md.kernel.linux.flush_all import flush_all
+from tests.unit.limits import LIMIT_S
 
 
 def test_all_are_flushed_at_once(tmp_path, monkeypatch):
-    together = threading.Barrier(3, timeout=30)
+    together = threading.Barrier(3, timeout=LIMIT_S)
     monkeypatch.setattr(os, "fsync", lambda _: together.wait())
     assert flush_all([str(tmp_path), __file__, os.devnull]) == ""
 

@@ -12,6 +12,7 @@ from mdcluster.control.arrays import MemberInfo, MemberStateName
 from mdcluster.md.kernel import flush_monitor
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.status import write_caches
+from tests.unit.limits import LIMIT_S
 
 
 async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_path, monkeypatch):
@@ -48,7 +49,7 @@ async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_pa
     )
     monitor.start()
     try:
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(LIMIT_S):
             while flushed.count("bad") < 3 or len(set(flushed)) < 4:
                 assert await reports.get() == ("r", "bad", "flush: I/O error")
                 members["bad"].dir.sectors_written += 8

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from mdcluster.md.kernel import _helper, _syscalls
+from tests.unit.limits import LIMIT_S
 
 
 @pytest.fixture
@@ -54,7 +55,7 @@ def test_a_lost_helper_ends_the_daemon_and_is_no_error_of_a_device(helper, monke
     ended = threading.Event()
     monkeypatch.setattr(threading, "excepthook", lambda _: ended.set())
     helper.process.kill()
-    assert ended.wait(60)
+    assert ended.wait(LIMIT_S)
     with pytest.raises(_helper.HelperLostError):
         _helper.call(_syscalls.probe_exclusive, "/dev/null")
 
@@ -66,6 +67,6 @@ def test_the_helper_dies_with_its_daemon():
         "with _helper.helper_process(): os.kill(os.getpid(), 9)"
     )
     ran = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, timeout=60, check=False
+        [sys.executable, "-c", script], capture_output=True, timeout=LIMIT_S, check=False
     )
     assert (ran.returncode, ran.stderr) == (-9, b"")

@@ -32,6 +32,7 @@ from mdcluster.md.kernel.parts.blocked_writes import BlockedWrites
 from mdcluster.md.kernel.parts.suspended_ranges import sysfs_writes_for_move
 from mdcluster.md.kernel.sync import KernelSync
 from mdcluster.workers import IoTimeoutError
+from tests.unit.limits import LIMIT_MS, LIMIT_S
 from tests.unit.md.driver_suite import ARRAY, SIZE_SECTORS, array, wait_until
 
 END = 12
@@ -298,14 +299,19 @@ def test_an_open_array_keeps_working_between_stop_attempts(
 
 
 async def test_stopping_an_open_array_gives_up_before_the_deadline(
-    in_use: KernelArray, tmp_path: Path
+    in_use: KernelArray, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    slept_s = []
+    clock = SimpleNamespace(monotonic=lambda: sum(slept_s), sleep=slept_s.append)
+    monkeypatch.setattr(kernel_array, "time", clock)
+    monkeypatch.setattr("mdcluster.md.kernel.driver.CLOSE_WAIT_S", 2 * LIMIT_S)
     driver = KernelDriver(
-        lambda: None, write_deadline_ms=400, takeover_dir=tmp_path, sysfs_root=tmp_path
+        lambda: None, write_deadline_ms=LIMIT_MS, takeover_dir=tmp_path, sysfs_root=tmp_path
     )
     driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
     with pytest.raises(ArrayBusyError, match="open by a program"):
         await driver.stop(ARRAY)
+    assert 0 < sum(slept_s) < LIMIT_S
 
 
 def test_a_member_that_fails_while_an_array_is_still_open_is_not_forgotten(
@@ -390,7 +396,7 @@ async def test_other_blocked_arrays_do_not_starve_a_range_move(
     driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
     answers, calls = threading.Event(), 4 * (ARRAYS_PER_MESSAGE_MAX - 1)
     others = [
-        asyncio.create_task(driver._workers.run(f"other {number}", 60_000, answers.wait))
+        asyncio.create_task(driver._workers.run(f"other {number}", 10 * LIMIT_MS, answers.wait))
         for number in range(calls)
     ]
     await wait_until(lambda: driver._workers.running_calls == calls)
@@ -415,6 +421,7 @@ async def test_a_stuck_stop_sync_raises_hung_error(in_use: KernelArray, tmp_path
     with pytest.raises(HungError, match="hung while stopping"):
         await driver.stop_sync(ARRAY)
     back.set()
+    driver._deadline_ms = driver._suspend_deadline_ms = LIMIT_MS
     await driver.stop_sync(ARRAY)
     assert driver._arrays[ARRAY].sync is None
 

@@ -37,10 +37,11 @@ from tests.nbd_client import (
     NbdDisconnectedError,
     NbdRequestError,
 )
+from tests.unit.limits import LIMIT_S
 
 MIB = 1 << 20
 BLOCK = 4096
-TIMEOUT_S = 20.0
+TIMEOUT_S = LIMIT_S
 CLIENT_FLAGS = nbd_codec.encode_client_flags(HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES)
 GO = nbd_codec.encode_option(Option.GO, InfoRequest("").pack())
 

@@ -14,11 +14,12 @@ import pytest
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.faults import Direction, IoPurpose
+from tests.unit.limits import LIMIT_S
 from tests.unit.md.embedded_lab import EmbeddedLab
 from tests.unit.md.trace_player import Player, TraceLine
 from tests.unit.md.trace_replay import KERNEL_VERSIONS, load_traces, replay
 
-STEP_TIMEOUT_S: Final = 20.0
+STEP_TIMEOUT_S: Final = LIMIT_S
 """How long a step may take to reach its recorded state. Only a mismatch waits this long."""
 
 KNOWN_DIFFERENCES: Final = {

@@ -3,6 +3,7 @@
 import pytest
 
 from mdcluster.md.kernel import _udev
+from tests.unit.limits import LIMIT_S
 
 
 @pytest.fixture
@@ -33,7 +34,11 @@ async def test_only_our_array_is_awaited_and_only_while_udev_is_busy(udevadm, tm
 
 @pytest.mark.parametrize(
     ("script", "timeout_s", "why"),
-    [(None, 30, "cannot run"), ("exit 3", 30, "code 3"), ("exec /bin/sleep 600", 0.01, "within")],
+    [
+        (None, LIMIT_S, "cannot run"),
+        ("exit 3", LIMIT_S, "code 3"),
+        ("exec /bin/sleep 600", 0.01, "within"),
+    ],
 )
 async def test_a_broken_udev_only_warns(udevadm, monkeypatch, caplog, script, timeout_s, why):
     monkeypatch.setattr(_udev, "SETTLE_TIMEOUT_S", timeout_s)

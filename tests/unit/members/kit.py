@@ -30,6 +30,7 @@ from mdcluster.metadata import layout
 from mdcluster.metadata.scan import ScannedDevice as OnDisk
 from mdcluster.metadata.scan import read_member
 from mdcluster.write_gate import WriteGate
+from tests.unit.limits import LIMIT_MS
 
 MIB = 1 << 20
 SIZE_BYTES = 16 * MIB
@@ -37,7 +38,7 @@ CLUSTER = UUID(int=0xC1)
 ARRAY = ArrayId("aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee")
 NODES = tuple(NodeId(str(UUID(int=0x100 + n))) for n in range(3))
 INCARNATIONS = tuple(Incarnation(node, str(UUID(int=0x200 + n))) for n, node in enumerate(NODES))
-TIMING = Timing(write_deadline_ms=20_000, probe_deadline_ms=20_000)
+TIMING = Timing(write_deadline_ms=LIMIT_MS, probe_deadline_ms=LIMIT_MS)
 """Deadlines that are long enough for a busy test machine."""
 NOW_S = 1_700_000_000
 BreakSector = Callable[[int], None]

@@ -40,6 +40,8 @@ from mdcluster.metadata import rings
 from mdcluster.metadata.cluster_area import AreaHeader
 from mdcluster.metadata.superblock import BLOCK, SECTOR, SUPER_OFFSET_BYTES, Superblock, encode
 from tests.plain_images import patch
+from tests.unit.limits import LIMIT_MS, LIMIT_S, skip_time
+from tests.unit.md.driver_suite import wait_until
 from tests.unit.members import kit
 from tests.unit.members.kit import ARRAY, Host, entry, image, on_disk, state_after
 from tests.unit.metadata.images import superblock as some_superblock
@@ -843,20 +845,24 @@ async def test_a_probe_changes_no_byte(tmp_path: Path, host: Host, pair: tuple[s
 async def test_a_hanging_device_delays_only_itself(
     tmp_path: Path, pair: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    host = Host(tmp_path, timing=replace(kit.TIMING, write_deadline_ms=3000))
+    host = Host(tmp_path)
     state = await host.create(kit.create_request(*pair))
-    go, real = threading.Event(), area.write_member
+    go, real, begun = threading.Event(), area.write_member, set()
 
     def hang(path: str, *args: Any, **named: Any) -> Any:
+        begun.add(path)
         if path == pair[1]:
-            go.wait(30)
+            go.wait()
         return real(path, *args, **named)
 
     monkeypatch.setattr(area, "write_member", hang)
     try:
-        written, failed = await host.members.write_superblocks(entry(state, 4))
+        writing = asyncio.create_task(host.members.write_superblocks(entry(state, 4)))
+        await wait_until(lambda: begun == set(pair) and host.members.workers.running_calls == 1)
+        skip_time(LIMIT_S)
+        written, failed = await writing
         assert written == (kit.device(0),)
-        assert "no answer within 3000 ms" in failed[0][1]
+        assert f"no answer within {LIMIT_MS} ms" in failed[0][1]
         written, failed = await host.members.write_superblocks(entry(state, 6))
         assert written == (kit.device(0),) and host.members.workers.running_calls == 1
     finally:

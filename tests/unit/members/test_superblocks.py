@@ -37,6 +37,7 @@ from mdcluster.metadata.superblock import (
     decode,
     encode,
 )
+from tests.unit.limits import LIMIT_S
 from tests.unit.members import kit
 
 VERSION = CommitVersion(3, 8)
@@ -163,5 +164,5 @@ def mdadm_examine(path: str, state: ArrayState, number: int) -> str:
         file.seek(SUPER_OFFSET_BYTES)
         file.write(encode(build_superblock(state, VERSION, state.members[number], 7)))
     return subprocess.run(
-        ["mdadm", "--examine", path], capture_output=True, text=True, timeout=20, check=True
+        ["mdadm", "--examine", path], capture_output=True, text=True, timeout=LIMIT_S, check=True
     ).stdout

@@ -5,7 +5,6 @@ every payload until its standard input ends.
 """
 
 import asyncio
-import dataclasses
 import sys
 
 from mdcluster.mesh.mesh import Mesh
@@ -24,7 +23,7 @@ async def run(number: int, boot_count: int, peer: int, peer_port: int) -> None:
         on_message=echo,
         on_up=lambda _: None,
         on_down=lambda *_: None,
-        limits=dataclasses.replace(LIMITS, link_timeout_ms=600),
+        limits=LIMITS,
     )
     await mesh.start()
     print(mesh.addresses[0][1], flush=True)

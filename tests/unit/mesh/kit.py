@@ -7,6 +7,7 @@ import itertools
 import logging
 import struct
 from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -15,11 +16,18 @@ from mdcluster.mesh.hello import Hello
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.mesh.options import MeshLimits
 from mdcluster.mesh.roster import LinkState, PeerSpec
+from tests.unit.limits import LIMIT_MS, LIMIT_S
 
+TIMEOUT_MS = LIMIT_MS // 12
+"""Far longer than a busy host's delays, and short enough for a redial within a test's wait."""
 LIMITS = MeshLimits(
-    payload_max_bytes=4096, hello_ms=400, handshake_ms=400, redial_max_ms=200, link_timeout_ms=2000
+    payload_max_bytes=4096,
+    hello_ms=TIMEOUT_MS,
+    handshake_ms=TIMEOUT_MS,
+    redial_max_ms=200,
+    link_timeout_ms=TIMEOUT_MS,
 )
-WAIT_S = 30.0
+WAIT_S = LIMIT_S
 _loggers = itertools.count()
 
 
@@ -112,6 +120,10 @@ class Node:
     @property
     def ports(self) -> tuple[int, ...]:
         return tuple(port for _, port in self.mesh.addresses)
+
+    def shorten_hello_timeout(self) -> None:
+        """Give connections that are accepted from now on only a moment to send their HELLO."""
+        self.mesh.limits = replace(self.mesh.limits, hello_ms=100, handshake_ms=100)
 
     def has_peers(self, *others: "Node") -> bool:
         return sorted(self.up) == sorted(other.me.node for other in others)

@@ -2,16 +2,17 @@
 
 import asyncio
 import contextlib
+import os
 import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from mdcluster.mesh.roster import PeerSpec
+from tests.unit.limits import LIMIT_S, skip_time
 from tests.unit.mesh.kit import (
     LIMITS,
     WAIT_S,
@@ -77,11 +78,16 @@ async def test_killed_and_back(number: int) -> None:
 @pytest.mark.parametrize("number", [1, 9], ids=["dials", "is dialled"])
 async def test_frozen_and_back(number: int) -> None:
     async with laboratory() as lab:
-        a = await lab.node(hello(5, versions=(1, 3)), limits=replace(LIMITS, link_timeout_ms=600))
+        a = await lab.node(hello(5, versions=(1, 3)))
         async with child(number, 1, a) as process:
             await echoed(a, b"before")
             process.send_signal(signal.SIGSTOP)
-            await eventually(lambda: a.downs, "a path that carries nothing back is given up")
+            os.waitid(os.P_PID, process.pid, os.WSTOPPED)  # noqa: ASYNC222
+            for _ in range(50):
+                if not a.downs:
+                    skip_time(LIMITS.link_timeout_ms / 10_000)
+                    await asyncio.sleep(0.01)
+            assert a.downs, "a path that carries nothing back is given up"
             process.send_signal(signal.SIGCONT)
             await eventually(lambda: a.up)
             await echoed(a, b"after")
@@ -109,4 +115,6 @@ time.sleep(1)
 
 
 def test_a_peer_that_dies_behind_a_full_queue_does_not_abort_libzmq():
-    subprocess.run([sys.executable, "-c", BEHIND_A_FULL_QUEUE], cwd=ROOT, check=True, timeout=60)
+    subprocess.run(
+        [sys.executable, "-c", BEHIND_A_FULL_QUEUE], cwd=ROOT, check=True, timeout=LIMIT_S
+    )

@@ -66,6 +66,8 @@ async def answer(sock: zmq.Socket[bytes]) -> bytes:
 @pytest.mark.parametrize("data", [b"GET / HTTP/1.1\r\n\r\n" * 20, b"\xff" * 100, b"\0" * 64, b""])
 async def test_raw_tcp_garbage(data: bytes) -> None:
     async with good_pair() as (_, a, b):
+        if not data:
+            b.shorten_hello_timeout()
         for _ in range(3):
             before = sum(b.mesh.refusal_counts.values())
             _, writer = await asyncio.open_connection("127.0.0.1", b.ports[0])
@@ -114,10 +116,13 @@ async def test_a_stranger_that_speaks_zeromq(parts: list[bytes], reason: str) ->
 
 async def test_a_silent_or_stubborn_stranger_is_hung_up_on() -> None:
     async with good_pair() as (_, a, b):
-        with dealer(b) as silent, dealer(b) as stubborn:
+        with dealer(b) as stubborn:
             stubborn.send(b"garbage")
             await answer(stubborn)
             await eventually(lambda: count_connections(a, b) == 1)
+        b.shorten_hello_timeout()
+        with dealer(b) as silent:
+            await eventually(lambda: b.refusal_count("no-hello") and count_connections(a, b) == 1)
             assert silent.poll(0) == 0
         assert b.mesh.refusal_counts == {"garbage": 1, "no-hello": 1}
 

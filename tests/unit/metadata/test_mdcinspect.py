@@ -25,6 +25,7 @@ from mdcluster.tools import mdcinspect
 from mdcluster.tools.inspection import payload as inspect_payload
 from mdcluster.version import VERSION
 from tests.plain_images import plain_array
+from tests.unit.limits import LIMIT_S
 from tests.unit.metadata.images import Images, record, write_images
 from tests.unit.tools.committed import CommittedArray, create_committed_array
 
@@ -100,7 +101,7 @@ def test_no_system_call_could_write_to_a_member(
         [str(STRACE), "-f", "-y", "-s", "0", "-o", str(log), *command],
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=LIMIT_S,
         check=False,
         env=os.environ | {"PYTHONDONTWRITEBYTECODE": "1"},
     )
@@ -316,7 +317,7 @@ def test_nothing_ends_in_a_traceback(
     array = plain_array(tmp_path, name="Grün")
     command = [sys.executable, "-m", "mdcluster.tools.mdcinspect", "compare", *array.paths]
     coded = os.environ | {"PYTHONIOENCODING": "ascii"}
-    done = subprocess.run(command, capture_output=True, env=coded, timeout=60, check=False)
+    done = subprocess.run(command, capture_output=True, env=coded, timeout=LIMIT_S, check=False)
     assert (done.returncode, done.stderr) == (0, b"")
     assert rb"Gr\xfcn" in done.stdout
 
@@ -402,7 +403,7 @@ def test_a_closed_pipe_is_no_traceback(pair: Images) -> None:
         process.stdout.close()
         assert process.stderr is not None
         assert process.stderr.read() == b""
-        assert process.wait(timeout=60) == 0
+        assert process.wait(timeout=LIMIT_S) == 0
 
 
 def nested(depth: int) -> object:

@@ -69,10 +69,10 @@ from mdcluster.members.members import FoundDevices
 from mdcluster.runtime.effects.array_records import UNCLEAN_STOP_MESSAGE
 from mdcluster.runtime.effects.executor import Executor
 from mdcluster.workers import IoTimeoutError
+from tests.unit.limits import LIMIT_S
 
 ARRAY, DEVICE = ArrayId("array"), DeviceId("device")
 INCARNATION = Incarnation(NodeId("node"), "boot")
-LIMIT_S = 60
 GOOD = MemberStatus(DEVICE, 0, True, False, False, 0)
 STATUS = ArrayStatus(ARRAY, (GOOD,), False, True, 0, 0, 0, None, 0, 0, 2, 64, 64)
 STATE = ArrayState(

@@ -10,6 +10,7 @@ from mdcluster.control.arrays import MdstatData
 from mdcluster.control.mdstat_text import mdstat
 from mdcluster.daemon.mdstat import publisher as copies
 from tests.unit.control.samples import MDSTAT
+from tests.unit.limits import LIMIT_S
 
 CLUSTER_ARRAY_TEXT = (
     "{} : active raid1 sda[0]\n      8 blocks super external:mdcluster [1/1] [U]\n\n"
@@ -38,15 +39,15 @@ async def test_commits_wait_for_the_copy_unless_it_is_stalled(tmp_path, monkeypa
         tmp_path, lambda: MdstatData((*copy.unreported_states,)), tmp_path / "proc"
     )
     shown, hung = [], threading.Event()
-    monkeypatch.setattr(copies, "REFRESH_S", 60)
+    monkeypatch.setattr(copies, "REFRESH_S", 10 * LIMIT_S)
     monkeypatch.setattr(copy, "_publish", lambda data: shown.append(data.arrays))
     await asyncio.gather(copy.on_applied("a"), copy.on_applied("b"))
     assert shown == [("a", "b")]
 
-    monkeypatch.setattr(copy, "_publish", lambda data: hung.wait(60))
+    monkeypatch.setattr(copy, "_publish", lambda data: hung.wait(10 * LIMIT_S))
     monkeypatch.setattr(copies, "REFRESH_S", 0.01)
     await copy.on_applied("c")
-    monkeypatch.setattr(copies, "REFRESH_S", 60)
-    await asyncio.wait_for(copy.on_applied("d"), 10)
+    monkeypatch.setattr(copies, "REFRESH_S", 10 * LIMIT_S)
+    await asyncio.wait_for(copy.on_applied("d"), LIMIT_S)
     hung.set()
     await copy.close()

@@ -13,8 +13,7 @@ from mdcluster.daemon.mdstat import publisher
 from mdcluster.daemon.mdstat.bind_mount import BindMount
 from mdcluster.runtime import observe
 from tests.unit.control.samples import MDSTAT
-
-LIMIT_S = 20.0
+from tests.unit.limits import LIMIT_S
 
 
 async def test_a_change_is_shown_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

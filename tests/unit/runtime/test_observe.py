@@ -12,6 +12,7 @@ from mdcluster.core.model.ids import NodeId
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.runtime import observe
 from mdcluster.runtime.observe import JsonFormatter, TextFormatter
+from tests.unit.limits import LIMIT_S
 
 
 def record(text: str, facts: observe.EventFields | None = None) -> logging.LogRecord:
@@ -75,7 +76,7 @@ def test_systemd_is_notified(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     path = tmp_path / "notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
         sock.bind(str(path))
-        sock.settimeout(10)
+        sock.settimeout(LIMIT_S)
         monkeypatch.setenv("NOTIFY_SOCKET", str(path))
         monkeypatch.setenv("WATCHDOG_USEC", "10000000")
         notifier = SystemdNotifier()

@@ -9,8 +9,8 @@ import pytest
 from mdcluster.members.errors import AdoptedByOtherClusterError
 from mdcluster.runtime.effects import header_poll
 from mdcluster.runtime.effects.header_poll import HeaderPoller
+from tests.unit.limits import LIMIT_S
 
-LIMIT_S = 30
 ARRAYS = [f"r{number}" for number in range(40)]
 
 

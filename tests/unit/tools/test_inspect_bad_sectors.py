@@ -11,6 +11,7 @@ import pytest
 
 from mdcluster.metadata.layout import AREA_OFFSET_BYTES, RECORD_BYTES
 from mdcluster.tools import mdcinspect
+from tests.unit.limits import LIMIT_S
 from tests.unit.members.kit import BreakSector, bad_sectors
 from tests.unit.tools.committed import CommittedArray, create_committed_array
 
@@ -80,7 +81,7 @@ def test_output_that_cannot_be_written_is_no_damage(array: CommittedArray) -> No
     command = [sys.executable, "-m", "mdcluster.tools.mdcinspect", "verify", array.paths[0]]
     with open("/dev/full", "w", encoding="utf-8") as full:
         done = subprocess.run(
-            command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60, check=False
+            command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=LIMIT_S, check=False
         )
     assert done.returncode == 2
     assert done.stderr == "mdcinspect: cannot write the output: No space left on device\n"

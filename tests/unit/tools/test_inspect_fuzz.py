@@ -19,6 +19,7 @@ from mdcluster.metadata import bitmap, cluster_area, layout
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.errors import TooLargeError
 from mdcluster.tools import mdcinspect
+from tests.unit.limits import LIMIT_S
 from tests.unit.metadata import images
 from tests.unit.tools.committed import CommittedArray, create_committed_array
 
@@ -176,7 +177,7 @@ def test_the_largest_area_stays_in_bounds(view: str, tmp_path: Path) -> None:
         [sys.executable, "-m", "mdcluster.tools.mdcinspect", "--json", view, path],
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=LIMIT_S,
         check=False,
         preexec_fn=limit_address_space,
     )

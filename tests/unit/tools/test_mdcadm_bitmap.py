@@ -18,6 +18,7 @@ from mdcluster.metadata import superblock as sb
 from mdcluster.tools import mdcadm
 from tests import plain_images
 from tests.real_mdadm import assert_same_output, needs_mdadm
+from tests.unit.limits import LIMIT_S
 from tests.unit.metadata import images
 
 Capture = pytest.CaptureFixture[str]
@@ -33,14 +34,14 @@ def loop(path: str) -> Iterator[str]:
         ["losetup", "--read-only", "--find", "--show", path],
         capture_output=True,
         text=True,
-        timeout=20,
+        timeout=LIMIT_S,
         check=True,
     )
     device = made.stdout.strip()
     try:
         yield device
     finally:
-        subprocess.run(["losetup", "-d", device], timeout=20, check=True)
+        subprocess.run(["losetup", "-d", device], timeout=LIMIT_S, check=True)
 
 
 @needs_mdadm

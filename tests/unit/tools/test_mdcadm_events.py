@@ -20,9 +20,9 @@ from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.live import events, stream
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import ARRAYS, DETAIL
+from tests.unit.limits import LIMIT_S
 
 ROOT = Path(__file__).parents[3]
-LIMIT_S = 60
 
 
 class EventsProcess:

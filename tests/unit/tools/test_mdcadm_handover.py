@@ -12,6 +12,7 @@ import pytest
 from mdcluster.tools.mdadm import mdadmconf, passthrough
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import ARRAYS
+from tests.unit.limits import LIMIT_S
 from tests.unit.metadata import images
 
 RUN = """
@@ -70,7 +71,7 @@ class FakeHost:
             },
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=LIMIT_S,
             check=False,
         )
         handed = (

@@ -18,12 +18,12 @@ from mdcluster.tools.live import delivery
 from mdcluster.tools.live.alerts import Alert
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import MDSTAT, STATUS
+from tests.unit.limits import LIMIT_S
 
 ARRAYS = MDSTAT._replace(
     arrays=tuple(a._replace(name=a.device[3:], uuid=a.device) for a in MDSTAT.arrays)
 )
 WRITER_STATUS = STATUS._replace(writer=STATUS.node)
-LIMIT_S = 60
 
 
 @pytest.fixture

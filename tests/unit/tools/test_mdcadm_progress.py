@@ -19,6 +19,7 @@ from mdcluster.tools.render.progress import LineProgress
 from tests.terminal import Terminal
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import STATUS, SYNC
+from tests.unit.limits import LIMIT_S
 
 COLOUR = re.compile(rb"\x1b\[[\d;]*[34][0-8][\d;]*m")
 HALF = SYNC._replace(position_sectors=SYNC.end_sectors // 2)
@@ -141,7 +142,7 @@ def test_a_pipe_gets_lines(sync: FakeRecovery, path: Path) -> None:
     line = process.stderr.readline()
     assert "recovery = 50.0%" in line and line.startswith("mdcadm: /dev/md/r: [==========>")
     sync.finish()
-    assert process.wait(20) == 0
+    assert process.wait(LIMIT_S) == 0
     assert process.stderr.read() == ""
 
 
@@ -149,11 +150,10 @@ def test_a_bar_is_not_sent_too_often(sync: FakeRecovery, path: Path) -> None:
     """A thread redraws the bar even without progress, and frequent redraws clog a slow link."""
     with Terminal(wait_command(path)) as terminal:
         terminal.until_screen(lambda text: "50.0%" in text)
-        times: list[float] = []
-        while len(times) < 4:
+        begun_s = time.monotonic()
+        for _ in range(5):  # The first bar may have been sent before `begun_s`.
             terminal.until_new_output(b"50.0%")
-            times.append(time.monotonic())
-        assert times[-1] - times[0] > 1.0
+        assert time.monotonic() - begun_s > 1.4
         sync.finish()
         assert terminal.wait_exit() == 0
 

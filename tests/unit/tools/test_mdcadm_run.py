@@ -39,6 +39,7 @@ from mdcluster.tools.render import progress
 from tests.terminal import Terminal
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import ARRAYS, DETAIL, MDSTAT, STATUS, SYNC
+from tests.unit.limits import LIMIT_S
 from tests.unit.tools import schemas
 
 Run = Callable[..., tuple[int, str, str]]
@@ -511,7 +512,11 @@ def test_closed_standard_streams_are_tolerated(path: Path, closed: str) -> None:
         for words in ("--stop data old", "--detail data"):
             line = f"{sys.executable} -m mdcluster.tools.mdcadm {words} --socket={path} {closed}"
             done = subprocess.run(
-                ["/bin/sh", "-c", line], capture_output=True, text=True, timeout=60, check=False
+                ["/bin/sh", "-c", line],
+                capture_output=True,
+                text=True,
+                timeout=LIMIT_S,
+                check=False,
             )
             assert (done.returncode, "Traceback" in done.stderr) == (0, False), done.stderr
 
@@ -620,7 +625,7 @@ def test_a_full_stdout_gives_one_error_line(unbuffered, monkeypatch) -> None:
             stdout=full,
             stderr=subprocess.PIPE,
             text=True,
-            timeout=30,
+            timeout=LIMIT_S,
             check=False,
         )
     assert done.returncode == 1
@@ -644,7 +649,7 @@ def test_detail_imports_little(path: Path) -> None:
             env={**os.environ, "MDCLUSTER_SOCKET": str(path)},
             capture_output=True,
             text=True,
-            timeout=30,
+            timeout=LIMIT_S,
             check=False,
         )
     assert (done.returncode, done.stderr) == (0, "")
@@ -655,7 +660,9 @@ def test_changes_import_little():
     modules = ("changes", "create", "grow", "manage", "array_changes", "cluster_changes")
     script = "import sys; " + "".join(f"import mdcluster.tools.commands.{m}; " for m in modules)
     script += "print(*sys.modules)"
-    loaded = subprocess.check_output([sys.executable, "-c", script], text=True, timeout=30).split()
+    loaded = subprocess.check_output(
+        [sys.executable, "-c", script], text=True, timeout=LIMIT_S
+    ).split()
     slow = {
         "uuid",
         "asyncio",
@@ -670,7 +677,7 @@ def test_the_executable_fails_a_member_without_the_modules_of_reports(path: Path
     script = "import sys; from mdcluster._launch import mdcadm; print(mdcadm(), *sys.modules)"
     command = [sys.executable, "-c", script, f"--socket={path}", "data", "--fail", "/dev/sdb"]
     with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)):
-        code, *loaded = subprocess.check_output(command, text=True, timeout=30).split()
+        code, *loaded = subprocess.check_output(command, text=True, timeout=LIMIT_S).split()
     assert code == "0"
     slow = {"socket", "mdcluster.control.arrays", "mdcluster.tools.commands.reports"}
     slow |= {"mdcluster.tools.cli.usage", "mdcluster.tools.cli.verb_help"}

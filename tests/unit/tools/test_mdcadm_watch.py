@@ -43,6 +43,7 @@ from mdcluster.tools.live.watch_view import (
 from tests.terminal import Terminal
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import ARRAYS, MDSTAT, STATUS, SYNC
+from tests.unit.limits import LIMIT_S
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.usefixtures("utc")
@@ -414,7 +415,7 @@ class WatchProcess:
 
     def end(self) -> tuple[int, str]:
         self.process.send_signal(signal.SIGINT)
-        code = self.process.wait(20)
+        code = self.process.wait(LIMIT_S)
         assert self.process.stderr is not None
         return code, self.process.stderr.read()
 
@@ -459,7 +460,7 @@ def test_json_lines_fit_the_schema(path: Path) -> None:
 
 def test_the_watch_fails_without_a_daemon(path: Path) -> None:
     done = subprocess.run(
-        watch_command(path), capture_output=True, text=True, timeout=20, check=False
+        watch_command(path), capture_output=True, text=True, timeout=LIMIT_S, check=False
     )
     assert done.returncode == 1 and "no daemon listens" in done.stderr
     assert done.stderr.count("\n") == 1
@@ -470,7 +471,7 @@ def test_a_closed_pipe_ends_the_watch(path: Path) -> None:
         reader = WatchProcess(path)
         reader.block()
         reader.out.close()
-        assert reader.process.wait(20) == 0
+        assert reader.process.wait(LIMIT_S) == 0
 
 
 # --- deciding whether the display has changed ----------------------------------------------------

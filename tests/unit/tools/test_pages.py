@@ -19,6 +19,7 @@ from mdcluster.tools.cli import grammar
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.options import OptionKind
 from mdcluster.tools.cli.table import OPTIONS
+from tests.unit.limits import LIMIT_S
 
 ROOT = Path(__file__).parents[3]
 FILES = pages.generated_files()
@@ -33,13 +34,17 @@ def test_generated_files_are_up_to_date(name: str) -> None:
 @pytest.mark.skipif(shutil.which("mdadm") is None, reason="mdadm is not installed here")
 def test_every_option_of_the_installed_mdadm_is_in_the_table() -> None:
     done = subprocess.run(
-        ["mdadm", "--help-options"], capture_output=True, text=True, timeout=30, check=True
+        ["mdadm", "--help-options"], capture_output=True, text=True, timeout=LIMIT_S, check=True
     )
     found = set(re.findall(r"--([a-z-]+)", done.stdout))
     assert len(found) > 10
     for mode in ("create", "assemble", "build", "manage", "misc", "monitor", "grow", "incremental"):
         more = subprocess.run(
-            ["mdadm", f"--{mode}", "--help"], capture_output=True, text=True, timeout=30, check=True
+            ["mdadm", f"--{mode}", "--help"],
+            capture_output=True,
+            text=True,
+            timeout=LIMIT_S,
+            check=True,
         )
         found |= set(re.findall(r"^ +--([a-z-]+)", more.stdout, re.MULTILINE))
     headings = re.findall(r"^\.(?:B|SS) (.*)", FILES["docs/man/mdcadm.8"].replace("\\-", "-"), re.M)
@@ -64,7 +69,7 @@ def rendered(page: Path) -> str:
         env={**os.environ, "MANWIDTH": "300", "LC_ALL": "C"},
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=LIMIT_S,
         check=True,
     )
     assert done.stderr == ""
@@ -91,7 +96,7 @@ def test_manual_pages_have_every_option(program: str) -> None:
         [sys.executable, "-m", f"mdcluster.{module}", "--help"],
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=LIMIT_S,
         check=True,
     )
     text = rendered(ROOT / f"docs/man/{program}.8")
@@ -137,7 +142,11 @@ COMP_WORDS=({shlex.join(words)}); COMP_CWORD={len(words) - 1}
 _mdcadm; printf '%s\\n' "${{COMPREPLY[@]}}"
 """
     done = subprocess.run(
-        ["bash", "--norc", "-c", script], capture_output=True, text=True, timeout=30, check=True
+        ["bash", "--norc", "-c", script],
+        capture_output=True,
+        text=True,
+        timeout=LIMIT_S,
+        check=True,
     )
     assert done.stderr == ""
     return done.stdout.split()

@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.ethernet import frame
+from tests.unit.limits import LIMIT_S
 from tests.vm.lab.network import Network
-
-LIMIT_S = 60.0
 
 
 class Card:
