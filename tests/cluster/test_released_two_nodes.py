@@ -28,7 +28,7 @@ pytestmark = pytest.mark.cluster
 FIXTURES = Path(__file__).parents[1] / "fixtures"
 
 
-@pytest.fixture(params=["227e223", "fc30869"])
+@pytest.fixture(params=["227e223", "fc30869", "aeb0b32d"])
 def recorded(request, tmp_path):
     archive = FIXTURES / request.param / "two-nodes.tar.xz"
     subprocess.run(["tar", "-xof", archive, "-C", tmp_path], check=True)

@@ -37,6 +37,7 @@ LEVELS = {
     "level-5": 5,
     "fc30869": 5,
     "level-6": 6,
+    "aeb0b32d": 6,
 }
 
 
