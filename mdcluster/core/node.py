@@ -161,6 +161,7 @@ class Node:
             self.suspensions,
             self.proposer,
             quiesce=self._quiesce,
+            term=lambda: self.stable_state.term,
             join_epoch_in=self._join_epoch_in,
             arrays_outlive_daemon=self.config.arrays_outlive_daemon,
             may_lack_commits=self._start_number > 1,

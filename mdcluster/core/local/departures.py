@@ -28,10 +28,12 @@ Shutdown:
 * If arrays outlive the daemon, those in use keep running. A missed commit may list this node in any
   array, even an unknown one, so the daemon exits only once a writer finds that it has caught up.
 * The node also leaves arrays that it has only prepared to join, after any commit that adds it.
+* A refused departure is proposed again to a later writer, which may recover an array's creation.
 """
 
 from collections.abc import Callable, Iterator
 from enum import Enum, auto
+from typing import NamedTuple
 
 from mdcluster.core import events
 from mdcluster.core.effects import LeaveArray, ShutdownComplete
@@ -82,6 +84,12 @@ class Rejoin(Enum):
     IF_STOPPED_EVERYWHERE = auto()  # if others still run the array, this node is likely at fault
 
 
+class _RefusedDeparture(NamedTuple):
+    term: int
+    join_epoch: int
+    clean: bool
+
+
 class Departures:
     def __init__(
         self,
@@ -94,12 +102,14 @@ class Departures:
         join_epoch_in: Callable[[ArrayId], int],
         arrays_outlive_daemon: bool,
         may_lack_commits: bool = False,
+        term: Callable[[], int] = lambda: 0,
     ) -> None:
         """`quiesce` stops all resync I/O and returns whether it has ended. `join_epoch_in` returns
         the number of this node's current join of an array, or 0. `may_lack_commits` means that a
         commit unknown to this daemon may list this incarnation as running an array."""
         self._env = env
         self._quiesce = quiesce
+        self._term = term
         self._join_epoch_in = join_epoch_in
         self._arrays_outlive_daemon = arrays_outlive_daemon
         self.may_lack_commits = may_lack_commits
@@ -115,6 +125,7 @@ class Departures:
         self._adopted_elsewhere: set[ArrayId] = set()  # another cluster has adopted a member
         self._prepared: dict[ArrayId, None] = {}  # arrays prepared for a join, oldest first
         self._uncommitted_leaves: dict[ArrayId, LeaveRecord] = {}
+        self._refused_departures: dict[ArrayId, _RefusedDeparture] = {}
         self.leave_records: dict[ArrayId, LeaveRecord] = {}  # uncommitted stops by past daemons
         # For each array, the last I/O request that a member rejected, and the time in ms.
         self._last_io_errors: dict[ArrayId, tuple[events.MemberFailed, int]] = {}
@@ -299,7 +310,9 @@ class Departures:
             if state == "refused" and not settled:
                 key = (DEPARTURE_RETRY_TIMER, array, str(join_epoch), "clean" if clean else "dirty")
                 self._env.set_timer_in(key, self._env.timing.retry_max_ms)
+                self._refused_departures[array] = _RefusedDeparture(self._term(), join_epoch, clean)
 
+        self._refused_departures.pop(array, None)
         change = RemoveRunningNode if clean else EndIncarnation
         self._proposer.propose_internal(change(array, self._env.me, join_epoch), outcome)
 
@@ -421,6 +434,11 @@ class Departures:
         )
         return tuple(sorted(self._replica.inherited.union(here)))
 
+    def _repeat_departures_refused_earlier(self) -> None:
+        for array, refused in list(self._refused_departures.items()):
+            if refused.term < self._term():
+                self.propose_departure(array, refused.join_epoch, clean=refused.clean)
+
     def continue_shutdown(self) -> None:
         """Continue a shutdown. Call this only while the writer role is not being transferred."""
         if not self.shutting_down or self._env.timers.at_ms((SHUTDOWN_TIMER,)) is None:
@@ -434,6 +452,7 @@ class Departures:
         ]
         for array in to_leave:
             self.leave(array, DAEMON_STOPPING, force=not self._arrays_outlive_daemon)
+        self._repeat_departures_refused_earlier()
         if (
             to_leave
             or self._leaving
