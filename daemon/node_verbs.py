@@ -9,6 +9,7 @@ from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.control.member_io import MemberCounters, NodeCounters
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import Args, NodeArgs, SyncSpeedArgs
+from mdcluster.core.model._level_advice import steps_to_raise_level
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
@@ -95,7 +96,15 @@ class NodeVerbs:
         node = next((x for x in found if x in views.connected_nodes(view)), None)
         if node is None:
             raise RequestError(Reason(Code.PREPARE_FAILED, f"{name} is not connected"))
-        if node != view.me.node and dict(view.levels).get(node, 0) < CallRequest.SINCE:
+        if node == view.me.node:
+            return node
+        levels = dict(view.levels)
+        for one in (view.me.node, node):  # The reply must be within this node's level too.
+            if names.get(one) in view.level_held_by and levels[one] < CallRequest.SINCE:
+                cause = f"this needs feature level {CallRequest.SINCE}"
+                steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
+                raise RequestError(Reason(Code.NEEDS_UPGRADE, cause, steps))
+        if levels.get(node, 0) < CallRequest.SINCE:
             raise RequestError(Reason(Code.NEEDS_UPGRADE, f"the daemon on {name} is too old"))
         return node
 

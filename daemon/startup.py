@@ -120,6 +120,13 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     _refuse_unknown_arrays(settings, driver)
     config = _node_config(live, me, store, opened_driver, inherited, lambda: disks.is_writing())  # noqa: PLW0108
     node = Node(config, _stored_state(store, lease_before_ms), boottime_ms())
+    if (level := node.stable_state.cluster.level) > config.feature_level_max:
+        log.warning(
+            "[policy] feature_level_max is %d, but the cluster has already reached level %d and "
+            "cannot go back; remove or raise the setting",
+            config.feature_level_max,
+            level,
+        )
     if isinstance(driver, ErrorGateDriver):
         driver.postpone_gates(until=lambda: node.stable_state.cluster.level >= ERROR_GATES_LEVEL)
     disks: MemberDisks = MemberDisks(
@@ -309,6 +316,7 @@ def _node_config(
         secrets.randbits(64),
         cluster_name=settings.cluster_name,
         version=VERSION,
+        feature_level_max=policy.feature_level_max or MAX_FEATURE_LEVEL,
         configured_timing=settings.timing,
         reset_timing=config.reset_timing,
         local_fault=policy.local_fault,

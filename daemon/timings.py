@@ -4,9 +4,9 @@ from dataclasses import replace
 from typing import cast
 
 from mdcluster.config.settings import Settings
+from mdcluster.core._level_hold import offered_level
 from mdcluster.core.env import Env
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.core.node import Node
 from mdcluster.core.timing import Timing, digest
@@ -32,7 +32,7 @@ def current_hello(node: Node, hello: Hello) -> Hello:
     timing = upgrade.timing_before_change
     return replace(
         hello,
-        versions=(cluster.level, MAX_FEATURE_LEVEL),
+        versions=(cluster.level, offered_level(node.config, cluster)),
         # "/reset" keeps nodes started with `--reset-timing` apart from nodes that use committed
         # timings, because mixing the two is unsafe.
         timing_digest=digest(timing) + "/reset" * upgrade.overrides_committed_timing,

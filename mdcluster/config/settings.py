@@ -19,6 +19,7 @@ from mdcluster.config.metrics import MetricsSettings
 from mdcluster.config.quorum import QuorumSettings
 from mdcluster.config.sites import SITE_NAME, SITE_NAME_DESCRIPTION, SITES_MAX, SiteSettings
 from mdcluster.config.timing_repair import timing_errors
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.timing import LEVEL_2_DEFAULTS, Timing, allowed_range, violations
 from mdcluster.files import read_bounded
 
@@ -67,6 +68,7 @@ class PolicySettings:
     path_retry_ms: int = 5000
     no_path: str = "queue"  # whether to "queue" or "fail" I/O while the last copy is unreachable
     re_add_after_site_loss: bool = True
+    feature_level_max: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -281,6 +283,8 @@ _VALIDATORS: dict[str, _Validators] = {
         "no_path": _choice_validator("queue", "fail"),
         "auto_re_add": _boolean,
         "re_add_after_site_loss": _boolean,
+        # Peers would take a node at level 2 for release 0.2, which cannot send its version.
+        "feature_level_max": _integer_validator(3, MAX_FEATURE_LEVEL),
         "re_add_delay_ms": _integer_validator(100, 3_600_000),
         "degraded_wait_ms": _integer_validator(1000, 86_400_000),
     },

@@ -38,7 +38,7 @@ class NodeInfo(NamedTuple):
     since_s: int = 0  # when the node connected, in seconds since the epoch, or 0
     links: tuple[LinkInfo, ...] = ()
     version: str = ""  # the version of the node's daemon; '' if unknown
-    feature_level: int = 0  # the highest level that the node supports; 0 if unknown
+    feature_level: int = 0  # the highest level that the node offers; 0 if unknown
     site: str = ""
     fenced: bool = False  # True if the node is absent and cannot write to any array
 
@@ -93,6 +93,7 @@ class ClusterStatus(NamedTuple):
     health: Health | None = None  # None if the daemon is too old to report health
     problems: tuple[WaitInfo, ...] = ()
     sync_budget: SyncBudgetInfo = SyncBudgetInfo()
+    level_held_by: tuple[str, ...] = ()  # those of `to_upgrade` that set `feature_level_max`
 
 
 class WhyData(NamedTuple):

@@ -6,6 +6,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from mdcluster.core.events import NodeSpec
 from mdcluster.core.model.array import LeaveRecord, SyncLimits
 from mdcluster.core.model.cluster import Entry, HardState
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation
 from mdcluster.core.timing import Timing
 
@@ -22,6 +23,7 @@ class NodeConfig:
     _: KW_ONLY
     cluster_name: str = ""
     version: str = ""  # this program's release
+    feature_level_max: int = MAX_FEATURE_LEVEL  # a lower value holds the cluster's level
     configured_timing: Timing | None = None  # from the settings file, if not equal to `timing`
     reset_timing: bool = False  # ignore the committed timings until they equal the configured ones
     local_fault: str = "fail"  # if only this node loses a member: 'fail' it, or 'leave' the array

@@ -1,6 +1,6 @@
 """Rolling upgrades and online changes of timings.
 
-* The writer raises the feature level once every node is connected and supports the new level.
+* The writer raises the feature level once every node is connected and offers the new level.
 * A change that needs a higher level than the committed one is refused.
 * A node follows the timings of the newest cluster entry that it has stored.
 * The writer begins a change of timings once the settings files of all voters agree. It completes
@@ -10,14 +10,16 @@
 `leader/upgrade_reconciler.py` has the writer's side.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 
+from mdcluster.core import _level_hold
 from mdcluster.core.env import Env
 from mdcluster.core.events import PeerUp, TimingChanged
 from mdcluster.core.joint_timing import committed_values, effective_timing, with_committed_values
 from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.messages import NodeProfile
+from mdcluster.core.model._level_advice import steps_to_raise_level
 from mdcluster.core.model.changes import Change, Reconfigure
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL, required_level
@@ -35,6 +37,7 @@ def why_needs_upgrade(
     changes: tuple[Change, ...],
     cluster: ClusterState,
     behind: Callable[[int], list[str]] = lambda _: [],
+    holders: Callable[[int], Collection[str]] = lambda _: (),
 ) -> str:
     """Return why the feature level forbids `changes`, or ''. `behind` names the outdated nodes."""
     if cluster.level >= MAX_FEATURE_LEVEL or not cluster.uuid:
@@ -42,8 +45,7 @@ def why_needs_upgrade(
     level = required_level(tuple(x for x in changes if not isinstance(x, Reconfigure)))
     if level <= cluster.level:
         return ""
-    names = ", ".join(behind(level))
-    step = f"upgrade and start mdclusterd on {names}" if names else "try again in a moment"
+    step = steps_to_raise_level(behind(level), holders(level)) or "try again in a moment"
     cause = f"this needs feature level {level}, and the cluster is at {cluster.level}"
     return Reason(Code.NEEDS_UPGRADE, cause, step)
 
@@ -60,7 +62,8 @@ class Upgrade:
         self.configured_timing = committed_values(env.config.configured_timing or env.timing)
         self._program_version = env.config.version
         self.overrides_committed_timing = env.config.reset_timing
-        self.feature_levels: dict[NodeId, int] = {env.me.node: MAX_FEATURE_LEVEL}
+        offered = _level_hold.offered_level(env.config, stable_state.cluster)
+        self.feature_levels: dict[NodeId, int] = {env.me.node: offered}
         self.profiles: dict[NodeId, NodeProfile] = {env.me.node: self._own_profile()}
         self._adopt_timing()
 
@@ -141,7 +144,10 @@ class Upgrade:
         return sorted(names)
 
     def refusal(self, changes: tuple[Change, ...], cluster: ClusterState) -> str:
-        return why_needs_upgrade(changes, cluster, self.nodes_below_level)
+        return why_needs_upgrade(changes, cluster, self.nodes_below_level, self._holders_below)
+
+    def _holders_below(self, level: int) -> set[str]:
+        return _level_hold.holders_below(level, self._env, self.feature_levels, self.profiles)
 
     def nodes_with_other_timing(self) -> list[str]:
         agree = {

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from typing import Protocol
 
+from mdcluster.core._level_hold import holders_below
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
@@ -44,6 +45,7 @@ class NodeView:
     replaced: frozenset[Incarnation] = frozenset()  # these run arrays, but their node has restarted
     re_add_delay_ms: int | None = None  # as in `NodeConfig`, like the next field
     re_add_only_after_site_loss: bool = False
+    level_held_by: tuple[str, ...] = ()  # those of `to_upgrade` that set `feature_level_max`
 
 
 class ViewableNode(NodeComponents, Protocol):
@@ -56,6 +58,9 @@ def view_of(node: ViewableNode, *, with_waits: bool = True) -> NodeView:
     jobs = node.term.syncs.jobs if node.term else {}
     others = stable_state.running_incarnations - {node.env.me}
     up, is_connected = node.connections.up | {node.env.me.node}, node.connections.is_connected
+    upgrade, may_rise = node.upgrade, stable_state.cluster.level < MAX_FEATURE_LEVEL
+    behind = upgrade.nodes_below_level(MAX_FEATURE_LEVEL) if may_rise else []
+    holders = holders_below(MAX_FEATURE_LEVEL, node.env, upgrade.feature_levels, upgrade.profiles)
     return NodeView(
         me=node.env.me,
         name=node.env.name,
@@ -88,7 +93,6 @@ def view_of(node: ViewableNode, *, with_waits: bool = True) -> NodeView:
         re_add_only_after_site_loss=node.env.config.re_add_only_after_site_loss,
         levels=tuple(node.upgrade.feature_levels.items()),
         versions=tuple((n, profile.version) for n, profile in node.upgrade.profiles.items()),
-        to_upgrade=tuple(node.upgrade.nodes_below_level(MAX_FEATURE_LEVEL))
-        if stable_state.cluster.level < MAX_FEATURE_LEVEL
-        else (),
+        to_upgrade=tuple(behind),
+        level_held_by=tuple(name for name in behind if name in holders),
     )

@@ -88,7 +88,8 @@ def read_hello(frame: bytes, versions: tuple[int, int]) -> Greeting | MeshRefusa
         return MeshRefusal(
             RefusalReason.VERSION,
             f"protocol versions {low} to {high} and {versions[0]} to {versions[1]} do not "
-            "overlap; upgrade mdcluster on the node with the lower numbers",
+            "overlap; upgrade mdcluster on the node with the lower numbers, or remove its "
+            "[policy] feature_level_max",
         )
     try:
         greeting = _CODEC.decode_as(Greeting, frame[_HELLO_HEADER.size :])

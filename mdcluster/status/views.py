@@ -144,6 +144,7 @@ def status(view: NodeView, state: LocalState, version: str = "") -> ClusterStatu
         version=version,
         feature_level=view.cluster.level,
         to_upgrade=view.to_upgrade,
+        level_held_by=view.level_held_by,
         witness=_witness_info(view),
         continues_without=node_names(view).get(view.waived, "") if view.waived else "",
         sync_budget=SyncBudgetInfo(*astuple(view.cluster.sync_budget)),

@@ -15,10 +15,11 @@ pytestmark = pytest.mark.cluster
 SLOW = "[resync]\nspeed_max_kib = 128\nwindow_min_kib = 64\nwindow_max_kib = 64\n"
 
 
-OLDER = [pytest.param(commit, marks=pytest.mark.extended) for commit in ("bb6213a", "227e223")]
+SOAK = [pytest.param(commit, marks=pytest.mark.soak) for commit in ("227e223", "aeb0b32d")]
 
 
-@pytest.mark.parametrize("commit", [*OLDER, "fc30869"])
+@pytest.mark.extended
+@pytest.mark.parametrize("commit", ["bb6213a", "fc30869", *SOAK])
 def test_rolling_upgrade(tmp_path, commit):
     version, level = released.RELEASES[commit]
     old = released.install(tmp_path / "old", commit)
@@ -121,7 +122,7 @@ def assert_downgrade_refused(daemon, old):
     assert (daemon.state_dir / "journal").read_bytes() == journal
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_rolling_upgrade_from_level_3(tmp_path):
     old = released.install(tmp_path / "old", "589c7a5")
     with MixedCluster(tmp_path, default_timings=True) as cluster:

@@ -284,6 +284,10 @@ class FaultCommands:
         for name in names:
             self._live(name).event(TimingChanged(replace(self.world.timing, **values)))
 
+    def do_level_max(self, name, level):
+        """`level-max a 5` sets `feature_level_max` for the next start of a's daemon."""
+        self.hosts[name].feature_level_max = int(level)
+
     def do_leases(self) -> None:
         """`leases` prints the feature level and the lease times in force on each node."""
         for name, host in self.hosts.items():

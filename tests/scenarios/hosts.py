@@ -15,6 +15,7 @@ from mdcluster.core.liveness.reservations import preemption_targets
 from mdcluster.core.messages import Vote
 from mdcluster.core.model.array import SyncLimits
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, CommitVersion, Incarnation, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.quorum.stable_state import without_released
@@ -66,6 +67,7 @@ class Host(Md):
         self.frozen = False
         self.limits = SyncLimits()
         self.serial_suspend = False
+        self.feature_level_max = MAX_FEATURE_LEVEL
         self.arrays_outlive_daemon = False
         self.starts = 0
         self.wipe()
@@ -121,6 +123,8 @@ class Host(Md):
             clusterips_digest=self.digest,
             spectator=any(x.name == self.name and x.spectator for x in self.node_specs),
             cluster_name="scenario",
+            version="1.0",
+            feature_level_max=self.feature_level_max,
             local_fault=self.local_fault,
             limits=self.limits,
             serial_suspend=self.serial_suspend,

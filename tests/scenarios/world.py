@@ -8,6 +8,7 @@ import heapq
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from mdcluster.core._level_hold import offered_level
 from mdcluster.core.events import PeerDown, PeerUp, Received
 from mdcluster.core.messages import Message
 from mdcluster.core.model.array import ArrayState
@@ -166,8 +167,8 @@ class World:
         """Connect a newly started daemon to all daemons whose links to it are not cut."""
         for host in self.hosts.values():
             if host is not up and host.core is not None and not self._cut(up, host):
-                host.event(PeerUp(up.incarnation, up.name, up.starts))
-                up.event(PeerUp(host.incarnation, host.name, host.starts))
+                host.event(_peer_up(up))
+                up.event(_peer_up(host))
 
     def host_down(self, down: HostBase) -> None:
         """Tell all reachable daemons that their connections to this host were reset."""
@@ -178,8 +179,8 @@ class World:
     def reconnect(self, a: HostBase, b: HostBase) -> None:
         """Reconnect two hosts after the link between them has been healed."""
         if a.core is not None and b.core is not None:
-            a.event(PeerUp(b.incarnation, b.name, b.starts))
-            b.event(PeerUp(a.incarnation, a.name, a.starts))
+            a.event(_peer_up(b))
+            b.event(_peer_up(a))
 
     def _cut(self, a: HostBase, b: HostBase) -> bool:
         there, back = (
@@ -216,3 +217,8 @@ class World:
             if entry is not None and (found is None or entry.version > found.version):
                 found = entry
         return found
+
+
+def _peer_up(host):
+    level = offered_level(host.core.config, host.core.stable_state.cluster)
+    return PeerUp(host.incarnation, host.name, host.starts, level)

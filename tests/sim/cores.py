@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.model.array import SyncLimits
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.node import Node
 from tests.sim.disks import BLOCK_SECTORS
 from tests.sim.sync_budget import AllOnOneDisk
@@ -24,12 +25,14 @@ def node_core(host: Host) -> Node:
         window_max_sectors=quirks.window_max_blocks * BLOCK_SECTORS,
         window_start_sectors=min(8, quirks.window_max_blocks) * BLOCK_SECTORS,
     )
+    held_level = host is host.world.hosts[-1] and quirks.level_held_by_last_host
     config = NodeConfig(
         host.incarnation,
         host.name,
         host.world.timing,
         seed=host.world.seed * 64 + host.index * 8 + host.starts,
         cluster_name=CLUSTER_NAME,
+        feature_level_max=held_level or MAX_FEATURE_LEVEL,
         configured_timing=host.configured_timing,
         local_fault=quirks.local_fault,
         serial_suspend=quirks.serial_suspend,

@@ -10,6 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from mdcluster.core._level_hold import offered_level
 from mdcluster.core.events import PeerDown, PeerUp, Received
 from mdcluster.core.messages import Message
 from mdcluster.core.model.ids import Incarnation, NodeId
@@ -148,7 +149,8 @@ class Network:
             self.conns[source.index, target.index] = conn
             self.by_node[source.index, target.incarnation.node] = conn
         for source, target in ((a, b), (b, a)):
-            source.deliver(PeerUp(target.incarnation, target.name, target.starts))
+            level = offered_level(target.core.config, target.core.stable_state.cluster)
+            source.deliver(PeerUp(target.incarnation, target.name, target.starts, level))
 
     def _close_if_broken(self, a: Host, b: Host, conn: Conn) -> None:
         if self.conns.get((a.index, b.index)) is conn and not self._intact(a, b, conn):

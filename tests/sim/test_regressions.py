@@ -7,6 +7,7 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.model.changes import FailMember, ReleaseArray, RemoveMember, StopArray
 from mdcluster.core.quorum.election import Election
+from mdcluster.core.upgrade import Upgrade
 from tests.sim.checkers import Checkers
 from tests.sim.cores import node_core
 from tests.sim.disks import EVERY_HOST
@@ -33,6 +34,12 @@ def isolated_reader(run):
     world.after_us(2 * SECOND_US, world.hosts[writer].crash)
     world.after_us(2 * SECOND_US + 10_000, world.hosts[writer].boot)
     world.after_us(4 * SECOND_US, world.hosts[follower].crash)
+
+
+def last_host_restarts(run):
+    host = run.world.hosts[-1]
+    host.crash()
+    run.world.after_us(3 * SECOND_US, run.boot, host)
 
 
 def member_fails_in_resync(run):
@@ -268,6 +275,11 @@ REVERTED = {
         ),
         "holds writes of a failure",
     ),
+    "absent_host_holds_no_level": PlantedBug(
+        ((Upgrade, "voters_and_array_users", lambda self: {}),),
+        config_factory(last_host_restarts, quirks=Quirks(level_held_by_last_host=5)),
+        "a host holds it",
+    ),
     "removed_member_blocks_range_move": PlantedBug(
         ((Replica, "_fail_members_early", fail_early_only_with_faulty_member),),
         config_factory(
@@ -308,6 +320,7 @@ def test_violation_returns_only_without_its_fix(name):
         200067965,  # a command is retried while its refusal waits behind a full state directory
         200070241,  # after a daemon's restart, a write fails just before `ResumeWrites` runs
         200087061,  # md applies a failure while a shutdown tries to stop an array that is in use
+        551202547,  # a later writer recovers an array's creation while a node shuts down
     ],
 )
 def test_seed_settles(seed):

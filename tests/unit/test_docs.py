@@ -12,7 +12,7 @@ ROOT = Path(__file__).parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tests/*/README.md")])
 DOCS = ROOT / "docs"
 MANUAL = sorted(DOCS.rglob("*.md"))
-WORDS_MAX = 30_000
+WORDS_MAX = 27_000
 INVARIANTS = (ROOT / "docs/internals/INVARIANTS.md").read_text(encoding="utf-8")
 
 
@@ -84,7 +84,8 @@ def test_the_index_links_every_page():
 
 
 def test_the_manual_is_short():
-    assert sum(len(page.read_text(encoding="utf-8").split()) for page in MANUAL) <= WORDS_MAX
+    pages = (page for page in MANUAL if page.parent.name in ("guide", "recipes", "reference"))
+    assert sum(len(page.read_text(encoding="utf-8").split()) for page in pages) <= WORDS_MAX
 
 
 def test_links_stay_inside_the_debian_package():

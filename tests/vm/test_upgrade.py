@@ -4,9 +4,10 @@ import shlex
 import time
 
 import pytest
+import tomlkit
 
 from mdcluster.control.verbs import NodeArgs, Verb
-from mdcluster.core.model.features import MAX_FEATURE_LEVEL
+from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from tests import released
 from tests.blocks import scattered_blocks
 from tests.cluster.images import assert_identical, fill_with_noise
@@ -47,9 +48,17 @@ def lab(lab):
     return lab
 
 
+def hold_level(guest, level):
+    settings = tomlkit.parse(guest.read_text("/etc/mdcluster.toml"))
+    settings.setdefault("policy", {}).pop("feature_level_max", None)
+    if level:
+        settings["policy"]["feature_level_max"] = level
+    guest.write_text("/etc/mdcluster.toml", tomlkit.dumps(settings))
+
+
 @pytest.mark.kernel("6.12")
-@pytest.mark.parametrize("commit", ["bb6213a", "fc30869"])
-def test_rolling_upgrade_under_a_mounted_array(lab, commit):
+@pytest.mark.parametrize("commit", ["bb6213a", "fc30869", "aeb0b32d"])
+def test_rolling_upgrade_under_a_mounted_array(lab, commit):  # noqa: PLR0915
     version, level = released.RELEASES[commit]
     cluster, first = VmCluster(lab, SLOW), lab["node1"]
     old = {g.name: released.install(g.machine.folder / commit, commit) for g in lab.guests}
@@ -64,9 +73,10 @@ def test_rolling_upgrade_under_a_mounted_array(lab, commit):
         command = f"{shlex.join(old['node1'])} -m mdcluster.tools.mdcadm {words}"
         return first.run(command, timeout_s=TIMEOUT_S, cwd="/dev/mapper").out
 
-    def install(name, python, writer):
+    def install(name, python, writer, hold=False):
         cluster.client(writer).call(Verb.TRANSFER, NodeArgs(cluster.new_proposal_id(), writer))
         assert cluster.stop(name) == 0
+        hold_level(lab[name], level if hold else None)
         start(name, python)
         took_s = cluster.until(
             lambda: cluster.has_exited(name) or cluster.status(name), "it starts"
@@ -98,6 +108,10 @@ def test_rolling_upgrade_under_a_mounted_array(lab, commit):
         install("node1", old["node1"], writer="node1")
         install("node1", ["python"], writer="node1")
         install("node2", ["python"], writer="node1")
+        if level > FIRST_FEATURE_LEVEL:
+            install("node3", ["python"], writer="node2", hold=True)
+            assert cluster.status("node2").feature_level == level
+            install("node3", old["node3"], writer="node3")
         install("node3", ["python"], writer="node3")
         cluster.until(
             lambda: cluster.status("node1").feature_level == MAX_FEATURE_LEVEL, "the level rises"

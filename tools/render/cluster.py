@@ -5,6 +5,7 @@ from typing import Final
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
+from mdcluster.core.model._level_advice import steps_to_raise_level
 from mdcluster.formatting import format_local, sync_budget_text
 from mdcluster.tools.output import Output, one_line
 from mdcluster.tools.render.causes import cause_lines, group_by_cause, wait_facts
@@ -81,9 +82,10 @@ def _header_lines(status: ClusterStatus) -> Iterator[str]:
         state = f"{witness.kind} {witness.uuid}, {votes}" if witness.uuid else "not in use"
         warning = f" - WARNING: {witness.warning}" if witness.warning else ""
         yield f"   Witness : {one_line(state + warning)}"
-    behind = one_line(", ".join(status.to_upgrade))
-    step = f" (to raise it, upgrade and start mdclusterd on {behind})" if behind else ""
-    yield f"  Features : level {status.feature_level}{step}"
+    steps = one_line(steps_to_raise_level(status.to_upgrade, status.level_held_by))
+    held = ", held" if status.level_held_by else ""
+    advice = f" (to raise it, {steps})" if steps else ""
+    yield f"  Features : level {status.feature_level}{held}{advice}"
     if any(status.sync_budget):
         yield f"     Syncs : {sync_budget_text(*status.sync_budget)}"
 
