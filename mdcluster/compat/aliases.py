@@ -1,6 +1,7 @@
 """The import hook. A module's old and new paths give the same module object."""
 
 import sys
+from _thread import _local
 from collections.abc import Callable
 from importlib import import_module
 from importlib.machinery import ModuleSpec
@@ -22,7 +23,7 @@ class _Importer:
             return ModuleSpec(name, self)  # type: ignore[arg-type]
         spec = _real_spec(name, path) if name.startswith("mdcluster.") else None
         rows = tables.NAMES.get(name.removeprefix("mdcluster."), "")
-        if spec is not None and spec.loader and (rows or not name.startswith("mdcluster.compat")):
+        if spec is not None and spec.loader:
             loader: Any = spec.loader
             spec.loader = _PatchingLoader(loader, rows)  # type: ignore[assignment]
         return spec
@@ -47,8 +48,27 @@ class _PatchingLoader:
         return getattr(self._loader, name)
 
     def exec_module(self, module: ModuleType) -> None:
-        self._loader.exec_module(module)
-        add_old_names(module, self._rows)
+        _SHIMS.import_depth += 1
+        try:
+            self._loader.exec_module(module)
+            if self._rows or not module.__name__.startswith("mdcluster.compat"):
+                add_old_names(module, self._rows)
+            _SHIMS.due += [row[1:] for row in self._rows.split() if row.startswith("+")]
+            while _SHIMS.import_depth == 1 and _SHIMS.due:
+                import_module(f"mdcluster.compat.{_SHIMS.due.pop(0)}")
+        finally:
+            _SHIMS.import_depth -= 1
+
+
+class _Shims(_local):
+    """Shims wait for the end of a thread's outermost import, since they need complete modules."""
+
+    def __init__(self) -> None:
+        self.import_depth = 0
+        self.due: list[str] = []
+
+
+_SHIMS = _Shims()
 
 
 def _real_spec(name: str, path: Any) -> ModuleSpec | None:

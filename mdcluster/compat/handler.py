@@ -33,6 +33,10 @@ from mdcluster.runtime.loop import Runtime
 from mdcluster.status.differences import DisplayNames
 
 
+def _unchanged(status: ClusterStatus) -> ClusterStatus:
+    return status
+
+
 @dataclass(frozen=True, slots=True)
 class HandlerContext:
     """The parts of the daemon that the handler uses besides the core.
@@ -50,7 +54,7 @@ class HandlerContext:
     history: Callable[[int], HistoryData]
     flush_mdstat: Callable[[], Awaitable[None]]
     version: str = ""
-    add_mesh_status: Callable[[ClusterStatus], ClusterStatus] = lambda status: status
+    add_mesh_status: Callable[[ClusterStatus], ClusterStatus] = _unchanged
     snapshots: LocalSnapshots | None = None
     forks: ForkMonitor | None = None
     prepare_reload: Callable[[], Awaitable[None]] | None = None

@@ -1,5 +1,6 @@
 """Adding released names and keywords to a loaded module, from its rows in `tables.py`."""
 
+import sys
 from collections.abc import Callable, Mapping
 from copy import copy
 from enum import Enum
@@ -12,15 +13,17 @@ from typing import Any
 
 from mdcluster.compat import tables
 
+_CO_COROUTINE = 0x80  # as in `inspect`, which imports slowly
+
 
 def add_old_names(module: ModuleType, rows: str) -> None:
-    keywords, names, moved, shims = [], {}, {}, []
+    keywords, names, moved = [], {}, {}
     members: dict[str, dict[str, str]] = {}
     for row in rows.split():
         old, _, new = row.partition("=")
         if row.startswith("+"):
-            shims.append(row[1:])
-        elif "(" in row:
+            continue  # The import hook loads the shims.
+        if "(" in row:
             keywords.append(row[:-1].split("("))
         elif "." in old:
             owner, _, old = old.partition(".")
@@ -42,8 +45,6 @@ def add_old_names(module: ModuleType, rows: str) -> None:
     _add_lazy_names(module, moved)
     if "__all__" in vars(module):
         vars(module)["__all__"] = [*module.__all__, *names, *moved]
-    for shim in shims:
-        import_module(f"mdcluster.compat.{shim}")
 
 
 def _restore_class_names(module: ModuleType, renamed: Mapping[str, str]) -> None:
@@ -69,8 +70,12 @@ def _forward_assignments(module: ModuleType, renamed: Mapping[str, str]) -> None
 def _add_lazy_names(module: ModuleType, moved: Mapping[str, str]) -> None:
     """Serve the names that moved away, and those that the module used to import. They are
     imported only when used, since their modules may import this one."""
+    own = vars(module).get("__getattr__")
+    exported = vars(module).get("__all__", ())
 
     def attribute(name: str) -> Any:
+        if own and name in exported:
+            return own(name)
         if name == "__all__":  # for `import *`
             return [name for name in (*vars(module), *moved) if not name.startswith("_")]
         if name not in moved:
@@ -101,14 +106,45 @@ def accept_keywords(owner: Any, name: str, renamed: Mapping[str, str]) -> None:
     kind = type(found) if isinstance(found, staticmethod | classmethod) else None
     function: Callable[..., Any] = found.__func__ if kind else found
 
-    @wraps(function)
     def call(*args: Any, **named: Any) -> Any:
-        # The new keyword wins, because `dataclasses.replace` also passes the old one.
-        given = {new: named.pop(old) for old, new in renamed.items() if old in named}
-        return function(*args, **given | named)
+        return function(*args, **_with_new_keywords(named, renamed))
 
-    vars(call)["old_keywords"] = {**getattr(function, "old_keywords", {}), **renamed}
-    setattr(owner, name, kind(call) if kind else call)
+    async def call_async(*args: Any, **named: Any) -> Any:
+        return await call(*args, **named)
+
+    is_async = isinstance(function, FunctionType) and function.__code__.co_flags & _CO_COROUTINE
+    wrapper = wraps(function)(call_async if is_async else call)
+    old_keywords = {**getattr(function, "old_keywords", {}), **renamed}
+    vars(wrapper).update(old_keywords=old_keywords, __wrapped__=_Wrapped(function, old_keywords))
+    setattr(owner, name, kind(wrapper) if kind else wrapper)
+
+
+def _with_new_keywords(named: dict[str, Any], renamed: Mapping[str, str]) -> dict[str, Any]:
+    # The new keyword wins, because `dataclasses.replace` also passes the old one.
+    return {new: named.pop(old) for old, new in renamed.items() if old in named} | named
+
+
+class _Wrapped:
+    """Gives `inspect` a signature that binds the old keywords too, as `create_autospec` needs."""
+
+    def __init__(self, function: Callable[..., Any], renamed: Mapping[str, str]) -> None:
+        self.__wrapped__, self._renamed = function, renamed
+
+    def __call__(self, /, *args: Any, **named: Any) -> Any:
+        return self.__wrapped__(*args, **named)
+
+    @property
+    def __signature__(self) -> object:
+        from inspect import Signature, signature  # noqa: PLC0415
+
+        renamed, present = self._renamed, signature(self.__wrapped__)
+
+        class EitherKeyword(Signature):
+            def bind(self, /, *args: Any, **named: Any) -> Any:
+                return super().bind(*args, **_with_new_keywords(named, renamed))
+
+        parameters = list(present.parameters.values())
+        return EitherKeyword(parameters, return_annotation=present.return_annotation)
 
 
 def add_old_members(cls: type, renamed: Mapping[str, str]) -> None:
@@ -128,22 +164,23 @@ def add_old_members(cls: type, renamed: Mapping[str, str]) -> None:
             setattr(cls, old, found)
             methods[old] = new
         else:
-            setattr(cls, old, _Forwarder(new))
+            setattr(cls, old, _FieldAlias(new) if new in fields else _Forwarder(new))
     if methods and not issubclass(cls, Enum):
         _redirect_overrides(cls, methods)
 
 
 def _restore_field_names(cls: Any, old_names: Mapping[str, str]) -> None:
-    """Make `asdict`, `_asdict` and `fields` of an instance give the released names."""
+    """Make `fields`, `asdict`, `_fields` and `_asdict` all give the released names."""
     if issubclass(cls, tuple):
-        keys = [old_names.get(name, name) for name in cls._fields]
-        cls._asdict = lambda self: dict(zip(keys, self, strict=True))
+        cls._fields = tuple(old_names.get(name, name) for name in cls._fields)
     else:
+        hints = cls.__annotations__  # The codec looks up each field's type here.
+        hints.update({old: hints[new] for new, old in old_names.items() if new in hints})
         cls.__dataclass_fields__ = _Fields(cls.__dataclass_fields__, old_names)
 
 
 class _Fields:
-    """A dataclass's fields. The class keeps the present names, since the codec is built on them."""
+    """A dataclass's fields. A subclass inherits the present names, which hold the values."""
 
     def __init__(self, present: dict[str, Any], old_names: Mapping[str, str]) -> None:
         self._present, self._released = present, {}
@@ -152,7 +189,8 @@ class _Fields:
             renamed.name = old_names.get(name, name)
 
     def __get__(self, instance: object, owner: type) -> dict[str, Any]:
-        return self._present if instance is None else self._released
+        is_inheriting = sys._getframe(1).f_code.co_name == "_process_class"  # of `dataclasses`
+        return self._present if is_inheriting else self._released
 
 
 class _Forwarder:
@@ -167,6 +205,12 @@ class _Forwarder:
     def __set__(self, instance: object, value: object) -> None:
         part, _, name = self._path.rpartition(".")
         setattr(attrgetter(part)(instance) if part else instance, name, value)
+
+
+class _FieldAlias(_Forwarder):
+    def __set__(self, instance: object, value: object) -> None:
+        # `copy` and `pickle` fill frozen records. A frozen class has refused any other assignment.
+        object.__setattr__(instance, self._path, value)
 
 
 def _redirect_overrides(cls: Any, methods: Mapping[str, str]) -> None:

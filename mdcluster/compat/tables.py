@@ -6,7 +6,7 @@ A row of `NAMES` belongs to the module's present path, and has one of these form
     old=other.module:new      one that moved; `new` is empty if the name is unchanged
     Class.old=new             a renamed attribute or field; `new` may be a dotted path
     Class.method(old=new)     renamed keywords of a method or function, separated by commas
-    +shim                     a module of this package to import, which patches the module itself
+    +shim                     a module of this package that adapts the module or its submodules
 
 Everything but `old` has its present name. `tests/released_api/` shows which rows are missing.
 """
@@ -393,7 +393,6 @@ NAMES = {
         ActionWord=SyncActionName ContinueArgs=ContinueWithoutArgs Managed=ManageResult
         StillArgs=ArrayModeArgs request_of=build_request
     """,
-    "core": "+core_config +core_term",
     "core.effects": """
         Activate=ResumeWrites Answer=ClientReply Hasten=FailEarly HoldAll=SuspendAllWrites
         HoldRange=SetSuspendedRange OpenGate=OpenWriteGate PersistPromise=PersistHardState
@@ -405,7 +404,8 @@ NAMES = {
         ShutdownComplete.left=leave_records WriteSuperblocks.projected=on_members
         ZeroSlot.life=incarnation
     """,
-    "core.env": "Env.after=set_timer_in",
+    "core.env": "Env.after=set_timer_in +core_term",
+    **dict.fromkeys(("core.leader", "core.liveness", "core.local", "core.quorum"), "+core_term"),
     "core.events": """
         ArrayAdopted=AdoptedElsewhere ArrayKept=ArrayInUse Asked=ChangeRequested
         FenceWaits=FencePending Held=RangeSuspended Line=NodeSpec LinesChanged=ClusteripsChanged
@@ -1048,7 +1048,7 @@ NAMES = {
         Service.ask_stop=request_stop Service.hang_up=request_reload
     """,
     "daemon.sites": "report_member_sites(members=disks)",
-    "daemon.timings": "READ_AT_START=NON_RELOADABLE_TIMINGS",
+    "daemon.timings": "READ_AT_START=NON_RELOADABLE_TIMINGS MAX_FEATURE_LEVEL=core.model.features:",
     "devnames": "NUMBERS=FIRST_NAMED_MINOR is_number=is_numeric_name plain_name=array_name_of",
     "errors": """
         IF_MEANT=core.model.refusal_texts:FORCE_HINT

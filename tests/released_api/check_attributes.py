@@ -42,15 +42,19 @@ def classes_in(module):
     return {node.name: node for node in body if isinstance(node, ast.ClassDef)}
 
 
-def has_attribute(cls, name):
-    own = [base for base in cls.__mro__ if base.__module__.startswith("mdcluster")]
+@cache
+def attributes_of(cls):
     if cls is Node:  # A shim assigns its former parts, which only an instance shows.
-        return hasattr(elected(1).node, name)
-    return hasattr(cls, name) or any(
-        name
-        in {*inspect.get_annotations(b), *assigned_in(classes_in(b.__module__)[b.__qualname__])}
-        for b in own
-    )
+        return set(dir(elected(1).node))
+    found = set()
+    for base in (base for base in cls.__mro__ if base.__module__.startswith("mdcluster")):
+        found |= {*inspect.get_annotations(base)}
+        found |= assigned_in(classes_in(base.__module__)[base.__qualname__])
+    return found
+
+
+def has_attribute(cls, name):
+    return hasattr(cls, name) or name in attributes_of(cls)
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -1,12 +1,14 @@
 """Compatibility with the imports and call signatures of earlier releases, under their names."""
 
 import asyncio
+import copy
 import inspect
+import pickle
 import pkgutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, replace
+from dataclasses import asdict, dataclass, fields, replace
 from importlib import import_module
 from pathlib import Path
 
@@ -82,6 +84,7 @@ def test_changed_methods_and_fields_are_noticed(monkeypatch):
 def test_a_name_that_a_module_only_imported_is_still_there():
     """Each line has a released module, a name that it imported, and the name's own module."""
     rows = [row for path in FIXTURES.rglob("imported-names.txt.xz") for row in api.read(path)]
+    rows.remove("tools.inspection.verdicts Member core.model.array")  # An older `Member` hid it.
 
     def value(module, name):
         return getattr(import_module(f"mdcluster.{module}"), name, None)
@@ -241,3 +244,31 @@ def test_effects_messages_and_changes_keep_their_class_names():
     assert len(classes) > 90
     assert [p for p, cls in classes.items() if not p.endswith(f":{cls.__name__}")] == []
     assert model.JoinRunner.__name__ == "JoinRunner"
+
+
+def test_a_record_with_renamed_fields_can_be_copied_and_extended():
+    @dataclass(frozen=True, slots=True)
+    class Noted(model.JoinRunner):
+        note: str = ""
+
+    life = model.Life("node", "boot")
+    change = model.JoinRunner("r", life)
+    assert copy.copy(change) == pickle.loads(pickle.dumps(change)) == change
+    assert [field.name for field in fields(model.JoinRunner)] == list(asdict(change))
+    assert copy.copy(Noted("r", incarnation=life, note="new")).life is life
+
+
+ADAPTED_WHEN_FIRST = """
+import importlib, os, sys
+for name in sys.argv[1:]:
+    if not os.fork():
+        importlib.import_module(name)
+        os._exit("mdcluster.compat.core_term" not in sys.modules)
+    assert os.wait()[1] == 0, name
+"""
+
+
+def test_the_core_is_adapted_whichever_part_is_imported_first():
+    parts = ("env", "node", "commits", "quorum.explain", "routes")
+    modules = [f"mdcluster.core.{part}" for part in parts]
+    subprocess.run([sys.executable, "-c", ADAPTED_WHEN_FIRST, *modules], check=True)

@@ -4,12 +4,19 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from typing import get_args, get_type_hints
 
 import pytest
 
-from mdcluster import hostfiles
+from mdcluster import control, hostfiles
+from mdcluster.control.verbs import ARGS
+from tests.released_api import api, public_names
 
-CHECKS = sorted((Path(__file__).parents[1] / "released_api").glob("check_*.py"))
+SLOW = ("check_attributes", "check_fields", "check_imports")
+CHECKS = [
+    pytest.param(path, marks=[pytest.mark.extended] * (path.stem in SLOW))
+    for path in sorted((Path(__file__).parents[1] / "released_api").glob("check_*.py"))
+]
 
 
 @pytest.mark.parametrize("path", CHECKS, ids=lambda path: path.stem)
@@ -46,3 +53,61 @@ def test_the_resource_agent_does_not_load_the_tables(tmp_path):
         [agent, "validate-all"], env=env, check=True, capture_output=True
     ).stderr
     assert b"mdcluster.control" in imports and b"compat.tables" not in imports
+
+
+def imports_of(*words):
+    """Run Python as a user would, and return its log of the imports."""
+    command = [sys.executable, "-X", "importtime", *words]
+    return subprocess.run(command, env={}, check=True, capture_output=True, text=True).stderr
+
+
+@pytest.mark.parametrize("module", ["daemon.main", "tools.mdcadm", "tools.mdcinspect"])
+def test_a_command_that_is_started_as_a_module_runs_unpatched(module):
+    imports = imports_of("-P", "-m", f"mdcluster.{module}", "--help")
+    assert "mdcluster.compat" in imports and "compat.tables" not in imports
+
+
+def test_the_client_does_not_load_the_core():
+    assert 0 < imports_of("-c", "from mdcluster.control import *").count("mdcluster.core") <= 10
+
+
+def test_the_client_exports_every_type_of_its_requests_and_replies():
+    exported = [getattr(control, name) for name in control.__all__]
+    records = [cls for cls in exported if hasattr(cls, "_fields")]
+    hints = [hint for cls in records for hint in get_type_hints(cls).values()]
+    used = {*ARGS.values(), *hints, *(part for hint in hints for part in get_args(hint))}
+    ours = [cls for cls in used if getattr(cls, "__module__", "").startswith("mdcluster")]
+    assert [cls for cls in ours if cls not in exported] == []
+
+
+SAMPLE = """
+LIMIT = 1
+vars()["_hidden"] = 2
+
+class Disk:
+    size: int
+
+    def open(self):
+        self.fd = self._lock = 3
+
+class _Cache:
+    def fill(self):
+        self.rows = []
+"""
+
+
+def test_each_kind_of_new_public_name_is_found(tmp_path, monkeypatch):
+    (tmp_path / "sample").mkdir()
+    for name in ("__init__", "_private"):
+        (tmp_path / f"sample/{name}.py").write_text(SAMPLE)
+    monkeypatch.syspath_prepend(tmp_path)
+    names = [name.removeprefix("sample:") for name in public_names.unintended("sample")]
+    assert names == ["Disk", "Disk.fd", "Disk.open", "Disk.size", "LIMIT"]
+
+
+@pytest.mark.extended
+def test_the_recorder_can_record_this_code(tmp_path):
+    subprocess.run([sys.executable, "-P", api.__file__, tmp_path], check=True)
+    lines = api.read(tmp_path / "api.txt.xz")
+    assert "mdcluster.daemon.service:Service.run(self)" in lines
+    assert not [line for line in lines if line.startswith("mdcluster.compat") or "._" in line]
