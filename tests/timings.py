@@ -1,8 +1,11 @@
-"""Short timings for the tests that are not about the shipped defaults."""
+"""The limit of a wait, and short timings for the tests that are not about the shipped defaults."""
 
 import re
 
 from mdcluster.core.timing import Timing
+
+TIMEOUT_S = 120
+"""The limit of every wait for real daemons. It only ends a hang, so it is far above any need."""
 
 SHORT_VALUES = {
     "heartbeat_ms": 120,

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+from mdcluster.control.verbs import NoArgs, Verb
+from tests.cluster.commands import assert_succeeded, run_mdcadm
 from tests.cluster.images import assert_has_writes, assert_identical, fill_with_noise
 from tests.cluster.traced import TracedCluster
 from tests.cluster.workload import Workload, verify_everywhere
@@ -13,6 +15,10 @@ NAMES = ("a", "b", "c")
 def start_with_array(cluster: TracedCluster, **options: bool) -> tuple[list[Path], int]:
     """Start the cluster with the in-sync array `r`. Return its two images and size in sectors."""
     cluster.start_all()
+    return create_array(cluster, **options)
+
+
+def create_array(cluster: TracedCluster, **options: bool) -> tuple[list[Path], int]:
     images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
     size = cluster.create("r", images, **options).size_sectors
     cluster.until_in_sync("r")
@@ -43,3 +49,17 @@ def noisy_images(cluster, mib=13):
 
 def serving(cluster):
     return "".join(name for name, path in cluster.sockets("r").items() if path.exists())
+
+
+def forget_all_arrays(cluster):
+    """Stop the arrays, delete all images and forget the arrays, so that another test can follow."""
+    daemon = cluster.writer()
+    names = [array["name"] for array in daemon.request(Verb.ARRAYS, NoArgs())["arrays"]]
+    for name in names:
+        cluster.stop_array(name)
+    for image in cluster.images.iterdir():
+        image.unlink()
+    for name in names:
+        assert_succeeded(run_mdcadm(daemon, "--forget", name))
+    for one in cluster.live_daemons:
+        cluster.until(lambda d=one: not d.request(Verb.ARRAYS, NoArgs())["arrays"], "no arrays")

@@ -5,6 +5,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 
+from tests.cluster.harness import TIMEOUT_S
 from tests.nbd_client import NbdClient
 
 BLOCK_BYTES = 4096
@@ -27,12 +28,12 @@ class WriteChain:
 
     def __exit__(self, *_):
         self._stop = True
-        self._result.result(30)
+        self._result.result(TIMEOUT_S)
         self._pool.shutdown()
 
     def await_progress(self):
         """Wait until every block has been written again."""
-        wanted, end_s = self.acknowledged + BLOCKS, time.monotonic() + 30
+        wanted, end_s = self.acknowledged + BLOCKS, time.monotonic() + TIMEOUT_S
         while self.acknowledged < wanted:
             assert not self._result.done() and time.monotonic() < end_s
             time.sleep(0.02)

@@ -1,11 +1,11 @@
 """A runner for mdcadm whose result separates the error message from progress messages."""
 
-import subprocess
 import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.cluster.harness import TIMEOUT_S, Daemon
+from tests.cluster import fork_server
+from tests.cluster.harness import Daemon
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,13 +35,7 @@ def mdcadm_command(daemon: Daemon, *words: str, socket_path: Path | None = None)
 
 
 def mdcadm(daemon: Daemon, *words: str) -> CommandResult:
-    done = subprocess.run(
-        mdcadm_command(daemon, *words),
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT_S,
-        check=False,
-    )
+    done = fork_server.run(mdcadm_command(daemon, *words))
     return CommandResult(done.returncode, done.stdout, tuple(done.stderr.splitlines()))
 
 

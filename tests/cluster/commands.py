@@ -3,24 +3,20 @@
 import subprocess
 import sys
 
-from tests.cluster.harness import TIMEOUT_S
+from tests.cluster import fork_server
 from tests.cluster.traced import TracedCluster
 
 
 def run(program, *words):
-    command = [sys.executable, "-m", f"mdcluster.tools.{program}", *map(str, words)]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
+    return fork_server.run([sys.executable, "-m", f"mdcluster.tools.{program}", *words])
 
 
 def run_mdcadm(daemon, *words):
-    command = [sys.executable, "-m", "mdcluster.tools.mdcadm", f"--socket={daemon.socket}", *words]
-    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    return run("mdcadm", f"--socket={daemon.socket}", *words)
 
 
 def mdcadm(cluster: TracedCluster, node: str, *words: str) -> "subprocess.CompletedProcess[str]":
-    command = [sys.executable, "-m", "mdcluster.tools.mdcadm", *words]
-    command.append(f"--socket={cluster[node].socket}")
-    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    return run("mdcadm", *words, f"--socket={cluster[node].socket}")
 
 
 def assert_succeeded(ran: "subprocess.CompletedProcess[str]") -> str:

@@ -4,15 +4,40 @@ import io
 
 import pytest
 
+from tests.cluster import delays
 from tests.cluster.admin import Admin
+from tests.cluster.arrays import forget_all_arrays
 from tests.cluster.mirror import Mirror
-from tests.cluster.traced import TracedCluster
+from tests.cluster.traced import FULL_SPEED, TracedCluster
 from tests.walk.copies.rig import Rig
 from tests.walk.report import Report
 
 pytest.register_assert_rewrite(
     "tests.cluster.cure_cases", "tests.cluster.mixed_releases", "tests.cluster.two_nodes"
 )
+
+
+def pytest_configure():
+    delays.choose_seed()  # Draw a random seed before the workers start, so that they share it.
+
+
+def pytest_terminal_summary(terminalreporter):
+    if seed := delays.choose_seed():
+        terminalreporter.write_line(f"daemons were delayed at random: {delays.ENV_VAR}={seed}")
+
+
+@pytest.fixture(scope="module")
+def module_cluster(tmp_path_factory):
+    with TracedCluster(tmp_path_factory.mktemp("shared"), settings=FULL_SPEED) as made:
+        made.start_all()
+        yield made
+
+
+@pytest.fixture
+def cluster(module_cluster):
+    """Three daemons without arrays or images. A module's tests share them, so inject no faults."""
+    forget_all_arrays(module_cluster)
+    return module_cluster
 
 
 @pytest.fixture

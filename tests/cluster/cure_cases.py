@@ -13,6 +13,7 @@ import subprocess
 import sys
 from contextlib import ExitStack, contextmanager
 
+from tests.cluster import fork_server
 from tests.cluster.commands import run
 from tests.cluster.disk_faults import make_unreadable, medium_fault_file
 from tests.cluster.harness import TIMEOUT_S, free_ports
@@ -81,7 +82,7 @@ def own_clusterips(daemon, old, new):
 
 @contextmanager
 def fault(daemon, name, text=""):
-    (daemon.faults / name).write_text(text)
+    daemon.set_fault(name, text)
     yield
     (daemon.faults / name).unlink()
 
@@ -172,7 +173,7 @@ def a_daemon_does_not_start(admin):
         daemon.start()
         return daemon.wait_exit()
 
-    assert subprocess.run(daemon.command(), capture_output=True, check=False).returncode == 2
+    assert fork_server.run(daemon.command()).returncode == 2
     daemon.stop()
     edit(daemon.config, "[paths]", "[paths")
     assert exit_code() == 1
@@ -219,6 +220,9 @@ def a_node_is_silent(admin):
 @cures("state_directory", "quorum", "prepare")
 def a_change_waits(admin):
     admin.create()
+    # A restart clears the bitmaps now. Later, the file size limit would fail that write too.
+    admin.cluster.stop_array("r")
+    admin("a", "--assemble", "r")
     writer, one, other = writer_first(admin)
     size = (one.state_dir / "journal").stat().st_size
     resource.prlimit(one.pid, resource.RLIMIT_FSIZE, (size + 10, resource.RLIM_INFINITY))

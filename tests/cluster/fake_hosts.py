@@ -11,7 +11,7 @@ import sys
 from contextlib import suppress
 
 from tests.cluster.fence_agent import AGENT
-from tests.cluster.harness import free_ports
+from tests.cluster.harness import TIMEOUT_S, free_ports
 from tests.timings import with_short_timings
 
 PROGRAMS = {
@@ -77,7 +77,7 @@ class FakeHosts:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=240,
+            timeout=TIMEOUT_S,
             check=False,
         )
         assert done.returncode == code and "Traceback" not in done.stderr, done.stdout + done.stderr

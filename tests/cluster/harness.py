@@ -25,19 +25,19 @@ from types import TracebackType
 from typing import Any, Self
 
 from mdcluster.config.keystore import keygen
-from mdcluster.control.client import Client
+from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Args, NoArgs, NodeArgs, Verb
 from tests.cluster import fork_server
 from tests.cluster.ports import free_ports
-from tests.timings import with_short_timings
+from tests.timings import TIMEOUT_S, with_short_timings
 from tests.writer_agreement import agreed_writer
 
-TIMEOUT_S = 20.0
-"""The default timeout of every wait. A working cluster needs about a tenth of this time."""
 RECONNECT_TIMEOUT_S = 5.0
 """How long a client retries a lost daemon. It is short, because only the test restarts daemons."""
+POLL_S = 0.02
+POLL_MAX_S = 0.2
 DAEMON = (sys.executable, "-m", "mdcluster.daemon.main")
 
 
@@ -111,9 +111,7 @@ class Daemon:
 
     # --- waiting for log lines and exit ------------------------------------------------------
 
-    def until_event(
-        self, event: str, limit_s: float = TIMEOUT_S, **facts: object
-    ) -> dict[str, Any]:
+    def until_event(self, event: str, **facts: object) -> dict[str, Any]:
         """Return the first log line of `event` whose fields match `facts`, waiting if needed."""
         return self.until_line(
             lambda line: (
@@ -121,13 +119,10 @@ class Daemon:
                 and all(line.get(key) == value for key, value in facts.items())
             ),
             f"{event} {facts or ''}",
-            limit_s,
         )
 
-    def until_line(
-        self, wanted: Callable[[dict[str, Any]], bool], what: str, limit_s: float = TIMEOUT_S
-    ) -> dict[str, Any]:
-        end_s = time.monotonic() + limit_s
+    def until_line(self, wanted: Callable[[dict[str, Any]], bool], what: str) -> dict[str, Any]:
+        end_s = time.monotonic() + TIMEOUT_S
         seen = 0
         with self._changed:
             while True:
@@ -139,6 +134,10 @@ class Daemon:
                 if left_s <= 0 or not (self.alive or self._is_reading_log()):
                     raise WaitTimeoutError(f"{self.name}: {what} did not come\n{self.log()}")
                 self._changed.wait(left_s)
+
+    def until_text(self, text: str) -> dict[str, Any]:
+        """Return the first log line whose message contains `text`, waiting if needed."""
+        return self.until_line(lambda line: text in line.get("text", ""), text)
 
     def _is_reading_log(self) -> bool:
         return self._reader is not None and self._reader.is_alive()
@@ -282,28 +281,47 @@ class Cluster:
         for daemon in self.daemons.values():
             daemon.start()
         cluster_uuid = self.writer().status().uuid.encode()
-        end_s = time.monotonic() + TIMEOUT_S
         for daemon in self.live_daemons:
             # A daemon reports an entry before storing it, and may have its own mount namespace.
             journal = Path(f"/proc/{daemon.pid}/root{daemon.state_dir.absolute()}/journal")
-            while cluster_uuid not in journal.read_bytes():
-                if time.monotonic() > end_s:
-                    raise WaitTimeoutError(
-                        f"{daemon.name} has not stored the cluster\n{daemon.log()}"
-                    )
-                self._wait_for_log(end_s)
+            self.until(lambda j=journal: cluster_uuid in j.read_bytes(), "the cluster is stored")
 
-    def writer(self, limit_s: float = TIMEOUT_S, *, other_than: str = "") -> Daemon:
-        """Wait until all running daemons agree on a writer that is not `other_than`. Return it."""
-        end_s = time.monotonic() + limit_s
+    def until(self, reached: Callable[[], Any], what: str) -> Any:
+        """Poll `reached`, and return its first true result. It suits states that are not logged."""
+        began_s = time.monotonic()
         while True:
-            found = self._agreed_writer()
-            if found is not None and found.name != other_than:
-                return found
-            if time.monotonic() > end_s or not self.live_daemons:
-                logs = "\n".join(daemon.log() for daemon in self.daemons.values())
-                raise WaitTimeoutError(f"no writer that all agree on\n{logs}")
-            self._wait_for_log(end_s)
+            waited_s = time.monotonic() - began_s
+            try:
+                if result := reached():
+                    return result
+            except RefusedError:
+                raise
+            except ControlError:
+                pass  # The daemon is unreachable for the moment.
+            if waited_s > TIMEOUT_S:
+                raise WaitTimeoutError(f"not within {TIMEOUT_S} s: {what}\n{self.logs()}")
+            # Poll less often during a long wait, to leave CPU time for the daemons.
+            time.sleep(min(POLL_S + waited_s / 8, POLL_MAX_S))
+
+    def logs(self) -> str:
+        return "\n".join(daemon.log() for daemon in self.daemons.values())
+
+    def writer(self, *, other_than: str = "") -> Daemon:
+        """Wait until all running daemons agree on a writer that is not `other_than`. Return it."""
+
+        def elected() -> Daemon | None:
+            if not self.live_daemons:
+                raise WaitTimeoutError(f"no daemon runs\n{self.logs()}")
+            return self._agreed_writer(self.live_daemons, other_than)
+
+        return self.until(elected, "a writer that all agree on")
+
+    def writer_among(self, daemons: Iterable[Daemon]) -> Daemon:
+        """Wait until `daemons` agree on a writer among them. Frozen nodes can be left out."""
+        asked = list(daemons)
+        return self.until(
+            lambda: self._agreed_writer(asked), f"a writer among {[d.name for d in asked]}"
+        )
 
     def raise_term(self, by: int) -> None:
         """Raise the term by transferring the writer role `by` times."""
@@ -313,23 +331,19 @@ class Cluster:
             new.request(Verb.TRANSFER, NodeArgs(str(uuid.uuid4()), new.name))
             self.writer(other_than=old.name)
 
-    def _agreed_writer(self) -> Daemon | None:
-        """Return the writer if all running daemons answer and agree on it, or else None."""
+    def _agreed_writer(self, daemons: list[Daemon], other_than: str = "") -> Daemon | None:
+        """Return the writer if all `daemons` answer and agree on it, or else None."""
         seen: list[ClusterStatus] = []
-        for daemon in self.live_daemons:
+        for daemon in daemons:
             try:
                 seen.append(daemon.status())
             except ControlError:  # The daemon is not listening yet.
                 return None
+            if seen[-1].writer in ("", other_than):
+                return None
         return self.daemons.get(agreed_writer(seen))
 
-    def _wait_for_log(self, end_s: float) -> None:
-        """Wait for the first daemon to log a line, but only 50 ms, since leases are not logged."""
-        daemon = next(iter(self.daemons.values()))
-        with daemon._changed:
-            daemon._changed.wait(min(0.05, max(end_s - time.monotonic(), 0)))
 
-
-def until_readable(sock: socket.socket, limit_s: float = TIMEOUT_S) -> bool:
-    """Whether the socket becomes readable, or is closed by its peer, within `limit_s`."""
-    return bool(select.select([sock], [], [], limit_s)[0])
+def until_readable(sock: socket.socket) -> bool:
+    """Whether the socket becomes readable, or is closed by its peer, in time."""
+    return bool(select.select([sock], [], [], TIMEOUT_S)[0])

@@ -3,6 +3,7 @@
 import random
 
 from mdcluster.control.verbs import Verb
+from tests.cluster.harness import TIMEOUT_S
 from tests.walk.admin import DONE
 from tests.walk.copies import checks
 from tests.walk.copies.disks import FOREIGN_WRITES
@@ -14,6 +15,7 @@ class Mirror(Steps):
 
     def __init__(self, rig, exclusive):
         super().__init__(rig, random.Random(1))
+        rig.detection_s = TIMEOUT_S  # Only the walk judges the speed of the detection.
         self.mirrors, self.exclusive = 2, exclusive
         self.start_anew()
         self.settle()

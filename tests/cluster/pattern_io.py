@@ -4,7 +4,7 @@ import asyncio
 import re
 from pathlib import Path
 
-from tests.cluster.workload import REQUEST_TIMEOUT_S
+from tests.cluster.harness import TIMEOUT_S
 from tests.nbd_client import NbdClient, NbdConnectError, NbdDisconnectedError, NbdRequestError
 
 COMMAND = re.compile(r"(read|write)(?: -P (\d+)| -s (\S+))? (\d+[kM]?) (\d+[kM]?)")
@@ -20,7 +20,7 @@ def pattern_io(cluster, command, node="a"):
 
     async def run():
         socket = cluster[node].base / "run/nbd/r.sock"
-        async with await NbdClient.connect(socket, "r", timeout_s=REQUEST_TIMEOUT_S) as client:
+        async with await NbdClient.connect(socket, "r", timeout_s=TIMEOUT_S) as client:
             if verb == "read":
                 found = await client.read(offset_bytes, length_bytes)
                 return byte is None or bytes(found) == data
@@ -29,7 +29,7 @@ def pattern_io(cluster, command, node="a"):
             return True
 
     try:
-        return asyncio.run(asyncio.wait_for(run(), REQUEST_TIMEOUT_S))
+        return asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
     except (NbdConnectError, NbdDisconnectedError, NbdRequestError):
         return False
 

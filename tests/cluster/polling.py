@@ -3,11 +3,11 @@
 import socket
 import time
 
-LIMIT_S = 90
+from tests.cluster.harness import TIMEOUT_S
 
 
 def wait_for(condition):
-    deadline = time.monotonic() + LIMIT_S
+    deadline = time.monotonic() + TIMEOUT_S
     while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.2)

@@ -92,7 +92,7 @@ def test_adopt_and_release_keep_the_data(tmp_path: Path) -> None:
 
         # The same cluster can adopt the array again in the same term, under another name.
         assert_succeeded(mdcadm(cluster, "a", "--adopt", "--name=again", *array.paths))
-        assert cluster.detail("again").events > superblock(images[0]).events - 1
+        assert superblock(images[0]).events <= cluster.detail("again").events
         assert_succeeded(mdcadm(cluster, "a", "--release", "again"))
         assert_identical(images)
 

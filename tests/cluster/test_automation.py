@@ -12,6 +12,7 @@ from mdcluster import hostfiles
 from mdcluster.metadata.scan import read_member
 from mdcluster.tools import ocf
 from mdcluster.tools.mdcadm import main
+from tests.cluster.harness import TIMEOUT_S
 from tests.cluster.traced import TracedCluster
 from tests.nbd_client import NbdClient
 from tests.unit.tools import schemas
@@ -24,7 +25,7 @@ def cluster(tmp_path):
     with TracedCluster(tmp_path, default_timings=True) as made:
         for daemon in made.daemons.values():
             daemon.start()
-        made.writer(limit_s=90)
+        made.writer()
         for name in "rs":
             made.create(name, [made.image(f"{name}{leg}", 13) for leg in range(2)])
             made.until_in_sync(name)
@@ -61,6 +62,7 @@ def test_scheduled_checks_and_health(cluster, capsys):
     run(first, "--transfer", second.name)
     assert cluster.writer() is second
     assert check(second) == ["not_due", "not_due"]
+    cluster.until_applied("s")
     assert "1 sector differs" in run(third, "--detail", "--test", "s")
     schemas.check("detail", json.loads(run(second, "--detail", "--json", "s")))
 
@@ -82,7 +84,7 @@ async def test_resource_agent(cluster, monkeypatch):
         options = ["-o", "array=/dev/md/r", "-o", f"socket={cluster['a'].socket}"]
         subprocess.run(["/usr/sbin/ocf-tester", "-n", "r", *options, script], check=True)  # noqa: ASYNC221
 
-    def agent(action, nodes, timeout_ms=20_000):
+    def agent(action, nodes, timeout_ms=TIMEOUT_S * 1000):
         monkeypatch.setenv("OCF_RESKEY_array", "r")
         monkeypatch.setenv("OCF_RESKEY_CRM_meta_timeout", str(timeout_ms))
         codes = []

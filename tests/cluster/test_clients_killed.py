@@ -4,7 +4,9 @@ SIGKILL comes at a random moment within the command's usual duration. Repeating 
 the same proposal ID or a new one, must not apply the change twice.
 """
 
+import os
 import random
+import signal
 import socket
 import subprocess
 import time
@@ -13,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.arrays import ArrayDetail
+from tests.cluster import fork_server
 from tests.cluster.command_results import mdcadm, mdcadm_command
 from tests.cluster.harness import TIMEOUT_S, Daemon
 from tests.cluster.request_catcher import RequestCatcher, send_again
@@ -45,10 +48,11 @@ def agreed_state(cluster: TracedCluster) -> State:
 
 
 def run_and_kill(daemon: Daemon, after_s: float, *words: str) -> None:
-    client = subprocess.Popen(mdcadm_command(daemon, *words), stderr=subprocess.DEVNULL)
+    client = fork_server.start(mdcadm_command(daemon, *words))
     time.sleep(after_s)  # The sleep picks the moment of the kill, and waits for no condition.
-    client.kill()
+    os.kill(client.pid, signal.SIGKILL)
     client.wait(TIMEOUT_S)
+    client.stderr.close()
 
 
 def run_timed(daemon: Daemon, *words: str) -> float:

@@ -43,6 +43,7 @@ def test_the_repair_yields_to_commands_and_survives_a_writer_transfer(tmp_path, 
             return repair.position_sectors if repair and repair.state == "running" else 0
 
         cluster.until(position, "the repair moves")
+        cluster.until_applied("r")
         assert "Crash Repair : running" in cluster.mdcadm(
             CURRENT_PYTHON, "b", "-D", "--test", "/dev/md/r"
         )

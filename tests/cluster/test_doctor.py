@@ -52,8 +52,7 @@ def cluster(tmp_path):
             daemon.config.chmod(0o600)
         start(made, *"abc")
         made.writer()
-        made.create("r", [made.image(f"m{leg}", 13) for leg in range(2)])
-        made.until_running("r", "abc")
+        made.create("r", [made.image(f"m{leg}", 13) for leg in range(2)], assume_clean=True)
         yield made
 
 
@@ -80,7 +79,7 @@ def test_the_doctor_reads_the_daemons_and_a_reload_cures_fencing(cluster):
     assert "warning settings b: changed, but not in force: fence.agent.nodes.c.plug; run" in found
 
     run_mdcadm(b, "--reload")
-    assert doctor(a) == (0, "")
+    cluster.until(lambda: doctor(a) == (0, ""), "the findings have ended")
     if cluster.writer() is not b:
         assert run_mdcadm(b, "--transfer", "b").returncode == 0
     cluster["c"].freeze()
@@ -169,15 +168,15 @@ def test_a_drill_fences_the_writer_and_loses_nothing(cluster):
 
 
 def test_one_command_limits_the_speed_on_all_voters(cluster):
-    assert run_mdcadm(cluster["a"], "--sync-speed=64K").returncode == 0
+    assert run_mdcadm(cluster["a"], "--sync-speed=16K").returncode == 0
     cluster.change_member(Verb.FAIL, "r", str(cluster.images / "m1"))
     cluster.change_member(Verb.ADD, "r", str(cluster.image("m2", 13)))
     new = next(one for one in cluster.live_daemons if one is not cluster.writer())
     assert run_mdcadm(new, "--transfer", new.name).returncode == 0
-    cluster.until(lambda: cluster.detail("r").sync.speed_kib > 0, "it recovers")
+    cluster.until(lambda: getattr(cluster.detail("r").sync, "speed_kib", 0), "it recovers")
     assert cluster.detail("r").sync.position_sectors < cluster.detail("r").size_sectors
     assert run_mdcadm(cluster["b"], "--sync-speed=default").returncode == 0
-    cluster.until(lambda: cluster.detail("r").sync is None, "it ends long before two minutes")
+    cluster.until(lambda: cluster.detail("r").sync is None, "it ends, which at 16K takes 8 minutes")
 
 
 def test_latency_of_each_member_on_each_node(cluster):

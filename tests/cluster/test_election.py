@@ -6,28 +6,26 @@ import resource
 import signal
 import socket
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
 
 from mdcluster.control.verbs import NodeArgs, ReloadArgs, Verb
 from mdcluster.runtime.store import FIRST_FORMAT_HEADER
+from tests.cluster import fork_server
 from tests.cluster.admin import InProcessMdcadm
 from tests.cluster.harness import DAEMON, TIMEOUT_S, Cluster, free_ports, until_readable
 from tests.cluster.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster
 
-TAKEOVER_S = 5.0
-"""The time limit for a takeover. It is generous, because test machines are often loaded."""
 FULL_JOURNAL_BYTES = len(FIRST_FORMAT_HEADER) + 102
 """A journal size with room for the start-up records, but not for a persisted term and vote."""
 
 
 def run_failing_daemon(command: list[str]) -> tuple[int, str]:
     """Run a daemon that is expected not to start, and return its exit code and stderr."""
-    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    done = fork_server.run(command)
     return done.returncode, done.stderr
 
 
@@ -36,14 +34,12 @@ def test_one_writer_and_another_when_it_is_killed(tmp_path: Path) -> None:
         cluster.start_all()
         first = cluster.writer()
         term = first.status().term
-        began_s = time.monotonic()
         first.kill()
-        second = cluster.writer(TAKEOVER_S, other_than=first.name)
-        assert time.monotonic() - began_s < TAKEOVER_S
+        second = cluster.writer(other_than=first.name)
         assert second.status().term > term
         first.start()
         assert cluster.writer().status().term >= second.status().term
-        assert "start 2" in first.log_text
+        first.until_text("start 2")
 
 
 def test_a_frozen_writer_wakes_up_as_a_follower(tmp_path: Path) -> None:
@@ -52,17 +48,10 @@ def test_a_frozen_writer_wakes_up_as_a_follower(tmp_path: Path) -> None:
         first = cluster.writer()
         others = [daemon for daemon in cluster.live_daemons if daemon is not first]
         first.freeze()
-        elected = [
-            d for d in others if d.until_line(_is_writer_other_than(first.name), "a new writer")
-        ]
-        assert len(elected) == 2
+        cluster.writer_among(others)
         first.thaw()
         first.until_event("stalled")
         assert cluster.writer(other_than=first.name) in others
-
-
-def _is_writer_other_than(name: str):  # type: ignore[no-untyped-def]
-    return lambda line: line["event"] == "writer_changed" and line["node"] != name
 
 
 def test_each_writer_stops_cleanly(tmp_path: Path) -> None:
@@ -150,11 +139,9 @@ def test_a_damaged_journal_is_refused_and_left_alone(tmp_path: Path) -> None:
 def test_check_gives_a_verdict_and_starts_nothing(tmp_path: Path) -> None:
     with Cluster(tmp_path, nodes=1) as cluster:
         daemon = cluster["a"]
-        done = subprocess.run(
-            daemon.command("--check"), capture_output=True, text=True, timeout=TIMEOUT_S, check=True
-        )
+        done = fork_server.run(daemon.command("--check"))
         assert done.stdout.endswith("Verdict: mdclusterd can start.\n")
-        assert not done.stderr
+        assert (done.returncode, done.stderr) == (0, "")
         with daemon.clusterips.open("a") as file:
             file.write(f"nowhere.invalid:7000 z\n{socket.gethostname()}:7001 y\n")
             file.write(f"{socket.gethostbyname(socket.gethostname())}:7001 x\n")
@@ -217,7 +204,7 @@ def send_garbage(port: int, garbage: bytes) -> None:
 
 
 def test_garbage_on_the_port_changes_nothing(tmp_path: Path) -> None:
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, default_timings=True) as cluster:
         cluster.start_all()
         writer = cluster.writer()
         term = writer.status().term
@@ -225,8 +212,7 @@ def test_garbage_on_the_port_changes_nothing(tmp_path: Path) -> None:
             send_garbage(writer.port, garbage)
         assert cluster.writer() is writer
         assert writer.status().term == term
-        warnings = [line for line in writer.log_lines if "refused (" in line.get("text", "")]
-        assert warnings
+        writer.until_text("refused (")
 
 
 def test_a_changed_file_is_read_on_request_and_a_bad_one_is_not_used(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.polling import LIMIT_S
+from tests.cluster.harness import TIMEOUT_S
 from tests.cluster.user_shell import UserShell
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
@@ -41,7 +41,7 @@ def shows(output, shown):
 
 
 def follow(shell, command, shown):
-    deadline = time.monotonic() + LIMIT_S
+    deadline = time.monotonic() + TIMEOUT_S
     done = shell.attempt(command)
     if command.startswith(REPORTS):
         while not shows(done.stdout, shown) and time.monotonic() < deadline:

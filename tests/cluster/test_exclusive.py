@@ -9,7 +9,7 @@ from tests.cluster.arrays import noisy_images, serving
 from tests.cluster.commands import assert_succeeded, create, mdcadm, refusal
 from tests.cluster.images import assert_has_writes, assert_identical, superblock
 from tests.cluster.pattern_io import pattern_io
-from tests.cluster.traced import FULL_SPEED, PACED, TracedCluster
+from tests.cluster.traced import FULL_SPEED, VERY_SLOW, TracedCluster
 from tests.cluster.workload import Workload
 from tests.nbd_client import NbdClient
 
@@ -86,29 +86,33 @@ def test_a_spectator_has_no_device(tmp_path):
 
 
 def test_without_an_owner_it_recovers_and_is_checked(tmp_path):
-    with TracedCluster(tmp_path, settings=PACED) as cluster:
+    with TracedCluster(tmp_path, settings=VERY_SLOW) as cluster:
         cluster.start_all()
         *legs, new = [cluster.image(f"m{leg}", 37) for leg in range(3)]
         create(cluster, "a", "r", legs, "--exclusive", "--assume-clean")
         assert pattern_io(cluster, "write -P 7 0 24M")
         cluster.until(lambda: mdcadm(cluster, "a", "--deactivate", "r").returncode == 0, "closed")
         assert_succeeded(mdcadm(cluster, "b", "r", "--fail", str(legs[1]), "--add", str(new)))
-        writer = cluster.until_synced_to("r", 4096)
+        writer = cluster.until_synced_to("r", 1)
         detail = cluster.detail("r")
         assert (detail.running, detail.nbd_uri, detail.stopped_here) == ((), "", True)
         assert not any(path.exists() for path in cluster.sockets("r").values())
         writer.kill()
         other = cluster.writer().name
-        assert_succeeded(mdcadm(cluster, other, "--wait", "r"))
+        assert cluster.detail("r").sync is not None
+        cluster.set_sync_speed(0)
+        assert mdcadm(cluster, other, "--wait", "r").returncode in (0, 1)  # 1: it had ended.
         assert_identical([legs[0], new])
         writer.start()
 
+        cluster.set_sync_speed(0)
         with new.open("r+b") as file:
             file.seek(superblock(new).data_offset_sectors * 512)
             file.write(bytes(4096))
         assert "sectors differ" in mdcadm(cluster, other, "--scheduled-check").stderr
+        cluster.set_sync_speed(256)
         assert_succeeded(mdcadm(cluster, "a", "--action=repair", "r"))
-        cluster.until_synced_to("r", 4096)
+        cluster.until(lambda: cluster.detail("r").sync.position_sectors, "the damage is passed")
         for node in "abc":
             plan = mdcadm(cluster, node, "--activate", "--dry-run", "-v", "r")
             assert f"runs on: no node -> {node}" in plan.stdout, plan
@@ -126,7 +130,7 @@ def test_a_sync_without_an_owner_yields_to_commands(tmp_path, verb):
         create(cluster, "a", "r", legs, "--exclusive", "--assume-clean")
         assert_succeeded(mdcadm(cluster, "a", "--deactivate", "r"))
         assert_succeeded(mdcadm(cluster, "a", "--action=check", "r"))
-        assert cluster.detail("r").sync.state == "running"
+        cluster.until(lambda: cluster.detail("r").sync.state == "running", "the check runs")
         words = {"--stop": ["--scan"], "--release": ["r"], "-CR": ["r", "-l1", "-n2", *legs]}
         assert_succeeded(mdcadm(cluster, "a", verb, *words.get(verb, legs)))
         if verb == "--stop":

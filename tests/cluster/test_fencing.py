@@ -2,7 +2,6 @@
 
 import json
 import stat
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,9 +9,10 @@ import pytest
 
 from mdcluster.control.status import WhyData
 from mdcluster.control.verbs import NoArgs, Verb
+from tests.cluster import fork_server
 from tests.cluster.commands import run_mdcadm
 from tests.cluster.fence_agent import AGENT
-from tests.cluster.harness import TIMEOUT_S, Cluster, Daemon
+from tests.cluster.harness import Cluster, Daemon
 from tests.cluster.traced import TracedCluster
 from tests.unit.tools import schemas
 
@@ -38,8 +38,7 @@ def cluster(tmp_path: Path, agent: Path) -> Iterator[TracedCluster]:
         made.start_all()
         for daemon in made.daemons.values():
             (tmp_path / f"{daemon.name}.pid").write_text(str(daemon.pid))
-        made.create("r", [made.image(f"m{leg}", 13) for leg in range(2)])
-        made.until_running("r", "abc")
+        made.create("r", [made.image(f"m{leg}", 13) for leg in range(2)], assume_clean=True)
         yield made
 
 
@@ -133,12 +132,6 @@ def test_without_its_watchdog_a_daemon_does_not_run(tmp_path: Path, device: str,
 def test_a_host_that_is_in_no_clusterips_is_never_switched_off(tmp_path: Path) -> None:
     settings = "[fence.agent]\ncommand = '/bin/true'\n[fence.agent.nodes]\naa = {}\n"
     with Cluster(tmp_path, nodes=1, settings=settings) as cluster:
-        done = subprocess.run(
-            cluster["a"].command("--check"),
-            capture_output=True,
-            text=True,
-            timeout=TIMEOUT_S,
-            check=False,
-        )
+        done = fork_server.run(cluster["a"].command("--check"))
     assert done.returncode == 1
     assert "[fence.agent.nodes.aa]: clusterips has no such node; its nodes are a" in done.stderr

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.cluster.commands import run
+from tests.cluster.harness import TIMEOUT_S
 from tests.cluster.traced import TracedCluster
 from tests.unit.tools.schemas import check
 
@@ -26,7 +27,10 @@ class ForkingCluster(TracedCluster):
     def qemu_io(self, target, *commands):
         words = [word for command in commands for word in ("-c", command)]
         subprocess.run(
-            ["qemu-io", "-f", "raw", *words, target], check=True, capture_output=True, timeout=30
+            ["qemu-io", "-f", "raw", *words, target],
+            check=True,
+            capture_output=True,
+            timeout=TIMEOUT_S,
         )
 
     def uri(self, name):

@@ -9,8 +9,9 @@ import pytest
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import CreateArgs, GrowArgs, Verb
 from tests.blocks import BLOCK_BYTES, Block, scattered_blocks
+from tests.cluster.harness import TIMEOUT_S
 from tests.cluster.images import assert_has_writes, assert_identical, fill_with_noise, superblock
-from tests.cluster.traced import FULL_SPEED, TracedCluster, sync_writes, trace_positions
+from tests.cluster.traced import TracedCluster, sync_writes, trace_positions
 from tests.cluster.workload import Workload, verify_everywhere
 from tests.nbd_client import NbdClient, NbdRequestError
 
@@ -42,98 +43,92 @@ def verify_and_stop(cluster: TracedCluster, images: list[Path], known: list[Bloc
         assert_has_writes(image, known)
 
 
-def test_one_member_more_then_one_less(tmp_path: Path) -> None:
-    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
-        cluster.start_all()
-        images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
-        new = cluster.image("new", IMAGE_MIB)
-        fill_with_noise(new, 1)
-        size = cluster.create("r", images).size_sectors
-        cluster.until_in_sync("r")
-        blocks = scattered_blocks(120, size * 512 // BLOCK_BYTES, len(NAMES))
-        with Workload(cluster.sockets("r"), blocks) as load:
-            load.await_progress(NAMES)
-            grow(cluster, raid_disks=3, devices=(str(new),))
-            cluster.until(lambda: states(cluster) == ["in_sync"] * 3, "three members are in sync")
-            load.await_progress(NAMES)
-            with pytest.raises(RefusedError, match="3 members are in use"):
-                grow(cluster, raid_disks=2)
-            cluster.change_member(Verb.FAIL, "r", str(images[0]))
-            cluster.change_member(Verb.REMOVE, "r", str(images[0]))
+def test_one_member_more_then_one_less(cluster: TracedCluster) -> None:
+    images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
+    new = cluster.image("new", IMAGE_MIB)
+    fill_with_noise(new, 1)
+    size = cluster.create("r", images).size_sectors
+    cluster.until_in_sync("r")
+    blocks = scattered_blocks(120, size * 512 // BLOCK_BYTES, len(NAMES))
+    with Workload(cluster.sockets("r"), blocks) as load:
+        load.await_progress(NAMES)
+        grow(cluster, raid_disks=3, devices=(str(new),))
+        cluster.until(lambda: states(cluster) == ["in_sync"] * 3, "three members are in sync")
+        load.await_progress(NAMES)
+        with pytest.raises(RefusedError, match="3 members are in use"):
             grow(cluster, raid_disks=2)
-            load.await_progress(NAMES)
-            for name in NAMES:
-                seen = cluster.detail("r", cluster[name])
-                assert seen.raid_disks == 2
-                assert [(m.role, m.path) for m in seen.members] == [
-                    (0, str(images[1])),
-                    (1, str(new)),
-                ]
-        verify_and_stop(cluster, [images[1], new], load.blocks)
-        for image in (images[1], new):
-            assert superblock(image).raid_disks == 2
+        cluster.change_member(Verb.FAIL, "r", str(images[0]))
+        cluster.change_member(Verb.REMOVE, "r", str(images[0]))
+        grow(cluster, raid_disks=2)
+        load.await_progress(NAMES)
+        for name in NAMES:
+            seen = cluster.detail("r", cluster[name])
+            assert seen.raid_disks == 2
+            assert [(m.role, m.path) for m in seen.members] == [
+                (0, str(images[1])),
+                (1, str(new)),
+            ]
+    verify_and_stop(cluster, [images[1], new], load.blocks)
+    for image in (images[1], new):
+        assert superblock(image).raid_disks == 2
 
 
-def test_growing_the_size(tmp_path: Path) -> None:
+def test_growing_the_size(cluster: TracedCluster) -> None:
     """Only the new space is resynced, and all nodes can then use it."""
-    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
-        cluster.start_all()
-        images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
-        for image in images:
-            fill_with_noise(image, 1)
-        paths = tuple(map(str, images))
-        args = CreateArgs(str(uuid.uuid4()), "r", 1, 2, paths, size_sectors=SMALL_SECTORS)
-        cluster.live_daemons[0].request(Verb.CREATE, args)
-        cluster.until_running("r", NAMES)
+    images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
+    for image in images:
+        fill_with_noise(image, 1)
+    paths = tuple(map(str, images))
+    args = CreateArgs(str(uuid.uuid4()), "r", 1, 2, paths, size_sectors=SMALL_SECTORS)
+    cluster.live_daemons[0].request(Verb.CREATE, args)
+    cluster.until_running("r", NAMES)
+    cluster.until_in_sync("r")
+    since = trace_positions(map(cluster.traced, NAMES))
+    with Workload(cluster.sockets("r"), scattered_blocks(60, SMALL_BLOCKS, len(NAMES))) as load:
+        load.await_progress(NAMES)
+        grow(cluster, size_max=True)
+        load.await_progress(NAMES)
+        for name in NAMES:
+            cluster.until(
+                lambda name=name: (
+                    cluster.detail("r", cluster[name]).array_sectors  # type: ignore[misc]
+                    > SMALL_SECTORS
+                ),
+                f"{name} shows the new size",
+            )
         cluster.until_in_sync("r")
-        since = trace_positions(map(cluster.traced, NAMES))
-        with Workload(cluster.sockets("r"), scattered_blocks(60, SMALL_BLOCKS, len(NAMES))) as load:
-            load.await_progress(NAMES)
-            grow(cluster, size_max=True)
-            load.await_progress(NAMES)
-            for name in NAMES:
-                cluster.until(
-                    lambda name=name: (
-                        cluster.detail("r", cluster[name]).array_sectors  # type: ignore[misc]
-                        > SMALL_SECTORS
-                    ),
-                    f"{name} shows the new size",
-                )
-            cluster.until_in_sync("r")
-        size = cluster.detail("r").size_sectors
-        resynced = sync_writes(map(cluster.traced, NAMES), "resync", since)
-        assert resynced.covered_sectors(images[1].name) == size - SMALL_SECTORS
-        blocks = scattered_blocks(240, size * 512 // BLOCK_BYTES, len(NAMES), 7)
-        new = [block for block in blocks if block.number >= SMALL_BLOCKS]
-        with Workload(cluster.sockets("r"), new, 7) as behind:
-            behind.await_progress(NAMES)
-        verify_and_stop(cluster, images, [*load.blocks, *behind.blocks])
-        for image in images:
-            assert superblock(image).size_sectors == size
+    size = cluster.detail("r").size_sectors
+    resynced = sync_writes(map(cluster.traced, NAMES), "resync", since)
+    assert resynced.covered_sectors(images[1].name) == size - SMALL_SECTORS
+    blocks = scattered_blocks(240, size * 512 // BLOCK_BYTES, len(NAMES), 7)
+    new = [block for block in blocks if block.number >= SMALL_BLOCKS]
+    with Workload(cluster.sockets("r"), new, 7) as behind:
+        behind.await_progress(NAMES)
+    verify_and_stop(cluster, images, [*load.blocks, *behind.blocks])
+    for image in images:
+        assert superblock(image).size_sectors == size
 
 
-def test_shrinking_the_size(tmp_path: Path) -> None:
+def test_shrinking_the_size(cluster: TracedCluster) -> None:
     """Writes continue during a shrink. On every node, open clients get errors past the new end."""
-    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
-        cluster.start_all()
-        images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
-        size = cluster.create("r", images).size_sectors
-        cluster.until_in_sync("r")
-        behind = size * 512 - BLOCK_BYTES
-        with Workload(cluster.sockets("r"), scattered_blocks(60, SMALL_BLOCKS, len(NAMES))) as load:
-            load.await_progress(NAMES)
-            asyncio.run(_shrink_under_clients(cluster, behind))
-            load.await_progress(NAMES)
-            for name in NAMES:
-                seen = cluster.detail("r", cluster[name])
-                assert (seen.array_sectors, seen.size_sectors) == (SMALL_SECTORS, SMALL_SECTORS)
-            for image in images:
-                assert superblock(image).size_sectors == SMALL_SECTORS
-            cluster.until(lambda: _try_grow(cluster), "the smaller size is settled")
-            cluster.until(lambda: _reported_sizes(cluster) == {size}, "all show the whole again")
-            assert asyncio.run(_read(cluster, behind)) == b"x" * BLOCK_BYTES
-            load.await_progress(NAMES)
-        verify_and_stop(cluster, images, load.blocks)
+    images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
+    size = cluster.create("r", images).size_sectors
+    cluster.until_in_sync("r")
+    behind = size * 512 - BLOCK_BYTES
+    with Workload(cluster.sockets("r"), scattered_blocks(60, SMALL_BLOCKS, len(NAMES))) as load:
+        load.await_progress(NAMES)
+        asyncio.run(_shrink_under_clients(cluster, behind))
+        load.await_progress(NAMES)
+        for name in NAMES:
+            seen = cluster.detail("r", cluster[name])
+            assert (seen.array_sectors, seen.size_sectors) == (SMALL_SECTORS, SMALL_SECTORS)
+        for image in images:
+            assert superblock(image).size_sectors == SMALL_SECTORS
+        cluster.until(lambda: _try_grow(cluster), "the smaller size is settled")
+        cluster.until(lambda: _reported_sizes(cluster) == {size}, "all show the whole again")
+        assert asyncio.run(_read(cluster, behind)) == b"x" * BLOCK_BYTES
+        load.await_progress(NAMES)
+    verify_and_stop(cluster, images, load.blocks)
 
 
 async def _shrink_under_clients(cluster: TracedCluster, behind: int) -> None:
@@ -145,7 +140,7 @@ async def _shrink_under_clients(cluster: TracedCluster, behind: int) -> None:
     for client in clients:
         for request in (client.write(behind, b"y" * BLOCK_BYTES), client.read(behind, BLOCK_BYTES)):
             with pytest.raises(NbdRequestError):
-                await asyncio.wait_for(request, 10)
+                await asyncio.wait_for(request, TIMEOUT_S)
         await client.close()
 
 

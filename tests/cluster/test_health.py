@@ -87,6 +87,7 @@ def test_a_cleanly_stopped_node_needs_no_fencing(admin, one_command):
     if one_command:
         with socket.socket(socket.AF_UNIX) as client:
             client.connect(str(cluster.traced("c").nbd_socket("r")))
+            assert client.recv(1)  # The daemon has accepted the client.
             assert "cannot shut down: c: r: " in admin("a", "--shutdown", code=1)
         cluster.until(
             lambda: "Would stop the" in admin("a", "--shutdown", "--dry-run", code=None), "closed"

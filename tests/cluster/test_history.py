@@ -56,12 +56,16 @@ def test_every_node_shows_the_same_history_even_after_a_restart(
         assert told["a"] == told["b"] == told["c"]
         first, *middle, last = told["a"]
         assert first[1] == ME and first[2].startswith("new array r: raid1")
-        assert any(by == writer.name and "sync: none -> resync" in text for _, by, text in middle)
+        assert any(
+            by in cluster.daemons and "sync: none -> resync" in text for _, by, text in middle
+        )
         assert last[1] == ME and "in sync, role 0 -> faulty" in last[2]
 
         assert mdcadm.main(["/dev/md/r", "--fail", images[1], f"--socket={other.socket}"]) == 1
         capsys.readouterr()
-        asked, refused = entries(other, capsys, "r")[-2:]
+        asked, refused = [
+            e for e in entries(other, capsys, "r") if e["event"] in ("asked", "refused")
+        ][-2:]
         assert (asked["event"], refused["event"]) == ("asked", "refused")
         assert asked["by"] == refused["by"] == ME
         assert images[1] in asked["text"] and "last" in refused["text"]

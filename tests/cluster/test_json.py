@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import Daemon
+from tests.cluster import fork_server
+from tests.cluster.harness import TIMEOUT_S, Daemon
 from tests.cluster.traced import FULL_SPEED, TracedCluster
 from tests.unit.tools import schemas
 
@@ -71,13 +72,7 @@ def test_every_document_fits_its_schema(tmp_path: Path) -> None:
         nodes = cycle(cluster.live_daemons)
         for line in SCRIPT.strip().splitlines():
             name, *words = (images.get(word, word) for word in line.split())
-            done = subprocess.run(
-                mdcadm(next(nodes), [*words, "--json"]),
-                capture_output=True,
-                text=True,
-                timeout=60,
-                check=False,
-            )
+            done = fork_server.run(mdcadm(next(nodes), [*words, "--json"]))
             documents = done.stdout.splitlines() if name == "monitor" else [done.stdout]
             for document in documents:
                 schemas.check(name, json.loads(document))
@@ -90,7 +85,7 @@ def test_every_document_fits_its_schema(tmp_path: Path) -> None:
         while told[-1]["event"] != "node_down":
             told.append(json.loads(events.stdout.readline()))
         events.terminate()
-        events.wait(20)
+        events.wait(TIMEOUT_S)
         for one in told:
             schemas.check("events", one)
         assert {"stream_begun", "committed", "sync_started"} <= {one["event"] for one in told}

@@ -54,7 +54,7 @@ def until_newest_keys(cluster):
         return all(link.key == cluster.keys[name][-1] and link.rtt_us for name, link in found)
 
     cluster.until(reached, "all links use the newest keys")
-    assert not any(daemon.status().warnings for daemon in cluster.live_daemons)
+    cluster.until(lambda: not any(d.status().warnings for d in cluster.live_daemons), "no warnings")
 
 
 def connect_idle_and_garbage(cluster, daemon):

@@ -50,7 +50,7 @@ def start_hook(operation, *paths, **env):
 def exit_code(process):
     with process:
         try:
-            code = process.wait(2 * TIMEOUT_S)
+            code = process.wait(TIMEOUT_S)
         finally:
             process.kill()
         assert process.stdout.read() == b""

@@ -2,12 +2,12 @@
 
 import shlex
 import subprocess
-import sys
 from itertools import cycle
 from pathlib import Path
 
 import pytest
 
+from tests.cluster.commands import run
 from tests.cluster.harness import Cluster
 from tests.cluster.images import superblock
 
@@ -55,13 +55,7 @@ NOTHING_TO_WAIT_FOR = 1
 
 def mdcadm(line: str, socket: Path, base: Path) -> "subprocess.CompletedProcess[str]":
     words = [str(base / word) if word in "ABC" else word for word in shlex.split(line)]
-    return subprocess.run(
-        [sys.executable, "-m", "mdcluster.tools.mdcadm", "--socket", str(socket), *words],
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
+    return run("mdcadm", "--socket", socket, *words)
 
 
 def test_a_script_for_mdadm_does_the_same_on_any_node(tmp_path: Path) -> None:

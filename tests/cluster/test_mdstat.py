@@ -115,13 +115,13 @@ def test_bound_over_the_kernels_file_as_long_as_it_is_kept_up_to_date(tmp_path: 
         cluster.until(bound, "it is bound again")
 
         # If the daemon is killed, its child process removes the mount.
-        sh(f"kill -9 {pid}")
+        sh(f"kill -9 {pid}; wait {pid}")  # Until it has exited, it locks the state directory.
         cluster.until(itself, "it is taken off")
 
         # If the child is killed too, the next daemon unmounts the stale copy before reading.
         pid = start()
         cluster.until(bound, "it is bound again")
-        sh(f"kill -9 $(cat /proc/{pid}/task/*/children) {pid}")
+        sh(f"kill -9 $(cat /proc/{pid}/task/*/children) {pid}; wait {pid}")
         assert bound()
         pid = start()
         target.write_text(KERNEL.replace("md0", "md1"))

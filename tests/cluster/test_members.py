@@ -11,7 +11,14 @@ from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import ActionArgs, ReplaceArgs, SyncActionName, Verb
 from mdcluster.metadata.superblock import FEATURE_REPLACEMENT
 from tests.blocks import BLOCK_BYTES, scattered_blocks
-from tests.cluster.arrays import IMAGE_MIB, NAMES, start_with_array, states, verify_and_stop
+from tests.cluster.arrays import (
+    IMAGE_MIB,
+    NAMES,
+    create_array,
+    start_with_array,
+    states,
+    verify_and_stop,
+)
 from tests.cluster.disk_faults import inject_eio
 from tests.cluster.images import assert_has_writes, assert_identical, fill_with_noise, superblock
 from tests.cluster.traced import (
@@ -37,132 +44,125 @@ def assert_needs_full_recovery(cluster: TracedCluster, image: Path, why: str) ->
     cluster.until(lambda: states(cluster) == ["in_sync", "in_sync"], "it is recovered")
 
 
-def test_only_one_of_two_concurrent_adds_of_a_disk_succeeds(tmp_path: Path) -> None:
+def test_only_one_of_two_concurrent_adds_of_a_disk_succeeds(cluster: TracedCluster) -> None:
     """Two nodes add the same disk to different arrays at almost the same time. One is refused."""
-    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
-        cluster.start_all()
-        images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(6)]
-        for name, pair in (("r", images[:2]), ("s", images[2:4])):
-            cluster.create(name, pair)
-        with ThreadPoolExecutor() as pool:
-            for number in range(8):
-                spare = cluster.image(f"spare{number}", IMAGE_MIB)
+    images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(6)]
+    for name, pair in (("r", images[:2]), ("s", images[2:4])):
+        cluster.create(name, pair)
+    with ThreadPoolExecutor() as pool:
+        for number in range(8):
+            spare = cluster.image(f"spare{number}", IMAGE_MIB)
 
-                def add(place: int, spare: Path = spare, number: int = number) -> bool:
-                    time.sleep(place * number * 0.02)
-                    try:
-                        cluster.change_member(
-                            Verb.ADD, "rs"[place], str(spare), cluster.live_daemons[place]
-                        )
-                    except RefusedError as error:
-                        assert spare.name in str(error)
-                        return False
-                    return True
+            def add(place: int, spare: Path = spare, number: int = number) -> bool:
+                time.sleep(place * number * 0.02)
+                try:
+                    cluster.change_member(
+                        Verb.ADD, "rs"[place], str(spare), cluster.live_daemons[place]
+                    )
+                except RefusedError as error:
+                    assert spare.name in str(error)
+                    return False
+                return True
 
-                assert sorted(pool.map(add, range(2))) == [False, True]
+            assert sorted(pool.map(add, range(2))) == [False, True]
 
 
-def test_a_member_is_replaced_by_another(tmp_path: Path) -> None:
+def test_a_member_is_replaced_by_another(cluster: TracedCluster) -> None:
     """A member is failed and removed, and a new disk recovers while all nodes write."""
-    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
-        images, size = start_with_array(cluster)
-        new = cluster.image("new", IMAGE_MIB)
-        fill_with_noise(new, 1)
-        since = trace_positions(map(cluster.traced, NAMES))
-        blocks = scattered_blocks(120, size * 512 // BLOCK_BYTES, len(NAMES))
-        with Workload(cluster.sockets("r"), blocks) as load:
-            load.await_progress(NAMES)
-            cluster.change_member(Verb.FAIL, "r", str(images[1]))
-            load.await_progress(NAMES)
-            cluster.change_member(Verb.REMOVE, "r", str(images[1]))
-            cluster.change_member(Verb.ADD, "r", str(new))
-            cluster.until(lambda: states(cluster) == ["in_sync", "in_sync"], "it is recovered")
-            load.await_progress(NAMES)
-        verify_and_stop(cluster, [images[0], new], load)
-        assert (
-            sync_writes(map(cluster.traced, NAMES), "recover", since).covered_sectors("new") == size
-        )
+    images, size = create_array(cluster)
+    new = cluster.image("new", IMAGE_MIB)
+    fill_with_noise(new, 1)
+    since = trace_positions(map(cluster.traced, NAMES))
+    blocks = scattered_blocks(120, size * 512 // BLOCK_BYTES, len(NAMES))
+    with Workload(cluster.sockets("r"), blocks) as load:
+        load.await_progress(NAMES)
+        cluster.change_member(Verb.FAIL, "r", str(images[1]))
+        load.await_progress(NAMES)
+        cluster.change_member(Verb.REMOVE, "r", str(images[1]))
+        cluster.change_member(Verb.ADD, "r", str(new))
+        cluster.until(lambda: states(cluster) == ["in_sync", "in_sync"], "it is recovered")
+        load.await_progress(NAMES)
+    verify_and_stop(cluster, [images[0], new], load)
+    assert sync_writes(map(cluster.traced, NAMES), "recover", since).covered_sectors("new") == size
 
 
 @pytest.mark.parametrize("removed", [False, True], ids=["faulty", "removed"])
-def test_a_member_that_comes_back_gets_what_it_missed(tmp_path: Path, removed: bool) -> None:
-    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
-        # A resync would leave bitmap bits set.
-        images, size = start_with_array(cluster, assume_clean=True)
-        since = trace_positions(map(cluster.traced, NAMES))
-        # The blocks lie in the array's first eighth.
-        blocks = scattered_blocks(24, size * 512 // BLOCK_BYTES // 8, len(NAMES))
-        with Workload(cluster.sockets("r"), blocks) as load:
-            load.await_progress(NAMES)
-            cluster.change_member(Verb.FAIL, "r", str(images[1]))
+def test_a_member_that_comes_back_gets_what_it_missed(
+    cluster: TracedCluster, removed: bool
+) -> None:
+    # A resync would leave bitmap bits set.
+    images, size = create_array(cluster, assume_clean=True)
+    since = trace_positions(map(cluster.traced, NAMES))
+    # The blocks lie in the array's first eighth.
+    blocks = scattered_blocks(24, size * 512 // BLOCK_BYTES // 8, len(NAMES))
+    with Workload(cluster.sockets("r"), blocks) as load:
+        load.await_progress(NAMES)
+        cluster.change_member(Verb.FAIL, "r", str(images[1]))
+        load.await_progress(NAMES, writes=20)
+        if removed:
+            cluster.change_member(Verb.REMOVE, "r", str(images[1]))
             load.await_progress(NAMES, writes=20)
-            if removed:
-                cluster.change_member(Verb.REMOVE, "r", str(images[1]))
-                load.await_progress(NAMES, writes=20)
-            cluster.change_member(Verb.READD, "r", str(images[1]))
-            cluster.until(lambda: states(cluster) == ["in_sync", "in_sync"], "it is recovered")
-            load.await_progress(NAMES)
-        verify_and_stop(cluster, images, load)
-        done = sync_writes(map(cluster.traced, NAMES), "recover", since)
-        assert 0 < done.covered_sectors(images[1].name) <= size // 4
+        cluster.change_member(Verb.READD, "r", str(images[1]))
+        cluster.until(lambda: states(cluster) == ["in_sync", "in_sync"], "it is recovered")
+        load.await_progress(NAMES)
+    verify_and_stop(cluster, images, load)
+    done = sync_writes(map(cluster.traced, NAMES), "recover", since)
+    assert 0 < done.covered_sectors(images[1].name) <= size // 4
 
 
-def test_a_new_disk_in_its_place_is_not_re_added(tmp_path: Path) -> None:
+def test_a_new_disk_in_its_place_is_not_re_added(cluster: TracedCluster) -> None:
     """A blank disk lacks the data that a bitmap recovery assumes, so it needs a full recovery."""
-    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
-        images, size = start_with_array(cluster)
-        blocks = scattered_blocks(24, size * 512 // BLOCK_BYTES, len(NAMES))
-        with Workload(cluster.sockets("r"), blocks) as load:
-            load.await_progress(NAMES)
-            cluster.change_member(Verb.FAIL, "r", str(images[1]))
-            images[1].write_bytes(bytes(IMAGE_MIB << 20))
-            assert_needs_full_recovery(cluster, images[1], "wiped or exchanged")
-            load.await_progress(NAMES)
-        verify_and_stop(cluster, images, load)
+    images, size = create_array(cluster)
+    blocks = scattered_blocks(24, size * 512 // BLOCK_BYTES, len(NAMES))
+    with Workload(cluster.sockets("r"), blocks) as load:
+        load.await_progress(NAMES)
+        cluster.change_member(Verb.FAIL, "r", str(images[1]))
+        images[1].write_bytes(bytes(IMAGE_MIB << 20))
+        assert_needs_full_recovery(cluster, images[1], "wiped or exchanged")
+        load.await_progress(NAMES)
+    verify_and_stop(cluster, images, load)
 
 
-def test_an_old_copy_of_a_member_is_not_re_added(tmp_path: Path) -> None:
+def test_an_old_copy_of_a_member_is_not_re_added(cluster: TracedCluster) -> None:
     """No bitmap records the writes between the copy and the failure, so --add must copy all."""
-    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
-        images, size = start_with_array(cluster)
-        blocks = scattered_blocks(24, size * 512 // BLOCK_BYTES, len(NAMES))
-        with Workload(cluster.sockets("r"), blocks) as load:
-            load.await_progress(NAMES, writes=20)
-            old = images[1].read_bytes()
-            run_scrub(cluster, SyncActionName.CHECK)
-            load.await_progress(NAMES, writes=20)
-            cluster.change_member(Verb.FAIL, "r", str(images[1]))
-            images[1].write_bytes(old)
-            assert_needs_full_recovery(cluster, images[1], "an old copy of the member")
-            load.await_progress(NAMES)
-        verify_and_stop(cluster, images, load)
+    images, size = create_array(cluster)
+    blocks = scattered_blocks(24, size * 512 // BLOCK_BYTES, len(NAMES))
+    with Workload(cluster.sockets("r"), blocks) as load:
+        load.await_progress(NAMES, writes=20)
+        old = images[1].read_bytes()
+        run_scrub(cluster, SyncActionName.CHECK)
+        load.await_progress(NAMES, writes=20)
+        cluster.change_member(Verb.FAIL, "r", str(images[1]))
+        images[1].write_bytes(old)
+        assert_needs_full_recovery(cluster, images[1], "an old copy of the member")
+        load.await_progress(NAMES)
+    verify_and_stop(cluster, images, load)
 
 
-def test_a_clone_beside_a_member_changes_nothing(tmp_path: Path) -> None:
+def test_a_clone_beside_a_member_changes_nothing(cluster: TracedCluster) -> None:
     """A SAN snapshot of a member becomes visible. It must not be re-added as the member, either."""
-    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
-        images, size = start_with_array(cluster)
-        blocks = scattered_blocks(24, size * 512 // BLOCK_BYTES, len(NAMES))
-        with Workload(cluster.sockets("r"), blocks) as load:
-            load.await_progress(NAMES)
-            clone = cluster.image("0-clone", IMAGE_MIB)
-            clone.write_bytes(images[1].read_bytes())
-            new = cluster.image("new", IMAGE_MIB)
-            # --add makes every node scan all devices.
-            cluster.change_member(Verb.ADD, "r", str(new))
-            run_scrub(cluster, SyncActionName.CHECK)
-            assert states(cluster) == ["in_sync", "in_sync", "spare"]
-            cluster.change_member(Verb.REMOVE, "r", str(new))
-            cluster.change_member(Verb.FAIL, "r", str(images[1]))
-            clone.write_bytes(images[1].read_bytes())
-            for path in (clone, images[1]):
-                with pytest.raises(RefusedError, match="one is a clone of the other"):
-                    cluster.change_member(Verb.READD, "r", str(path))
-            clone.unlink()
-            cluster.change_member(Verb.READD, "r", str(images[1]))
-            cluster.until(lambda: states(cluster) == ["in_sync", "in_sync"], "it is recovered")
-            load.await_progress(NAMES)
-        verify_and_stop(cluster, images, load)
+    images, size = create_array(cluster)
+    blocks = scattered_blocks(24, size * 512 // BLOCK_BYTES, len(NAMES))
+    with Workload(cluster.sockets("r"), blocks) as load:
+        load.await_progress(NAMES)
+        clone = cluster.image("0-clone", IMAGE_MIB)
+        clone.write_bytes(images[1].read_bytes())
+        new = cluster.image("new", IMAGE_MIB)
+        # --add makes every node scan all devices.
+        cluster.change_member(Verb.ADD, "r", str(new))
+        run_scrub(cluster, SyncActionName.CHECK)
+        assert states(cluster) == ["in_sync", "in_sync", "spare"]
+        cluster.change_member(Verb.REMOVE, "r", str(new))
+        cluster.change_member(Verb.FAIL, "r", str(images[1]))
+        clone.write_bytes(images[1].read_bytes())
+        for path in (clone, images[1]):
+            with pytest.raises(RefusedError, match="one is a clone of the other"):
+                cluster.change_member(Verb.READD, "r", str(path))
+        clone.unlink()
+        cluster.change_member(Verb.READD, "r", str(images[1]))
+        cluster.until(lambda: states(cluster) == ["in_sync", "in_sync"], "it is recovered")
+        load.await_progress(NAMES)
+    verify_and_stop(cluster, images, load)
 
 
 def test_a_follower_is_killed(tmp_path: Path) -> None:
@@ -270,22 +270,21 @@ def writer_or_follower(cluster: TracedCluster, writer: bool) -> TracedDaemon:
     return cluster.traced(found.name)
 
 
-def test_a_check_counts_the_mismatches_that_a_repair_fixes(tmp_path: Path) -> None:
+def test_a_check_counts_the_mismatches_that_a_repair_fixes(cluster: TracedCluster) -> None:
     """All nodes write during the checks. A write in flight must not count as a mismatch."""
-    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
-        images, size = start_with_array(cluster)
-        blocks = scattered_blocks(120, size * 512 // BLOCK_BYTES, len(NAMES))
-        used = {block.number for block in blocks}
-        spoiled = next(n for n in range(size * 512 // BLOCK_BYTES) if n not in used)
-        corrupt_block(images[1], spoiled)
-        with Workload(cluster.sockets("r"), blocks) as load:
+    images, size = create_array(cluster)
+    blocks = scattered_blocks(120, size * 512 // BLOCK_BYTES, len(NAMES))
+    used = {block.number for block in blocks}
+    spoiled = next(n for n in range(size * 512 // BLOCK_BYTES) if n not in used)
+    corrupt_block(images[1], spoiled)
+    with Workload(cluster.sockets("r"), blocks) as load:
+        load.await_progress(NAMES)
+        for word, found in (("check", 8), ("check", 8), ("repair", 8), ("check", 0)):
+            run_scrub(cluster, SyncActionName(word))
             load.await_progress(NAMES)
-            for word, found in (("check", 8), ("check", 8), ("repair", 8), ("check", 0)):
-                run_scrub(cluster, SyncActionName(word))
-                load.await_progress(NAMES)
-                seen = [cluster.detail("r", cluster[name]).mismatched_sectors for name in NAMES]
-                assert seen == [found] * len(NAMES)
-        verify_and_stop(cluster, images, load)
+            seen = [cluster.detail("r", cluster[name]).mismatched_sectors for name in NAMES]
+            assert seen == [found] * len(NAMES)
+    verify_and_stop(cluster, images, load)
 
 
 def corrupt_block(image: Path, block: int) -> None:
@@ -317,7 +316,7 @@ def test_a_spare_replaces_a_member_in_use(tmp_path: Path) -> None:
     """The old member stays in sync during the replacement, which survives a killed writer."""
     slow = PACED.replace("16384", "1024")  # The recovery lasts seconds, even on a fast machine.
     with TracedCluster(tmp_path, settings=slow) as cluster:
-        images, size = start_with_array(cluster)
+        images, size = start_with_array(cluster, assume_clean=True)
         new = cluster.image("new", IMAGE_MIB)
         fill_with_noise(new, 1)
         blocks = scattered_blocks(120, size * 512 // BLOCK_BYTES, len(NAMES))
@@ -336,6 +335,7 @@ def test_a_spare_replaces_a_member_in_use(tmp_path: Path) -> None:
             load.await_progress([daemon.name for daemon in cluster.live_daemons])
             writer.start()
             cluster.until_running("r", NAMES)
+            cluster.set_sync_speed(0)
             cluster.until(
                 lambda: states(cluster) == ["in_sync", "in_sync", "faulty"], "it is replaced"
             )

@@ -13,7 +13,7 @@ import pytest
 from mdcluster.control.verbs import Verb
 from mdcluster.hostfiles import SHARE_DIR
 from mdcluster.tools.mdcadm import main
-from tests.cluster.harness import free_ports
+from tests.cluster.harness import TIMEOUT_S, free_ports
 from tests.cluster.traced import TracedCluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
@@ -22,7 +22,7 @@ RULES = SHARE_DIR / "monitoring/alerts.yml"
 
 
 def get(port, path):
-    with closing(HTTPConnection("127.0.0.1", port, timeout=20)) as connection:
+    with closing(HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)) as connection:
         connection.request("GET", path)
         return connection.getresponse().read().decode()
 
@@ -40,7 +40,7 @@ def prometheus(folder, targets):
     (folder / "prometheus.yml").write_text(json.dumps(config))
 
     def query(expression):
-        deadline_s, answer = time.monotonic() + 60, ""
+        deadline_s, answer = time.monotonic() + TIMEOUT_S, ""
         while time.monotonic() < deadline_s:
             with suppress(ConnectionError, json.JSONDecodeError):  # Prometheus is still starting.
                 answer = get(port, "/api/v1/query?" + urlencode({"query": expression}))
@@ -68,7 +68,7 @@ def test_prometheus_alerts_on_a_failed_member(tmp_path):
             with daemon.config.open("a") as config:
                 config.write(f"[metrics]\nlisten = '127.0.0.1:{port}'\n")
             daemon.start()
-        cluster.writer(limit_s=90)
+        cluster.writer()
         socket = f"--socket={cluster['a'].socket}"
         images = [cluster.image(f"m{leg}", 13) for leg in range(2)]
         cluster.create("r", images)

@@ -8,6 +8,7 @@ import pytest
 
 from mdcluster.md.nbd.protocol import NbdError
 from tests.cluster.admin import InProcessMdcadm
+from tests.cluster.harness import TIMEOUT_S
 from tests.cluster.pattern_io import write
 from tests.cluster.traced import TracedCluster
 from tests.nbd_client import NbdClient
@@ -56,8 +57,9 @@ class OldAndNewCluster:
         assert not old.serving("r")
         self.mdcadm("--detail", "--test", "r", code=2)
         self.mdcadm("--cluster", "--test", code=2)
-        assert any(
-            ADOPTED_MESSAGE in str(line) for daemon in old.live_daemons for line in daemon.log_lines
+        old.until(
+            lambda: any(ADOPTED_MESSAGE in str(d.log_lines) for d in old.live_daemons),
+            "it is logged",
         )
         assert [m.state for m in old.detail("r").members] == ["in_sync", "in_sync"]
 
@@ -133,7 +135,7 @@ def test_a_frozen_daemon_drops_the_write_that_waited_for_it(sites):
                 await asyncio.wrap_future(pool.submit(sites.adopt))
             daemon.thaw()
             with pytest.raises(NbdError):
-                await asyncio.wait_for(writing, 20)
+                await asyncio.wait_for(writing, TIMEOUT_S)
 
     asyncio.run(write_while_frozen())
     sites.until_stopped_for_adoption()

@@ -8,9 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
 from mdcluster.control.verbs import CreateArgs, Verb
 from mdcluster.metadata.scan import read_member
+from tests.cluster.harness import TIMEOUT_S
 from tests.cluster.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster
@@ -24,8 +26,12 @@ def cut_power_during_create(cluster: TracedCluster, images: list[Path]) -> None:
     args = CreateArgs(str(uuid.uuid4()), "r", 1, 2, tuple(map(str, images)))
 
     def ask() -> None:
-        with suppress(ControlError):  # The daemon dies before it replies.
-            writer.request(Verb.CREATE, args)
+        # The daemon dies before it replies.
+        with (
+            suppress(ControlError),
+            Client(writer.socket, silence_timeout_s=TIMEOUT_S, reconnect_timeout_s=0) as client,
+        ):
+            client.call(Verb.CREATE, args)
 
     writer.arm_freeze("superblock")
     with ThreadPoolExecutor(1) as pool:
@@ -51,7 +57,8 @@ def test_an_array_without_superblocks_starts_by_itself(tmp_path: Path) -> None:
 
 
 def test_a_disk_that_was_used_for_something_else_since_is_left_alone(tmp_path: Path) -> None:
-    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
+    endless = "degraded_wait_ms = 600000"  # The reason is told only until the degraded start.
+    with TracedCluster(tmp_path, settings=f"{FULL_SPEED}[policy]\n{endless}\n") as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
         cut_power_during_create(cluster, images)
@@ -64,6 +71,12 @@ def test_a_disk_that_was_used_for_something_else_since_is_left_alone(tmp_path: P
             daemon.start()
         told = f"{used} was reserved for it but has since been used for something else"
         cluster.until(lambda: told in cluster.why(), "the reason is told")
+        for daemon in cluster.live_daemons:
+            daemon.kill()
+            daemon.config.write_text(
+                daemon.config.read_text().replace(endless, "degraded_wait_ms = 1000")
+            )
+        cluster.start_all()
         cluster.until_running("r", cluster.daemons)
         states = {m.path or str(used): str(m.state) for m in cluster.detail("r").members}
         assert states == {str(image): "faulty" if image == used else "in_sync" for image in images}

@@ -101,8 +101,27 @@ def shell(tmp_path):
         yield Shell(rig)
 
 
+@pytest.fixture(scope="module")
+def shared_rig(tmp_path_factory):
+    with Rig(tmp_path_factory.mktemp("shared"), Report(io.StringIO())) as rig:
+        yield rig
+
+
+@pytest.fixture
+def shared_shell(shared_rig):
+    """A shell on daemons that the cases share. `Mirror` recreates r; this removes the others."""
+    shell = Shell(shared_rig)
+    yield shell
+    for line in ("--stop snap", "--forget snap", "--stop other"):
+        shell.run(line.split())
+    for disk in shared_rig.disks:
+        if disk.superblock and disk.superblock.set_name.endswith("other"):
+            assert not shell.run(["--zero-superblock", disk.name])
+
+
 @pytest.mark.parametrize(("setup", "command", "device"), CURE_THEN_RETRY)
-def test_the_cure_removes_the_refusal(shell, setup, command, device):
+def test_the_cure_removes_the_refusal(shared_shell, setup, command, device):
+    shell = shared_shell
     refusal, seen = shell.refusal_after(setup, command), []
     while refusal:
         assert refusal["text"] not in seen and len(seen) < CURES_MAX, refusal
@@ -113,7 +132,8 @@ def test_the_cure_removes_the_refusal(shell, setup, command, device):
 
 
 @pytest.mark.parametrize(("setup", "command", "device"), CURE_INSTEAD)
-def test_the_cure_succeeds_in_place_of_the_command(shell, setup, command, device):
+def test_the_cure_succeeds_in_place_of_the_command(shared_shell, setup, command, device):
+    shell = shared_shell
     shell.follow_cure(shell.refusal_after(setup, command), device)
 
 

@@ -97,7 +97,7 @@ def test_a_stop_that_cannot_remove_the_vote_says_so(cluster, tmp_path):
     trusted.until_event("writer_stood_down")
     cluster.list_keys(revoked, "revoked")
     assert trusted.stop() == 0
-    assert f"the key of {revoked.name} is revoked, but it still has a vote" in trusted.log()
+    assert f"the key of {revoked.name} is revoked, but it still has a vote" in trusted.log_text
 
 
 def test_a_deleted_line_removes_one_of_two(cluster):
@@ -122,4 +122,4 @@ def test_a_writer_that_keeps_its_role_is_revoked_only_by_force(cluster, capsys):
     trusted.until_line(lambda line: "still has a vote" in line.get("text", ""), "a warning")
     revoked.kill()
     cluster.until_alone(trusted)
-    assert not trusted.status().warnings
+    cluster.until(lambda: not trusted.status().warnings, "the warning ends")

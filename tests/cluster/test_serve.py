@@ -16,12 +16,11 @@ import pytest
 from mdcluster.tools.mdcadm import main
 from mdcluster.tools.serve.relay import Relay
 from mdcluster.write_gate import boottime_ms
-from tests.cluster.harness import free_ports
+from tests.cluster.harness import TIMEOUT_S, free_ports
 from tests.cluster.traced import TracedCluster
 from tests.unit.tools import schemas
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
-LIMIT_S = 60
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +28,7 @@ def cluster(tmp_path_factory):
     with TracedCluster(tmp_path_factory.mktemp("s"), default_timings=True) as made:
         for daemon in made.daemons.values():
             daemon.start()
-        made.writer(LIMIT_S)
+        made.writer()
         for name in ("r", "late", "shared"):
             made.create(name, [made.image(f"{name}{leg}", 13) for leg in range(2)])
             made.until_in_sync(name)
@@ -62,7 +61,7 @@ class Server:
             self.process.terminate()
             self.process.send_signal(signal.SIGCONT)
             try:
-                assert self.process.wait(LIMIT_S) == 0
+                assert self.process.wait(TIMEOUT_S) == 0
             finally:
                 self.process.kill()
 
@@ -82,14 +81,14 @@ class Server:
         for state in states:
             line = {}
             while line.get("state") != state:
-                assert select.select([self.process.stdout], [], [], LIMIT_S)[0], (state, line)
+                assert select.select([self.process.stdout], [], [], TIMEOUT_S)[0], (state, line)
                 line = json.loads(self.process.stdout.readline())
                 schemas.check("serve", line)
 
     @contextmanager
     def connection(self):
         """Yield a raw socket after the NBD handshake, so a test can leave a request unanswered."""
-        with socket.create_connection(("127.0.0.1", self.port), LIMIT_S) as client:
+        with socket.create_connection(("127.0.0.1", self.port), TIMEOUT_S) as client:
             with client.makefile("rb") as replies:
                 assert replies.read(18).startswith(b"NBDMAGIC")
                 client.sendall(struct.pack(">I8sII", 3, b"IHAVEOPT", 1, 1) + b"r")
@@ -102,7 +101,7 @@ def send_write(client, byte):
 
 
 def succeeds(*words):
-    return subprocess.run(words, timeout=LIMIT_S, check=False).returncode == 0
+    return subprocess.run(words, timeout=TIMEOUT_S, check=False).returncode == 0
 
 
 def qemu_io(server, command, retry_s=0):
@@ -182,12 +181,12 @@ def test_a_missing_member_delays_a_client_but_does_not_lock_it_out(cluster):
     with Server(cluster["a"], "late") as server:
         server.until("listening")
         assert not qemu_io(server, "read 0 4k")
-        assert qemu_io(server, "write 0 4k", LIMIT_S)
+        assert qemu_io(server, "write 0 4k", TIMEOUT_S)
 
 
 @pytest.mark.parametrize("fault", ["freeze", "kill"])
 def test_a_write_left_on_a_failed_node_never_lands_on_newer_data(cluster, fault, capsys):
-    writer = cluster.writer(LIMIT_S)
+    writer = cluster.writer()
     victim = next(daemon for daemon in cluster.live_daemons if daemon is not writer)
     with Server(victim, "r") as first, Server(writer, "r") as second:
         first.until("listening")
@@ -206,13 +205,13 @@ def test_a_write_left_on_a_failed_node_never_lands_on_newer_data(cluster, fault,
         else:
             victim.start()
         second.until("listening")
-        assert qemu_io(second, "write -P 2 0 4k", LIMIT_S)
+        assert qemu_io(second, "write -P 2 0 4k", TIMEOUT_S)
         first.until("listening")
-        assert qemu_io(first, "read -P 2 0 4k", LIMIT_S)
+        assert qemu_io(first, "read -P 2 0 4k", TIMEOUT_S)
 
 
 def follower(cluster):
-    writer = cluster.writer(LIMIT_S)
+    writer = cluster.writer()
     return next(daemon for daemon in cluster.live_daemons if daemon is not writer)
 
 
@@ -239,16 +238,14 @@ def test_a_surviving_qemu_nbd_cannot_reach_a_later_activation(cluster):
             signal.pidfd_send_signal(child, signal.SIGSTOP)
             victim.kill()
             victim.start()
-            cluster.until(
-                lambda: mdcadm_succeeds(victim, "--activate"), "the next activation", LIMIT_S
-            )
+            cluster.until(lambda: mdcadm_succeeds(victim, "--activate"), "the next activation")
             assert local_io(victim, "write -P 2 0 4k")
             signal.pidfd_send_signal(child, signal.SIGCONT)  # qemu-nbd reconnects now and in 1 s.
             assert local_io(victim, "sleep 1500", "read -P 2 0 4k")
             server.process.send_signal(signal.SIGCONT)
             assert client.recv(16) == b"", "neither a success nor an error"
         server.until("listening")
-        assert qemu_io(server, "read -P 2 0 4k", LIMIT_S)
+        assert qemu_io(server, "read -P 2 0 4k", TIMEOUT_S)
 
 
 def test_qemu_nbd_dies_with_its_parent_and_the_next_server_cleans_up(cluster):
@@ -259,13 +256,13 @@ def test_qemu_nbd_dies_with_its_parent_and_the_next_server_cleans_up(cluster):
             signal.pidfd_send_signal(child, signal.SIGSTOP)  # qemu-nbd must not exit due to EOF.
             server.process.kill()
             server.process.wait()
-            assert select.select([child], [], [], 10)[0]
+            assert select.select([child], [], [], TIMEOUT_S)[0]
     with Server(node, "r") as server:
         server.until("listening")
         with server.connection() as client, server.child() as child:
             signal.pidfd_send_signal(child, signal.SIGKILL)
             assert client.recv(16) == b""
-        assert qemu_io(server, "write 0 4k", LIMIT_S)
+        assert qemu_io(server, "write 0 4k", TIMEOUT_S)
 
 
 def test_a_clean_daemon_stop_gives_the_client_no_error(cluster):
@@ -273,9 +270,8 @@ def test_a_clean_daemon_stop_gives_the_client_no_error(cluster):
     node = follower(cluster)
     others = [daemon for daemon in cluster.live_daemons if daemon is not node]
     assert mdcadm_succeeds(node, "--activate")
-    image = (
-        f"driver=nbd,server.type=unix,server.path={node.nbd_socket('r')},reconnect-delay={LIMIT_S}"
-    )
+    image = f"driver=nbd,server.type=unix,server.path={node.nbd_socket('r')},"
+    image += f"reconnect-delay={TIMEOUT_S}"
     with subprocess.Popen(
         ["qemu-io", "--image-opts", image], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
     ) as client:
@@ -291,15 +287,15 @@ def test_a_clean_daemon_stop_gives_the_client_no_error(cluster):
             for daemon in others:
                 daemon.thaw()
         node.start()
-        cluster.until(lambda: mdcadm_succeeds(node, "--activate"), "the next activation", LIMIT_S)
-        assert b"wrote 4096/4096" in client.communicate(timeout=LIMIT_S)[0]
+        cluster.until(lambda: mdcadm_succeeds(node, "--activate"), "the next activation")
+        assert b"wrote 4096/4096" in client.communicate(timeout=TIMEOUT_S)[0]
     cluster.until(lambda: mdcadm_succeeds(node, "--deactivate"), "the client has gone")
 
 
 def test_a_client_under_load_survives_a_restart_of_the_daemon(cluster):
     node = follower(cluster)
     with Server(node, "r") as server:
-        image = f"{server.image},open-timeout={LIMIT_S},reconnect-delay={LIMIT_S}"
+        image = f"{server.image},open-timeout={TIMEOUT_S},reconnect-delay={TIMEOUT_S}"
         bench = "qemu-img bench -w -d 16 -s 64k -S 4k -c 1000000 --image-opts"
         server.until("listening")
         client = subprocess.Popen([*bench.split(), image])
@@ -323,7 +319,7 @@ def test_the_relay_passes_nothing_without_a_lease():
         client.sendall(b"request")
         server.sendall(b"reply")
         assert not select.select([client, server], [], [], 0.2)[0]
-        relay.lease_until_ms = boottime_ms() + LIMIT_S * 1000
+        relay.lease_until_ms = boottime_ms() + TIMEOUT_S * 1000
         assert (server.recv(99), client.recv(99)) == (b"request", b"reply")
         relay.lease_until_ms = boottime_ms()
         client.sendall(b"late")

@@ -11,6 +11,7 @@ import pytest
 from mdcluster.control.verbs import CreateArgs, Verb
 from tests.cluster.command_results import mdcadm
 from tests.cluster.fence_agent import AGENT
+from tests.cluster.harness import TIMEOUT_S
 from tests.cluster.traced import PACED, TracedCluster
 
 pytestmark = pytest.mark.cluster
@@ -45,8 +46,9 @@ def test_slow_journals_elect_a_writer_and_are_named(tmp_path):
         for name in "abc":
             (cluster.traced(name).faults / "slow-journal").write_text("400")
         cluster.start_all()
+        term = cluster.writer().status().term
         cluster.create("r", [cluster.image(f"m{leg}", 13) for leg in range(2)])
-        assert cluster.writer().status().term <= 3
+        assert cluster.writer().status().term == term
         named = {w["subject"]: w["reason"] for w in waits(cluster["a"], "state_directory")}
         for daemon in cluster.live_daemons:
             assert str(daemon.state_dir / "journal") in named[daemon.name]
@@ -63,7 +65,7 @@ def test_the_writer_of_64_arrays_is_replaced_once(tmp_path):
         for daemon in cluster.daemons.values():
             (daemon.faults / "short-scan").touch()  # Each --create would scan all earlier members.
             daemon.start()
-        writer = cluster.writer(120)
+        writer = cluster.writer()
         term = writer.status().term
         for name in (f"r{number}" for number in range(64)):
             paths = tuple(str(cluster.image(f"{name}-{leg}", 13)) for leg in range(2))
@@ -73,11 +75,13 @@ def test_the_writer_of_64_arrays_is_replaced_once(tmp_path):
             (daemon.faults / "short-scan").unlink()
         assert writer.status().term == term
         writer.kill()
-        pool.submit(cluster.change_member, Verb.FAIL, "r7", str(cluster.images / "r7-1")).result(60)
+        failed = pool.submit(cluster.change_member, Verb.FAIL, "r7", str(cluster.images / "r7-1"))
         heir = cluster.writer()
+        term = heir.status().term
+        failed.result(TIMEOUT_S)
         for number in range(64):
-            heir.until_event("sync_finished", 60, array=f"r{number}")
-        assert heir.status().term <= term + 2
+            heir.until_event("sync_finished", array=f"r{number}")
+        assert heir.status().term == term
         events = {line["event"] for daemon in cluster.live_daemons for line in daemon.log_lines}
         assert "superblock_failed" not in events
 

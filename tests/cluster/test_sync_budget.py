@@ -22,7 +22,7 @@ def test_syncs_queue_by_urgency_and_the_budget_outlasts_the_daemons(admin):
 
     def check_waits_for_recovery(node):
         found = syncs(admin, node)
-        return found["s"]["delayed"] and found["r"]["speed_kib"]
+        return set(found) == {"r", "s"} and found["s"]["delayed"] and found["r"]["speed_kib"]
 
     for node in "abc":
         cluster.until(lambda n=node: check_waits_for_recovery(n), f"{node} shows the queue")

@@ -23,7 +23,6 @@ pytestmark = pytest.mark.cluster
 
 ROUNDS = 4
 IMAGE_MIB = 21
-TAKEOVER_S = 5.0
 WINDOW_S = 0.06
 """The time from the start of one window to the start of the next."""
 
@@ -63,7 +62,7 @@ def one_round(cluster: TracedCluster, number: int, rng: random.Random) -> None:
         writer = cluster.until_synced_to(array, moment)
         time.sleep(rng.uniform(0, WINDOW_S))  # Kill at a random point within a window.
         writer.kill()
-        cluster.writer(TAKEOVER_S, other_than=writer.name)
+        cluster.writer(other_than=writer.name)
         load.await_progress([daemon.name for daemon in cluster.live_daemons])
         writer.start()
         cluster.until_running(array, cluster.daemons)

@@ -1,5 +1,7 @@
 """Changing the timings of a running cluster."""
 
+import time
+
 import pytest
 
 from mdcluster.control.verbs import ReloadArgs, Verb
@@ -48,6 +50,7 @@ def test_timings_change_once_every_file_agrees_and_can_be_reset(tmp_path):
             until_lease(cluster, 2000, 1500)
             load.await_progress(cluster.daemons)
         assert writer.status().term == term
+        time.sleep(0.5)  # A lease from before the change can be this much longer.
         assert writer.status().lease_ms_left <= 1500
         verify_everywhere(cluster.sockets("data"), blocks)
 

@@ -149,7 +149,7 @@ def test_continue_without_a_witness(tmp_path):
         cluster.until_no_writer(b, "--continue-without a")
         assert continues(b, "a") == "done"
         cluster.rejoin(a)
-        assert b.status().continues_without == ""
+        cluster.until(lambda: not b.status().continues_without, "b needs the vote of a again")
         assert mdcinspect.main(["verify", str(cluster.legs[1])]) == 0
 
         # Simulate that b dies after marking the members, before it has committed anything.

@@ -22,14 +22,14 @@ def test_a_node_is_added_and_removed_while_an_array_runs(tmp_path: Path) -> None
         for daemon in old:
             daemon.start()
         cluster.writer()
-        cluster.create("data", [cluster.image("one"), cluster.image("two")])
+        cluster.create("data", [cluster.image("one", 13), cluster.image("two", 13)])
 
         cluster.write_clusterips()
         for daemon in old:
             daemon.signal(signal.SIGHUP)
         cluster["d"].start()
         cluster.until_running("data", "abcd")
-        assert old[0].status().quorum.voters == 4
+        cluster.until(lambda: old[0].status().quorum.voters == 4, "four voters")
 
         cluster.write_clusterips("abc")
         for daemon in old:
@@ -53,7 +53,7 @@ def test_a_new_host_in_the_place_of_an_old_one_is_admitted(tmp_path: Path) -> No
         writer = cluster.writer()
 
         def told() -> bool:
-            found = writer.status().waiting
+            found = cluster.writer().status().waiting
             return any("mdcadm --admit c" in w.ends for w in found)
 
         cluster.until(told, "it is said that c has no vote")
@@ -67,7 +67,7 @@ async def test_roles_change_with_a_restart(tmp_path: Path) -> None:
     with TracedCluster(tmp_path, nodes=2) as cluster:
         cluster.start_all()
         old = cluster.writer()
-        cluster.create("r", [cluster.image("one"), cluster.image("two")])
+        cluster.create("r", [cluster.image("one", 13), cluster.image("two", 13)])
         both = cluster.clusterips.read_text()
 
         cluster.clusterips.write_text(both.replace(f" {old.name}\n", f" {old.name} spectator\n"))

@@ -7,6 +7,7 @@ import pytest
 
 from mdcluster.tools.mdcadm import main
 from tests.cluster.commands import run_mdcadm
+from tests.cluster.harness import TIMEOUT_S
 from tests.cluster.traced import TracedCluster
 from tests.unit.tools import schemas
 
@@ -30,7 +31,7 @@ def test_a_cold_start_with_a_late_node_and_a_late_member(tmp_path, capsys):
         images = [cluster.image(f"m{leg}", 13) for leg in range(2)]
         cluster.create("r", images)
         cluster.until_in_sync("r")
-        assert causes(60) == set()
+        assert causes(TIMEOUT_S) == set()
         assert "unknown" in causes(0, "typo")
         for daemon in cluster.live_daemons:
             daemon.kill()
@@ -41,7 +42,7 @@ def test_a_cold_start_with_a_late_node_and_a_late_member(tmp_path, capsys):
         cluster.until(lambda: "member" in causes(0), "it waits for the member")
         assert causes(4), "started degraded, as with the default wait"
         away.rename(images[1])
-        assert causes(60) == set()
+        assert causes(TIMEOUT_S) == set()
         assert [member.state for member in cluster.detail("r").members] == ["in_sync"] * 2
 
 
@@ -54,7 +55,7 @@ def test_an_activation_at_boot_waits_for_the_daemon_and_a_quorum(tmp_path):
     with TracedCluster(tmp_path) as cluster:
         cluster.start_all()
         a, b = cluster["a"], cluster["b"]
-        cluster.create("r", [cluster.image(f"m{leg}", 13) for leg in range(2)])
+        cluster.create("r", [cluster.image(f"m{leg}", 13) for leg in range(2)], assume_clean=True)
         assert run_mdcadm(a, "--exclusive", "r").returncode == 0
         assert "active on a" in run_mdcadm(b, "--activate", "r", "--timeout=infinity").stderr
         for daemon in cluster.live_daemons:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import Daemon
+from tests.cluster.harness import TIMEOUT_S, Daemon
 from tests.cluster.traced import PACED, VERY_SLOW, TracedCluster
 from tests.terminal import Terminal
 from tests.unit.tools import schemas
@@ -28,8 +28,8 @@ def test_a_resync_a_restart_and_a_lost_writer_are_seen(tmp_path: Path) -> None:
         writer = cluster.writer()
         follower = next(daemon for daemon in cluster.live_daemons if daemon is not writer)
         # The resync waits at 75 %, so that it cannot end before the screen has shown its progress.
-        hold = cluster.traced(writer.name).faults / "hold-copy"
-        hold.write_text(str(IMAGE_MIB * 3 // 4))
+        for daemon in cluster.live_daemons:
+            daemon.set_fault("hold-copy", str(IMAGE_MIB * 3 // 4))
         with Terminal(command(follower)) as terminal:
             terminal.until_screen(lambda text: f"writer {writer.name}" in text)
             terminal.until_screen(lambda text: "Nodes: 3 of 3 alive" in text)
@@ -42,7 +42,8 @@ def test_a_resync_a_restart_and_a_lost_writer_are_seen(tmp_path: Path) -> None:
             terminal.until_screen(lambda text: "resync [===========" in text)
             sent = terminal.output[before:]  # --watch must redraw only the lines that change.
             assert sent.count(b"Nodes: ") < max(sent.count(b"resync ["), 2)
-            hold.unlink()
+            for daemon in cluster.live_daemons:
+                (daemon.faults / "hold-copy").unlink()
             cluster.until_in_sync("r")
             terminal.until_screen(lambda text: "resync" not in text.partition("Events")[0])
 
@@ -69,13 +70,13 @@ def test_json_lines_of_a_real_daemon_fit_their_schema(tmp_path: Path) -> None:
         process = subprocess.Popen(command(cluster["a"], "--json"), stdout=subprocess.PIPE)
         assert process.stdout is not None
         documents = [json.loads(process.stdout.readline())]
-        cluster.create("r", [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)])
+        cluster.create("r", [cluster.image(f"m{leg}", 21) for leg in range(2)])
         while not any(array["sync"] for array in documents[-1]["arrays"]):
             documents.append(json.loads(process.stdout.readline()))
         cluster.set_sync_speed(0)
         while documents[-1]["arrays"][0]["sync"]:
             documents.append(json.loads(process.stdout.readline()))
         process.terminate()
-        process.wait(20)
+        process.wait(TIMEOUT_S)
         for document in documents:
             schemas.check("watch", document)

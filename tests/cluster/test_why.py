@@ -15,6 +15,17 @@ from tests.cluster.traced import TracedCluster
 pytestmark = pytest.mark.cluster
 
 
+def until_told(cluster, daemon, cause):
+    """Return the one wait with this cause, once the daemon's --why lists it."""
+
+    def listed():
+        waiting = json.loads(mdcadm(daemon, "--why", "--json").out)["waiting"]
+        return [wait for wait in waiting if wait["cause"] == cause]
+
+    (told,) = cluster.until(listed, f"{daemon.name} names {cause}")
+    return told
+
+
 def test_a_forgotten_array_is_reported_until_it_is_adopted(
     tmp_path: Path,
 ) -> None:
@@ -28,8 +39,8 @@ def test_a_forgotten_array_is_reported_until_it_is_adopted(
         cluster.start_all()
 
         for daemon in cluster.live_daemons:
-            (told,) = json.loads(mdcadm(daemon, "--why", "--json").out)["waiting"]
-            assert (told["subject"], told["cause"]) == ("r", "unknown")
+            told = until_told(cluster, daemon, "unknown")
+            assert told["subject"] == "r"
             assert len(told["by"]) == 2 and "earlier cluster of this name" in told["reason"]
         assert "ends when" in mdcadm(cluster["a"], "--why").out
 
@@ -61,8 +72,7 @@ def test_a_cluster_put_back_to_old_state_directories_says_why_it_writes_nothing(
 
         writer = cluster.writer()
         writer.until_line(lambda line: "lost commits" in str(line), "it refuses to write")
-        waiting = json.loads(mdcadm(writer, "--why", "--json").out)["waiting"]
-        (told,) = [wait for wait in waiting if wait["cause"] == "superblocks"]
+        told = until_told(cluster, writer, "superblocks")
         assert told["subject"] == "r" and "lost commits" in told["reason"]
         assert "TROUBLESHOOTING.md, Lost quorum" in told["reason"]
 
@@ -109,7 +119,6 @@ def test_a_node_that_the_others_refuse_says_why(tmp_path: Path) -> None:
         )
         other.until_line(lambda line: "c: refused (by-peer)" in str(line), "so is the other")
         for asked, name in ((odd, "x"), (other, "c")):
-            waiting = json.loads(mdcadm(asked, "--why", "--json").out)["waiting"]
-            (told,) = [wait for wait in waiting if wait["cause"] == "refused"]
+            told = until_told(cluster, asked, "refused")
             assert told["subject"] == name and "node 'a'" in told["reason"]
             assert "clusterips is the same on both" in told["ends"]

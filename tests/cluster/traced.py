@@ -6,9 +6,9 @@ import socket
 import sys
 import time
 import uuid
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
@@ -16,7 +16,6 @@ from typing import Any
 
 from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.client import RefusedError
-from mdcluster.control.errors import ControlError
 from mdcluster.control.status import WhyData
 from mdcluster.control.verbs import (
     ArrayArgs,
@@ -29,13 +28,10 @@ from mdcluster.control.verbs import (
 )
 from tests.blocks import BLOCK_BYTES, Block
 from tests.cluster.faulty_daemon_env import FAULTS_ENV_VAR
-from tests.cluster.harness import TIMEOUT_S, Cluster, Daemon, WaitTimeoutError
+from tests.cluster.harness import POLL_S, TIMEOUT_S, Cluster, Daemon, WaitTimeoutError
 from tests.cluster.images import SECTOR_BYTES, superblock
-from tests.writer_agreement import agreed_writer
 
 REPOSITORY = Path(__file__).parents[2]
-POLL_S = 0.02
-POLL_MAX_S = 0.1
 WINDOW_KIB = 1024
 WINDOW_SECTORS = 2 * WINDOW_KIB
 FULL_SPEED = f"""
@@ -83,9 +79,12 @@ class TracedDaemon(Daemon):
         self.until_frozen()
 
     def arm_freeze(self, kind: str, late_ms: int = 0) -> None:
-        trigger = self.faults / "new"
-        trigger.write_text(str(late_ms))
-        trigger.rename(self.faults / f"freeze-{kind}")
+        self.set_fault(f"freeze-{kind}", str(late_ms))
+
+    def set_fault(self, name: str, text: str) -> None:
+        """Create a fault file by a rename, so that the daemon never reads it without its text."""
+        (new := self.faults / "new").write_text(text)
+        new.rename(self.faults / name)
 
     def until_frozen(self) -> None:
         end_s = time.monotonic() + TIMEOUT_S
@@ -126,8 +125,7 @@ class TracedCluster(Cluster):
         spares = len(paths) - raid_disks
         args = CreateArgs(str(uuid.uuid4()), name, 1, raid_disks, paths, spares, **options)
         self.live_daemons[0].request(Verb.CREATE, args)
-        self.until_running(name, [daemon.name for daemon in self.live_daemons])
-        return self.detail(name)
+        return self.until_running(name, [daemon.name for daemon in self.live_daemons])
 
     def change_member(self, verb: Verb, array: str, device: str, via: Daemon | None = None) -> None:
         """Fail, remove, add or re-add a member."""
@@ -166,37 +164,14 @@ class TracedCluster(Cluster):
         with daemon.client() as client:
             return client.query(Verb.DETAIL, ArrayArgs(array), ArrayDetail)
 
-    def until(self, reached: Callable[[], bool], what: str, limit_s: float = TIMEOUT_S) -> None:
-        """Poll `reached` until it is true. Use this for states that no log line announces."""
-        end_s = time.monotonic() + limit_s
-        while True:
-            asked_s = time.monotonic()
-            if self._poll_once(reached):
-                return
-            if asked_s > end_s:
-                raise WaitTimeoutError(f"not within {limit_s} s: {what}\n{self.logs()}")
-            # Poll a costly condition less often, to leave CPU time for the daemons.
-            time.sleep(min(max(4 * (time.monotonic() - asked_s), POLL_S), POLL_MAX_S))
-
-    def _poll_once(self, reached: Callable[[], bool]) -> bool:
-        try:
-            return reached()
-        except RefusedError:
-            raise
-        except ControlError:  # The daemon is unreachable for the moment.
-            return False
-
-    def logs(self) -> str:
-        return "\n".join(daemon.log() for daemon in self.daemons.values())
-
-    def until_running(self, array: str, names: Iterable[str], limit_s: float = TIMEOUT_S) -> None:
+    def until_running(self, array: str, names: Iterable[str]) -> ArrayDetail:
         """Wait until exactly these nodes are listed as running the array, and accept clients."""
         wanted = set(names)
         self.until(
             lambda: set(self.detail(array).running) == wanted and self.serving(array) == wanted,
             f"array {array} runs on {sorted(wanted)}",
-            limit_s,
         )
+        return self.until_applied(array)
 
     def serving(self, array: str) -> set[str]:
         """Return the nodes on which a client can connect to the array."""
@@ -206,6 +181,11 @@ class TracedCluster(Cluster):
                 one.settimeout(TIMEOUT_S)
                 if one.connect_ex(str(path)) == 0:
                     found.add(name)
+                    # Wait until the daemon hangs up, or it could call the array "in use".
+                    with suppress(ConnectionError):
+                        one.shutdown(socket.SHUT_WR)
+                        while one.recv(4096):
+                            pass
         return found
 
     def why(self) -> str:
@@ -214,7 +194,7 @@ class TracedCluster(Cluster):
             found = client.query(Verb.WHY, NoArgs(), WhyData)
         return "\n".join(f"{w.subject}: {w.reason} until {w.ends}" for w in found.waiting)
 
-    def until_in_sync(self, array: str, limit_s: float = TIMEOUT_S) -> ArrayDetail:
+    def until_in_sync(self, array: str) -> ArrayDetail:
         """Wait until no sync is running or pending, and no bitmap slot awaits a resync."""
 
         def settled() -> bool:
@@ -223,8 +203,19 @@ class TracedCluster(Cluster):
             busy = [m for m in now.members if m.state in ("recovering",)]
             return now.sync is None and not dirty and not busy
 
-        self.until(settled, f"array {array} is in sync", limit_s)
-        return self.detail(array)
+        self.until(settled, f"array {array} is in sync")
+        return self.until_applied(array)
+
+    def until_applied(self, array: str) -> ArrayDetail:
+        """Return the writer's details, once each live node that runs the array has caught up."""
+        writer = self.writer()
+        newest = self.detail(array, writer)
+        others = [d for d in self.live_daemons if d is not writer and d.name in newest.running]
+        self.until(
+            lambda: all(self.detail(array, daemon).events >= newest.events for daemon in others),
+            f"all nodes show the newest state of array {array}",
+        )
+        return newest
 
     def until_synced_to(self, array: str, position_sectors: int) -> Daemon:
         """Wait until a daemon logs that the sync has reached this position. Return the writer."""
@@ -256,18 +247,6 @@ class TracedCluster(Cluster):
             for line in daemon.log_lines
             if line["event"] == "sync_moved" and line["array"] == array
         )
-
-    def writer_among(self, daemons: Iterable[Daemon], limit_s: float = TIMEOUT_S) -> Daemon:
-        """Wait until `daemons` agree on a writer among them. Frozen nodes can be left out."""
-        asked = list(daemons)
-        found: list[str] = []
-
-        def agreed() -> bool:
-            found[:] = [agreed_writer([daemon.status() for daemon in asked])]
-            return bool(found[0])
-
-        self.until(agreed, f"a writer among {[d.name for d in asked]}", limit_s)
-        return self.daemons[found[0]]
 
 
 # --- checks on the traces ------------------------------------------------------------------

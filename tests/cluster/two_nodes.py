@@ -1,7 +1,6 @@
 """A two-node cluster, and a quorum disk that can be its witness."""
 
 import json
-import subprocess
 import sys
 
 import pytest
@@ -9,6 +8,7 @@ import pytest
 from mdcluster.control.verbs import Verb
 from mdcluster.witness.initialize import initialize
 from tests.blocks import BLOCK_BYTES, ContentError, scattered_blocks
+from tests.cluster import fork_server
 from tests.cluster.images import assert_has_writes
 from tests.cluster.traced import TracedCluster
 from tests.cluster.workload import Workload
@@ -77,6 +77,6 @@ class TwoNodeCluster(TracedCluster):
 
 def mdcadm(daemon, *words):
     command = [sys.executable, "-m", "mdcluster.tools.mdcadm", f"--socket={daemon.socket}"]
-    done = subprocess.run([*command, "--json", *words], capture_output=True, check=False)
+    done = fork_server.run([*command, "--json", *words])
     assert done.stdout, done.stderr
     return json.loads(done.stdout)

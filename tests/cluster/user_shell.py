@@ -7,7 +7,8 @@ import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.cluster.polling import LIMIT_S, wait_for
+from tests.cluster.harness import TIMEOUT_S
+from tests.cluster.polling import wait_for
 
 
 class UserShell:
@@ -21,7 +22,7 @@ class UserShell:
         """Return the finished process, with both output streams in its `stdout`."""
         script = ["sh", "-ec", f"exec 2>&1\n{self.setup}\n{command}"]
         return subprocess.run(
-            script, capture_output=True, text=True, timeout=LIMIT_S, check=False, **self.options
+            script, capture_output=True, text=True, timeout=TIMEOUT_S, check=False, **self.options
         )
 
     def run(self, command):
@@ -41,7 +42,7 @@ class UserShell:
                 assert until in output()
                 yield process, output()
                 process.send_signal(signal.SIGINT)
-                process.wait(LIMIT_S)
+                process.wait(TIMEOUT_S)
             finally:
                 process.kill()
                 process.wait()

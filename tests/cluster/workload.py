@@ -10,13 +10,13 @@ import random
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
 from tests.blocks import BLOCK_BYTES, Block, ContentError, encode_block, is_torn
+from tests.cluster.harness import TIMEOUT_S
 from tests.nbd_client import (
     NbdClient,
     NbdConnectError,
@@ -24,8 +24,6 @@ from tests.nbd_client import (
     NbdRequestError,
 )
 
-REQUEST_TIMEOUT_S = 30.0
-"""The timeout of one request. Suspended writes resume much sooner, unless something is stuck."""
 RECONNECT_S = 0.05
 PAUSE_S = 0.004
 """The pause between two requests of one client, which leaves CPU time for the daemons."""
@@ -76,7 +74,7 @@ class Workload:
         started = threading.Event()
         self._thread = threading.Thread(target=self._main, args=(started,), daemon=True)
         self._thread.start()
-        assert started.wait(REQUEST_TIMEOUT_S)
+        assert started.wait(TIMEOUT_S)
         return self
 
     def __exit__(
@@ -87,7 +85,7 @@ class Workload:
     ) -> None:
         assert self._loop is not None and self._thread is not None
         self._loop.call_soon_threadsafe(self._stop.set)
-        self._thread.join(2 * REQUEST_TIMEOUT_S)
+        self._thread.join(2 * TIMEOUT_S)
         if kind is None:
             assert not self._thread.is_alive(), "clients do not end"
             self.check()
@@ -97,7 +95,7 @@ class Workload:
         if self.problems:
             raise ContentError("\n".join(self.problems[:10]))
 
-    def await_progress(self, names: Iterable[str], writes: int = 3, limit_s: float = 20.0) -> None:
+    def await_progress(self, names: Iterable[str], writes: int = 3) -> None:
         """Wait until each node in `names` has acknowledged another `writes` writes."""
         with self._changed:
             wanted = {name: self._writes_by_node.get(name, 0) + writes for name in names}
@@ -106,11 +104,11 @@ class Workload:
                     bool(self.problems)
                     or all(self._writes_by_node.get(n, 0) >= w for n, w in wanted.items())
                 ),
-                limit_s,
+                TIMEOUT_S,
             )
         self.check()
         behind = {n: w - self._writes_by_node.get(n, 0) for n, w in wanted.items()}
-        assert done, f"writes do not go on within {limit_s} s, missing {behind}; {self.stats}"
+        assert done, f"writes do not go on within {TIMEOUT_S} s, missing {behind}; {self.stats}"
 
     # --- called in the clients' thread -------------------------------------------------------
 
@@ -146,12 +144,12 @@ class Workload:
             try:
                 client = await NbdClient.connect(self.sockets[name])
             except NbdConnectError:
-                await self._pause(RECONNECT_S)
+                await asyncio.sleep(RECONNECT_S)
                 continue
             try:
                 while not self._stop.is_set():
                     await work(client, rng)
-                    await self._pause(self.pause_s)
+                    await asyncio.sleep(self.pause_s)
             except NbdDisconnectedError:
                 self.stats.reconnects += 1
             except ContentError as error:
@@ -164,11 +162,7 @@ class Workload:
                 self._problem(f"{name}: {type(error).__name__}: {error}")
                 return
             finally:
-                await client.close(timeout_s=1.0)
-
-    async def _pause(self, seconds: float) -> None:
-        with suppress(TimeoutError):
-            await asyncio.wait_for(self._stop.wait(), seconds)
+                await client.close(TIMEOUT_S)
 
     def _writes(
         self, name: str, mine: list[Block]
@@ -179,7 +173,7 @@ class Workload:
             version, began_s = block.issued, time.monotonic()
             data = encode_block(block.owner, block.number, version)
             try:
-                async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                async with asyncio.timeout(TIMEOUT_S):
                     await client.write(block.number * BLOCK_BYTES, data)
             except BaseException:
                 self.stats.in_doubt += 1
@@ -203,7 +197,7 @@ class Workload:
         """Read and verify a block. Retry a torn read if a concurrent write can explain it."""
         while True:
             at_least, issued, began_s = block.acknowledged, block.issued, time.monotonic()
-            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 data = await client.read(block.number * BLOCK_BYTES, BLOCK_BYTES)
             self.stats.record_latency(began_s, f"read of block {block.number} on {name}")
             try:
@@ -226,7 +220,7 @@ def verify_everywhere(sockets: dict[str, Path], known: Iterable[Block]) -> None:
         async with await NbdClient.connect(sockets[name]) as client:
             for start in range(0, len(blocks), 16):
                 part = blocks[start : start + 16]
-                async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                async with asyncio.timeout(TIMEOUT_S):
                     answers = await asyncio.gather(
                         *(client.read(b.number * BLOCK_BYTES, BLOCK_BYTES) for b in part)
                     )
@@ -244,7 +238,7 @@ def write_now(socket: Path, block: Block) -> None:
     """Write the block's next version, and wait for the acknowledgement."""
 
     async def write() -> None:
-        async with await NbdClient.connect(socket) as client, asyncio.timeout(REQUEST_TIMEOUT_S):
+        async with await NbdClient.connect(socket) as client, asyncio.timeout(TIMEOUT_S):
             block.issued += 1
             data = encode_block(block.owner, block.number, block.issued)
             await client.write(block.number * BLOCK_BYTES, data)

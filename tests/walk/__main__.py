@@ -21,11 +21,15 @@ ROUND_S = 300
 """The longest time that the walk spends on one cluster."""
 OVERTIME_S = 600
 """How much longer the last round may take to meet the quota."""
+STEP_S = 0.5
+"""With --steps, each step counts as this long, so that no bound depends on the machine's speed."""
 
 
 def arguments():
     parser = argparse.ArgumentParser(prog="python -m tests.walk", description=__doc__)
-    parser.add_argument("--seconds", type=float, default=60)
+    length = parser.add_mutually_exclusive_group()
+    length.add_argument("--seconds", type=float, default=60)
+    length.add_argument("--steps", type=int, help="count steps instead of seconds")
     parser.add_argument("--seed", type=int, default=random.randrange(10**8))
     parser.add_argument("--verbose", action="store_true", help="print every step")
     return parser.parse_args()
@@ -37,17 +41,17 @@ def topologies(seed, rounds):
     return [names[number % len(names)] for number in range(rounds)]
 
 
-def run(base, seed, seconds, report):
+def run(base, seed, seconds, report, by_steps):
     begun_s, counts = time.monotonic(), report.counts
     names = topologies(seed, math.ceil(seconds / ROUND_S))
     for number, name in enumerate(names, 1):
 
         def enough(number=number):
-            spent_s = time.monotonic() - begun_s
+            spent_s = counts["steps"] * STEP_S if by_steps else time.monotonic() - begun_s
             if number < len(names):
                 return spent_s > seconds * number / len(names)
             met = spent_s > seconds + OVERTIME_S or not quota.shortfall(counts, seconds)
-            return spent_s > seconds and met
+            return spent_s >= seconds and met
 
         folder = base / f"{number}-{name}"
         folder.mkdir()
@@ -79,12 +83,15 @@ def main():
     given = arguments()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # SIGTERM must stop the daemons too.
     base = Path(tempfile.mkdtemp(prefix="walk-"))
-    again = f"make walk WALK_SEED={given.seed} WALK_S={given.seconds:g}"
-    print(f"seed {given.seed}, {given.seconds:g} s, logs in {base}", flush=True)
+    by_steps = given.steps is not None
+    seconds = given.steps * STEP_S if by_steps else given.seconds
+    length = f"--steps {given.steps}" if by_steps else f"--seconds {seconds:g}"
+    again = f".venv/bin/python -m tests.walk --seed {given.seed} {length}"
+    print(f"seed {given.seed}, {length}, logs in {base}", flush=True)
     report = Report((base / "walk.log").open("w", buffering=1), given.verbose)
     try:
-        run(base, given.seed, given.seconds, report)
-        missing = quota.shortfall(report.counts, given.seconds)
+        run(base, given.seed, seconds, report, by_steps)
+        missing = quota.shortfall(report.counts, seconds)
         code, verdict = (2, f"VOID: {'; '.join(missing)}") if missing else (0, "passed")
     except (Violation, WaitTimeoutError) as error:
         code, verdict = 1, f"FAILED: {error}"

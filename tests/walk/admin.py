@@ -13,7 +13,7 @@ from mdcluster.control.json_records import from_json
 from mdcluster.control.status import ClusterStatus, WhyData
 from mdcluster.control.verbs import ARGS, ArrayArgs, NoArgs, Verb
 from mdcluster.core.model.reasons import Code
-from tests.walk.nodes import LIMIT_S
+from tests.timings import TIMEOUT_S
 from tests.walk.report import Violation
 
 QUERY_S = 2.0
@@ -38,7 +38,7 @@ class Command(threading.Thread):
         try:
             with Client(
                 admin.nodes[self._node].socket,
-                silence_timeout_s=LIMIT_S,
+                silence_timeout_s=TIMEOUT_S,
                 reconnect_timeout_s=RETRY_S,
             ) as c:
                 outcome, text = DONE, c.call(self.verb, args, self._progress).text
@@ -75,7 +75,7 @@ class Admin:
         if bug or isinstance(error, ProtocolError):
             self.report.violation(f"{request}: {error}")
 
-    def change(self, node, verb, args, wait_s=LIMIT_S):
+    def change(self, node, verb, args, wait_s=TIMEOUT_S):
         command = Command(self, node, verb, args)
         self.report.log(command.name)
         command.start()

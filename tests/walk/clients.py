@@ -8,8 +8,8 @@ import time
 import traceback
 
 from tests.nbd_client import NbdClient, NbdConnectError, NbdDisconnectedError, NbdRequestError
+from tests.timings import TIMEOUT_S
 from tests.walk.model import CELL_BYTES
-from tests.walk.nodes import LIMIT_S
 
 PAUSE_S = 0.05
 SPECTATOR_LAG_S = 10.0
@@ -133,7 +133,7 @@ class Clients:
         """Read every cell, and on a voter write one. Raise `NbdError` or `TimeoutError`."""
         client = await NbdClient.connect(self._nodes.nbd(node, array.name))
         try:
-            async with asyncio.timeout(LIMIT_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 for cell in array.cells:
                     await self._read(client, cell, f"{node} reads {array.name} at rest")
                 if node in self._nodes.topology.voters:

@@ -9,8 +9,6 @@ from mdcluster.witness.initialize import initialize
 from tests.cluster.harness import Cluster
 from tests.walk.report import Violation
 
-LIMIT_S = 120.0
-"""The timeout for any wait in a cluster without faults. Most waits take a few seconds."""
 SETTINGS = """
 [policy]
 auto_re_add = true
@@ -98,7 +96,7 @@ class Nodes(Cluster):
         self.await_exit(name)
 
     def await_exit(self, name):
-        code = self[name].wait_exit(LIMIT_S)
+        code = self[name].wait_exit()
         self._ended(name)
         if code not in (0, -signal.SIGTERM):  # SIGTERM kills a daemon that has no handler yet.
             raise Violation(f"{name} exited with {code} when asked to stop")

@@ -7,10 +7,10 @@ from mdcluster.control.verbs import ArrayArgs, Verb
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.md.nbd.protocol import NbdError
+from tests.timings import TIMEOUT_S
 from tests.walk import checks, faults
 from tests.walk.admin import REFUSED
 from tests.walk.moves import ArrayView, restore_move
-from tests.walk.nodes import LIMIT_S
 from tests.walk.report import Violation
 
 POLL_S = 0.3
@@ -18,13 +18,13 @@ TRY_AGAIN = (Code.BUSY, Code.NO_WRITER, Code.OUTCOME_UNKNOWN, Code.UNAVAILABLE)
 
 
 def until(walk, what, attempt):
-    end_s = time.monotonic() + LIMIT_S
+    end_s = time.monotonic() + TIMEOUT_S
     while not (result := attempt()):
         walk.check_running()
         if time.monotonic() > end_s:
             pending = [(command.name, command.waiting) for command in walk.admin.pending]
             raise Violation(
-                f"not within {LIMIT_S:g} s: {what}; commands: {pending}; why: {walk.admin.waits()}"
+                f"not within {TIMEOUT_S} s: {what}; commands: {pending}; why: {walk.admin.waits()}"
             )
         time.sleep(POLL_S)
     return result

@@ -7,13 +7,14 @@ from contextlib import ExitStack
 from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.verbs import HistoryArgs, NoArgs, Verb
 from mdcluster.core.model.reasons import Code
+from tests.timings import TIMEOUT_S
 from tests.walk import disasters, faults
 from tests.walk.admin import DONE, Admin
 from tests.walk.arrays import Array
 from tests.walk.checks import check_anytime
 from tests.walk.clients import Clients
 from tests.walk.moves import DESTRUCTIVE, HANDOVERS, ArrayView, moves, restore_move
-from tests.walk.nodes import LIMIT_S, TOPOLOGIES, Nodes
+from tests.walk.nodes import TOPOLOGIES, Nodes
 from tests.walk.settle import has_leases, settle, until
 
 COMMAND_S = 2.0
@@ -88,6 +89,7 @@ class Walk(ExitStack):
             if enough():
                 break
             self._step(self._rng(self._epochs, number), rare)
+            self.report.count("steps")
             self.check_running()
         settle(self, rng)
         if rng.random() < 0.15 or not self.report.counts["shutdown done"]:
@@ -182,14 +184,14 @@ class Walk(ExitStack):
             faults.inject_node_fault(self, rng)
         array.quiet = False
 
-    def issue(self, node, verb, args, array=None, wait_s=LIMIT_S):
+    def issue(self, node, verb, args, array=None, wait_s=TIMEOUT_S):
         """Send a command, and record the facts about it that later checks and moves need."""
         if verb is Verb.SPLIT:
             array.splits[args["name"]] = time.monotonic()
         if args.get("migrate"):
             array.migrating = True
         if verb is Verb.CONTINUE_WITHOUT:  # The peer must stay down until the command is answered.
-            wait_s = LIMIT_S
+            wait_s = TIMEOUT_S
         command = self.admin.change(node, verb, args, wait_s)
         if verb in DESTRUCTIVE:
             array.last_destructive = command

@@ -1,6 +1,7 @@
 """Run the copy walk. Exit code 0: passed; 1: a violation; 2: void, because it did too little."""
 
 import argparse
+import math
 import multiprocessing
 import random
 import shutil
@@ -27,7 +28,9 @@ EVERY_STEP_S = 600
 
 def arguments():
     parser = argparse.ArgumentParser(prog="python -m tests.walk.copies", description=__doc__)
-    parser.add_argument("--seconds", type=float, default=60)
+    length = parser.add_mutually_exclusive_group()
+    length.add_argument("--seconds", type=float, default=60)
+    length.add_argument("--steps", type=int, help="take this many steps, shared among the clusters")
     parser.add_argument("--seed", type=int, default=random.randrange(10**8))
     parser.add_argument("--clusters", type=int, default=4, help="how many walk side by side")
     parser.add_argument("--release", choices=released.RELEASES, help="run its daemons instead")
@@ -36,11 +39,12 @@ def arguments():
     return parser.parse_args()
 
 
-def walk_round(folder, seed, report, end_s, python):
+def walk_round(folder, report, end_s, steps_max, python):
+    seed = folder.name
     with Rig(folder, report, python) as rig:
         steps = Steps(rig, random.Random(seed))
         steps.start_anew()
-        for number in range(ROUND_STEPS):
+        for number in range(min(ROUND_STEPS, steps_max)):
             if time.monotonic() > end_s:
                 break
             # Each step has its own generator, so that timing does not shift later choices.
@@ -56,18 +60,18 @@ def walk_round(folder, seed, report, end_s, python):
     report.raise_violations()
 
 
-def walk(base, seed, end_s, python):
-    """Walk fresh clusters until `end_s`. Return the counts and each failed cluster's violation."""
+def walk(base, seed, end_s, steps_max, python):
+    """Walk fresh clusters until `end_s` or `steps_max`. Return the counts and the violations."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # SIGTERM must stop the daemons too.
     counts, violations, number = Counter(), [], 0
-    while time.monotonic() < end_s:
+    while time.monotonic() < end_s and (steps_left := steps_max - number * ROUND_STEPS) > 0:
         number += 1
         folder = base / f"{seed}-{number}"
         folder.mkdir()
         with (folder / "walk.log").open("w", buffering=1) as log:
             report = Report(log)
             try:
-                walk_round(folder, folder.name, report, end_s, python)
+                walk_round(folder, report, end_s, steps_left, python)
             except (Violation, WaitTimeoutError) as error:
                 report.log(f"VIOLATION {error}")
                 violations.append(f"{folder}: {error}")
@@ -78,8 +82,10 @@ def walk(base, seed, end_s, python):
     return counts, violations
 
 
-def shortfall(counts, seconds):
-    wanted = {"steps": STEPS_PER_MINUTE * seconds / 60, "writes": 1, "reads": 1}
+def shortfall(counts, seconds, steps):
+    # A step that does not apply to the array's state is not counted.
+    least = STEPS_PER_MINUTE * seconds / 60 if steps is None else steps / 4
+    wanted = {"steps": least, "writes": 1, "reads": 1}
     if seconds >= EVERY_STEP_S:
         wanted |= {"stalls": 1} | {f"step {step.__name__}": 1 for step in WEIGHTS}
     return [what for what, least in wanted.items() if counts[what] < least]
@@ -88,15 +94,19 @@ def shortfall(counts, seconds):
 def main():
     given = arguments()
     base = Path(tempfile.mkdtemp(prefix="copies-"))
-    print(f"seed {given.seed}, {given.seconds:g} s, logs in {base}", flush=True)
+    length = f"{given.seconds:g} s" if given.steps is None else f"{given.steps} steps"
+    print(f"seed {given.seed}, {length}, logs in {base}", flush=True)
     python = given.release and released.install(base / "release", given.release)
     for step in given.without:
         del WEIGHTS[getattr(Steps, step)]
-    end_s = time.monotonic() + given.seconds
+    if given.steps is None:
+        bounds = time.monotonic() + given.seconds, math.inf
+    else:
+        bounds = math.inf, math.ceil(given.steps / given.clusters)
     with ProcessPoolExecutor(given.clusters, multiprocessing.get_context("fork")) as pool:
         seeds = (given.seed + number for number in range(given.clusters))
         results = [
-            one.result() for one in [pool.submit(walk, base, s, end_s, python) for s in seeds]
+            one.result() for one in [pool.submit(walk, base, s, *bounds, python) for s in seeds]
         ]
     counts = sum((counts for counts, _ in results), Counter())
     print(", ".join(f"{what}: {count}" for what, count in sorted(counts.items())))
@@ -106,7 +116,7 @@ def main():
         )
         return 1
     shutil.rmtree(base)
-    missing = shortfall(counts, given.seconds)
+    missing = shortfall(counts, given.seconds, given.steps)
     print(f"seed {given.seed}: {'VOID: too few ' + ', '.join(missing) if missing else 'passed'}")
     return 2 if missing else 0
 

@@ -4,7 +4,7 @@ from mdcluster.control.arrays import ArrayDetail, Health, MemberStateName
 from mdcluster.control.verbs import ArrayArgs, Verb
 from mdcluster.metadata.superblock import FEATURE_RECOVERY, ROLE_MAX
 from tests.walk.copies.disks import BLOCKS
-from tests.walk.copies.health import DETECTION_TIMEOUT_S, check_health
+from tests.walk.copies.health import check_health
 from tests.walk.copies.model import describe
 from tests.walk.report import Violation
 
@@ -13,7 +13,7 @@ def check_all(rig, rng):
     rig.model.check()
     detail = rig.detail()
     if detail and detail.running:
-        rig.until("damage is noticed", lambda: _damage_is_noticed(rig), DETECTION_TIMEOUT_S)
+        rig.until("damage is noticed", lambda: _damage_is_noticed(rig), rig.detection_s)
         check_reads(rig, rng.choice(detail.running), rng.sample(range(BLOCKS), 16))
     check_health(rig, rng)
     rig.model.check()
@@ -49,7 +49,7 @@ def check_reads(rig, node, blocks=range(BLOCKS)):
             rig.until(
                 f"block {block} is on {sorted(holders[block])}, but {node} cannot read it",
                 lambda block=block: any(found is not None for _, found in rig.read(node, [block])),
-                DETECTION_TIMEOUT_S,
+                rig.detection_s,
             )
     rig.report.count("checks of reads")
 

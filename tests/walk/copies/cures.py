@@ -9,11 +9,12 @@ from collections import Counter
 from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.core.model.cures import DEVICE, NODE, Cure
+from tests.cluster import fork_server
+from tests.timings import TIMEOUT_S
 from tests.walk.copies.disks import BLOCKS
 from tests.walk.copies.health import exit_codes
 from tests.walk.report import Violation
 
-LIMIT_S = 60.0
 POLL_S = 0.3
 TRIES_MAX = 3
 """A cure may need retries, because the state can change or a refusal can say to try again."""
@@ -28,7 +29,7 @@ class Administrator:
 
     def restore_health(self):
         """Run cures until every node is healthy. Return False if the next cure would lose data."""
-        rig, end_s, before = self._rig, time.monotonic() + LIMIT_S, None
+        rig, end_s, before = self._rig, time.monotonic() + TIMEOUT_S, None
         while any(exit_codes(rig, node)[1] for node in rig.nodes.awake):
             problems = self._problems()
             if time.monotonic() > end_s:
@@ -93,9 +94,7 @@ class Administrator:
         command = [sys.executable, "-m", f"mdcluster.tools.{words[0]}", *words[1:], "--json"]
         command.append(f"--socket={rig.nodes[node].socket}")
         try:
-            ran = subprocess.run(
-                command, capture_output=True, text=True, timeout=LIMIT_S, check=False
-            )
+            ran = fork_server.run(command)
         except subprocess.TimeoutExpired as late:
             raise Violation(f"bad cure: {' '.join(words)} hangs: {late.stderr}") from None
         rig.report.log(

@@ -7,9 +7,6 @@ from mdcluster.tools.render.health import EXIT_CODES
 from tests.walk.copies.disks import BLOCKS
 from tests.walk.report import Violation
 
-DETECTION_TIMEOUT_S = 10.0
-"""How long a fault may go unreported. Detection takes 2 to 3 s, and the machine may be slow."""
-
 
 def exit_codes(rig, node):
     """Return the exit codes that `--detail --test` and `--cluster --test` give on this node."""
@@ -29,7 +26,7 @@ def check_health(rig, rng, *, writes=False):
         last[0] = _false_report(rig, block, writes)
         return not last[0]
 
-    if not rig.within(DETECTION_TIMEOUT_S, reports_are_true):
+    if not rig.within(rig.detection_s, reports_are_true):
         raise Violation(f"false health: {last[0]}")
     rig.report.count("checks of health")
 

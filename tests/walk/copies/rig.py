@@ -11,6 +11,7 @@ from mdcluster.core.model.reasons import Code
 from mdcluster.md.nbd.protocol import NbdError
 from tests.cluster import fork_server
 from tests.nbd_client import NbdClient, NbdRequestError
+from tests.timings import TIMEOUT_S
 from tests.walk.admin import DONE, Admin
 from tests.walk.copies import daemon
 from tests.walk.copies.disks import BLOCKS, IMAGE_BYTES, MIB, Disk, offset_of
@@ -22,12 +23,13 @@ from tests.walk.settle import has_leases
 
 DISKS = 5
 IO_S = 3.0
-LIMIT_S = 30.0
 POLL_S = 0.05
 
 
 class Rig(ExitStack):
     name = "r"
+    detection_s = 10.0
+    """How long a fault may go unreported. Detection takes 2 to 3 s, and the machine may be slow."""
 
     def __init__(self, base, report, python=None):
         """Start the daemons. `python` is the command that runs another release's code, if any."""
@@ -60,7 +62,7 @@ class Rig(ExitStack):
             time.sleep(POLL_S)
         return result
 
-    def until(self, what, attempt, seconds=LIMIT_S):
+    def until(self, what, attempt, seconds=TIMEOUT_S):
         if result := self.within(seconds, attempt):
             return result
         raise Violation(f"no progress: {what}; why: {self.admin.waits()}")
@@ -126,7 +128,7 @@ class Rig(ExitStack):
 
     # --- commands and I/O --------------------------------------------------------------------
 
-    def send(self, node, verb, wait_s=LIMIT_S, /, **args):
+    def send(self, node, verb, wait_s=TIMEOUT_S, /, **args):
         if "array" in ARGS[verb]._fields:
             args.setdefault("array", self.name)
         return self.admin.change(node, verb, args, wait_s)
