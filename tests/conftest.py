@@ -17,6 +17,13 @@ settings.load_profile("mdcluster")
 # A shell starts background jobs with SIGINT ignored, and the tests' child processes inherit this.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
+gc.set_threshold(50_000)  # The default collects garbage so often that it slows the imports.
+
+
+def pytest_collection_finish():
+    """Spare later garbage collections the modules and the collected tests."""
+    gc.freeze()
+
 
 def _parse_without_gc(*args, parse=ast.parse, **keywords):
     """Early Python 3.11 raises SystemError if a finalizer formats a traceback during a parse."""

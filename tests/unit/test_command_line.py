@@ -143,6 +143,7 @@ def test_background_work_ranks_below_the_rest_of_the_daemon() -> None:
     assert shown in (["2", "1", "2"], ["1"] * 3, ["0"] * 3)  # The host may limit the priority.
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("options", "tuned_early"),
     [([], True), (["--name", "a"], True), (["--check"], False), (["-h"], False)],

@@ -11,6 +11,8 @@ TESTS = Path(__file__).parents[1]
 
 def imports_of_test_modules(source):
     """Return the import statements in `source` that name a `test_*` module."""
+    if not re.search(r"(?<!def )\btest_", source):  # Most files need no parsing.
+        return []
     return [
         statement
         for node in ast.walk(ast.parse(source))

@@ -82,7 +82,7 @@ async def test_hung_threads_are_bounded() -> None:
         with pytest.raises(IoTimeoutError):
             await workers.run(key, 10, lambda: go.wait(LIMIT_S))
     with pytest.raises(IoTimeoutError, match="2 device I/O requests are hung"):
-        await workers.run("c", LIMIT_MS, lambda: None)
+        await workers.run("c", 20, lambda: None)
     go.set()
     await workers.wait_idle()
     assert await workers.run("c", LIMIT_MS, lambda: 4) == 4

@@ -1,6 +1,7 @@
 """The write gate, and a check that no other code opens a member for writing."""
 
 import ast
+import re
 import threading
 from pathlib import Path
 
@@ -162,13 +163,15 @@ MODULES_THAT_WRITE = {
     "tools/pages.py": "the pages and completions of a checkout, made anew",
     "tools/output.py": "/dev/null in place of a closed stdout",
 }
+WORTH_PARSING = re.compile(r"O_(RDWR|WRONLY|APPEND)|write_(bytes|text|synced)|open\(")
 
 
 def test_nothing_else_opens_files_for_writing() -> None:
     found = set()
     for folder in ("mdcluster", "daemon", "tools"):
         for path in (ROOT / folder).rglob("*.py"):
-            if _opens_for_writing(ast.parse(path.read_text(encoding="utf-8"))):
+            source = path.read_text(encoding="utf-8")
+            if WORTH_PARSING.search(source) and _opens_for_writing(ast.parse(source)):
                 found.add(str(path.relative_to(ROOT)))
     assert found == set(MODULES_THAT_WRITE)
 

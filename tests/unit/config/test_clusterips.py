@@ -210,6 +210,7 @@ token_mixtures = st.lists(
 ).map("".join)
 
 
+@pytest.mark.extended
 @given(st.one_of(st.binary(max_size=300), st.text(max_size=300), token_mixtures))
 def test_any_input_is_a_file_or_an_error(data: bytes | str) -> None:
     try:
@@ -261,6 +262,7 @@ def cluster_files(draw: st.DrawFn) -> ClusterFile:
     )
 
 
+@pytest.mark.extended
 @given(cluster_files())
 def test_a_rendered_file_reads_back(cluster_file: ClusterFile) -> None:
     read = parse_cluster_file("\n".join(map(render_line, cluster_file.nodes)))

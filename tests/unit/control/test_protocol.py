@@ -109,7 +109,8 @@ def test_garbage_ends_in_a_clear_error(raw: bytes) -> None:
             assert str(error)
 
 
-@given(st.sampled_from(list(Verb)), JSON_VALUES.filter(lambda value: isinstance(value, dict)))
+@pytest.mark.extended
+@given(st.sampled_from(list(Verb)), st.dictionaries(st.text(max_size=8), JSON_VALUES, max_size=4))
 @settings(max_examples=300, deadline=None)
 def test_garbage_arguments_end_in_a_clear_error(verb: Verb, args: dict[str, Any]) -> None:
     try:
@@ -118,6 +119,7 @@ def test_garbage_arguments_end_in_a_clear_error(verb: Verb, args: dict[str, Any]
         assert verb in str(error)
 
 
+@pytest.mark.extended
 @given(st.sampled_from(sorted(ARGS)), st.data())
 @settings(max_examples=200, deadline=None)
 def test_fields_of_a_wrong_kind_are_refused(verb: Verb, data: st.DataObject) -> None:

@@ -584,6 +584,7 @@ def test_random_faults_never_break_a_sync(
     World(seed, replace(initial_state(kind, level), bitmap_chunk_sectors=chunk), limits).run()
 
 
+@pytest.mark.extended
 @settings(max_examples=40, deadline=None)
 @given(seed=st.integers(0, 1 << 32), speed_kib=st.sampled_from([0, 40_000]))
 def test_random_faults_never_break_a_replacement(seed: int, speed_kib: int) -> None:

@@ -1,6 +1,7 @@
 """Fence agents, tested with scripts that work, fail, hang, flood the output or ignore signals."""
 
 import asyncio
+import gc
 import os
 import select
 import stat
@@ -224,6 +225,7 @@ async def test_an_agent_that_cannot_be_run_is_reported(tmp_path: Path) -> None:
 async def test_no_descriptor_is_lost(script: Script) -> None:
     provider = agent_fence(script("exit 1"))
     await wait_reason(provider)
+    gc.collect()  # Garbage of earlier tests may hold descriptors.
     before = len(os.listdir("/proc/self/fd"))
     for boot in range(5):
         await wait_reason(provider, fence_request(boot=f"b{boot}"))

@@ -20,6 +20,7 @@ from mdcluster.md.raid import Geometry, geometry_of
 from mdcluster.md.scrub import Scrub
 from mdcluster.write_gate import WriteGateClosedError
 from tests.unit.limits import LIMIT_S
+from tests.unit.variants import extended_except
 
 ARRAY = ArrayId("0f4c1c63-2a1e-4e0e-9d0a-6b1c7e5a1d20")
 SECTOR = 512
@@ -165,6 +166,7 @@ def first_and_last_copies(lab: Lab, state: ArrayState) -> tuple[bytes, bytes]:
 SHAPES = [(1, 2), (1, 3), (10, 2), (10, 3), (10, 4), (10, 5), (THREE_COPIES, 4)]
 
 
+SHAPE_CASES = extended_except(SHAPES, (1, 2), (10, 3))
 STRADDLING_SHAPES = [(10, 3), (10, 5), (THREE_COPIES, 4)]
 """The (level, disks) pairs in which the copies of a chunk can straddle the end of the last row."""
 
@@ -172,7 +174,7 @@ STRADDLING_SHAPES = [(10, 3), (10, 5), (THREE_COPIES, 4)]
 class DriverSuite:
     """Tests of the guarantees that `mdcluster/md/driver.py` documents."""
 
-    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    @pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
     async def test_writes_are_mirrored_and_read_back(
         self, lab: Lab, level: int, disks: int
     ) -> None:
@@ -508,7 +510,7 @@ class DriverSuite:
             ARRAY, member(3, MemberState.RECOVERING, role=1), lab.path(spare.device)
         )
 
-    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    @pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
     async def test_repair_makes_members_equal(self, lab: Lab, level: int, disks: int) -> None:
         state = array(level, disks)
         await lab.start(state)
@@ -526,7 +528,7 @@ class DriverSuite:
         assert copied == geometry_of(state).array_sectors
         assert first_and_last_copies(lab, state) == (first, first)
 
-    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    @pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
     async def test_bits_of_a_dead_node_are_copied_exactly(
         self, lab: Lab, level: int, disks: int
     ) -> None:
@@ -586,7 +588,7 @@ class DriverSuite:
         chunk = CHUNK_SECTORS * SECTOR
         assert lab.data_of(device(1))[: 3 * chunk] == bytes(chunk) + b"z" * chunk + bytes(chunk)
 
-    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    @pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
     async def test_check_counts_what_repair_makes_equal(
         self, lab: Lab, level: int, disks: int
     ) -> None:
@@ -606,7 +608,7 @@ class DriverSuite:
         if level == 1:
             assert first == data
 
-    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    @pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
     async def test_a_check_locates_damage_that_a_repair_takes_from_the_trusted_member(
         self, lab, level, disks
     ):
@@ -657,7 +659,7 @@ class DriverSuite:
         assert lab.data_of(device(1))[:BLOCK] == b"z" * BLOCK
         assert lab.failures() == []
 
-    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    @pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
     async def test_hot_add_recover_and_mark_in_sync(self, lab: Lab, level: int, disks: int) -> None:
         state = array(level, disks)
         await lab.start(state)
@@ -732,7 +734,7 @@ class DriverSuite:
         assert lab.data_of(fresh.device) == lab.data_of(device(0)) == bytes(len(other))
         assert lab.data_of(device(1)) == other
 
-    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    @pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
     async def test_a_bitmap_sync_also_updates_a_recovering_member(
         self, lab: Lab, level: int, disks: int
     ) -> None:
@@ -774,7 +776,7 @@ class DriverSuite:
         assert await lab.read(0, len(data)) == bytes(data)
         assert lab.failures() == []
 
-    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    @pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
     async def test_a_replacement_recovers_while_the_old_member_stays_in_sync(
         self, lab: Lab, level: int, disks: int
     ) -> None:
@@ -848,7 +850,7 @@ class DriverSuite:
         assert lab.data_of(new.device) == lab.data_of(device(1))
         assert all(m.in_sync for m in lab.driver.status(ARRAY).members)
 
-    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    @pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
     async def test_a_repair_beside_a_recovery_leaves_its_bits(self, lab, level, disks):
         state = array(level, disks)
         await lab.start(state)
@@ -883,7 +885,7 @@ class DriverSuite:
         await lab.driver.take_in(ARRAY, [device(1)])
         assert lab.data_of(device(0)) == lab.data_of(device(1))
 
-    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    @pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
     async def test_re_add_in_windows_that_end_where_nothing_is_dirty(
         self, lab: Lab, level: int, disks: int
     ) -> None:
@@ -987,7 +989,7 @@ class DriverSuite:
             await lab.driver.set_raid_disks(ARRAY, 6)
         assert lab.driver.status(ARRAY).raid_disks == 4
 
-    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    @pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
     async def test_grown_space_is_used_before_it_is_exposed(
         self, lab: Lab, level: int, disks: int
     ) -> None:
@@ -1017,7 +1019,7 @@ class DriverSuite:
         assert await lab.read(at, BLOCK) == b"x" * BLOCK
         assert first_and_last_copies(lab, large)[0] == first_and_last_copies(lab, large)[1]
 
-    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    @pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
     async def test_a_shrink_hides_space_before_dropping_it(
         self, lab: Lab, level: int, disks: int
     ) -> None:

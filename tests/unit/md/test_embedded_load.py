@@ -14,7 +14,7 @@ from tests.unit.md.driver_suite import (
     ARRAY,
     BLOCK,
     SECTOR,
-    SHAPES,
+    SHAPE_CASES,
     SIZE_SECTORS,
     TIMEOUT_S,
     array,
@@ -94,7 +94,7 @@ class Load:
         return asyncio.gather(*(self.worker(number, count) for number in range(WORKERS)))
 
 
-@pytest.mark.parametrize(("level", "disks"), SHAPES)
+@pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
 async def test_members_stay_equal_under_load(lab: EmbeddedLab, level: int, disks: int) -> None:
     state = array(level, disks, chunk_sectors=64)
     await lab.start(state)
@@ -106,7 +106,7 @@ async def test_members_stay_equal_under_load(lab: EmbeddedLab, level: int, disks
     load.check(first)
 
 
-@pytest.mark.parametrize(("level", "disks"), SHAPES)
+@pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
 async def test_fail_replace_and_recover_under_load(
     lab: EmbeddedLab, level: int, disks: int
 ) -> None:
@@ -140,6 +140,7 @@ async def test_fail_replace_and_recover_under_load(
     assert lab.failures() == [device(1)]
 
 
+@pytest.mark.extended
 async def test_resync_under_load_loses_nothing(lab: EmbeddedLab) -> None:
     state = array(1, 3)
     await lab.start(state)

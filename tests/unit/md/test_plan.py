@@ -435,6 +435,7 @@ picks = st.builds(Pick, st.integers(0, 6), st.integers(0, 7))
 shapes = st.sampled_from([_reshaped, _resized, lambda state, _: state])
 
 
+@pytest.mark.extended
 @settings(max_examples=300, deadline=None)
 @given(
     st.integers(2, 4),

@@ -35,6 +35,7 @@ from mdcluster.md.faults import Direction, IoPurpose
 from tests.unit.md.driver_suite import ARRAY, DATA_OFFSET_SECTORS, THREE_COPIES, array
 from tests.unit.md.shared_disks import Disks
 from tests.unit.md.shared_hosts import Hosts
+from tests.unit.variants import extended_except
 
 SIZE_SECTORS = 1024
 DISKS = 7
@@ -185,7 +186,7 @@ class World:
             return
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", extended_except(SEEDS, SEEDS[0]))
 async def test_no_world_loses_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:

@@ -57,14 +57,17 @@ def _comparable(series: str, name: str, trace: list[TraceLine]) -> list[TraceLin
     return trace[: min(known[0] if known else restart, restart)]
 
 
-CASES: Final = [
-    pytest.param(_comparable(series, name, trace), id=f"{series} {name}")
-    for series in KERNEL_VERSIONS
-    for name, trace in load_traces(series).items()
-]
+def _distinct_cases():
+    """Most scripts have the same trace on both kernels, and need only one replay."""
+    seen = []
+    for series in KERNEL_VERSIONS:
+        for name, recorded in load_traces(series).items():
+            if (trace := _comparable(series, name, recorded)) not in seen:
+                seen.append(trace)
+                yield pytest.param(trace, id=f"{series} {name}")
 
 
-@pytest.mark.parametrize("trace", CASES)
+@pytest.mark.parametrize("trace", list(_distinct_cases()))
 async def test_embedded_driver_matches_kernel_trace(trace: list[TraceLine], tmp_path: Path) -> None:
     bench = EmbeddedBench(tmp_path)
     try:

@@ -8,6 +8,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cache
 from typing import Any, Final, Protocol
 
 from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
@@ -270,12 +271,17 @@ def slot_offset_sectors(slot: int) -> int:
     return SLOT_SECTORS[slot]
 
 
+@cache
+def _block_of(byte: bytes) -> bytes:
+    return byte * BLOCK_BYTES
+
+
 def block_letters(data: bytes) -> str:
     """Return one letter per block. `.` marks a zeroed block and `?` a block of mixed bytes."""
     found = ""
     for at in range(0, min(len(data), BLOCKS * BLOCK_BYTES), BLOCK_BYTES):
         first = data[at : at + 1]
-        same = data[at : at + BLOCK_BYTES] == first * BLOCK_BYTES
+        same = data.startswith(_block_of(first), at)
         found += ("." if first == b"\0" else first.decode("ascii", "replace")) if same else "?"
     return found
 

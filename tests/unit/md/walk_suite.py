@@ -46,6 +46,7 @@ from tests.unit.md.driver_suite import (
     array,
     device,
 )
+from tests.unit.variants import extended_except
 
 ME = Incarnation(NodeId("00000000-0000-0000-0000-00000000000a"), "boot")
 DISKS = 7
@@ -211,7 +212,7 @@ def _offset_sectors(slot: BitmapSlot) -> int:
 class WalkSuite:
     """Random walks on a driver's `lab` fixture. `MDCLUSTER_WALKS` sets the number of seeds."""
 
-    @pytest.mark.parametrize("seed", range(SEEDS))
+    @pytest.mark.parametrize("seed", extended_except(range(SEEDS), 0))
     @pytest.mark.parametrize(("level", "disks"), [(1, 2), (10, 3), (10, 4)])
     async def test_random_sequences_of_changes(
         self, lab: Lab, level: int, disks: int, seed: int

@@ -562,6 +562,7 @@ async def test_a_retry_completes_an_interrupted_release(array: PlainArray, tmp_p
     assert on_disk(array.paths[1]).superblock is not None
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("then", ["commit", "release"])
 async def test_a_release_that_lands_after_the_next_adoption_is_undone(array, tmp_path, then):
     """The releasing writer was frozen between its lease check and its superblock write."""

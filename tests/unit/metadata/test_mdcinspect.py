@@ -28,6 +28,7 @@ from tests.plain_images import plain_array
 from tests.unit.limits import LIMIT_S
 from tests.unit.metadata.images import Images, record, write_images
 from tests.unit.tools.committed import CommittedArray, create_committed_array
+from tests.unit.variants import extended_except
 
 VIEWS = tuple(mdcinspect.VIEWS)
 WRITE_FLAGS = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_APPEND
@@ -43,7 +44,7 @@ def pair(tmp_path: Path) -> Images:
     return write_images(tmp_path)
 
 
-@pytest.mark.parametrize("view", VIEWS)
+@pytest.mark.parametrize("view", extended_except(VIEWS, "verify"))
 def test_a_sound_array_is_shown_read_only(
     view: str,
     healthy_array: CommittedArray,
@@ -87,7 +88,7 @@ READ_ONLY_SYSCALLS = {
 
 
 @pytest.mark.skipif(STRACE is None, reason="strace is not installed here")
-@pytest.mark.parametrize("view", VIEWS)
+@pytest.mark.parametrize("view", extended_except(VIEWS, "verify"))
 def test_no_system_call_could_write_to_a_member(
     view: str, healthy_array: CommittedArray, tmp_path: Path
 ) -> None:

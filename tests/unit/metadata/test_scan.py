@@ -224,6 +224,7 @@ def test_newest_record_of_all_rings(pair: Images) -> None:
     assert scan.newest_record(the_array(pair), "cluster") is None
 
 
+@pytest.mark.extended
 @settings(
     max_examples=15,
     deadline=None,
@@ -248,6 +249,7 @@ def test_damage_anywhere_is_explained(
     assert pair.paths[1] in [member.path for array in found.arrays for member in array.members]
 
 
+@pytest.mark.extended
 @settings(
     max_examples=40,
     deadline=None,

@@ -390,6 +390,7 @@ assert store.Store.open(base, fresh=False).contents.hard_state.term == term
 """
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounts take root")
 def test_the_reserve_lasts_through_compactions_on_a_full_disk(tmp_path):
     script = 'mount -t tmpfs -o size=8m none "$0" && exec "$@" "$0"'

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import cache
 from pathlib import Path
 
 from jsonschema import Draft202012Validator
@@ -21,12 +22,17 @@ def _forbid_unknown_fields(node):
     return node
 
 
-def check(name: str, document: object) -> None:
-    """Assert that `document` matches `docs/json/NAME.json`. A failure lists every violation."""
+@cache
+def _validator(name: str) -> Draft202012Validator:
     schema = json.loads(
         (FOLDER / f"{name}.json").read_text(encoding="utf-8"), object_hook=_forbid_unknown_fields
     )
     Draft202012Validator.check_schema(schema)
-    errors = Draft202012Validator(schema).iter_errors(document)
+    return Draft202012Validator(schema)
+
+
+def check(name: str, document: object) -> None:
+    """Assert that `document` matches `docs/json/NAME.json`. A failure lists every violation."""
+    errors = _validator(name).iter_errors(document)
     found = [f"{error.json_path}: {error.message[:300]}" for error in errors]
     assert found == [], "\n".join(found)

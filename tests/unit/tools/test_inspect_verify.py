@@ -25,6 +25,7 @@ from tests.plain_images import (
     write_bitmap,
 )
 from tests.unit.tools.committed import CommittedArray, create_committed_array
+from tests.unit.variants import extended_except
 
 BITMAP_AT_BYTES = sb.SUPER_OFFSET_BYTES + BITMAP_AT_SECTORS * sb.SECTOR
 
@@ -207,6 +208,7 @@ DAMAGES: list[tuple[str, str, Callable[[CommittedArray], object], str]] = [
     ("damaged", "rings", lambda a: a.change_record(1, 4, seq=5), "holds the state of"),
     ("damaged", "bitmaps", damage_bitmap(1, 4000), "has 1 bits set beyond its 176 chunks"),
 ]
+ONE_PER_PART = {damage[1]: damage for damage in DAMAGES}.values()
 
 
 def _test_id(one: object) -> str:
@@ -214,7 +216,9 @@ def _test_id(one: object) -> str:
     return "" if callable(one) else str(one)[:50]
 
 
-@pytest.mark.parametrize(("kind", "part", "damage", "text"), DAMAGES, ids=_test_id)
+@pytest.mark.parametrize(
+    ("kind", "part", "damage", "text"), extended_except(DAMAGES, *ONE_PER_PART), ids=_test_id
+)
 def test_damage_is_found(
     kind: str,
     part: str,
@@ -249,6 +253,7 @@ def test_two_states_of_one_commit(
     assert "commit (1, 4) of aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee differs from the copy at" in err
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "changes",
     [

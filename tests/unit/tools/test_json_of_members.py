@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
 import pytest
 
@@ -16,9 +15,10 @@ Capture = pytest.CaptureFixture[str]
 ACTIONS = ("examine", "examine-bitmap", "examine-badblocks", "query")
 
 
-@pytest.fixture
-def paths(tmp_path: Path) -> list[str]:
+@pytest.fixture(scope="module")
+def paths(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
     """Create a cluster array with a failed member, a plain array, a torn member and a junk file."""
+    tmp_path = tmp_path_factory.mktemp("members")
     made = create_committed_array(tmp_path, 3)
     made.fail(1)
     (tmp_path / "torn").mkdir()

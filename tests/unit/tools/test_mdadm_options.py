@@ -45,6 +45,7 @@ def usage_error(words):
     return ""
 
 
+@pytest.mark.extended
 @needs_mdadm
 @pytest.mark.parametrize("line", LINES)
 def test_what_mdadm_accepts_is_accepted_or_listed_as_refused(line):

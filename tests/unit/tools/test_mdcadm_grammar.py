@@ -481,6 +481,7 @@ WORDS = st.sampled_from(
 ) | st.text(max_size=6).map(lambda text: text or "x")
 
 
+@pytest.mark.extended
 @given(st.lists(WORDS, max_size=8))
 @settings(max_examples=500, deadline=None)
 def test_any_arguments_give_a_command_or_a_usage_error(words: list[str]) -> None:

@@ -27,7 +27,7 @@ passthrough._kernel_name = lambda path: os.path.basename(os.path.realpath(root +
 passthrough._member_paths = lambda kernel: [root + "/member"] if kernel == "md8" else []
 sys.exit(mdcadm.main(sys.argv[2:]))
 """
-SCRIPT = f"""#!{sys.executable}
+SCRIPT = f"""#!{sys.executable} -S
 import json, sys
 json.dump(sys.argv[1:], open({{path!r}}, "w"))
 sys.exit(7)
@@ -137,6 +137,7 @@ NO_ARRAY_REPLIES = {
 }
 
 
+@pytest.mark.extended
 def test_commands_for_local_arrays_go_to_mdadm_unchanged(host: FakeHost) -> None:
     (host.root / "mdadm.conf").write_text("ARRAY /dev/md9 UUID=1\n")
     with FakeDaemon(host.socket, canned_handler(NO_ARRAY_REPLIES)):
@@ -212,6 +213,7 @@ def test_a_line_of_mdadms_configuration_may_name_an_array_of_the_cluster(host: F
     assert (code, words) == (1, None) and "there is no array" in err
 
 
+@pytest.mark.extended
 def test_without_a_daemon_only_clearly_local_commands_go_to_mdadm(host: FakeHost) -> None:
     for line in PASSED_TO_MDADM:
         assert host.run(line)[2] is not None, line

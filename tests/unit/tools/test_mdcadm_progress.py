@@ -146,6 +146,7 @@ def test_a_pipe_gets_lines(sync: FakeRecovery, path: Path) -> None:
     assert process.stderr.read() == ""
 
 
+@pytest.mark.extended
 def test_a_bar_is_not_sent_too_often(sync: FakeRecovery, path: Path) -> None:
     """A thread redraws the bar even without progress, and frequent redraws clog a slow link."""
     with Terminal(wait_command(path)) as terminal:

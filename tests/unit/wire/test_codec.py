@@ -75,6 +75,7 @@ def test_random_bytes(data: bytes) -> None:
     accepted_or_refused(data)
 
 
+@pytest.mark.extended
 @given(MESSAGES, st.data())
 @settings(max_examples=400, deadline=None)
 def test_mutated_messages(message: object, data: st.DataObject) -> None:
@@ -100,6 +101,7 @@ PLAIN: st.SearchStrategy[Any] = st.recursive(
 )
 
 
+@pytest.mark.extended
 @given(st.sampled_from([c.__name__ for c in s.CLASSES]), st.lists(PLAIN, max_size=6))
 @settings(max_examples=300, deadline=None)
 def test_right_names_with_any_fields(name: str, fields: list[Any]) -> None:
