@@ -28,29 +28,78 @@ help: ## this list
 demo: $(READY) ## three daemons, a RAID1, a resync taken over: watch it (under 40 s)
 	@$(BIN)/python -m tests.demo
 
-check: lint scenarios ## lint, types, scenarios and some seeds (90 s)
-	$(BIN)/python -m tests.sim.run --seeds 100 --no-floors --jobs $(JOBS)
+# Parts that share the cores, the longest first. Some also wait, so there is one job more than cores.
+TOGETHER := --no-print-directory --output-sync=target --jobs $(shell expr $(JOBS) + 1)
+CHECKS := check-scenarios lint check-seeds
+# Each part collects only its own tests, whereas every worker of xdist would collect them all.
+UNIT_FOLDERS := md tools members metadata
+UNIT_PARTS := $(addprefix unit-,rest $(UNIT_FOLDERS))
+QUICK := -m 'not extended and not soak'
+EXTENDED := -m 'extended and not soak'
+PLANTED_SCENARIOS := $(wildcard tests/scenarios/test_planted_*.py)
+.PHONY: $(CHECKS) $(UNIT_PARTS) test-without-cluster soak soak-tests coverage vm-fixed uml-tools
 
-test: tools check ## also the unit tests and real daemons; no root, QEMU or services (8 min)
-	$(UNIT) -m 'not extended'
-	$(CLUSTER) -m 'not extended'
+check: $(READY) ## lint, types, scenarios and some seeds (1 min)
+	@$(MAKE) $(TOGETHER) $(CHECKS)
 
-# Shorter than `make walk`, so that CI takes under 25 minutes on two cores.
-test-extended: WALK_S := 60
-test-extended: extended-tools sim planted extended walk copy-walk $(or $(VM),vm-smoke) ## what CI runs after `make test` (VM=vm: all guests)
+test: test-without-cluster ## also the unit tests and real daemons; no root, QEMU or services (5 min)
+	$(CLUSTER) $(QUICK)
+
+test-without-cluster: tools $(READY)
+	@$(MAKE) $(TOGETHER) unit-rest lint check-scenarios $(UNIT_PARTS) $(CHECKS)
+
+check-scenarios: $(READY)
+	@$(PYTEST) $(QUICK) tests/scenarios $(addprefix --ignore=,$(PLANTED_SCENARIOS))
+
+check-seeds: $(READY)
+	$(BIN)/python -m tests.sim.run --seeds 20 --no-floors --jobs $(JOBS)
+
+$(addprefix unit-,$(UNIT_FOLDERS)): unit-%: $(READY)
+	$(if $(filter tools,$*),$(IN_MEMORY)) $(PYTEST) $(QUICK) tests/unit/$*
+
+unit-rest: $(READY)
+	$(IN_MEMORY) $(PYTEST) $(QUICK) tests/unit $(addprefix --ignore=tests/unit/,vm $(UNIT_FOLDERS))
+
+# Every seed and length is fixed, so that a commit's verdict does not depend on luck.
+test-extended: SEEDS := 300
+test-extended: WALK_SEED := 1
+test-extended: WALK_STEPS := 60
+test-extended: extended-tools sim planted extended walk copy-walk $(or $(VM),vm-fixed) ## what CI runs after `make test` (VM=vm: all guests)
 
 extended: $(READY)
-	$(UNIT) -m extended
-	$(CLUSTER) -m extended
+	$(UNIT) tests/scenarios $(EXTENDED)
+	$(CLUSTER) $(EXTENDED)
+
+SOAK_SEED := $(or $(SEED),$(shell shuf -i 1-99999999 -n 1))
+SOAK := sim-soak SEEDS=4000 FIRST=$(SOAK_SEED) soak-tests cluster DELAYS=$(SOAK_SEED) \
+	walk copy-walk WALK_S=360 WALK_SEED=$(SOAK_SEED) vm-smoke VM_SEED=$(SOAK_SEED)
+
+soak: ## new seeds, random delays and guests, the tests marked `soak` (1 hour; SEED=n: again)
+	@echo 'the seed of every part: make soak SEED=$(SOAK_SEED)'
+	$(MAKE) --no-print-directory --keep-going --jobs 1 $(SOAK)
+
+# pytest exits with 5 if no test has the mark.
+soak-tests: extended-tools $(READY)
+	$(UNIT) tests/scenarios tests/sim -m soak || [ $$? = 5 ]
+	$(CLUSTER) -m soak || [ $$? = 5 ]
+
+coverage: $(READY) ## the branches of mdcluster/core/ that neither SEEDS=1000 nor a scenario reaches
+	@$(BIN)/python -c 'import coverage' 2>/dev/null \
+		|| $(BIN)/pip install --disable-pip-version-check --quiet 'coverage >= 7.6'
+	$(BIN)/python -m tests.core_coverage --seeds $(SEEDS) --jobs $(JOBS)
 
 SPREAD := -n $(JOBS) --dist worksteal
 # These tests also wait, so they get more processes than there are cores. The harness has ports for 24.
 WORKERS := -n $(shell expr $(JOBS) \* 2) --maxprocesses 24 --dist worksteal
-UNIT := $(BIN)/pytest -q $(WORKERS) tests/unit
+# With the padding, malloc reuses the buffers of disk images instead of faulting each one in.
+PYTEST := MALLOC_TOP_PAD_=67108864 $(BIN)/pytest -q -o tmp_path_retention_policy=failed
+UNIT := $(PYTEST) $(SPREAD) tests/unit
 # The cluster tests write 7 GiB. On one disk, that can delay a journal or a quorum disk for longer
 # than their short leases. So they use /dev/shm if it has 1 GiB free per core and is not noexec.
+# The unit tests of drivers and formats stay on a disk, which checks the alignment of direct I/O.
 IN_MEMORY = $(shell findmnt -bno AVAIL,OPTIONS /dev/shm | tail -1 | awk '$$1 > $(JOBS) * 2^30 && !/noexec/ {print "TMPDIR=/dev/shm"}')
 CLUSTER = $(IN_MEMORY) $(BIN)/pytest -q $(WORKERS) -o tmp_path_retention_policy=failed tests/cluster
+WALK = $(if $(WALK_STEPS),--steps $(WALK_STEPS),--seconds $(WALK_S)) $(if $(WALK_SEED),--seed $(WALK_SEED))
 # Tests of several guests need all cores, so only those of one guest run side by side.
 SIDE_BY_SIDE := -n $(JOBS) --maxprocesses 4 --dist loadgroup
 ifdef UML
@@ -64,31 +113,32 @@ resume = export MDCLUSTER_VM_RESULTS='$(VM_RESULTS)' MDCLUSTER_VM_AGAIN=$(AGAIN)
 	$(IN_GUESTS) -v -m '$1 and small' $(SIDE_BY_SIDE) tests/vm; first=$$?; \
 	[ $$first -le 1 ] && $(IN_GUESTS) -v -m '$1 and not small' --durations=12 tests/vm && exit $$first
 
-lint: $(READY) ## formatting, linter, strict types, layers
+lint: $(READY) ## formatting, linter, strict types, layers, public names
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	@rm -rf $(VENV)/typed && mkdir -p $(VENV)/typed/mdcluster
 	@ln -sr mdcluster/* daemon tools $(VENV)/typed/mdcluster/
 	$(BIN)/mypy
 	cd $(VENV)/typed && MDCLUSTER_COMPAT=off ../bin/lint-imports --config $(CURDIR)/setup.cfg --no-cache
+	$(BIN)/python -m tests.released_api.public_names
 
 unit: extended-tools $(READY) ## pure functions, codecs, formats, drivers
-	$(UNIT)
+	$(UNIT) -m 'not soak'
 
 scenarios: $(READY) ## several cores, step by step (REWRITE=1 rewrites what they print)
 	$(BIN)/pytest -q $(SPREAD) tests/scenarios $(if $(REWRITE),--rewrite)
 
-planted: $(READY) ## bugs put into the core on purpose: the simulator must catch each
-	$(BIN)/pytest -q $(SPREAD) tests/sim
+planted: $(READY) ## bugs put into the core on purpose: the simulator or a scenario must catch each
+	$(BIN)/pytest -q $(SPREAD) -m 'not soak' tests/sim $(PLANTED_SCENARIOS)
 
-cluster: extended-tools $(READY) ## real daemons, real sockets, real files
-	$(CLUSTER)
+cluster: extended-tools $(READY) ## real daemons, real sockets, real files (DELAYS=seed or random: delay the daemons)
+	$(if $(DELAYS),MDCLUSTER_TEST_DELAYS=$(DELAYS)) $(CLUSTER) -m 'not soak'
 
 walk: $(READY) ## WALK_S=1200 seconds of random commands and faults on real daemons (WALK_SEED=n: again)
-	$(BIN)/python -m tests.walk --seconds $(WALK_S) $(if $(WALK_SEED),--seed $(WALK_SEED))
+	$(BIN)/python -m tests.walk $(WALK)
 
 copy-walk: $(READY) ## the same with damaged disks and mistakes: no block may lose its last good copy
-	$(BIN)/python -m tests.walk.copies --seconds $(WALK_S) $(if $(WALK_SEED),--seed $(WALK_SEED))
+	$(BIN)/python -m tests.walk.copies $(WALK)
 
 sim: $(READY) ## SEEDS=N simulated clusters, or REPLAY=seed to see one in words
 	$(BIN)/python -m tests.sim.run $(if $(REPLAY),--replay $(REPLAY),--seeds $(SEEDS))
@@ -121,6 +171,10 @@ vm-smoke: vm-tools $(READY) ## a two-guest proof and a few other tests, drawn at
 	$(IN_GUESTS) -q -m 'smoke and small' $(SIDE_BY_SIDE) tests/vm
 	$(IN_GUESTS) -v -m 'smoke and not small' tests/vm
 
+vm-fixed: uml-tools $(READY) ## CI's sample: the kernel driver and the two-guest proofs, in User-Mode Linux
+	MDCLUSTER_VM_ACCEL=uml MDCLUSTER_VM_KERNEL=6.1 MDCLUSTER_VM_SEED=1 \
+		$(BIN)/pytest --instafail -v --durations=6 -m fixed tests/vm
+
 lab: vm-tools $(READY) ## three such machines that stay, with a shell on each (KERNEL=6.1)
 	@$(BIN)/python -m tests.vm.lab up $(if $(KERNEL),--kernel $(KERNEL))
 
@@ -147,18 +201,22 @@ extended-tools: tools ## those of the tests that are marked `extended`, likewise
 		fence_dummy:fence-agents etcd:etcd-server etcdctl:etcd-client openssl:openssl \
 		promtool:prometheus ocf-tester:resource-agents xmllint:libxml2-utils
 
-vm-tools: ## the tools of the vm tier, likewise
-	@tests/need-tools.sh qemu-system-x86_64:qemu-system-x86 busybox:busybox-static depmod:kmod \
-		dmsetup:dmsetup mke2fs:e2fsprogs setpriv:util-linux mdadm:mdadm udevadm:udev systemctl:systemd \
+uml-tools:
+	@tests/need-tools.sh busybox:busybox-static depmod:kmod dmsetup:dmsetup mke2fs:e2fsprogs \
+		setpriv:util-linux mdadm:mdadm udevadm:udev fence_dummy:fence-agents
+
+vm-tools: uml-tools ## the tools of the vm tier, likewise
+	@tests/need-tools.sh qemu-system-x86_64:qemu-system-x86 systemctl:systemd \
 		/usr/lib/ocf/resource.d/heartbeat/Raid1:resource-agents \
-		mkfs.ocfs2:ocfs2-tools iscsistart:open-iscsi fence_dummy:fence-agents
+		mkfs.ocfs2:ocfs2-tools iscsistart:open-iscsi
 
 $(READY): setup.cfg pyproject.toml
 	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Python 3.11 or newer is needed: make PYTHON=python3.12")'
 	@$(PYTHON) -c 'import ensurepip' 2>/dev/null || tests/need-tools.sh ensurepip:python3-venv
 	@# A second Python over the first would mix their libraries.
 	test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
-	@$(BIN)/pip install --disable-pip-version-check --editable '.[dev]' >$(VENV)/install.log 2>&1 \
+	@# Compiling every module of every package would take longer than the installation.
+	@PIP_COMPILE=false $(BIN)/pip install --disable-pip-version-check --editable '.[dev]' >$(VENV)/install.log 2>&1 \
 		|| { cat $(VENV)/install.log; exit 1; }
 	@touch $@
 
@@ -184,7 +242,7 @@ deb-libraries:
 test-debian: extended-tools deb-libraries $(READY) ## unit and cluster tests with the libraries that the package uses
 	mkdir -p $(VENV)/debian
 	ln -sf $(addprefix $(DIST_PACKAGES)/,$(DEBIAN_MODULES) decorator.py) $(VENV)/debian/
-	PYTHONPATH=$(abspath $(VENV)/debian) $(BIN)/pytest -q $(SPREAD) $(or $(TESTS),tests/unit tests/cluster)
+	PYTHONPATH=$(abspath $(VENV)/debian) $(BIN)/pytest -q $(SPREAD) -m 'not soak' $(or $(TESTS),tests/unit tests/cluster)
 
 install: ## on this host, as root: the package in PREFIX, its commands, what install-host has (see docs/guide/INSTALL.md)
 	rm -rf build

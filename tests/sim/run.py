@@ -32,8 +32,13 @@ from tests.sim.trace import Trace
 from tests.sim.witness_worlds import SEED_MODULUS, witness_config
 
 DETERMINISM_SAMPLE_SEEDS = 8
+DETERMINISM_STEP_MIN = 20
+"""A compared seed costs as much as five others, so a short run compares fewer."""
 SEEDS_PER_TASK = 10
 PROGRESS_SEEDS = 500
+ALL_MINIMUMS_SEEDS = 1000
+JUDGED_COUNT_MIN = 10
+"""A run of fewer than `ALL_MINIMUMS_SEEDS` is not judged on events that it needs less often."""
 
 
 @dataclass(slots=True)
@@ -108,6 +113,7 @@ def nondeterministic_seeds(seeds: list[int]) -> list[int]:
 
 def counts_below_minimum(load: Counter[str], seeds: int) -> list[str]:
     """Describe each event count whose average per seed is below its minimum."""
+    judged_min = JUDGED_COUNT_MIN if seeds < ALL_MINIMUMS_SEEDS else 0
     wanted = witness_worlds.MINIMUM_COUNTS if load["witness worlds"] == seeds else MINIMUM_COUNTS
     if load["site worlds"] == seeds:
         wanted = site_worlds.MINIMUM_COUNTS
@@ -116,7 +122,7 @@ def counts_below_minimum(load: Counter[str], seeds: int) -> list[str]:
     return [
         f"{name}: {load[name] / seeds:.3f} a seed, expected {least}"
         for name, least in wanted.items()
-        if load[name] < least * seeds
+        if load[name] < least * seeds and least * seeds >= judged_min
     ]
 
 
@@ -148,6 +154,8 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--everything", action="store_true", help="heartbeats and ticks, too")
     parser.add_argument("--traces", metavar="SEED,...", help="print the trace hash of each")
     args = parser.parse_args(argv)
+    gc.freeze()
+    gc.set_threshold(100_000)  # by default, garbage collection takes a fifth of the run time
     if args.traces:
         for text in args.traces.split(","):
             print(trace_of(int(text)))
@@ -172,8 +180,6 @@ def replay(seed: int, *, everything: bool) -> int:
 
 
 def run_batch(seeds: list[int], jobs: int, *, floors: bool) -> int:
-    gc.freeze()
-    gc.set_threshold(100_000)  # by default, garbage collection takes a fifth of the run time
     began_s = time.monotonic()
     results = []
     for result in run_all(seeds, jobs):
@@ -190,7 +196,8 @@ def run_batch(seeds: list[int], jobs: int, *, floors: bool) -> int:
             print(f"  {name:36} {count:>10}")
     if low:
         print("VOID, the load was too low: " + "; ".join(low))
-    sample = seeds[:: max(1, len(seeds) // DETERMINISM_SAMPLE_SEEDS)][:DETERMINISM_SAMPLE_SEEDS]
+    step = max(DETERMINISM_STEP_MIN, len(seeds) // DETERMINISM_SAMPLE_SEEDS)
+    sample = seeds[::step][:DETERMINISM_SAMPLE_SEEDS]
     forks = nondeterministic_seeds(sample)
     if forks:
         print(f"NOT DETERMINISTIC: seeds {forks} ran differently the second time")

@@ -46,7 +46,8 @@ ROUNDS = int(os.environ.get("MDCLUSTER_VM_ROUNDS", "0"))
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "vm: stock kernels in virtual machines")
-    config.addinivalue_line("markers", "smoke: the few of them that CI runs")
+    config.addinivalue_line("markers", "smoke: part of every random sample")
+    config.addinivalue_line("markers", "fixed: the sample that CI runs, in User-Mode Linux")
     config.addinivalue_line("markers", "core: the most telling test of an area (areas.py)")
     config.addinivalue_line("markers", "kernel(series): on this one only, unless it was chosen")
     config.addinivalue_line("markers", "proof: of a cluster under load; `make vm-soak` repeats it")

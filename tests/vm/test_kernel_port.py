@@ -12,6 +12,7 @@ QUICK = (
 )
 
 
+@pytest.mark.fixed
 @pytest.mark.smoke
 def test_a_sample_of_the_driver_suite(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
     suite = "tests/vm/guest/test_kernel.py"
@@ -20,6 +21,7 @@ def test_a_sample_of_the_driver_suite(lab: Lab, capsys: pytest.CaptureFixture[st
     assert "6 passed" in output
 
 
+@pytest.mark.fixed
 @pytest.mark.smoke
 def test_members_are_locked_exclusively(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
     output = run_pytest_in_guest(lab["node1"], capsys, "tests/vm/guest/test_claims.py", limit_s=120)

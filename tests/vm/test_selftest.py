@@ -10,6 +10,7 @@ LAB = {"nodes": 1}
 COMMAND = "mdclusterd --self-test"
 
 
+@pytest.mark.fixed
 @pytest.mark.smoke
 def test_stock_kernels_pass(lab: Lab) -> None:
     done = lab["node1"].run(f"{COMMAND} --json", timeout_s=180, check=False)

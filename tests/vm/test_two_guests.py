@@ -11,6 +11,7 @@ from tests.vm.cluster.proof import Proof
 from tests.vm.lab import Disk
 
 LAB = {"nodes": 2, "disks": (Disk("d1", 24), Disk("d2", 24), Disk("quorum", 256))}
+pytestmark = pytest.mark.fixed
 
 
 class WithQuorumDisk(VmCluster):

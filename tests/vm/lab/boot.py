@@ -1,8 +1,10 @@
 """The settings that `init.sh` reads from `boot.env` in the guest's folder."""
 
 import compileall
+import re
 import shlex
 import sys
+import sysconfig
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -13,15 +15,17 @@ AGENT = CHECKOUT / "tests" / "vm" / "standalone" / "agent.py"
 
 
 PACKAGES = ("mdcluster", "daemon", "tools", "tests")
+UNUSED_IN_GUESTS = re.compile(r"-packages/(mypyc?|pip|setuptools|pygments/lexers)/")
 
 
 def compile_checkout() -> None:
-    """Compile the sources to byte code, as an installation does.
+    """Compile the sources and their libraries to byte code, as an installation does.
 
     Otherwise an emulated CPU would spend half a minute compiling at every start of a program.
     """
     for package in PACKAGES:
         compileall.compile_dir(CHECKOUT / package, quiet=2)
+    compileall.compile_dir(sysconfig.get_path("purelib"), rx=UNUSED_IN_GUESTS, quiet=2)
 
 
 def address_of(number: int) -> str:
