@@ -5,7 +5,7 @@ import os
 import re
 import stat
 from collections.abc import Container, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from glob import iglob
 from itertools import islice
 from uuid import UUID
@@ -63,11 +63,11 @@ class DeviceScan:
     lost_header: bool = False  # whether the cluster area's header is gone, but not the superblock
     last_commit: Entry | None = None  # from the commit rings; set by `MemberDisks.with_history`
     is_old_copy: bool = False  # whether the disk is an old copy of an in-sync member
-    device: DeviceId | None = field(init=False, default=None)  # the device UUID in the superblock
+    device: DeviceId | None = None  # always replaced by the device UUID in the superblock
 
     def __post_init__(self) -> None:
-        if self.superblock is not None:
-            object.__setattr__(self, "device", str(self.superblock.device_uuid))
+        device = None if self.superblock is None else str(self.superblock.device_uuid)
+        object.__setattr__(self, "device", device)
 
     @property
     def device_id_if_superblock_torn(self) -> DeviceId | None:
