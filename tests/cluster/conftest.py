@@ -4,6 +4,7 @@ import io
 
 import pytest
 
+from tests import timings
 from tests.cluster import delays
 from tests.cluster.admin import Admin
 from tests.cluster.arrays import forget_all_arrays
@@ -18,10 +19,16 @@ pytest.register_assert_rewrite(
 
 
 def pytest_configure():
-    delays.choose_seed()  # Draw a random seed before the workers start, so that they share it.
+    # These run before the workers start, which inherit the choices.
+    delays.choose_seed()
+    timings.stretch_if_busy()
 
 
 def pytest_terminal_summary(terminalreporter):
+    if (factor := timings.stretch()) > 1:
+        terminalreporter.write_line(
+            f"timings for a busy machine: {timings.STRETCH_ENV_VAR}={factor}"
+        )
     if seed := delays.choose_seed():
         terminalreporter.write_line(f"daemons were delayed at random: {delays.ENV_VAR}={seed}")
 

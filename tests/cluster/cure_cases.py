@@ -20,6 +20,7 @@ from tests.cluster.harness import TIMEOUT_S, free_ports
 from tests.cluster.images import superblock
 from tests.cluster.pattern_io import pattern_io
 from tests.cluster.two_nodes import QuorumDisk
+from tests.timings import daemon_ms
 
 CASES = {}
 TESTED_ELSEWHERE = {
@@ -124,6 +125,7 @@ def nodes_are_cut_off_or_down(admin):
 
 @cures("refused", "clusterips", "timing")
 def files_differ(admin):
+    evict_ms = daemon_ms("evict_ms")
     admin.create()
     odd = admin.cluster["c"]
     odd.stop()
@@ -137,7 +139,7 @@ def files_differ(admin):
     admin("c", "--reload")
     assert_healthy(admin)
     for name in "abc":
-        edit(admin.cluster[name].config, "evict_ms = 1000", "evict_ms = 1100")
+        edit(admin.cluster[name].config, f"evict_ms = {evict_ms}", f"evict_ms = {evict_ms + 100}")
         admin(name, "--reload")
         if name == "a":
             until_causes(admin, "a", "timing")

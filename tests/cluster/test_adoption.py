@@ -97,6 +97,7 @@ def test_adopt_and_release_keep_the_data(tmp_path: Path) -> None:
         assert_identical(images)
 
 
+@pytest.mark.extended
 def test_a_new_cluster_adopts_an_array_that_the_old_one_released(tmp_path: Path) -> None:
     """This is the way to move arrays to a version that cannot read the old state directories."""
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
@@ -122,6 +123,7 @@ def test_a_new_cluster_adopts_an_array_that_the_old_one_released(tmp_path: Path)
         verify_everywhere(cluster.sockets("data"), load.blocks)
 
 
+@pytest.mark.extended
 def test_the_writer_dies_during_adopt_and_release(tmp_path: Path) -> None:
     """The writer is killed just before a superblock write, and its successor finishes the job."""
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
@@ -178,6 +180,7 @@ def test_a_refused_adoption_says_why_and_changes_nothing(tmp_path: Path) -> None
         assert sb.GUARD_BIT == 1 << 31
 
 
+@pytest.mark.extended
 def test_a_disk_from_before_the_release_is_no_fork(tmp_path: Path) -> None:
     """The disk's last commit shows a member failure that the adopted array has no record of."""
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:

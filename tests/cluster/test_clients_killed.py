@@ -63,7 +63,7 @@ def run_timed(daemon: Daemon, *words: str) -> float:
     return time.monotonic() - began_s
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_all_or_nothing_at_any_moment(tmp_path: Path) -> None:
     rng = random.Random(SEED)
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:

@@ -82,15 +82,18 @@ class ThreeWayMirror:
 
     def re_add_faulty(self) -> None:
         """Re-add all faulty members, and wait until they are in sync."""
+        self.cluster.until_in_sync("r")  # A resync after the restart would refuse the re-add.
         self.cluster.change_member(Verb.READD, "r", "faulty")
         in_sync = self.cluster.until_in_sync("r")
         assert [member.state for member in in_sync.members] == ["in_sync"] * 3
 
 
-MORE_CASES = [pytest.param(case, marks=pytest.mark.extended) for case in CASES[:-2]]
+MORE_CASES = [pytest.param(case, marks=pytest.mark.soak) for case in CASES[:-2]]
 
 
-@pytest.mark.parametrize("case", [*MORE_CASES, *CASES[-2:]], ids=str)
+@pytest.mark.parametrize(
+    "case", [*MORE_CASES, CASES[-2], pytest.param(CASES[-1], marks=pytest.mark.extended)], ids=str
+)
 def test_never_served_from_the_stale_member(tmp_path: Path, case: Case) -> None:
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
@@ -119,6 +122,7 @@ def test_never_served_from_the_stale_member(tmp_path: Path, case: Case) -> None:
         assert_has_writes(story.images[0], story.blocks)
 
 
+@pytest.mark.extended
 def test_nothing_is_served_while_only_the_stale_member_is_there(tmp_path: Path) -> None:
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
@@ -143,6 +147,7 @@ def test_nothing_is_served_while_only_the_stale_member_is_there(tmp_path: Path) 
         verify_everywhere(cluster.sockets("r"), story.blocks)
 
 
+@pytest.mark.extended
 def test_an_old_copy_of_a_member_is_refused(tmp_path: Path) -> None:
     """A disk is restored from a snapshot, while the committed state still lists it as in sync."""
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:

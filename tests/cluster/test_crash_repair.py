@@ -6,8 +6,9 @@ import sys
 import pytest
 
 from mdcluster.metadata.scan import read_member
+from tests.cluster.admin import Admin
 from tests.cluster.images import assert_identical
-from tests.cluster.mixed_releases import CURRENT_PYTHON, MixedCluster, ReleaseDaemon
+from tests.cluster.mixed_releases import MixedCluster, ReleaseDaemon
 from tests.cluster.traced import TracedDaemon
 
 pytestmark = pytest.mark.cluster
@@ -23,15 +24,16 @@ def command(daemon, *options):
     return [sys.executable, "-c", AS_KERNEL, *super(TracedDaemon, daemon).command(*options)[3:]]
 
 
-def test_the_repair_yields_to_commands_and_survives_a_writer_transfer(tmp_path, monkeypatch):
+def test_the_repair_yields_to_commands_and_survives_a_writer_transfer(
+    tmp_path, monkeypatch, capsys
+):
     monkeypatch.setattr(ReleaseDaemon, "command", command)
     with MixedCluster(tmp_path, settings=SLOW) as cluster:
         cluster.start_all()
+        admin = Admin(cluster, capsys)
         images = [cluster.image(f"d{n}", 48) for n in range(2)]
-        cluster.mdcadm(
-            CURRENT_PYTHON, "a", "-CR", "/dev/md/r", "-l1", "-n2", "--assume-clean", *images
-        )
-        cluster.mdcadm(CURRENT_PYTHON, "a", "--transfer", "a")
+        admin("a", "-CR", "/dev/md/r", "-l1", "-n2", "--assume-clean", *images)
+        admin("a", "--transfer", "a")
         with open(images[1], "r+b") as image:  # Simulate a write that landed before its bitmap bit.
             image.seek(read_member(str(images[1])).superblock.data_offset_sectors * 512 + (9 << 20))
             image.write(b"torn" * 1024)
@@ -44,20 +46,16 @@ def test_the_repair_yields_to_commands_and_survives_a_writer_transfer(tmp_path, 
 
         cluster.until(position, "the repair moves")
         cluster.until_applied("r")
-        assert "Crash Repair : running" in cluster.mdcadm(
-            CURRENT_PYTHON, "b", "-D", "--test", "/dev/md/r"
-        )
-        (shown,) = json.loads(cluster.mdcadm(CURRENT_PYTHON, "b", "-D", "--json", "/dev/md/r"))[
-            "arrays"
-        ]
+        assert "Crash Repair : running" in admin("b", "-D", "--test", "/dev/md/r")
+        (shown,) = json.loads(admin("b", "-D", "--json", "/dev/md/r"))["arrays"]
         assert (shown["sync"], shown["crash_repair"]["kind"]) == (None, "repair")
-        cluster.mdcadm(CURRENT_PYTHON, "b", "--wait", "/dev/md/r", code=1)
-        cluster.mdcadm(CURRENT_PYTHON, "b", "--grow", "/dev/md/r", "--size=12M")
-        cluster.mdcadm(CURRENT_PYTHON, "b", "--transfer", "b")
+        admin("b", "--wait", "/dev/md/r", code=1)
+        admin("b", "--grow", "/dev/md/r", "--size=12M")
+        admin("b", "--transfer", "b")
         cluster.until(position, "it continues on the next writer")
         for name, daemon in cluster.daemons.items():
             daemon.config.write_text(daemon.config.read_text().replace(SLOW, ""))
-            cluster.mdcadm(CURRENT_PYTHON, name, "--reload")
+            admin(name, "--reload")
         cluster.until(lambda: cluster.detail("r").crash_repair is None, "the repair ends")
         assert cluster.detail("r").mismatched_sectors == 0
         cluster.stop_array("r")

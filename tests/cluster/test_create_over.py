@@ -13,7 +13,11 @@ pytestmark = pytest.mark.cluster
 
 @pytest.mark.parametrize(
     ("shape", "count", "remove"),
-    [(["-l1"], 2, False), (["-l1", "--assume-clean"], 2, True), (["-l10", "-c64"], 4, False)],
+    [
+        (["-l1"], 2, False),
+        (["-l1", "--assume-clean"], 2, True),
+        pytest.param(["-l10", "-c64"], 4, False, marks=pytest.mark.extended),
+    ],
 )
 def test_a_stale_first_member_is_recovered(tmp_path, capsys, shape, count, remove):
     with TracedCluster(tmp_path, 1) as cluster:

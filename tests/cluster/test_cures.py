@@ -2,13 +2,25 @@
 
 import pytest
 
+from tests.cluster import cure_cases
 from tests.cluster.cure_cases import CASES, assert_healthy
 from tests.cluster.images import superblock
 
 pytestmark = pytest.mark.cluster
 
 
-@pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
+IN_MAKE_TEST = {
+    cure_cases.nodes_are_cut_off_or_down,
+    cure_cases.files_differ,
+    cure_cases.a_node_is_silent,
+    cure_cases.the_last_copy_is_bad,
+}
+MARKED_CASES = [
+    pytest.param(case, marks=() if case in IN_MAKE_TEST else pytest.mark.extended) for case in CASES
+]
+
+
+@pytest.mark.parametrize("case", MARKED_CASES, ids=lambda case: case.__name__)
 def test_the_cure_works_and_keeps_the_data(admin, case):
     case(admin)
     assert_healthy(admin)

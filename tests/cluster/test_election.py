@@ -173,6 +173,7 @@ def test_a_full_state_directory_costs_the_vote_and_is_reported(tmp_path: Path) -
         assert not any("cut off" in line.get("text", "") for line in daemon.log_lines)
 
 
+@pytest.mark.extended
 def test_a_first_start_without_room_for_a_journal_costs_nothing(tmp_path: Path) -> None:
     """The failed start stores a node identity but no vote, so the next start can succeed."""
     with Cluster(tmp_path, nodes=1) as cluster:
@@ -184,6 +185,7 @@ def test_a_first_start_without_room_for_a_journal_costs_nothing(tmp_path: Path) 
         assert cluster.writer() is daemon
 
 
+@pytest.mark.extended
 def test_a_state_directory_that_has_room_again_is_used_again(tmp_path: Path) -> None:
     with Cluster(tmp_path, nodes=1) as cluster:
         daemon = cluster["a"]
@@ -246,6 +248,7 @@ def test_a_reload_changes_the_speed_of_a_running_resync(
         cluster.until_in_sync("r")
 
 
+@pytest.mark.extended
 def test_the_first_writer_may_be_killed_as_soon_as_the_harness_names_it(tmp_path):
     """Slow journals widen the gap between the first election and the first commit."""
     with TracedCluster(tmp_path, default_timings=True) as cluster:

@@ -85,6 +85,7 @@ def test_a_spectator_has_no_device(tmp_path):
         assert serving(cluster) == ""
 
 
+@pytest.mark.extended
 def test_without_an_owner_it_recovers_and_is_checked(tmp_path):
     with TracedCluster(tmp_path, settings=VERY_SLOW) as cluster:
         cluster.start_all()

@@ -56,6 +56,7 @@ def test_a_frozen_node_is_switched_off(cluster: TracedCluster, agent: Path) -> N
     cluster.until_running("r", "abc")
 
 
+@pytest.mark.extended
 def test_a_node_that_answers_while_it_is_switched_off(cluster: TracedCluster, agent: Path) -> None:
     """A node that resumes while the agent is running gets no I/O lease, and is still fenced."""
     slow, log = agent.with_name("fence_process.slow"), agent.with_name("fence_process.log")

@@ -28,23 +28,30 @@ from tests.cluster.workload import Workload, verify_everywhere, write_now
 
 pytestmark = pytest.mark.cluster
 
-ROUNDS = 4
 IMAGE_MIB = 21
 LATE_MS = 100
 """The extra delay of the frozen write after SIGCONT, in which the daemon learns of the new term."""
 
 
-@pytest.mark.parametrize("settings", [PACED, FULL_SPEED], ids=["paced", "full speed"])
-def test_writer_frozen_between_check_and_write(tmp_path: Path, settings: str) -> None:
+@pytest.mark.parametrize(
+    ("settings", "rounds"),
+    [
+        pytest.param(FULL_SPEED, 1, id="full speed"),
+        pytest.param(PACED, 2, id="paced", marks=pytest.mark.extended),
+        pytest.param(FULL_SPEED, 4, id="full speed, long", marks=pytest.mark.soak),
+        pytest.param(PACED, 4, id="paced, long", marks=pytest.mark.soak),
+    ],
+)
+def test_writer_frozen_between_check_and_write(tmp_path: Path, settings: str, rounds: int) -> None:
     rng = random.Random(settings)
     with TracedCluster(tmp_path, settings=settings) as cluster:
         for name in cluster.daemons:
             if settings == FULL_SPEED:
                 (cluster.traced(name).faults / "slow-copy").write_text(str(SLOW_COPY_MS))
         cluster.start_all()
-        for number in range(ROUNDS):
+        for number in range(rounds):
             one_round(cluster, number, rng)
-        assert assert_one_open_write_gate(map(cluster.traced, cluster.daemons)) > ROUNDS
+        assert assert_one_open_write_gate(map(cluster.traced, cluster.daemons)) > rounds
 
 
 def one_round(cluster: TracedCluster, number: int, rng: random.Random) -> None:

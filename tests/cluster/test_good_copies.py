@@ -70,6 +70,7 @@ def test_the_writers_detail_names_a_node_that_does_not_apply_a_failure(mirror):
     rig.until("the command ends", lambda: not command.is_alive())
 
 
+@extended
 def test_an_overwritten_member_is_added_again_only_after_its_removal(mirror):
     d0, d1, *_ = mirror.rig.disks
     device = str(d0.superblock.device_uuid)
@@ -124,7 +125,8 @@ def test_a_forced_start_recovers_an_overwritten_member(mirror, how):
     assert d0.blocks() == d1.blocks() and mirror.members(MemberStateName.IN_SYNC) == [d0, d1]
 
 
-@pytest.mark.parametrize("verb", [Verb.READD, pytest.param(Verb.ADD, marks=extended)])
+@extended
+@pytest.mark.parametrize("verb", [Verb.READD, Verb.ADD])
 def test_a_returning_members_only_copy_is_saved(mirror, verb):
     d0, d1, *_ = mirror.rig.disks
     mirror.must_succeed(Verb.FAIL, d1)
@@ -253,7 +255,9 @@ def test_a_failure_that_the_owner_cannot_apply_says_why_it_waits(mirror):
 
 @extended
 @exclusive
-@pytest.mark.parametrize("write", [2, 4, 6])
+@pytest.mark.parametrize(
+    "write", [2, pytest.param(4, marks=pytest.mark.soak), pytest.param(6, marks=pytest.mark.soak)]
+)
 def test_a_stalled_writer_does_not_wipe_a_new_member_late(mirror, write):
     mirror.stall_in_add(write)
     assert mirror.rig.report.counts["stalls"] == 1

@@ -41,6 +41,7 @@ def test_after_a_power_cut(admin):
     admin.until_all_show("healthy")
 
 
+@pytest.mark.extended
 def test_lost_redundancy_of_running_and_stopped_arrays(admin):
     admin.create()
     for cure, damage in enumerate([("--fail",), ("--fail", admin.legs[1], "--remove")]):
@@ -63,6 +64,7 @@ def test_lost_redundancy_of_running_and_stopped_arrays(admin):
     admin.until_all_show("healthy")
 
 
+@pytest.mark.extended
 def test_an_exclusive_array_without_an_owner(admin):
     admin.create("--exclusive")
     assert "not active on this node; it is active on a" in admin("b", "--deactivate", "r")
@@ -80,7 +82,7 @@ def test_an_exclusive_array_without_an_owner(admin):
     admin.until_all_show("healthy")
 
 
-@pytest.mark.parametrize("one_command", [False, True])
+@pytest.mark.parametrize("one_command", [pytest.param(False, marks=pytest.mark.extended), True])
 def test_a_cleanly_stopped_node_needs_no_fencing(admin, one_command):
     cluster = admin.cluster
     admin.create()

@@ -82,6 +82,7 @@ def test_every_node_shows_the_same_history_even_after_a_restart(
         assert sum(f"(requested by {ME})" in line and "faulty" in line for line in lines) == 1
 
 
+@pytest.mark.extended
 def test_plans_and_history_have_values_outcomes_and_only_names(
     tmp_path: Path, capsys: Capture
 ) -> None:
@@ -118,6 +119,7 @@ def test_plans_and_history_have_values_outcomes_and_only_names(
         assert {lines[2][2:], "--grow --size=4096K", "--sync-speed=7168K"} <= set(asked)
 
 
+@pytest.mark.extended
 def test_the_outcome_is_recorded_after_the_client_has_gone(tmp_path: Path, capsys: Capture) -> None:
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()

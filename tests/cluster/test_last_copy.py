@@ -19,7 +19,7 @@ pytestmark = pytest.mark.cluster
 CHUNK_BYTES = 65536
 
 
-@pytest.mark.parametrize("names", ["a", "abc"])
+@pytest.mark.parametrize("names", ["a", pytest.param("abc", marks=pytest.mark.extended)])
 def test_nodes_drop_a_member_while_its_mirror_is_failed(tmp_path, names):
     with TracedCluster(tmp_path, len(names), settings=FULL_SPEED) as cluster:
         (dropped, failed), _ = start_with_array(cluster)

@@ -89,6 +89,7 @@ def agent(cluster, monkeypatch):
     return run
 
 
+@pytest.mark.extended
 def test_starts_migrations_and_stops(cluster, hook, agent):
     def libvirt(node, operation):
         return exit_code(hook(node, operation)), serving(cluster)
@@ -122,6 +123,7 @@ async def test_a_release_is_repeated_until_the_array_is_closed(cluster, hook):
         assert (exit_code(release), serving(cluster)) == (0, "")
 
 
+@pytest.mark.extended
 def test_autostart_waits_for_the_daemon_and_a_quorum(cluster, hook):
     for daemon in cluster.live_daemons:
         daemon.kill()

@@ -44,6 +44,7 @@ def assert_needs_full_recovery(cluster: TracedCluster, image: Path, why: str) ->
     cluster.until(lambda: states(cluster) == ["in_sync", "in_sync"], "it is recovered")
 
 
+@pytest.mark.extended
 def test_only_one_of_two_concurrent_adds_of_a_disk_succeeds(cluster: TracedCluster) -> None:
     """Two nodes add the same disk to different arrays at almost the same time. One is refused."""
     images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(6)]
@@ -86,7 +87,9 @@ def test_a_member_is_replaced_by_another(cluster: TracedCluster) -> None:
     assert sync_writes(map(cluster.traced, NAMES), "recover", since).covered_sectors("new") == size
 
 
-@pytest.mark.parametrize("removed", [False, True], ids=["faulty", "removed"])
+@pytest.mark.parametrize(
+    "removed", [pytest.param(False, marks=pytest.mark.extended), True], ids=["faulty", "removed"]
+)
 def test_a_member_that_comes_back_gets_what_it_missed(
     cluster: TracedCluster, removed: bool
 ) -> None:
@@ -110,6 +113,7 @@ def test_a_member_that_comes_back_gets_what_it_missed(
     assert 0 < done.covered_sectors(images[1].name) <= size // 4
 
 
+@pytest.mark.extended
 def test_a_new_disk_in_its_place_is_not_re_added(cluster: TracedCluster) -> None:
     """A blank disk lacks the data that a bitmap recovery assumes, so it needs a full recovery."""
     images, size = create_array(cluster)
@@ -123,6 +127,7 @@ def test_a_new_disk_in_its_place_is_not_re_added(cluster: TracedCluster) -> None
     verify_and_stop(cluster, images, load)
 
 
+@pytest.mark.extended
 def test_an_old_copy_of_a_member_is_not_re_added(cluster: TracedCluster) -> None:
     """No bitmap records the writes between the copy and the failure, so --add must copy all."""
     images, size = create_array(cluster)
@@ -139,6 +144,7 @@ def test_an_old_copy_of_a_member_is_not_re_added(cluster: TracedCluster) -> None
     verify_and_stop(cluster, images, load)
 
 
+@pytest.mark.extended
 def test_a_clone_beside_a_member_changes_nothing(cluster: TracedCluster) -> None:
     """A SAN snapshot of a member becomes visible. It must not be re-added as the member, either."""
     images, size = create_array(cluster)
@@ -165,6 +171,7 @@ def test_a_clone_beside_a_member_changes_nothing(cluster: TracedCluster) -> None
     verify_and_stop(cluster, images, load)
 
 
+@pytest.mark.extended
 def test_a_follower_is_killed(tmp_path: Path) -> None:
     """The resync copies only the chunks that the killed follower may have been writing."""
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
@@ -188,6 +195,7 @@ def test_a_follower_is_killed(tmp_path: Path) -> None:
         assert 0 < done.covered_sectors(images[1].name) <= size // 4
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_writer", [True, False], ids=["writer", "follower"])
 def test_a_node_is_killed_in_a_batch_of_writes(tmp_path, is_writer):
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
@@ -221,7 +229,11 @@ def repair_began(cluster, since):
     return any(line.get("kind") == "bitmap" for trace in traces for line in trace)
 
 
-@pytest.mark.parametrize("writer_sees_it", [True, False], ids=["writer", "follower"])
+@pytest.mark.parametrize(
+    "writer_sees_it",
+    [pytest.param(True, marks=pytest.mark.extended), False],
+    ids=["writer", "follower"],
+)
 def test_a_member_that_one_node_cannot_use_fails(tmp_path: Path, writer_sees_it: bool) -> None:
     """With `local_fault = "fail"`, the member fails for all nodes, and they keep serving I/O."""
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
@@ -238,7 +250,11 @@ def test_a_member_that_one_node_cannot_use_fails(tmp_path: Path, writer_sees_it:
         assert_has_writes(images[0], blocks)
 
 
-@pytest.mark.parametrize("writer_sees_it", [True, False], ids=["writer", "follower"])
+@pytest.mark.parametrize(
+    "writer_sees_it",
+    [pytest.param(True, marks=pytest.mark.extended), False],
+    ids=["writer", "follower"],
+)
 def test_a_node_that_cannot_use_a_member_leaves(tmp_path: Path, writer_sees_it: bool) -> None:
     """With `local_fault = "leave"`, the other nodes keep running the array with all members."""
     settings = FULL_SPEED + '[policy]\nlocal_fault = "leave"\n'

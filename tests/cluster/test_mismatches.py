@@ -44,6 +44,7 @@ def create(admin, *options):
     admin.cluster.until_running("r", "abc")
 
 
+@pytest.mark.extended
 def test_the_majority_wins_and_the_list_outlasts_the_writer(admin):
     cluster, legs = admin.cluster, admin.legs
     create(admin, "-l1", "-n3", *legs)

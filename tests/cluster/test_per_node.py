@@ -14,6 +14,7 @@ from tests.nbd_client import NbdClient
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.extended
 def test_the_copying_node_stops_and_starts_alone(tmp_path):
     with TracedCluster(tmp_path, settings=VERY_SLOW) as cluster:
         cluster.start_all()
@@ -92,6 +93,7 @@ def test_a_crash_without_a_bitmap_resyncs_everything(tmp_path):
         assert_has_writes(images[1], blocks)
 
 
+@pytest.mark.extended
 def test_the_bitmap_chunk_changes_under_load(tmp_path):
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()

@@ -54,6 +54,7 @@ def check_host_files(home):
     assert (root / "usr/local/bin/mdcadm").readlink() == python.with_name("mdcadm")
 
 
+@pytest.mark.soak
 def test_a_sandbox_loses_a_site_and_gets_it_back():
     with tempfile.TemporaryDirectory() as folder:
         home = Path(folder)

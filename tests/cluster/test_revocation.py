@@ -9,9 +9,10 @@ from mdcluster.config.keystore import keygen
 from mdcluster.tools import mdcadm
 from tests.cluster.traced import assert_one_open_write_gate
 from tests.cluster.two_nodes import QuorumDisk, TwoNodeCluster
+from tests.timings import daemon_ms
 
 pytestmark = pytest.mark.cluster
-ELECTION_S = 1.5
+ELECTION_S = 2 * daemon_ms("election_max_ms") / 1000
 """The time within which a node that can get the witness's vote is elected, on short timings."""
 
 
@@ -52,7 +53,14 @@ def run_mdcadm(daemon, *words):
     return mdcadm.main([*words, f"--socket={daemon.socket}"])
 
 
-@pytest.mark.parametrize("way", ["reload", "sighup", "restart"])
+@pytest.mark.parametrize(
+    "way",
+    [
+        "reload",
+        pytest.param("sighup", marks=pytest.mark.extended),
+        pytest.param("restart", marks=pytest.mark.extended),
+    ],
+)
 def test_the_writer_loses_its_role_and_its_vote(cluster, way):
     revoked, trusted = cluster.writer_and_follower()
     cluster.list_keys(revoked, "revoked")
@@ -75,6 +83,7 @@ def test_the_writer_loses_its_role_and_its_vote(cluster, way):
     cluster.until_witness()
 
 
+@pytest.mark.extended
 def test_a_follower_with_a_replaced_key_cannot_win_the_witness(cluster, tmp_path):
     trusted, revoked = cluster.writer_and_follower()
     revoked.clusterips = tmp_path / "old"

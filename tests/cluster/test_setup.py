@@ -53,6 +53,7 @@ def test_setup_changes_nothing_unasked(hosts):
     assert not list(hosts.base.glob("*/state"))
 
 
+@pytest.mark.extended
 def test_the_plan_warns_of_a_mistyped_site_and_a_missing_agent(hosts):
     specs = f"{hosts.spec('a')},site=east", f"{hosts.spec('b')},site=west"
     sites = f"--sites=east={hosts.base}/e,wset={hosts.base}/w"
@@ -61,7 +62,7 @@ def test_the_plan_warns_of_a_mistyped_site_and_a_missing_agent(hosts):
     assert "no node has site=wset" in plan and "a, b cannot run the fence agent" in plan
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_setup_finishes_after_each_interruption(hosts):
     words = [*setup_words(hosts), "--yes"]
     for host, op in [
@@ -92,7 +93,7 @@ def test_setup_finishes_after_each_interruption(hosts):
     assert 'login = "root"' in hosts.files("b")[1]
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_a_node_is_added_and_removed(hosts):
     hosts.mdcadm("a", *setup_words(hosts), "--yes")
     hosts.mdcadm("a", "-C", "/dev/md/r", "-R", "-l1", "-n2", hosts.image("m1"), hosts.image("m2"))
@@ -152,7 +153,7 @@ def test_from_one_node_to_two_and_back(hosts):
     assert "last voter" in hosts.mdcadm("b", "--remove-node", "b", "--yes", code=1)
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_two_sites_with_etcd_as_the_witness(hosts):
     # Use the default timings, because a busy etcd can take longer than a short lease allows.
     for name in "ab":

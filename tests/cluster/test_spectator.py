@@ -7,11 +7,11 @@ import pytest
 from tests.cluster.commands import assert_succeeded, mdcadm
 from tests.cluster.traced import TracedCluster
 from tests.nbd_client import NbdClient, NbdRequestError
-from tests.timings import short_timing
+from tests.timings import daemon_ms
 
 pytestmark = pytest.mark.cluster
 
-BOUND_S = 4 * short_timing().election_max_ms / 1000
+BOUND_S = 4 * daemon_ms("election_max_ms") / 1000
 OLD, NEW = b"1" * 4096, b"2" * 4096
 
 

@@ -22,6 +22,7 @@ def waits(daemon, cause):
     return [wait for wait in found if wait["cause"] == cause]
 
 
+@pytest.mark.extended
 def test_a_pause_of_five_seconds_fences_nobody(tmp_path):
     agent = tmp_path / "fence_process"
     agent.write_text(AGENT)
@@ -41,6 +42,7 @@ def test_a_pause_of_five_seconds_fences_nobody(tmp_path):
         assert cluster.serving("r") == set("abc")
 
 
+@pytest.mark.extended
 def test_slow_journals_elect_a_writer_and_are_named(tmp_path):
     with TracedCluster(tmp_path, default_timings=True) as cluster:
         for name in "abc":
@@ -54,7 +56,7 @@ def test_slow_journals_elect_a_writer_and_are_named(tmp_path):
             assert str(daemon.state_dir / "journal") in named[daemon.name]
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_the_writer_of_64_arrays_is_replaced_once(tmp_path):
     """MDCLUSTER_TEST_NODES=16 runs the large case, which takes minutes."""
     nodes = int(os.environ.get("MDCLUSTER_TEST_NODES", "3"))

@@ -21,18 +21,21 @@ from tests.cluster.workload import Workload, verify_everywhere
 
 pytestmark = pytest.mark.cluster
 
-ROUNDS = 4
 IMAGE_MIB = 21
 WINDOW_S = 0.06
 """The time from the start of one window to the start of the next."""
 
 
 @pytest.mark.parametrize(
-    "settings",
-    [pytest.param(PACED, marks=pytest.mark.extended), FULL_SPEED],
-    ids=["paced", "full speed"],
+    ("settings", "rounds"),
+    [
+        pytest.param(FULL_SPEED, 1, id="full speed"),
+        pytest.param(PACED, 2, id="paced", marks=pytest.mark.extended),
+        pytest.param(FULL_SPEED, 4, id="full speed, long", marks=pytest.mark.soak),
+        pytest.param(PACED, 4, id="paced, long", marks=pytest.mark.soak),
+    ],
 )
-def test_writer_killed_in_mid_resync(tmp_path: Path, settings: str) -> None:
+def test_writer_killed_in_mid_resync(tmp_path: Path, settings: str, rounds: int) -> None:
     """A paced resync suspends one window at a time. At full speed, it announces a window ahead."""
     rng = random.Random(settings)
     with TracedCluster(tmp_path, settings=settings) as cluster:
@@ -40,9 +43,9 @@ def test_writer_killed_in_mid_resync(tmp_path: Path, settings: str) -> None:
             if settings == FULL_SPEED:
                 (cluster.traced(name).faults / "slow-copy").write_text(str(SLOW_COPY_MS))
         cluster.start_all()
-        for number in range(ROUNDS):
+        for number in range(rounds):
             one_round(cluster, number, rng)
-        assert assert_one_open_write_gate(map(cluster.traced, cluster.daemons)) > ROUNDS
+        assert assert_one_open_write_gate(map(cluster.traced, cluster.daemons)) > rounds
 
 
 def one_round(cluster: TracedCluster, number: int, rng: random.Random) -> None:

@@ -100,6 +100,7 @@ def lose_the_witness(cluster, load, witness):
     cluster.rejoin(follower)
 
 
+@pytest.mark.extended
 def test_a_witness_is_added_replaced_and_removed_online(tmp_path):
     with pair(tmp_path) as cluster, cluster.load() as load:
         plain = {daemon.name: daemon.config.read_text() for daemon in cluster.live_daemons}

@@ -100,7 +100,7 @@ def test_one_of_two_voters_is_removed(tmp_path: Path) -> None:
         assert cluster.writer() is cluster["a"]
 
 
-@pytest.mark.parametrize("moved", [1, 3])
+@pytest.mark.parametrize("moved", [1, pytest.param(3, marks=pytest.mark.extended)])
 def test_nodes_without_names_change_their_addresses(tmp_path, moved):
     with TracedCluster(tmp_path) as cluster:
 

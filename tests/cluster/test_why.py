@@ -26,6 +26,7 @@ def until_told(cluster, daemon, cause):
     return told
 
 
+@pytest.mark.extended
 def test_a_forgotten_array_is_reported_until_it_is_adopted(
     tmp_path: Path,
 ) -> None:
@@ -49,6 +50,7 @@ def test_a_forgotten_array_is_reported_until_it_is_adopted(
         assert "found members of" not in mdcadm(cluster["a"], "--why").out
 
 
+@pytest.mark.extended
 def test_a_cluster_put_back_to_old_state_directories_says_why_it_writes_nothing(
     tmp_path: Path,
 ) -> None:
