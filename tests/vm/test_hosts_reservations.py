@@ -1,4 +1,4 @@
-"""Restarts, shutdowns and the CPU share of a host that is fenced by reservations."""
+"""Restarts, shutdowns and a busy CPU on a host that is fenced by reservations."""
 
 import pytest
 
@@ -33,12 +33,8 @@ def test_a_host_that_dies_in_its_restart_is_preempted_and_can_shut_down(cluster)
     cluster.verify()
 
 
-def test_the_writer_of_eight_idle_luns_leaves_most_of_the_cpu(cluster):
-    for first, second in zip(tenant.LUNS[2::2], tenant.LUNS[3::2], strict=True):
-        cluster.ensure_array(f"on-{first}", first, second)
+def test_a_busy_writer_of_eight_luns_keeps_its_members(cluster):
+    cluster.use_all_luns()
     cluster.make_writer(cluster.host)
-    shell(cluster.host, "systemctl stop write-files; udevadm settle")
-    share = cluster.cpu_share("with reservations")
-    shell(cluster.host, "systemctl start write-files")
+    cluster.keep_cpu_busy()
     cluster.verify()
-    assert share >= 0.7

@@ -6,7 +6,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stdout
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
@@ -16,7 +16,7 @@ from types import FrameType
 
 from tests.bench.figures import Figure, show
 from tests.bench.figures import progress as on_terminal
-from tests.vm.bench import arrays, chunks, compare, gate, idle, machine, sites, takeover
+from tests.vm.bench import arrays, chunks, compare, cpu, gate, idle, machine, sites, takeover
 from tests.vm.bench.cluster import RunOptions
 from tests.vm.bench.rounds import Round, SavedRun, merge_documents, parse
 from tests.vm.bench.stacks import CLUSTERED, PLAIN
@@ -51,6 +51,8 @@ FAMILIES = {
     "chunks": Family(chunks.measure, chunks.table),
     "idle": Family(idle.measure, idle.table),
     "arrays": Family(arrays.measure, arrays.table),
+    "cpu-watchdog": Family(cpu.measure_with_watchdog, partial(cpu.table, "watchdog")),
+    "cpu-reservations": Family(cpu.measure_with_reservations, partial(cpu.table, "reservations")),
 }
 """All benchmark families, in the order in which they are printed."""
 NAMES = ", ".join([*compare.FIGURES, *FAMILIES])
@@ -67,7 +69,8 @@ def main() -> int:
     if options.from_:
         document = merge_documents([parse(path.read_text()) for path in options.from_])
     else:
-        document = _measure_all(options, failures)
+        with redirect_stdout(sys.stderr):  # Installed clusters print their commands.
+            document = _measure_all(options, failures)
     on_terminal("")
     _print(document, as_json=options.json)
     for failure in failures:

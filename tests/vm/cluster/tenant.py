@@ -1,8 +1,9 @@
 """Two installed hosts, of which node2 runs a service that writes files to a mounted array."""
 
 import time
+from contextlib import contextmanager
 
-from tests.vm.cluster import iscsi
+from tests.vm.cluster import gates, iscsi
 from tests.vm.cluster.installed import InstalledCluster, installed_lab_args
 from tests.vm.cluster.recipes import LIMIT_S, shell
 from tests.vm.lab import Disk
@@ -17,6 +18,7 @@ ISCSI_LAB = LAB | {
 }
 GAVE_UP = "ending all programs"
 MEMBERS = ("d1", "d2")
+RAW_MEMBERS = ("d3", "d4")
 SHUTDOWN_S = 90
 SLOW_START_S = 38
 """This is midway between the limits for an unannounced restart (15 s) and an announced one."""
@@ -49,20 +51,6 @@ import pathlib
 numbers = [int(n) for n in open("/persist/acknowledged").read().replace("\\0", "").split()]
 wanted = lambda n: "".join(f"{n + i}\\n" for i in range(1000))
 assert numbers and all(pathlib.Path(f"/srv/data/{n}").read_text() == wanted(n) for n in numbers)
-"""
-
-
-SPIN = """
-import sys, time
-daemon_s = lambda: sum(map(int, open(f"/proc/{sys.argv[1]}/stat").read().split()[13:15])) / 100
-# The daemon has the first span to notice the demand. The second covers its slowest periodic check.
-for span_s in (4, 30):
-    end_s, used_s = time.monotonic() + span_s, time.process_time()
-    daemon_used_s, loops = daemon_s(), 0
-    while time.monotonic() < end_s:
-        loops += 1
-used_s = time.process_time() - used_s
-print(used_s / span_s, (daemon_s() - daemon_used_s) / span_s, loops / used_s)
 """
 LOG_IN_UNIT = """[Unit]
 Before=mdclusterd.service
@@ -187,13 +175,34 @@ class Tenant(InstalledCluster):
 
         return self.until(is_fenced, "node2 is fenced", LIMIT_S)
 
-    def cpu_share(self, when):
-        """The part of the host's only CPU that an ordinary program gets."""
-        command = ["python", "-I", "-S", "-c", SPIN, self.daemon_property("MainPID")]
-        share, daemon, speed = map(float, self.host.run(command, timeout_s=LIMIT_S).out.split())
-        print(f"{when}: an ordinary program gets {share:.1%}, and the daemon {daemon:.1%}")
-        print(f"the emulated CPU runs {speed:.0f} loops per second")
-        return share
+    @contextmanager
+    def raw_array(self):
+        """Run the array `raw`, which has no file system."""
+        self.ensure_array("raw", *RAW_MEMBERS)
+        yield
+        shell(self.host, "mdcadm --stop --all-nodes /dev/md/raw")
+
+    @contextmanager
+    def repairing_raw(self):
+        shell(self.host, "mdcadm --action=repair /dev/md/raw")
+        yield
+        shell(self.host, "mdcadm --action=idle /dev/md/raw")
+
+    @contextmanager
+    def outage_of_raw(self):
+        """Fail both members under a write and a read, which must succeed after the outage."""
+        host = self.host
+        self.lose_storage(RAW_MEMBERS)
+        writing = host.spawn("write", "dd if=/bin/sh of=/dev/md/raw bs=4096 count=1 oflag=direct")
+        reading = host.spawn("read", "dd if=/dev/md/raw of=/dev/null bs=1M skip=99 count=1")
+        self.until(lambda: gates.is_closed(host, "d3"), "the gate holds the write")
+        yield
+        self.restore_storage(RAW_MEMBERS)
+        assert writing.wait(SHUTDOWN_S) == reading.wait(SHUTDOWN_S) == 0
+
+    def keep_cpu_busy(self):
+        """Run a busy loop for longer than the watchdog's timeout and every periodic check."""
+        shell(self.host, "timeout 34 sh -c 'while :; do :; done' || test $? = 124")
 
     def daemon_property(self, name):
         return self.host.run(f"systemctl show --value -p {name} mdclusterd").out.strip()
@@ -219,6 +228,10 @@ class IscsiTenant(Tenant):
             guest.write_text("/etc/systemd/system/log-in.service", unit)
         self.each("systemctl enable --now log-in")
         super().install()
+
+    def use_all_luns(self):
+        for first, second in zip(LUNS[2::2], LUNS[3::2], strict=True):
+            self.ensure_array(f"on-{first}", first, second)
 
 
 def tenants(lab, request, kind=Tenant, **options):
