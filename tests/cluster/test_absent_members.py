@@ -67,7 +67,7 @@ def split_with_spare(cluster, capsys):
     return admin, *admin.images, spare
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 async def test_rejoin_after_a_node_was_stopped_throughout_a_replacement(cluster, capsys):
     admin, old, absent, spare = split_with_spare(cluster, capsys)
     writer, stopped, _ = await write_and_stay_stopped(cluster, admin)
@@ -79,6 +79,7 @@ async def test_rejoin_after_a_node_was_stopped_throughout_a_replacement(cluster,
     assert_returns_by_bitmap(cluster, admin, "--rejoin snap", absent, spare)
 
 
+@pytest.mark.extended
 async def test_rejoin_after_a_node_started_again_during_a_replacement(cluster, capsys):
     """A new writer's first commit restarts the stopped node, with the replacement attached."""
     admin, old, absent, spare = split_with_spare(cluster, capsys)

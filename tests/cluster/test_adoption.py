@@ -97,7 +97,7 @@ def test_adopt_and_release_keep_the_data(tmp_path: Path) -> None:
         assert_identical(images)
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_a_new_cluster_adopts_an_array_that_the_old_one_released(tmp_path: Path) -> None:
     """This is the way to move arrays to a version that cannot read the old state directories."""
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
@@ -180,7 +180,7 @@ def test_a_refused_adoption_says_why_and_changes_nothing(tmp_path: Path) -> None
         assert sb.GUARD_BIT == 1 << 31
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_a_disk_from_before_the_release_is_no_fork(tmp_path: Path) -> None:
     """The disk's last commit shows a member failure that the adopted array has no record of."""
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:

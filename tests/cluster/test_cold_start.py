@@ -88,11 +88,16 @@ class ThreeWayMirror:
         assert [member.state for member in in_sync.members] == ["in_sync"] * 3
 
 
-MORE_CASES = [pytest.param(case, marks=pytest.mark.soak) for case in CASES[:-2]]
+MORE_CASES = [pytest.param(case, marks=pytest.mark.soak) for case in CASES[:-1]]
 
 
 @pytest.mark.parametrize(
-    "case", [*MORE_CASES, CASES[-2], pytest.param(CASES[-1], marks=pytest.mark.extended)], ids=str
+    "case",
+    [
+        *MORE_CASES,
+        pytest.param(CASES[-1], marks=pytest.mark.extended),
+    ],
+    ids=str,
 )
 def test_never_served_from_the_stale_member(tmp_path: Path, case: Case) -> None:
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
@@ -122,7 +127,6 @@ def test_never_served_from_the_stale_member(tmp_path: Path, case: Case) -> None:
         assert_has_writes(story.images[0], story.blocks)
 
 
-@pytest.mark.extended
 def test_nothing_is_served_while_only_the_stale_member_is_there(tmp_path: Path) -> None:
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.cluster
     [
         (["-l1"], 2, False),
         (["-l1", "--assume-clean"], 2, True),
-        pytest.param(["-l10", "-c64"], 4, False, marks=pytest.mark.extended),
+        pytest.param(["-l10", "-c64"], 4, False, marks=pytest.mark.soak),
     ],
 )
 def test_a_stale_first_member_is_recovered(tmp_path, capsys, shape, count, remove):

@@ -11,13 +11,20 @@ pytestmark = pytest.mark.cluster
 
 IN_MAKE_TEST = {
     cure_cases.nodes_are_cut_off_or_down,
-    cure_cases.files_differ,
     cure_cases.a_node_is_silent,
     cure_cases.the_last_copy_is_bad,
 }
-MARKED_CASES = [
-    pytest.param(case, marks=() if case in IN_MAKE_TEST else pytest.mark.extended) for case in CASES
-]
+IN_CI = {
+    cure_cases.files_differ,
+    cure_cases.a_daemon_does_not_start,
+    cure_cases.a_change_waits,
+    cure_cases.state_directories_are_outdated_or_lost,
+    cure_cases.a_member_is_out_of_reach,
+    cure_cases.a_release_waits_and_only_disks_are_left,
+    cure_cases.a_sync_does_not_advance,
+}
+MARKS = dict.fromkeys(IN_MAKE_TEST, ()) | dict.fromkeys(IN_CI, pytest.mark.extended)
+MARKED_CASES = [pytest.param(case, marks=MARKS.get(case, pytest.mark.soak)) for case in CASES]
 
 
 @pytest.mark.parametrize("case", MARKED_CASES, ids=lambda case: case.__name__)

@@ -116,7 +116,7 @@ def test_planted_faults_are_named(cluster):
     assert PASSWORD not in found
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_voters_that_were_all_renamed_at_once_are_named(tmp_path):
     with TracedCluster(tmp_path) as cluster:
         cluster.start_all()

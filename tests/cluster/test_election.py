@@ -157,6 +157,7 @@ def test_check_gives_a_verdict_and_starts_nothing(tmp_path: Path) -> None:
         assert version.stdout.startswith("mdclusterd 0.")
 
 
+@pytest.mark.extended
 def test_a_full_state_directory_costs_the_vote_and_is_reported(tmp_path: Path) -> None:
     """A node that cannot persist its vote is not elected, says why, and leaves no torn record."""
     with Cluster(tmp_path, nodes=1) as cluster:
@@ -232,6 +233,7 @@ def test_a_changed_file_is_read_on_request_and_a_bad_one_is_not_used(tmp_path: P
         cluster.writer()
 
 
+@pytest.mark.extended
 def test_a_reload_changes_the_speed_of_a_running_resync(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -248,7 +250,7 @@ def test_a_reload_changes_the_speed_of_a_running_resync(
         cluster.until_in_sync("r")
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_the_first_writer_may_be_killed_as_soon_as_the_harness_names_it(tmp_path):
     """Slow journals widen the gap between the first election and the first commit."""
     with TracedCluster(tmp_path, default_timings=True) as cluster:

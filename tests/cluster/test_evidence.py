@@ -25,6 +25,7 @@ def until_all_exit_with(rig, codes):
     )
 
 
+@extended
 def test_a_last_copy_is_unplugged_and_returns_under_another_name(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
     mirror.must_succeed(Verb.FAIL, d1)
@@ -38,7 +39,7 @@ def test_a_last_copy_is_unplugged_and_returns_under_another_name(mirror):
     assert d0 in mirror.intact()
 
 
-@extended
+@pytest.mark.soak
 @pytest.mark.parametrize("mirror", [True], indirect=True, ids=["exclusive"])
 def test_a_returned_last_copy_is_cured_before_its_failed_superblock_write(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
@@ -59,7 +60,7 @@ def test_a_returned_last_copy_is_cured_before_its_failed_superblock_write(mirror
     assert Administrator(rig, mirror.new_disk).restore_health()
 
 
-@extended
+@pytest.mark.soak
 @pytest.mark.parametrize("verb", [Verb.STOP, Verb.PAUSE])
 def test_an_idle_array_is_healthy_only_while_its_members_are_read(mirror, verb):
     rig = mirror.rig
@@ -71,7 +72,7 @@ def test_an_idle_array_is_healthy_only_while_its_members_are_read(mirror, verb):
     assert Administrator(rig, mirror.new_disk).restore_health()
 
 
-@extended
+@pytest.mark.soak
 def test_a_slow_path_is_told_from_a_slow_disk(mirror):
     rig = mirror.rig
 
@@ -114,7 +115,7 @@ def test_a_silent_node_stops_a_shutdown_until_every_node_shows_it_as_fenced(mirr
     rig.until("all have leases", lambda: has_leases(rig))
 
 
-@extended
+@pytest.mark.soak
 def test_a_refused_grow_names_the_small_spare_and_a_cure(mirror):
     rig, (d0, d1, d2, *_) = mirror.rig, mirror.rig.disks
     mirror.must_succeed(Verb.ADD, d2)
@@ -127,7 +128,7 @@ def test_a_refused_grow_names_the_small_spare_and_a_cure(mirror):
     assert rig.size_bytes("b") == 2 * SIZE_BYTES
 
 
-@extended
+@pytest.mark.soak
 def test_a_single_member_gets_its_mirror_by_the_printed_cure(mirror):
     rig, d1 = mirror.rig, mirror.rig.disks[1]
     mirror.must_succeed(Verb.FAIL, d1)
@@ -168,7 +169,7 @@ def test_every_verb_has_done_its_work_when_it_returns(mirror):
     mirror.must_succeed(Verb.ASSEMBLE)
 
 
-@extended
+@pytest.mark.soak
 def test_the_doctor_warns_of_mismatches_and_a_dead_spare(mirror):
     rig, (_, d1, d2, *_) = mirror.rig, mirror.rig.disks
 

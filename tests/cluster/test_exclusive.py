@@ -70,6 +70,7 @@ def test_failover_and_resync_away_from_the_writer(tmp_path):
         assert_has_writes(images[1], blocks)
 
 
+@pytest.mark.extended
 def test_a_spectator_has_no_device(tmp_path):
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.clusterips.write_text(

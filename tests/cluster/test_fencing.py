@@ -96,6 +96,7 @@ def why(daemon: Daemon) -> str:
         return str(client.query(Verb.WHY, NoArgs(), WhyData))
 
 
+@pytest.mark.extended
 def test_a_failing_agent_is_reported_and_retried(cluster: TracedCluster, agent: Path) -> None:
     broken = agent.with_name("fence_process.broken")
     broken.touch()

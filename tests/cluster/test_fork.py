@@ -116,7 +116,8 @@ def test_a_fork_is_named_left_alone_and_resolved_for_the_running_half(tmp_path):
         sites.assert_resolved(used)
 
 
-@pytest.mark.parametrize(("level", "count"), [(10, 4), pytest.param(1, 3, marks=pytest.mark.soak)])
+@pytest.mark.soak
+@pytest.mark.parametrize(("level", "count"), [(10, 4), (1, 3)])
 def test_the_other_half_is_read_and_kept_though_the_writer_dies(tmp_path, level, count):
     with ForkingCluster(tmp_path, 2, settings=POLICY) as sites:
         sites.fork(level, count)

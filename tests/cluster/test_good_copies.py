@@ -19,7 +19,7 @@ LAST = BLOCKS - 1
 
 exclusive = pytest.mark.parametrize("mirror", [True], indirect=True, ids=["exclusive"])
 FOREIGN_WRITE_CASES = [
-    pytest.param(x, marks=extended if x != "formatted" else ()) for x in FOREIGN_WRITES
+    pytest.param(x, marks=pytest.mark.soak if x != "formatted" else ()) for x in FOREIGN_WRITES
 ]
 
 
@@ -57,7 +57,7 @@ def test_no_node_reads_a_member_that_the_writer_shows_as_failed(mirror):
         assert rig.report.counts["reads"] == before + BLOCKS
 
 
-@extended
+@pytest.mark.soak
 def test_the_writers_detail_names_a_node_that_does_not_apply_a_failure(mirror):
     rig, (d0, *_) = mirror.rig, mirror.rig.disks
     writer = rig.writer()
@@ -215,7 +215,7 @@ def test_data_that_looks_like_filler_stays_readable(mirror):
     assert mirror.unreadable_blocks() == []
 
 
-@extended
+@pytest.mark.soak
 def test_a_recovery_ends_once_the_listed_sectors_are_overwritten(mirror):
     d0, d1, d2, *_ = mirror.rig.disks
     mirror.must_succeed(Verb.FAIL, d1)
@@ -229,6 +229,7 @@ def test_a_recovery_ends_once_the_listed_sectors_are_overwritten(mirror):
     mirror.rig.until("the rest is listed", lambda: len(mirror.unreadable_blocks()) == 2)
 
 
+@extended
 @exclusive
 def test_a_failure_reaches_the_survivor_that_the_writer_cannot_reach(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
@@ -240,7 +241,7 @@ def test_a_failure_reaches_the_survivor_that_the_writer_cannot_reach(mirror):
     rig.restore_paths()
 
 
-@extended
+@pytest.mark.soak
 @exclusive
 def test_a_failure_that_the_owner_cannot_apply_says_why_it_waits(mirror):
     rig, (d0, d1, d2, *_) = mirror.rig, mirror.rig.disks

@@ -64,7 +64,7 @@ def test_lost_redundancy_of_running_and_stopped_arrays(admin):
     admin.until_all_show("healthy")
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_an_exclusive_array_without_an_owner(admin):
     admin.create("--exclusive")
     assert "not active on this node; it is active on a" in admin("b", "--deactivate", "r")
@@ -82,7 +82,7 @@ def test_an_exclusive_array_without_an_owner(admin):
     admin.until_all_show("healthy")
 
 
-@pytest.mark.parametrize("one_command", [pytest.param(False, marks=pytest.mark.extended), True])
+@pytest.mark.parametrize("one_command", [pytest.param(False, marks=pytest.mark.soak), True])
 def test_a_cleanly_stopped_node_needs_no_fencing(admin, one_command):
     cluster = admin.cluster
     admin.create()

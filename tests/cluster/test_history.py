@@ -119,7 +119,7 @@ def test_plans_and_history_have_values_outcomes_and_only_names(
         assert {lines[2][2:], "--grow --size=4096K", "--sync-speed=7168K"} <= set(asked)
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_the_outcome_is_recorded_after_the_client_has_gone(tmp_path: Path, capsys: Capture) -> None:
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.cluster
 CHUNK_BYTES = 65536
 
 
-@pytest.mark.parametrize("names", ["a", pytest.param("abc", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("names", ["a", pytest.param("abc", marks=pytest.mark.soak)])
 def test_nodes_drop_a_member_while_its_mirror_is_failed(tmp_path, names):
     with TracedCluster(tmp_path, len(names), settings=FULL_SPEED) as cluster:
         (dropped, failed), _ = start_with_array(cluster)
@@ -55,6 +55,7 @@ def delays_fail(daemon):
     return any(line["what"] == "fail" for line in daemon.trace())
 
 
+@pytest.mark.extended
 def test_a_torn_write_is_resynced_however_often_the_array_is_stopped(tmp_path):
     with TracedCluster(tmp_path, 1, settings=FULL_SPEED) as cluster:
         cluster.start_all()

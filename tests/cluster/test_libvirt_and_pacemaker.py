@@ -123,7 +123,7 @@ async def test_a_release_is_repeated_until_the_array_is_closed(cluster, hook):
         assert (exit_code(release), serving(cluster)) == (0, "")
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_autostart_waits_for_the_daemon_and_a_quorum(cluster, hook):
     for daemon in cluster.live_daemons:
         daemon.kill()
@@ -148,6 +148,7 @@ def test_a_second_owner_that_stays_is_a_problem(cluster, agent):
     assert health.waits_to_share([wait._replace(since_ms=15 * 60_000)])
 
 
+@pytest.mark.extended
 def test_a_stop_does_not_wait_for_a_frozen_node(cluster, agent):
     assert agent("a", "migrate_from") == (0, "ac")
     cluster.until(lambda: cluster["b"].status().writer, "a writer")

@@ -68,6 +68,7 @@ def test_only_one_of_two_concurrent_adds_of_a_disk_succeeds(cluster: TracedClust
             assert sorted(pool.map(add, range(2))) == [False, True]
 
 
+@pytest.mark.extended
 def test_a_member_is_replaced_by_another(cluster: TracedCluster) -> None:
     """A member is failed and removed, and a new disk recovers while all nodes write."""
     images, size = create_array(cluster)
@@ -88,7 +89,7 @@ def test_a_member_is_replaced_by_another(cluster: TracedCluster) -> None:
 
 
 @pytest.mark.parametrize(
-    "removed", [pytest.param(False, marks=pytest.mark.extended), True], ids=["faulty", "removed"]
+    "removed", [pytest.param(False, marks=pytest.mark.soak), True], ids=["faulty", "removed"]
 )
 def test_a_member_that_comes_back_gets_what_it_missed(
     cluster: TracedCluster, removed: bool
@@ -127,7 +128,7 @@ def test_a_new_disk_in_its_place_is_not_re_added(cluster: TracedCluster) -> None
     verify_and_stop(cluster, images, load)
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_an_old_copy_of_a_member_is_not_re_added(cluster: TracedCluster) -> None:
     """No bitmap records the writes between the copy and the failure, so --add must copy all."""
     images, size = create_array(cluster)
@@ -231,7 +232,7 @@ def repair_began(cluster, since):
 
 @pytest.mark.parametrize(
     "writer_sees_it",
-    [pytest.param(True, marks=pytest.mark.extended), False],
+    [pytest.param(True, marks=pytest.mark.soak), False],
     ids=["writer", "follower"],
 )
 def test_a_member_that_one_node_cannot_use_fails(tmp_path: Path, writer_sees_it: bool) -> None:
@@ -252,7 +253,7 @@ def test_a_member_that_one_node_cannot_use_fails(tmp_path: Path, writer_sees_it:
 
 @pytest.mark.parametrize(
     "writer_sees_it",
-    [pytest.param(True, marks=pytest.mark.extended), False],
+    [pytest.param(True, marks=pytest.mark.soak), False],
     ids=["writer", "follower"],
 )
 def test_a_node_that_cannot_use_a_member_leaves(tmp_path: Path, writer_sees_it: bool) -> None:
@@ -286,6 +287,7 @@ def writer_or_follower(cluster: TracedCluster, writer: bool) -> TracedDaemon:
     return cluster.traced(found.name)
 
 
+@pytest.mark.extended
 def test_a_check_counts_the_mismatches_that_a_repair_fixes(cluster: TracedCluster) -> None:
     """All nodes write during the checks. A write in flight must not count as a mismatch."""
     images, size = create_array(cluster)

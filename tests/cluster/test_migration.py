@@ -141,7 +141,7 @@ def test_create_over_a_stopped_array(cluster, mdcadm, make_stopped_array, monkey
     assert cluster.detail("old").uuid == old
 
 
-@pytest.mark.parametrize("kind", ["crash", "ten"])
+@pytest.mark.parametrize("kind", ["crash", pytest.param("ten", marks=pytest.mark.soak)])
 def test_only_the_dirty_chunks_of_md_cluster_are_resynced(cluster, mdcadm, kind):
     paths = md_cluster_images.members(cluster.images, kind)
     for path in paths:

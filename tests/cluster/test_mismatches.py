@@ -74,7 +74,7 @@ def test_the_majority_wins_and_the_list_outlasts_the_writer(admin):
     admin.verify(*"abc")
 
 
-@pytest.mark.parametrize("level", ["1", pytest.param("10", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("level", ["1", pytest.param("10", marks=pytest.mark.soak)])
 def test_of_two_copies_the_trusted_one_wins_in_the_listed_ranges(admin, level):
     legs = admin.legs
     create(admin, f"-l{level}", "-n2", *legs[:2])

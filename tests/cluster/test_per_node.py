@@ -93,7 +93,7 @@ def test_a_crash_without_a_bitmap_resyncs_everything(tmp_path):
         assert_has_writes(images[1], blocks)
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_the_bitmap_chunk_changes_under_load(tmp_path):
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()

@@ -119,6 +119,7 @@ def shared_shell(shared_rig):
             assert not shell.run(["--zero-superblock", disk.name])
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(("setup", "command", "device"), CURE_THEN_RETRY)
 def test_the_cure_removes_the_refusal(shared_shell, setup, command, device):
     shell = shared_shell

@@ -57,8 +57,8 @@ def run_mdcadm(daemon, *words):
     "way",
     [
         "reload",
-        pytest.param("sighup", marks=pytest.mark.extended),
-        pytest.param("restart", marks=pytest.mark.extended),
+        pytest.param("sighup", marks=pytest.mark.soak),
+        pytest.param("restart", marks=pytest.mark.soak),
     ],
 )
 def test_the_writer_loses_its_role_and_its_vote(cluster, way):

@@ -31,7 +31,7 @@ def nodes(hosts, on):
     return {node["name"] for node in status["nodes"] if node["alive"]}
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_setup_changes_nothing_unasked(hosts):
     words = setup_words(hosts)
     plan = hosts.mdcadm("a", *words, "--dry-run")
@@ -53,7 +53,6 @@ def test_setup_changes_nothing_unasked(hosts):
     assert not list(hosts.base.glob("*/state"))
 
 
-@pytest.mark.extended
 def test_the_plan_warns_of_a_mistyped_site_and_a_missing_agent(hosts):
     specs = f"{hosts.spec('a')},site=east", f"{hosts.spec('b')},site=west"
     sites = f"--sites=east={hosts.base}/e,wset={hosts.base}/w"
@@ -121,7 +120,7 @@ def test_a_node_is_added_and_removed(hosts):
     assert nodes(hosts, "c") == set("abc")
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_a_dead_node_is_removed_only_after_it_is_fenced(hosts):
     agent = hosts.base / "bin/fence_process"
     fence = f"[fence]\norder = ['agent']\nagent = {{ command = '{agent}', settle_ms = 0 }}\n"
@@ -142,6 +141,7 @@ def test_a_dead_node_is_removed_only_after_it_is_fenced(hosts):
     assert "there is no node x" in hosts.mdcadm("a", "--remove-node", "x", code=1)
 
 
+@pytest.mark.extended
 def test_from_one_node_to_two_and_back(hosts):
     hosts.mdcadm("a", "--setup", hosts.spec("a", plug=False), "--yes")
     members = hosts.image("m1"), hosts.image("m2")

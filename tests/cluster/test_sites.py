@@ -52,7 +52,7 @@ def test_placement_and_write_mostly(tmp_path):
         assert f"spare writemostly   {w2}" in mdcadm(cluster, "b", "-D", "r").stdout
 
 
-@pytest.mark.parametrize("by", ["agent", pytest.param("hook", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("by", ["agent", pytest.param("hook", marks=pytest.mark.soak)])
 def test_an_exclusive_array_fails_over_without_a_member(tmp_path, monkeypatch, by):
     with TracedCluster(
         tmp_path, settings=f"{FULL_SPEED}\n[policy]\ndegraded_wait_ms = 1000\n"
@@ -81,7 +81,7 @@ def test_an_exclusive_array_fails_over_without_a_member(tmp_path, monkeypatch, b
         assert [m.state for m in cluster.detail("r").members] == ["in_sync", "faulty"]
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 @pytest.mark.parametrize(("level", "disks"), [(1, "e1 e2"), (10, "e1 e2 w1 e3")])
 def test_the_cure_for_copies_at_one_site_works(tmp_path, level, disks):
     sites = "".join(f"{at} = ['{tmp_path}/images/{at[0]}?']\n" for at in ("east", "west"))

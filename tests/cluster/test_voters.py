@@ -62,6 +62,7 @@ def test_a_new_host_in_the_place_of_an_old_one_is_admitted(tmp_path: Path) -> No
         assert writer.status().quorum.voters == 3
 
 
+@pytest.mark.extended
 async def test_roles_change_with_a_restart(tmp_path: Path) -> None:
     """One of two voters becomes a spectator, and then a voter again."""
     with TracedCluster(tmp_path, nodes=2) as cluster:
@@ -100,7 +101,7 @@ def test_one_of_two_voters_is_removed(tmp_path: Path) -> None:
         assert cluster.writer() is cluster["a"]
 
 
-@pytest.mark.parametrize("moved", [1, pytest.param(3, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("moved", [1, pytest.param(3, marks=pytest.mark.soak)])
 def test_nodes_without_names_change_their_addresses(tmp_path, moved):
     with TracedCluster(tmp_path) as cluster:
 

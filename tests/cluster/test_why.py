@@ -50,7 +50,7 @@ def test_a_forgotten_array_is_reported_until_it_is_adopted(
         assert "found members of" not in mdcadm(cluster["a"], "--why").out
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_a_cluster_put_back_to_old_state_directories_says_why_it_writes_nothing(
     tmp_path: Path,
 ) -> None:
