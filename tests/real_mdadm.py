@@ -10,6 +10,7 @@ from typing import TypeVar
 import pytest
 
 from mdcluster.tools import mdcadm
+from tests.timings import TIMEOUT_S
 
 MDADM = shutil.which("mdadm", path="/usr/sbin:/sbin:/usr/local/sbin:/usr/bin")
 
@@ -37,7 +38,7 @@ def _as_root() -> tuple[str, ...]:
 def run(*words: str) -> subprocess.CompletedProcess[str]:
     assert MDADM is not None
     command = [*(() if words[0] == "--examine" else _as_root()), MDADM, *words]
-    return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
+    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
 
 def assert_same_output(capsys: pytest.CaptureFixture[str], *words: str) -> str:

@@ -14,7 +14,9 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Final
 
-LIMIT_S: Final = 20.0
+from tests.timings import TIMEOUT_S
+
+LIMIT_S: Final = TIMEOUT_S
 _TOKEN: Final = re.compile(r"\x1b\[(\??)([\d;]*)([A-Za-z])|([\r\n])|([^\x1b\r\n]+)")
 
 

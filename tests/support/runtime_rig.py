@@ -16,10 +16,10 @@ from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.store import Store
 from mdcluster.write_gate import WriteGate
+from tests.unit.limits import LIMIT_S
 
 ME = Incarnation(NodeId("me"), "boot")
 PEER = Incarnation(NodeId("peer"), "its boot")
-LIMIT_S = 60
 
 
 class FakeCore:

@@ -19,14 +19,13 @@ from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.store import Store
 from mdcluster.write_gate import WriteGate, boottime_ms
 from tests.nbd_client import NbdClient
-from tests.timings import short_timing
+from tests.timings import TIMEOUT_S, short_timing
 from tests.unit.md.driver_suite import wait_until
 from tests.unit.members.kit import ARRAY, create_request, device, image
 
 NODE = NodeId("00000000-0000-0000-0000-00000000000a")
 ME = Incarnation(NODE, "00000000-0000-0000-0000-00000000000b")
 LINES = (NodeSpec("alone", False, 1),)
-TIMEOUT_S = 60
 BLOCK = 4096
 TIMING = short_timing(
     heartbeat_ms=40,

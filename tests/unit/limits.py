@@ -2,7 +2,9 @@
 
 import asyncio
 
-LIMIT_S = 120
+from tests.timings import TIMEOUT_S
+
+LIMIT_S = TIMEOUT_S
 LIMIT_MS = 1000 * LIMIT_S
 
 
