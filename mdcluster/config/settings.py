@@ -68,7 +68,7 @@ class PolicySettings:
     path_retry_ms: int = 5000
     no_path: str = "queue"  # whether to "queue" or "fail" I/O while the last copy is unreachable
     re_add_after_site_loss: bool = True
-    feature_level_max: int | None = None
+    feature_level_max: int = 0  # 0 means no limit
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,6 +193,13 @@ def _integer_validator(low: int, high: int) -> Callable[[object], int]:
     return check
 
 
+def _feature_level_limit(value: object) -> int:
+    # Peers would take a node at level 2 for release 0.2, which cannot send its version.
+    if type(value) is not int or not (value == 0 or 3 <= value <= MAX_FEATURE_LEVEL):
+        raise InvalidValueError(f"a level from 3 to {MAX_FEATURE_LEVEL}, or 0 for no limit")
+    return value
+
+
 def _boolean(value: object) -> bool:
     if not isinstance(value, bool):
         raise InvalidValueError("true or false")
@@ -283,8 +290,7 @@ _VALIDATORS: dict[str, _Validators] = {
         "no_path": _choice_validator("queue", "fail"),
         "auto_re_add": _boolean,
         "re_add_after_site_loss": _boolean,
-        # Peers would take a node at level 2 for release 0.2, which cannot send its version.
-        "feature_level_max": _integer_validator(3, MAX_FEATURE_LEVEL),
+        "feature_level_max": _feature_level_limit,
         "re_add_delay_ms": _integer_validator(100, 3_600_000),
         "degraded_wait_ms": _integer_validator(1000, 86_400_000),
     },

@@ -370,3 +370,9 @@ def test_a_configured_agent_must_be_in_the_fence_order() -> None:
 def test_a_key_of_very_many_parts_is_refused_before_it_is_parsed(form, part):
     with pytest.raises(SettingsError, match=r":2: a key has more than 32 parts$"):
         parse_settings("\n" + form.format(".".join([part] * 12_000)))
+
+
+@pytest.mark.parametrize("value", ["2", "99", "0.6", "false", "'6'"])
+def test_a_level_that_cannot_be_held_is_refused(value):
+    with pytest.raises(SettingsError, match="expected a level from 3 to"):
+        parse_settings(f"[policy]\nfeature_level_max = {value}\n")
