@@ -89,8 +89,8 @@ coverage: $(READY) ## the branches of mdcluster/core/ that neither SEEDS=1000 no
 	$(BIN)/python -m tests.core_coverage --seeds $(SEEDS) --jobs $(JOBS)
 
 SPREAD := -n $(JOBS) --dist worksteal
-# These tests also wait, so they get more processes than there are cores. The harness has ports for 24.
-WORKERS := -n $(shell expr $(JOBS) \* 2) --maxprocesses 24 --dist worksteal
+# These tests also wait, so they get more processes than there are cores.
+WORKERS := -n $(shell expr $(JOBS) \* 3) --maxprocesses 24 --dist worksteal
 # With the padding, malloc reuses the buffers of disk images instead of faulting each one in.
 PYTEST := MALLOC_TOP_PAD_=67108864 $(BIN)/pytest -q -o tmp_path_retention_policy=failed
 UNIT := $(PYTEST) $(SPREAD) tests/unit

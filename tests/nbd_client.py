@@ -34,6 +34,7 @@ from mdcluster.md.nbd.protocol import (
 )
 from mdcluster.md.nbd.socket import StreamSocket
 from tests import nbd_codec
+from tests.timings import TIMEOUT_S
 
 _INFO_REPLIES_MAX: Final = 64
 _COOKIE_MASK: Final = (1 << 64) - 1
@@ -74,7 +75,7 @@ class NbdClient:
 
     @classmethod
     async def connect(
-        cls, path: Path, export: str = "", *, requests_max: int = 64, timeout_s: float = 10.0
+        cls, path: Path, export: str = "", *, requests_max: int = 64, timeout_s: float = TIMEOUT_S
     ) -> Self:
         """Connect and complete the handshake within `timeout_s`, or raise NbdConnectError."""
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)

@@ -1,9 +1,8 @@
 """A cluster whose daemons run different releases."""
 
-import subprocess
 import sys
 
-from tests.cluster.harness import TIMEOUT_S
+from tests.cluster import fork_server
 from tests.cluster.traced import TracedCluster, TracedDaemon
 
 CURRENT_PYTHON = [sys.executable]
@@ -24,9 +23,7 @@ class MixedCluster(TracedCluster):
 
     def mdcadm(self, python, name, *words, code=0):
         command = [*python, "-m", "mdcluster.tools.mdcadm", f"--socket={self[name].socket}", *words]
-        done = subprocess.run(
-            command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
-        )
+        done = fork_server.run(command)
         assert done.returncode == code, done.stderr
         return done.stdout
 

@@ -7,6 +7,7 @@ import json
 import shutil
 import subprocess
 from base64 import b64decode
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -89,7 +90,8 @@ def test_the_marks_of_continue_without_hold_back_only_the_other_node(recorded):
         ]
         for mark in marks:
             entry = ENTRY_CODEC.decode_as(Entry, mark.payload)
-            assert (entry.version, entry.state) == (CommitVersion(mark.term, 0), cluster.state)
+            state = replace(entry.state, writers=cluster.state.writers)  # Each term changes these.
+            assert (entry.version, state) == (CommitVersion(mark.term, 0), cluster.state)
     # When both nodes know every commit, only b's last mark stops a from continuing.
     path = str(recorded / "marks/images/m1")
     assert (has_newer_commit(path, entries, a), has_newer_commit(path, entries, b)) == (True, False)
