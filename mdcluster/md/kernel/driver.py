@@ -9,8 +9,9 @@ import asyncio
 import logging
 import os
 import subprocess
+import threading
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -106,6 +107,7 @@ class KernelDriver:
         self._takeover_dir, self._sysfs_root = takeover_dir, sysfs_root
         self._workers = Workers(THREADS_PER_ARRAY * ARRAYS_MAX)
         self._arrays: dict[ArrayId, _RunningArray] = {}
+        self._discarding: set[ArrayId] = set()  # arrays whose assembly has timed out
         self._read_leases: dict[ArrayId, int] = {}
         self._unknown_arrays: tuple[ArrayDir, ...] = ()
         self._listeners: list[md.DriverEvents] = []
@@ -234,18 +236,43 @@ class KernelDriver:
     ) -> None:
         if state.uuid in self._arrays:
             raise md.DriverError(f"array {state.name} is already assembled")
+        if state.uuid in self._discarding:
+            raise IoTimeoutError(f"array {state.name}: an earlier start has not ended yet")
         read_only = read_only or slot_offset_sectors < 0
         try:
             array = self._new_array(state, read_only)
         except GeometryError as error:
             raise md.DriverError(f"array {state.name} cannot be assembled: {error}") from error
-        await self._run_in_worker(
-            array, lambda: _assemble(array, paths, slot_offset_sectors, self._sysfs_root)
-        )
+        key, assembled = array.md.dir.name, threading.Event()
+
+        def assemble() -> None:
+            _assemble(array, paths, slot_offset_sectors, self._sysfs_root)
+            assembled.set()
+
+        try:
+            await self._run_in_worker(array, assemble)
+        except IoTimeoutError:
+            self._discarding.add(state.uuid)
+            self._run_in_background(self._discard_late_assembly(array, key, assembled))
+            raise
         running = _RunningArray(array, self._new_watcher(array))
         self._arrays[state.uuid] = running
         # `run` starts the watcher, but blocks if an error gate closes. So a failure starts it too.
         array.table.on_member_failing = running.watcher.start
+
+    async def _discard_late_assembly(
+        self, array: KernelArray, key: str, assembled: threading.Event
+    ) -> None:
+        """Undo an assembly that ends after its timeout. It would keep its disks and error gates."""
+        try:
+            while not await self._wait_for_timed_out_call(key):
+                continue
+            if assembled.is_set():
+                await self._workers.run(key, self._deadline_ms, array.stop, lambda: True)
+        except (md.DriverError, IoTimeoutError) as error:
+            log.error("array %s: cannot undo a start that timed out: %s", array.md.name, error)
+        finally:
+            self._discarding.discard(array.md.state.uuid)
 
     def _new_array(self, state: ArrayState, read_only: bool, kernel_name: str = "") -> KernelArray:
         return KernelArray(
@@ -630,7 +657,10 @@ class KernelDriver:
             except md.DriverError as error:
                 log.error("array %s: cannot suspend all writes: %s", target.md.name, error)
 
-        task = asyncio.create_task(logged())
+        self._run_in_background(logged())
+
+    def _run_in_background(self, work: Coroutine[None, None, None]) -> None:
+        task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

@@ -148,6 +148,8 @@ class GateDevice:
     def failed_paths(self) -> tuple[bool, bool]:
         """Return whether each dm-multipath path has failed: (direct, through the park device)."""
         words = self._gate.status().fields
+        if self._main_path not in words or self._park_device_path not in words:
+            raise DriverError(f"{self._gate.name} has been replaced")
         main, park = (
             words[words.index(path) + 1] == "F"
             for path in (self._main_path, self._park_device_path)

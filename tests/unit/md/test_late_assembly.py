@@ -1,0 +1,38 @@
+"""An assembly of a kernel array that times out, and ends later."""
+
+import asyncio
+from threading import Event
+
+import pytest
+
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel import driver as kernel_driver
+from mdcluster.md.kernel.array import KernelArray
+from mdcluster.workers import IoTimeoutError
+from tests.unit.md.driver_suite import ARRAY, TIMEOUT_S, array
+
+
+@pytest.mark.parametrize("succeeds", [True, False])
+async def test_it_is_undone_before_the_next_attempt(tmp_path, monkeypatch, succeeds):
+    """One that failed is not stopped: its device name may belong to another array."""
+    may_end, in_kernel = Event(), []
+
+    def assemble(target, *_):
+        may_end.wait(TIMEOUT_S)
+        if not succeeds:
+            raise DriverError("the name is taken")
+        in_kernel.append(target)
+
+    monkeypatch.setattr(kernel_driver, "_assemble", assemble)
+    monkeypatch.setattr(KernelArray, "stop", lambda target: in_kernel.remove(target))  # noqa: PLW0108
+    driver = kernel_driver.KernelDriver(lambda: None, write_deadline_ms=20, sysfs_root=tmp_path)
+    for _ in range(2):
+        with pytest.raises(IoTimeoutError):
+            await driver.assemble(array(), {}, 0, read_only=False)
+    may_end.set()
+    await asyncio.gather(*driver._tasks)
+    assert in_kernel == []
+
+    succeeds, driver._deadline_ms = True, int(TIMEOUT_S * 1000)
+    await driver.assemble(array(), {}, 0, read_only=False)
+    assert driver.arrays() == (ARRAY,) and len(in_kernel) == 1
