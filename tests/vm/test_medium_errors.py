@@ -138,3 +138,21 @@ def test_a_returning_member_s_copy_of_an_unreadable_sector_is_saved(cluster, fai
     guest.run(f"dd if=$(ls {saved}) of=/dev/md/data oflag=direct bs=512 seek={first} count={count}")
     cluster.until(lambda: not cluster.detail().unreadable, "the range is off the list")
     guest.run("dd if=/dev/md/data bs=1M iflag=direct | cmp - /tmp/all", timeout_s=TIMEOUT_S)
+
+
+@pytest.mark.parametrize("level", [1, 10])
+def test_a_recovery_ends_past_a_bad_sector_of_the_last_copy_and_invents_no_data(cluster, level):
+    """The sector is near the end, so md calls the new member in sync before the daemon reacts."""
+    guest, sector = cluster.lab.guests[0], BAD_LBA - 5 * 2048
+    options = f"-l{level} -n2 --size={sector // 2 + 64}K" + " --chunk=64" * (level == 10)
+    guest.run(f"mdcadm -CR /dev/md/data {options} /dev/mapper/d1 missing", timeout_s=TIMEOUT_S)
+    guest.write_direct("/dev/md/data", sector * 512, b"p" * 4096)
+    guest.run(f"echo 2 > {SCSI}/opts; mdcadm data --add /dev/mapper/d3", timeout_s=TIMEOUT_S)
+    cluster.until_in_sync()
+    assert cluster.members() == {"d1": "in_sync", "d3": "in_sync"}
+    assert cluster.detail().unreadable == ((sector, 8),)
+    assert "thin pool" not in cluster.why()
+    guest.run(f"! dd if=/dev/md/data of=/dev/null skip={sector} count=8 iflag=direct")
+    guest.run(f"echo 0 > {SCSI}/opts")
+    on_disk = guest.run(f"dd if=/dev/mapper/d1 skip={BAD_LBA} count=8 iflag=direct").out
+    assert on_disk == "p" * 4096

@@ -859,6 +859,44 @@ def test_the_last_copy_gets_once_what_only_a_failed_mirror_took(md, tmp_path, mo
     assert len(copied) == 2, "the mirror is outdated once writes have gone on"
 
 
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_a_bad_block_of_a_recovered_member_is_never_copied_back(md, tmp_path, has_failed):
+    found, start = md.kernel_array(tmp_path), DATA_OFFSET_SECTORS
+    last, recovered = found.table.members.values()
+    recovered.committed_in_sync = False
+    for fill, one in enumerate((last, recovered)):
+        one.path = str(tmp_path / one.device)
+        Path(one.path).write_bytes(bytes([fill]) * (start + 24) * SECTOR)
+    md.set_attribute("dev-1/bad_blocks", f"{start + 8} 8")
+    if has_failed:
+        found.table.mark_failed(recovered)
+    found.blocked_writes.copy_missed_writes(last, [(start, 24)])
+    assert list(Path(last.path).read_bytes()[start * SECTOR :: 8 * SECTOR]) == [1, 0, 1]
+
+
+def test_a_failed_sync_read_of_the_last_copy_is_no_member_failure(md, tmp_path):
+    found = md.kernel_array(tmp_path)
+    last, recovering = found.table.members.values()
+    recovering.committed_in_sync = False
+    found.reads.set_read_error_policy()
+    md.set_member(0, "in_sync", errors=128)
+    md.set_attribute("dev-0/unacknowledged_bad_blocks", f"{DATA_OFFSET_SECTORS} 8")
+    found.bad_blocks.sync_window = 0, 128
+    found.bad_blocks.clear_sync_read_errors()
+    assert (last.dir.errors, last.dir.bad_blocks) == (0, ((DATA_OFFSET_SECTORS, 8),))
+
+
+def test_read_errors_of_the_last_copy_are_reported_only_once(md, tmp_path):
+    found, told = md.kernel_array(tmp_path), []
+    found.table.members[device(0)].failed = True
+    md.set_member(1, "in_sync", errors=8)
+    watch = ArrayWatcher(found, lambda failed, *_: told.append(failed))
+    for _ in range(2):
+        watch.report_failures()
+        found.failures.unblock(device(1))
+    assert told == [device(1)]
+
+
 def test_the_last_copy_is_written_again_where_it_has_refused_a_write(md, tmp_path):
     """With `write_error` set, md would skip those blocks forever (raid1.c, raid1_write_request)."""
     found = md.kernel_array(tmp_path)

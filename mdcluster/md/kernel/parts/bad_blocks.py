@@ -75,13 +75,15 @@ class BadBlocks:
             return False
         for member in self.table.members_with_role:
             with suppress(DriverError):  # The member is being removed.
-                # With `max_read_errors` at 0, md repairs no application read. Any counted repair
-                # therefore comes from the sync, and is harmless.
-                if member.dir.errors and self.md.dir.read("max_read_errors") == "0":
+                # md repairs no application read of a last copy, or with `max_read_errors` at 0.
+                # The count then comes from the sync (raid10.c, __end_sync_read), and is harmless.
+                if member.dir.errors and (
+                    self.md.dir.read("max_read_errors") == "0"
+                    or self.table.is_last_in_sync_copy(member)
+                ):
                     member.dir.write("errors", 0)
                 blocked = _extents_to_ranges(member.dir.unacknowledged_bad_blocks)
-                was_read = blocked and "write_error" not in member.dir.flags
-                if was_read and not self.table.is_last_in_sync_copy(member):
+                if blocked and "write_error" not in member.dir.flags:
                     in_window = ranges.intersection(
                         blocked, self._to_device_sectors(member, (window,))
                     )

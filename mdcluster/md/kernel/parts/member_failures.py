@@ -238,6 +238,8 @@ class MemberFailures:
             self.blocked_writes.unblock_last_copy()
             self._fail_diverged_mirrors(member)
             self._acknowledge_bad_blocks(member)
+            if member.dir.errors and self.table.is_last_in_sync_copy(member):
+                member.dir.write("errors", 0)  # Otherwise its failure is proposed without end.
         # With `write_error` set, md would leave the member out of later writes to its bad blocks.
         member.dir.write("state", "-write_error")
         member.dir.write("state", "-blocked")

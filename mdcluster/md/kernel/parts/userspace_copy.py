@@ -191,8 +191,18 @@ def copy_missed_writes(
             source = next((m for m in sources if not m.dir.unacknowledged_bad_blocks), None)
             if source is None:
                 raise MemberIoError(f"writes to {sources[0].path} fail too", sources[0])
-            data = _read(source, offsets[source.entry.role] + begin - at, end - begin)
-            _write(member, begin, data, lambda: None)
+            shift = offsets[source.entry.role] - at
+            for part in ranges.difference([(begin, end)], _ranges_without_data(source, shift)):
+                data = _read(source, part[0] + shift, part[1] - part[0])
+                _write(member, part[0], data, lambda: None)
+
+
+def _ranges_without_data(mirror: AttachedMember, shift: int) -> list[Range]:
+    """Return the mirror's bad blocks, less `shift`. They may be readable, and yet hold garbage: md
+    writes its buffer to a recovering member after a failed read (raid1.c, sync_request_write)."""
+    start = mirror.entry.data_offset_sectors + shift
+    listed = (*mirror.dir.unacknowledged_bad_blocks, *mirror.dir.bad_blocks)
+    return [(first - start, first - start + length) for first, length in listed]
 
 
 def _copy_from_failed_mirror(
@@ -206,7 +216,7 @@ def _copy_from_failed_mirror(
     `shift` is the offset of the mirror's copy relative to the member's, in sectors."""
     if mirror not in table.members.values():
         raise MemberIoError(f"{mirror.path} was removed, and may have a write that waits", member)
-    refused = [(lo - shift, hi - shift) for lo, hi in failed_write_ranges(mirror)]
+    refused = _ranges_without_data(mirror, shift)
     for lo, hi in ranges.difference([span], refused + member.copied_from_failed_mirror):
         data = _read(mirror, lo + shift, hi - lo)
         try:
