@@ -301,3 +301,10 @@ def test_a_guest_can_ask_to_be_fenced_itself(lab: Lab) -> None:
         fence(lab, "node2", action="off", plug="node2")
 
     lab["node2"].wait_dead(5)
+
+
+def test_requests_may_exceed_the_buffer_of_a_serial_line(lab):
+    guest, data = lab.guests[0], bytes(range(256)) * 64
+    for _ in range(20):
+        guest.write_bytes("/tmp/large", data)
+    assert guest.read_bytes("/tmp/large") == data

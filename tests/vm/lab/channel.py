@@ -7,8 +7,12 @@ from concurrent.futures import Future
 from concurrent.futures import TimeoutError as FutureTimeoutError
 from contextlib import suppress
 
+from tests.vm.lab.accelerator import uses_uml
 from tests.vm.lab.errors import GuestDeadError, LabError, LabTimeoutError
-from tests.vm.standalone.frames import FrameError, Message, Reader, pack
+from tests.vm.standalone.frames import FrameError, Message, Reader, pack, to_base64
+
+UML_PART_BYTES = 1024
+"""A serial line of User-Mode Linux stops for good once its buffer of 4 KiB has been full."""
 
 
 class Channel:
@@ -20,6 +24,7 @@ class Channel:
         self._ids = itertools.count(1)
         self._lock = threading.Lock()
         self._sending = threading.Lock()
+        self._sending_parts = threading.Lock()
         self._waiting: dict[int, Future[Message]] = {}
         self._close_reason = ""
         self._hello = threading.Event()
@@ -44,7 +49,11 @@ class Channel:
                 raise GuestDeadError(f"{self._guest}: {self._close_reason}")
             self._waiting[number] = answer
         try:
-            self._send(pack({**message, "id": number}), timeout_s)
+            frame = pack({**message, "id": number})
+            if len(frame) > 2 * UML_PART_BYTES and uses_uml():
+                self._send_in_parts(frame, timeout_s)
+            else:
+                self._send(frame, timeout_s)
             found = answer.result(timeout_s)
         except FutureTimeoutError:
             raise LabTimeoutError(
@@ -56,6 +65,12 @@ class Channel:
         if "error" in found:
             raise LabError(f"{self._guest}: {message['do']}: {found['error']}")
         return found
+
+    def _send_in_parts(self, frame: bytes, timeout_s: float) -> None:
+        with self._sending_parts:
+            for at in range(0, len(frame), UML_PART_BYTES):
+                part = to_base64(frame[at : at + UML_PART_BYTES])
+                self.call({"do": "part", "data": part}, timeout_s)
 
     def _send(self, data: bytes, timeout_s: float) -> None:
         """Send a whole frame. A timeout closes the channel, as the frame may be incomplete."""

@@ -86,7 +86,9 @@ class Agent:
             "send": self._send_to_stream,
             "receive": self._receive,
             "hang_up": self._hang_up,
+            "part": self._take_part,
         }
+        self._parts = Reader()
         self._streams: dict[int, socket.socket] = {}
         self._numbers = itertools.count(1)
 
@@ -98,8 +100,16 @@ class Agent:
             if not data:
                 time.sleep(0.05)  # The host is not connected to the port at the moment.
             for message in reader.feed(data):
-                self._request_slots.acquire()
-                threading.Thread(target=self._answer, args=(message,), daemon=True).start()
+                self._start_answer(message)
+
+    def _take_part(self, part: Message) -> Message:
+        for message in self._parts.feed(from_base64(part["data"])):
+            self._start_answer(message)
+        return {}
+
+    def _start_answer(self, message: Message) -> None:
+        self._request_slots.acquire()
+        threading.Thread(target=self._answer, args=(message,), daemon=True).start()
 
     def _answer(self, message: Message) -> None:
         try:
