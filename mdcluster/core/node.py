@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from mdcluster.core import effects, events, messages, upgrade
+from mdcluster.core._backoff import doubled
 from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.env import Env, TimerKey
 from mdcluster.core.leader.memory import WriterMemory
@@ -541,7 +542,7 @@ class Node:
         self.block_sizes.on_applied(ev.key, ev.block_bytes)
         t = self.env.timing
         if ev.problem:
-            wait_ms = min(2 * self._apply_retry_ms.get(ev.key, t.retry_min_ms), t.retry_max_ms)
+            wait_ms = doubled(self._apply_retry_ms.get(ev.key, t.retry_min_ms), t.retry_max_ms)
             self._apply_retry_ms[ev.key] = wait_ms
             self.env.set_timer_in(("apply", ev.key), wait_ms)
             self.env.notify("apply_failed", key=ev.key, why=ev.problem)

@@ -27,6 +27,7 @@ from tenacity import AsyncRetrying, retry_if_result, stop_after_delay, wait_expo
 
 from mdcluster.config.fencing import AgentSettings
 from mdcluster.config.flat_settings import secret_options, without_secrets
+from mdcluster.core._backoff import doubled
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.fence.agent_metadata import (
@@ -229,7 +230,7 @@ class AgentFence:
 
     def _note_failure(self, request: Fence, why: str) -> NotConfirmed:
         before = self._failed_attempts.get(request.incarnation)
-        backoff_ms = min(2 * before.backoff_ms, BACKOFF_MAX_MS) if before else BACKOFF_MIN_MS
+        backoff_ms = doubled(before.backoff_ms, BACKOFF_MAX_MS) if before else BACKOFF_MIN_MS
         _evict_oldest(self._failed_attempts)
         self._failed_attempts[request.incarnation] = _FailedAttempt(
             why, self._clock_ms() + backoff_ms, backoff_ms

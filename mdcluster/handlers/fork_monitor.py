@@ -6,6 +6,7 @@ from typing import Final
 
 from mdcluster._timers import sleep_aligned
 from mdcluster.control.arrays import ArrayDetail, WaitInfo
+from mdcluster.core._backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.waits import WaitCause
@@ -38,7 +39,7 @@ class ForkMonitor:
             await sleep_aligned(TICK_S)
             watched, left_s = self._members_to_check(), left_s - TICK_S
             if watched != before or (left_s <= 0 and (watched or self._forked_members)):
-                pause_s = TICK_S if watched != before else min(2 * pause_s, RESCAN_MAX_S)
+                pause_s = TICK_S if watched != before else doubled(pause_s, RESCAN_MAX_S)
                 before, left_s = watched, pause_s
                 await self.refresh()
 

@@ -15,6 +15,7 @@ from typing import Protocol
 
 import zmq
 
+from mdcluster.core._backoff import doubled
 from mdcluster.mesh import handshake
 from mdcluster.mesh import hello as frames
 from mdcluster.mesh.hello import Greeting
@@ -316,7 +317,7 @@ def _dial(
 
 async def _back_off(limits: MeshLimits, link: Link, failures: int) -> None:
     """Wait before the next connection attempt. `link.redial_now` ends the wait early."""
-    longest_ms = min(limits.redial_max_ms, limits.redial_min_ms * 2 ** min(failures, 16))
+    longest_ms = doubled(limits.redial_min_ms, limits.redial_max_ms, failures)
     await asyncio.sleep(limits.redial_min_ms * random.uniform(0.5, 1.0) / 1000)
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(longest_ms * random.uniform(0.5, 1.0) / 1000):

@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from mdcluster.control.arrays import WaitInfo
+from mdcluster.core._backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.md.activity import SampledDriver
@@ -69,5 +70,5 @@ class HealthSampler:
             while any(one.has_unreadable_members for one in self._arrays_with_problems.values()):
                 await self._registry.refresh()
                 await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, RESCAN_MAX_S)
+                pause_s = doubled(pause_s, RESCAN_MAX_S)
             self._member_missing.clear()

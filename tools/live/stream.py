@@ -13,6 +13,7 @@ from typing import Final, Protocol
 from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError, NoDaemonError
 from mdcluster.control.protocol import SILENCE_MAX_S, EventLine
+from mdcluster.core._backoff import doubled
 from mdcluster.formatting import format_utc
 
 RETRY_MIN_S: Final = 0.1
@@ -114,7 +115,7 @@ class EventSubscription:
         self._connected = self._subscribed = False
         self._lost_reason = why
         self._retry_at_s = self._now_s() + self._backoff_s
-        self._backoff_s = min(2 * self._backoff_s, RETRY_MAX_S)
+        self._backoff_s = doubled(self._backoff_s, RETRY_MAX_S)
         if self._lost_since_s is not None:
             return []
         self._lost_since_s = self._now_s()

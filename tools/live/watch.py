@@ -21,6 +21,7 @@ from mdcluster.control.member_io import MemberIoData
 from mdcluster.control.protocol import EventLine
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import NoArgs, Verb
+from mdcluster.core._backoff import doubled
 from mdcluster.formatting import format_utc
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.live.latency import Latency, latencies
@@ -147,7 +148,7 @@ class _Watch:
         except ControlError as error:
             self._client.close()
             self._retry_delay_s = (
-                min(2 * self._retry_delay_s, IDLE_POLL_S) if self._poll_error else FAST_POLL_S
+                doubled(self._retry_delay_s, IDLE_POLL_S) if self._poll_error else FAST_POLL_S
             )
             self._poll_error = str(error)
             return

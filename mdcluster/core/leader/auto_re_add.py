@@ -11,6 +11,7 @@ a new writer starts with the shortest delay.
 
 from dataclasses import dataclass
 
+from mdcluster.core._backoff import doubled
 from mdcluster.core.env import Env
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import FailMember, ReAddMember
@@ -69,7 +70,7 @@ class ReAdder:
             if overdue and spare and awaits_bad_sector_re_add(member):
                 return FailMember(state.uuid, member.device, "a spare replaces it")
             if backoff.due_ms is not None and now_ms >= backoff.due_ms:
-                backoff.retry_ms = min(2 * backoff.retry_ms, RETRY_MAX_MS)
+                backoff.retry_ms = doubled(backoff.retry_ms, RETRY_MAX_MS)
                 # Without a bitmap the re-add is refused. Try it once, for the refusal's advice.
                 backoff.due_ms = now_ms + backoff.retry_ms if member.bitmap_covered else None
                 return ReAddMember(state.uuid, member.device, "", automatic=True)
@@ -83,7 +84,7 @@ class ReAdder:
             if now_ms - backoff.last_faulty_ms < RE_ADD_DELAY_MAX_MS
         }
         before = self._backoffs.get(member.device)
-        delay_ms = first_ms if before is None else min(2 * before.delay_ms, RE_ADD_DELAY_MAX_MS)
+        delay_ms = first_ms if before is None else doubled(before.delay_ms, RE_ADD_DELAY_MAX_MS)
         backoff = _Backoff(member.version_at_failure, delay_ms, first_ms, now_ms + delay_ms, now_ms)
         self._backoffs[member.device] = backoff
         if member.bitmap_covered:

@@ -20,6 +20,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
+from mdcluster.core._backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, DeviceId
@@ -258,7 +259,7 @@ class ArrayRecords:
                 why,
             )
             return
-        delay_s = min(RETRY_MIN_S * 2 ** min(one.restart_tries - 1, 20), RETRY_MAX_S)
+        delay_s = doubled(RETRY_MIN_S, RETRY_MAX_S, one.restart_tries - 1)
         log.error("array %s: cannot restart it, retrying in %g s: %s", array, delay_s, why)
         restore = partial(self._restore_committed_state, array)
         loop = asyncio.get_running_loop()

@@ -28,6 +28,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Protocol
 
+from mdcluster.core._backoff import doubled
 from mdcluster.core.effects import WriteSuperblocks
 from mdcluster.core.env import Env
 from mdcluster.core.events import SuperblocksWritten
@@ -792,7 +793,7 @@ class Commits:
     def _set_resend_timer(self, pipeline: Pipeline, *, restart: bool) -> None:
         t = self._env.timing
         pipeline.resend_ms = (
-            t.retry_min_ms * 2 if restart else min(pipeline.resend_ms * 2, t.retry_max_ms)
+            t.retry_min_ms * 2 if restart else doubled(pipeline.resend_ms, t.retry_max_ms)
         )
         self._env.set_timer_in(
             ("commit", pipeline.key), max(pipeline.resend_ms, self._reply_backlog_ms())

@@ -22,6 +22,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
+from mdcluster.core._backoff import doubled
 from mdcluster.core.effects import DropNonces, EraseSuperblock, WriteNonces
 from mdcluster.core.env import Env
 from mdcluster.core.events import Erased, NoncesWritten
@@ -307,9 +308,9 @@ class Rounds:
             if not missing:
                 self._end_round(round_, "")
                 return
-        round_.resend_ms *= 2
         left_ms = round_.deadline_ms - self._env.now_ms
-        self._env.set_timer_in((TIMER, str(op)), min(round_.resend_ms, left_ms))
+        round_.resend_ms = doubled(round_.resend_ms, left_ms)
+        self._env.set_timer_in((TIMER, str(op)), round_.resend_ms)
 
     def _end_if_complete(self, round_: Round) -> None:
         if round_.participants <= set(round_.replies):

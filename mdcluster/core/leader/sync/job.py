@@ -36,6 +36,7 @@ array sectors. After `SyncStopped`, no earlier copy reports a result.
 from collections.abc import Callable
 from dataclasses import replace
 
+from mdcluster.core._backoff import doubled
 from mdcluster.core.effects import LimitSync, MergeBits, SetBits, StartSync, StopSync, ZeroSlot
 from mdcluster.core.env import Env, TimerKey
 from mdcluster.core.events import BitsSet, SlotZeroed, SyncReached, SyncStopped
@@ -403,7 +404,7 @@ class SyncJob:
 
     def _backoff_ms(self, tries: int) -> int:
         timing = self._env.timing
-        return min(timing.retry_min_ms << min(tries, 20), timing.retry_max_ms)
+        return doubled(timing.retry_min_ms, timing.retry_max_ms, tries)
 
     def _note_failure(self, problem: str) -> int:
         """Record a failure, and return the delay before the retry in ms."""
@@ -412,8 +413,8 @@ class SyncJob:
         if self._failures == STUCK_AFTER_FAILURES:
             self._notify_waiting()
         # The delay grows gradually, so that a brief outage does not delay the sync by a minute.
-        doublings = min(max(self._failures - STUCK_AFTER_FAILURES + 1, 0), 20)
-        return min(self._backoff_ms(self._failures - 1) << doublings, STUCK_RETRY_MS)
+        doublings = self._failures - STUCK_AFTER_FAILURES + 1
+        return doubled(self._backoff_ms(self._failures - 1), STUCK_RETRY_MS, doublings)
 
     def _retry_bitmap_later(self, problem: str) -> None:
         """Retry a bitmap update later. Meanwhile, let all nodes resume their suspended writes."""

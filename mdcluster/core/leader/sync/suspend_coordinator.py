@@ -15,6 +15,7 @@ serial, so a duplicate neither starts nor ends a turn. Lifting a range waits onl
 from collections.abc import Callable
 from dataclasses import replace
 
+from mdcluster.core._backoff import doubled
 from mdcluster.core.env import Env, TimerKey
 from mdcluster.core.local.suspensions import pack_request_serial
 from mdcluster.core.messages import SuspendRange, SuspendRangeAck
@@ -169,7 +170,7 @@ class SuspendCoordinator:
             self._env.set_timer_in(self.timer_key, self._resend_ms)
 
     def resend(self) -> None:
-        self._resend_ms = min(2 * self._resend_ms, self._env.timing.retry_max_ms)
+        self._resend_ms = doubled(self._resend_ms, self._env.timing.retry_max_ms)
         self._send()
 
     def on_ack(self, sender: Incarnation, msg: SuspendRangeAck) -> bool:

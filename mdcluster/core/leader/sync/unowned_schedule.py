@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from typing import Final
 
+from mdcluster.core._backoff import doubled
 from mdcluster.core.env import Env
 from mdcluster.core.leader.sync.writer_choice import due_sync
 from mdcluster.core.model.array import ArrayState
@@ -51,7 +52,7 @@ class InactiveArraySyncs:
             delay_ms = self._env.config.unowned_sync_delay_ms
             self._schedules[array] = _Schedule(now_ms + delay_ms, delay_ms)
         elif now_ms >= schedule.start_ms:
-            delay_ms = min(2 * schedule.delay_ms, START_DELAY_MAX_MS)
+            delay_ms = doubled(schedule.delay_ms, START_DELAY_MAX_MS)
             self._schedules[array] = _Schedule(now_ms + delay_ms, delay_ms)
             return StartArray(array, node=self._env.me.node, sync_only=True)
         return None
