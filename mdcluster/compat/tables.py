@@ -1307,6 +1307,7 @@ NAMES = {
         TakeoverState.resynced=mark_resynced TakeoverState.set_copies_all=set_full_sync
     """,
     "md.kernel.driver": """
+        CloseWatch=md.kernel.linux.close_watch:
         ADD_GATE_MS=REATTACH_DEADLINE_MS CALLS_MAX=THREADS_PER_ARRAY DRAIN_S=WRITE_DRAIN_TIMEOUT_S
         LOOK_S=POLL_S STOP_AGAIN_MAX_S=STOP_RETRY_MAX_S STOP_AGAIN_S=STOP_RETRY_S
         SYNC_DEADLINE_MS=SYNC_STEP_DEADLINE_MS

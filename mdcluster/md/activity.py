@@ -24,6 +24,10 @@ class RequestCounts:
         return RequestCounts([*self.completed], [*self.in_flight], self.failed, self.error)
 
 
+class _NeedsRestart(str):
+    """A `refusal_reason` that ends when the array is restarted on this node."""
+
+
 @dataclass(frozen=True, slots=True)
 class ActivitySample:
     requests: RequestCounts

@@ -10,7 +10,7 @@ from mdcluster.core.model.cures import Hint, mdcadm, start_arguments, stop_argum
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.geometry import survives_without
-from mdcluster.md.activity import ActivitySample, RequestCounts
+from mdcluster.md.activity import ActivitySample, RequestCounts, _NeedsRestart
 from mdcluster.md.io_counters import IoCounters
 from mdcluster.status.slow_members import MemberLatencies
 
@@ -38,10 +38,12 @@ class _RequestHealth:
     last_failure_ms: int | None = None
     has_succeeded: bool = False  # whether a request has succeeded since `last_failure_ms`
     problem: str = ""
+    needs_restart: bool = False
 
     def sample(self, activity: ActivitySample, now_ms: int) -> None:
         counts, last = activity.requests, self.last_counts
         self.last_counts = counts
+        self.needs_restart = isinstance(activity.refusal_reason, _NeedsRestart)
         for kind, waiting in enumerate(counts.in_flight):
             moved = (
                 counts.completed[kind] != last.completed[kind]
@@ -148,6 +150,10 @@ class ArrayMeasurements:
         if problem := self._request_health.problem:
             text = f"requests of applications on {node} {problem}"
             ends = "requests succeed again; if no other problem explains it, see the kernel log"
+            if self._request_health.needs_restart:
+                start = start_arguments(state.name, exclusive=state.exclusive)
+                cure = mdcadm("--stop", state.name, "--local", node=node).then(*start)
+                ends = Hint("you close the array there and run ", cure)
             yield WaitInfo(state.name, text, 0, WaitCause.REQUESTS, (node,), ends)
         for device, figures in self._latencies.slow_members().items():
             text = f"{device} is slow on {node}: {figures}"

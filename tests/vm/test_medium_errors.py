@@ -36,7 +36,7 @@ def started(booted_lab):
 
 
 @pytest.fixture
-def cluster(started):
+def cluster(started, lab):
     guest = started.lab.guests[0]
     yield started
     print(started.logs(50), guest.run(MD_STATE).out)
@@ -75,7 +75,7 @@ def test_a_repair_and_a_replacement_lose_neither_sector(cluster, level):
 
 
 @pytest.mark.parametrize("level", [1, 10])
-def test_a_member_that_md_fails_for_a_read_returns_and_is_repaired(cluster, level):
+def test_a_failed_read_costs_no_member(cluster, level):
     """A spare could not replace the member, because the mirror has a bad sector too."""
     guest, before = filled(cluster, level)
     guest.run("mdcadm data --add /dev/mapper/d3", timeout_s=TIMEOUT_S)
@@ -89,7 +89,7 @@ def test_a_member_that_md_fails_for_a_read_returns_and_is_repaired(cluster, leve
         finished = cluster.events("node1", "sync_finished")[seen:]
         return [one for one in finished if one["sync"] == "repair"]
 
-    cluster.until(repairs, "the member is back, and a range is repaired")
+    cluster.until(repairs, "a range is repaired")
     assert cluster.members() == {"d1": "in_sync", "d2": "in_sync", "d3": "spare"}
     guest.run(f"echo 0 > {SCSI}/opts")
     assert not cluster.detail().unreadable
@@ -97,7 +97,6 @@ def test_a_member_that_md_fails_for_a_read_returns_and_is_repaired(cluster, leve
 
 
 def test_a_check_costs_no_member(cluster):
-    """Before Linux 6.8, md fails a member during the check, and the member then returns."""
     guest, before = filled(cluster, 1)
     guest.run("mdcadm --stop data && mdcadm --assemble data", timeout_s=TIMEOUT_S)
     seen = len(cluster.events("node1", "sync_finished"))
@@ -113,21 +112,16 @@ def test_a_check_costs_no_member(cluster):
     assert guest.run(SUM, timeout_s=TIMEOUT_S).out == before
 
 
-@pytest.mark.parametrize("failed_by", ["md", "command"])
-def test_a_returning_member_s_copy_of_an_unreadable_sector_is_saved(cluster, failed_by):
+def test_a_returning_member_s_copy_of_an_unreadable_sector_is_saved(cluster):
     """Under writes, the bitmap cannot prove that the returning member's copy is current. After
     `--fail`, the mirror's bad sector is also unknown until the recovery reads it."""
     guest, _ = filled(cluster, 1)
     guest.run(f"echo 0 > {SCSI}/opts; dd if=/dev/md/data of=/tmp/all bs=1M iflag=direct")
     rewrite = "dd if=/tmp/all of=/dev/md/data bs=4k count=1 oflag=direct"
     writing = guest.spawn("writing", f"while {rewrite}; do sleep 0.5; done")
-    read = "dd if=/dev/md/data of=/dev/null bs=1M iflag=direct conv=noerror"
-    if failed_by == "md":
-        guest.run(f"{rewrite}; echo 2 > {SCSI}/opts; {read}", timeout_s=TIMEOUT_S)
-    else:
-        guest.run("mdcadm data --fail /dev/mapper/d1 --remove /dev/mapper/d1", timeout_s=TIMEOUT_S)
-        guest.run(f"{rewrite}; echo 2 > {SCSI}/opts", timeout_s=TIMEOUT_S)
-        guest.run("mdcadm data --re-add /dev/mapper/d1", timeout_s=TIMEOUT_S)
+    guest.run("mdcadm data --fail /dev/mapper/d1 --remove /dev/mapper/d1", timeout_s=TIMEOUT_S)
+    guest.run(f"{rewrite}; echo 2 > {SCSI}/opts", timeout_s=TIMEOUT_S)
+    guest.run("mdcadm data --re-add /dev/mapper/d1", timeout_s=TIMEOUT_S)
     cluster.until(lambda: bool(cluster.detail().unreadable), "the mirror's sector is listed")
     cluster.until_in_sync()
     writing.kill()

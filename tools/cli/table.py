@@ -273,7 +273,7 @@ _MEMBER_OPTIONS: Final = (
         note="all nodes must agree on which errors fail a member; set the write deadline in "
         "mdcluster.toml"),
     Option("nofailfast", "clear failfast on the listed devices", modes=_MANAGE, support=_IGNORED,
-        note="the daemon manages failfast itself, and sets it on raid1 before Linux 6.8"),
+        note="the daemon manages failfast itself"),
 )
 
 _GEOMETRY_OPTIONS: Final = (

@@ -6,7 +6,7 @@ measure them.
 
 1. dm-multipath passes on errors that are no path errors, and turns off NVMe's own retries. md then
    fails the member by itself for a bitmap write (md.c, super_written), for a 513th bad extent, and
-   for a read on a raid10's roles 2 and up or on a raid1 before Linux 6.8. It does not block the
+   for more read errors than `max_read_errors` allows (`read_policy.py`). It does not block the
    writes in flight. Two rules make their loss rare: a member that rejects the writer's superblock
    is failed before a resync, and reservations preempt a host last on the members that the resync
    reads. A raid10 whose disks are no multiple of its copies has no such order.

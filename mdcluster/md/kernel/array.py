@@ -231,7 +231,8 @@ class KernelArray:
             )
         if self.md.visible_sectors:
             self.link.create()
-        self.md.keep_open()
+        with self.md._opened_briefly():  # The first open makes Linux read the partition table.
+            self.md._should_run = True
 
     def _add_bitmap(self) -> None:
         """Add the bitmap, which needs a writable array. The caller must suspend all writes."""
@@ -293,10 +294,7 @@ class KernelArray:
                 f"array {self.md.name}: a member failure has not been applied on every node yet"
             )
         self.close_device()
-        try:
-            self._retry_while_open(self._enter_read_only, timeout_s)
-        finally:
-            self.md.keep_open()
+        self._retry_while_open(self._enter_read_only, timeout_s)
         self.freezer.freeze()
 
     def _enter_read_only(self) -> None:
@@ -309,12 +307,14 @@ class KernelArray:
         """Stop the array, and return whether no member failure was pending. Raise ArrayBusyError if
         the array is still open after `timeout_s`."""
         self.close_device()
+        is_foreign, should_run = self.md._was_stopped_by_others, self.md._should_run
+        self.md._should_run = False
         try:
-            clean = self._retry_while_open(self._stop_device, timeout_s)
+            clean = self._retry_while_open(self._stop_device, timeout_s) and not is_foreign
         except ArrayBusyError:
             if not self.md.dir.exists():
                 return True
-            self.md.keep_open()
+            self.md._should_run = should_run
             raise
         self.link.remove()
         self.takeover.path.unlink(missing_ok=True)
@@ -351,7 +351,7 @@ class KernelArray:
             return False
         for member in self.table.members.values():
             if member.entry.role >= 0 and not member.failed and not member.has_path_outage:
-                flush_disk(member.path, member.disk_number)
+                flush_disk(member._io_path, member.disk_number)
         for member in self.table.members.values():
             member.failed = True
             if member.entry.role >= 0:
@@ -471,7 +471,7 @@ class KernelArray:
         self.quiesced = False
         if self.md.visible_sectors:
             self.link.create()
-        self.md.keep_open()
+        self.md._should_run = True
 
     def quiesce(self) -> None:
         """Suspend an inherited array's writes and stop its sync. Failed writes stay blocked."""

@@ -10,6 +10,7 @@ time, so each of these jobs has its own thread while it has work:
   retry or write in flight. Another thread may be waiting for this while it holds md's lock.
 * `_refreeze_job` freezes an array that another program has unfrozen. It may wait for a failed
   write, which only `_failure_job` can report.
+* `_bad_sector_job` follows up on failed reads (`_bad_sectors/`). It may wait for md's lock.
 """
 
 import contextlib
@@ -19,10 +20,17 @@ import threading
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from mdcluster.core._backoff import doubled
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel._bad_sectors.failed_reads import (
+    RewriteProbe,
+    acknowledge_unrepaired,
+    confirmed_on_last_copies,
+)
+from mdcluster.md.kernel._bad_sectors.rewrites import Rewrites
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.array_device import RECHECK_DELAY_S
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
@@ -63,6 +71,11 @@ class ArrayWatcher:
         self._failure_job = _Job(f"watch {array.md.dir.name}", self._check_members)
         self._write_pending_job = _Job(f"answer {array.md.dir.name}", self._handle_write_pending)
         self._refreeze_job = _Job(f"refreeze {array.md.dir.name}", self._refreeze)
+        self._bad_sector_job = _Job(f"sectors {array.md.dir.name}", self._follow_up_reads)
+        self._rewrites = Rewrites(array, lambda found: report_bad_sectors(found, None))
+        self._rewrite_probe = RewriteProbe(array)
+        self._last_failed_read_s = 0.0
+        self._on_foreign_stop: Callable[[], None] = lambda: None
 
     def start(self) -> None:
         """Start watching the array. Calling this again only makes `PollThread` check it now."""
@@ -83,12 +96,24 @@ class ArrayWatcher:
         """Start the jobs that are due. Return True to be polled again, even if md is silent."""
         array = self._array
         members = array.table.members
+        is_unhealthy = self._health_files.may_have_failed(members, subscribe)
         may_have_failed = (
-            self._health_files.may_have_failed(members, subscribe)
+            is_unhealthy
             or any(member.gate_holds_io for member in members.values())
             or bool(self._reported_failures or array.bad_blocks.unreadable)
             or array.link.is_name_taken
         )
+        if may_have_failed and array.md._was_stopped_by_others:
+            self.stop()
+            self._on_foreign_stop()
+            return False
+        logged = self._poll_thread._failed_reads
+        has_failed_read = bool(logged) and logged[-1].at_s > self._last_failed_read_s
+        if has_failed_read and not array.table.was_degraded:
+            self._last_failed_read_s, has_failed_read = logged[-1].at_s, False
+        is_due = self._rewrites.is_due or self._rewrite_probe.is_due
+        if (is_unhealthy or has_failed_read or is_due) and not array.md.read_only:
+            self._bad_sector_job.run()
         pending = unfrozen = False
         with contextlib.suppress(OSError, DriverError):  # The array is being stopped.
             pending, unfrozen = self._health_files.is_write_pending, array.freezer.was_unfrozen
@@ -111,6 +136,21 @@ class ArrayWatcher:
             self._report_rewritten_sectors()
             self._array.link.create_if_name_freed()
 
+    def _follow_up_reads(self) -> None:
+        since_s = self._last_failed_read_s
+        logged = [one for one in list(self._poll_thread._failed_reads) if one.at_s > since_s]
+        self._last_failed_read_s = logged[-1].at_s if logged else since_s
+        with contextlib.suppress(DriverError):  # The next `check` restarts this job.
+            if found := acknowledge_unrepaired(self._array):
+                self._report_bad_sectors(found, None)
+            self._rewrites.verify()
+            if self._rewrites.diverged:
+                self._failure_job.run()
+            if logged and (found := confirmed_on_last_copies(self._array, logged)):
+                self._report_bad_sectors(found, None)
+            if self._rewrite_probe.is_due and (found := self._rewrite_probe.readable_again()):
+                self._report_bad_sectors(found, None)
+
     def _report_rewritten_sectors(self) -> None:
         if not self._array.bad_blocks.unreadable:
             return
@@ -125,6 +165,7 @@ class ArrayWatcher:
     def _refreeze(self) -> None:
         with contextlib.suppress(DriverError):  # The next `check` restarts this job.
             self._array.freezer.refreeze()
+            self._array.admission._undo_foreign_read_only()
 
     def report_failures(self) -> None:
         members = self._array.table.members
@@ -165,9 +206,13 @@ class ArrayWatcher:
             status, errors = status_of(member), _corrected_errors(member)
         gone = member.is_gone and not self._array.md.read_only  # A spectator never fails a member.
         # Ignore a status that the driver itself may have caused while it was being read.
-        if member.failed or member.transition_count != changes:
+        if (
+            member.failed
+            or member.transition_count != changes
+            or (status.faulty and self._array.md._was_stopped_by_others)
+        ):
             return "", FailureKind.NONE
-        if errors:
+        if errors and (not member.gate or status.faulty or member in self._rewrites.diverged):
             text = f"read errors: {errors}; the kernel has rewritten the blocks"
             return text, FailureKind.REWRITTEN
         if status.faulty:
@@ -180,7 +225,9 @@ class ArrayWatcher:
                 if member.gate.state.policy.queue_if_no_path
                 else FailureKind.NONE,
             )
-        if status.blocked or status.unacknowledged_errors:
+        if (status.blocked or status.unacknowledged_errors) and not self._has_only_failed_reads(
+            member
+        ):
             answers = member.gate is not None and member.gate_phase is not GatePhase.FAILING
             refused = answers and self._array.table.is_last_in_sync_copy(member)
             return (
@@ -191,6 +238,13 @@ class ArrayWatcher:
             return "the device is gone", FailureKind.NONE
         return "", FailureKind.NONE
 
+    def _has_only_failed_reads(self, member: AttachedMember) -> bool:
+        """The status is read again, as another thread may have acknowledged the bad blocks."""
+        if self._array.table._unrepaired_reads(member):
+            return True
+        status = status_of(member)
+        return not (status.blocked or status.unacknowledged_errors)
+
     def _handle_write_pending(self) -> None:
         retry_ms = FIRST_RETRY_MS
         with contextlib.suppress(OSError, DriverError):  # The next `check` restarts this job.
@@ -200,7 +254,7 @@ class ArrayWatcher:
                 self._end_write_pending()
                 if self._closing.wait(retry_ms / 1000):
                     return
-                retry_ms = min(2 * retry_ms, POLL_MS)
+                retry_ms = doubled(retry_ms, POLL_MS)
 
     def _end_write_pending(self) -> None:
         """End write-pending if no write is failing. After the first write, check that twice."""

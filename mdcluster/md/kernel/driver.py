@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from mdcluster.blockdev import DiskIdentity, read_attribute
+from mdcluster.core._backoff import doubled
 from mdcluster.core.model.array import ArrayState, Member, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId, DeviceId
@@ -26,8 +27,10 @@ from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules.sync.bad_sectors import range_in_repair
 from mdcluster.core.rules.sync.crash_repair import is_repairing
 from mdcluster.md import driver as md
-from mdcluster.md.activity import ActivitySample, RequestCounts
+from mdcluster.md._kernel_hooks import ForeignStopEvents
+from mdcluster.md.activity import ActivitySample, RequestCounts, _NeedsRestart
 from mdcluster.md.io_counters import IoCounters, disk_counters
+from mdcluster.md.kernel._bad_sectors.syncs import BadSectorsOnly
 from mdcluster.md.kernel.array import CLOSE_RETRY_S, CLOSE_WAIT_S, METADATA_TYPE, KernelArray
 from mdcluster.md.kernel.array_watcher import ArrayWatcher, FailureCallback
 from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S, kernel_version, poll_delays_s
@@ -37,7 +40,6 @@ from mdcluster.md.kernel.error_gates.device import remove_unused_gates
 from mdcluster.md.kernel.error_gates.gates import ErrorGates
 from mdcluster.md.kernel.error_gates.state import GatePhase, GatePolicy
 from mdcluster.md.kernel.flush_monitor import FlushMonitor
-from mdcluster.md.kernel.linux.close_watch import CloseWatch
 from mdcluster.md.kernel.linux.openers import find_opener
 from mdcluster.md.kernel.linux.sysfs import SYS, ArrayDir, external_arrays
 from mdcluster.md.kernel.parts.admission import WritesBlockedError
@@ -65,6 +67,8 @@ STOP_RETRY_S: Final = 0.5
 STOP_RETRY_MAX_S: Final = 16.0
 MODULES: Final = ("md_mod", "raid1", "raid10")
 _WRITE_REFUSED_MESSAGE: Final = "the last copy has refused a write"
+_READ_FAILED_MESSAGE: Final = "the last copy has a bad sector"
+_STALE_BAD_BLOCKS_MESSAGE: Final = _NeedsRestart("md hides sectors that another node has rewritten")
 _ARRAY_BROKEN_MESSAGE: Final = "md has given up on the last copy; restart the array on this node"
 
 
@@ -75,13 +79,7 @@ class _RunningArray:
     sync: KernelSync | None = None
     paused: bool = False  # This node has no I/O lease, so the error gates must hold all I/O.
     is_crash_repair: bool = False  # The current sync operation is the repair after a node's crash.
-    exclusive: bool | None = None  # whether only one node may use the array; None before a commit
-
-    def drop_shared_cache(self) -> None:
-        """Drop a shared array's page cache, or fsck could see data that other nodes have changed.
-        Linux drops the cache only at the last close, and the daemon keeps the device open."""
-        if not (self.array.md.state.exclusive if self.exclusive is None else self.exclusive):
-            self.array.drop_page_cache()
+    repairs_bad_sectors: bool = False  # The current sync operation repairs a suspect range.
 
 
 class KernelDriver:
@@ -114,7 +112,6 @@ class KernelDriver:
         self._unstarted_watchers: list[ArrayWatcher] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._poll_thread = PollThread()
-        self._device_close_watcher = CloseWatch()
         self._flush_monitor = FlushMonitor(
             lambda: (running.array for running in self._arrays.values()),
             lambda array, device, why: self._failure_callback(array)(device, why, FailureKind.NONE),
@@ -184,13 +181,12 @@ class KernelDriver:
             needs_bitmap = state.trusts_bitmap and not notes.read_only
             if needs_bitmap and not (array_dir.path / "bitmap/metadata").exists():
                 # The previous daemon died before adding the bitmap, so the array had no writes.
-                await self._run_in_worker(array, array.stop)
+                await self._run_to_end(array, array.stop)
                 continue
-            await self._run_in_worker(array, partial(array.inherit, notes))
+            await self._run_to_end(array, partial(array.inherit, notes))
             running = _RunningArray(array, self._new_watcher(array))
             self._arrays[state.uuid] = running
             self._unstarted_watchers.append(running.watcher)
-            self._device_close_watcher.watch(array.md.device_path, running.drop_shared_cache)
             self._flush_monitor.start()
         if self._gates.enabled:
             await asyncio.to_thread(remove_unused_gates)
@@ -208,6 +204,8 @@ class KernelDriver:
             )
         except IoTimeoutError:
             if not target.table.waits_for_disk_or_failure:
+                if await self._wait_for_timed_out_call(_quiesce_worker_key(target)):
+                    return
                 raise
             log.warning(
                 "array %s: taken over, but md is waiting for an unresponsive or failed disk; "
@@ -292,12 +290,20 @@ class KernelDriver:
                 if isinstance(listener, md.BadSectorEvents):
                     listener.bad_sectors(array, found, device)
 
-        return ArrayWatcher(
+        def stopped() -> None:
+            log.warning("array %s: another program stopped it; use mdcadm --stop", target.md.name)
+            for listener in list(self._listeners):
+                if isinstance(listener, ForeignStopEvents):
+                    listener._on_foreign_stop(array)
+
+        watcher = ArrayWatcher(
             target,
             self._failure_callback(array),
             lambda *report: _call_in_loop(loop, partial(notify, *report)),
             self._poll_thread,
         )
+        watcher._on_foreign_stop = partial(_call_in_loop, loop, stopped)
+        return watcher
 
     def _failure_callback(self, array: ArrayId) -> FailureCallback:
         loop = asyncio.get_running_loop()
@@ -310,9 +316,8 @@ class KernelDriver:
 
     async def run(self, array: ArrayId) -> None:
         running = self._running_array(array)
-        await self._run_in_worker(running.array, running.array.run)
+        await self._run_to_end(running.array, running.array.run)
         self._flush_monitor.start()
-        self._device_close_watcher.watch(running.array.md.device_path, running.drop_shared_cache)
         running.watcher.start()
         await self._apply_gate_pause(running)
         if self._read_leases.get(array) == 0:
@@ -325,7 +330,7 @@ class KernelDriver:
             return
         if on and running.sync is not None:
             await self._run_in_worker(target, running.sync.interrupt)
-        await self._run_in_worker(target, lambda: target.set_read_only(on, self._close_wait_s))
+        await self._run_to_end(target, lambda: target.set_read_only(on, self._close_wait_s))
 
     async def why_in_use(self, array: ArrayId) -> str:
         """Return why `stop` would be refused, or ''. Give udev time to close the array first."""
@@ -359,7 +364,7 @@ class KernelDriver:
             )
         if running.sync is not None:
             await self.stop_sync(array)
-        if force:
+        if force and not target.md._was_stopped_by_others:
             await self._suspend_for_stop(running)
         retry_s = STOP_RETRY_S
         stop = partial(self._stop, running, 0 if force else self._close_wait_s)
@@ -368,7 +373,7 @@ class KernelDriver:
         )
         while True:
             try:
-                clean = await self._run_in_worker(target, stop)
+                clean = await self._run_to_end(target, stop)
                 break
             except md.ArrayBusyError as error:
                 if not force:
@@ -381,7 +386,7 @@ class KernelDriver:
                     )
                 io_fails = io_fails or await self._fail_all_io(running)
                 await asyncio.sleep(retry_s)  # Back off, because the kernel logs each attempt.
-                retry_s = min(2 * retry_s, STOP_RETRY_MAX_S)
+                retry_s = doubled(retry_s, STOP_RETRY_MAX_S)
         running.watcher.stop()
         del self._arrays[array]
         return clean
@@ -402,7 +407,7 @@ class KernelDriver:
         if not running.array.table.io_waits_at_gate:
             self._suspend_in_background(running.array)
         try:
-            return await self._run_in_worker(running.array, running.array.fail_all_io)
+            return await self._run_to_end(running.array, running.array.fail_all_io)
         except md.DriverError as error:
             log.error("array %s: cannot make its I/O fail: %s", running.array.md.name, error)
             return False
@@ -429,12 +434,9 @@ class KernelDriver:
         await asyncio.gather(*map(self._try_block_reads, leased))
         for running in self._arrays.values():
             running.watcher.stop()
-        arrays = [running.array for running in self._arrays.values()]
         self._arrays.clear()
         self._flush_monitor.stop()
-        self._device_close_watcher.close()
         self._gates.close()
-        await asyncio.gather(*(asyncio.to_thread(array.close_device) for array in arrays))
 
     # --- members -------------------------------------------------------------------------------
 
@@ -443,8 +445,12 @@ class KernelDriver:
 
     def committed(self, state: ArrayState) -> None:
         if running := self._arrays.get(state.uuid):
-            running.exclusive = state.exclusive
+            running.watcher._rewrites.committed(state)
+            if running.watcher._rewrites.is_due:
+                running.watcher.wake()
+            running.repairs_bad_sectors = bool(range_in_repair(state))
             running.is_crash_repair = is_repairing(state) and not range_in_repair(state)
+            running.array.bad_blocks._is_exclusive = state.exclusive
             running.array.bad_blocks.repair_pending = bool(state.suspect_ranges)
             running.array.failures.close_dropped_members_gates(state)
 
@@ -507,7 +513,7 @@ class KernelDriver:
         running = self._running_array(array)
         target = running.array
         due = target.table.ungated_members if self._gates.may_create() else []
-        if not target.md.read_only:
+        if not (target.md.read_only or target.bad_blocks.repair_pending):
             due += [m for m in target.bad_blocks.members_with_stale_entries() if m not in due]
         for member in due:
             busy = running.sync or target.table.recovering_members or target.table.has_path_outage
@@ -590,6 +596,8 @@ class KernelDriver:
         if not on:
             await self._apply_gate_pause(running)
         suspending = asyncio.create_task(self._suspend_all_writes(running.array, on))
+        # If this call fails or is cancelled first, nobody else looks at the task's error.
+        suspending.add_done_callback(lambda task: task.cancelled() or task.exception())
         if on:
             await asyncio.wait([suspending], timeout=WRITE_DRAIN_TIMEOUT_S)
             await self._apply_gate_pause(running)
@@ -601,7 +609,7 @@ class KernelDriver:
     async def _apply_gate_pause(self, running: _RunningArray) -> None:
         """Pause or resume the error gates. Skip an inactive array, which must read its bitmap."""
         target = running.array
-        if any(m.gate for m in target.table.members.values()) and target.md.dir.state != "inactive":
+        if any(m.gate for m in target.table.members.values()) and not target.md._is_stopped:
             key = f"gates of {target.md.dir.name}"
             await self._workers.run(
                 key, self._deadline_ms, lambda: target.pause_gates(running.paused), lambda: True
@@ -614,7 +622,7 @@ class KernelDriver:
 
     async def _apply_suspended_range(self, target: KernelArray) -> None:
         """Give md the requested suspended range. For an inactive array, `run` does so later."""
-        if target.md.read_only or not target.md.dir.exists() or target.md.dir.state == "inactive":
+        if target.md.read_only or target.md._is_stopped:
             return
         key = f"suspended range of {target.md.dir.name}"
         try:
@@ -683,7 +691,7 @@ class KernelDriver:
 
     async def _block_reads(self, target: KernelArray) -> None:
         """Make a spectator's reads fail. For an inactive array, `run` does so later."""
-        if target.md.read_only and target.md.dir.exists() and target.md.dir.state != "inactive":
+        if target.md.read_only and not target.md._is_stopped:
             target.reads.blocked = True
             key = f"reads of {target.md.dir.name}"
             await self._workers.run(key, self._deadline_ms, partial(block_reads, target.table))
@@ -740,9 +748,10 @@ class KernelDriver:
             raise md.DriverError(
                 f"array {target.md.name}: invalid sync position {position_sectors}"
             )
+        scrub = BadSectorsOnly() if running.repairs_bad_sectors else scrub
         sync = KernelSync(target, kind, position_sectors, self._check_write_gate, scrub)
         sync.is_crash_repair = running.is_crash_repair
-        await self._run_in_worker(target, sync.start)
+        await self._run_to_end(target, sync.start)
         running.sync = sync
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> md.SyncStep:
@@ -834,15 +843,18 @@ class KernelDriver:
                 yield array, member.device, disk_counters(member.disk_number, errors)
 
     def activity(self, array: ArrayId) -> ActivitySample:
-        """Return request counts. They omit failed application reads, which md does not count."""
+        """Return request counts. They omit reads of listed sectors, which md fails in silence."""
         target = self._running_array(array).array
         array_dir, members = target.md.dir, [*target.table.members.values()]
-        counts = RequestCounts(
-            *array_dir.request_counts, target.failures.refused_writes, _WRITE_REFUSED_MESSAGE
-        )
-        is_broken = not target.md.read_only and array_dir.state == "broken"
+        writes, reads = target.failures.refused_writes, target.bad_blocks._failed_reads
+        error = _WRITE_REFUSED_MESSAGE if writes else _READ_FAILED_MESSAGE
+        counts, refusal = RequestCounts(*array_dir.request_counts, writes + reads, error), ""
+        if not target.md.read_only and array_dir.state == "broken":
+            refusal = _ARRAY_BROKEN_MESSAGE
+        elif not target.md.read_only and target.bad_blocks._hides_rewritten_sectors:
+            refusal = _STALE_BAD_BLOCKS_MESSAGE
         counters = {m.device: disk_counters(m.disk_number, 0) for m in members if not m.failed}
-        return ActivitySample(counts, counters, _ARRAY_BROKEN_MESSAGE * is_broken)
+        return ActivitySample(counts, counters, refusal)
 
     def arrays(self) -> tuple[ArrayId, ...]:
         return tuple(self._arrays)
@@ -874,6 +886,22 @@ class KernelDriver:
     ) -> T:
         key, extend = target.md.dir.name, _slow_disk_deadline_extender(target)
         return await self._workers.run(key, deadline_ms or self._deadline_ms, call, extend)
+
+    async def _run_to_end(self, target: KernelArray, call: Callable[[], T]) -> T:
+        """Run a call whose outcome the driver must record, and give up only once md has hung."""
+        key, end_s = target.md.dir.name, time.monotonic() + DISK_TIMEOUT_S
+
+        def keep_waiting() -> bool:
+            return time.monotonic() < end_s or target.table.io_waits_at_gate
+
+        while not await self._wait_for_timed_out_call(key) and keep_waiting():
+            continue
+        return await self._workers.run(key, self._deadline_ms, call, keep_waiting)
+
+    def _raise_if_call_is_late(self, array: ArrayId) -> None:
+        device = self._running_array(array).array.md
+        if self._workers.is_overdue(device.dir.name):
+            raise IoTimeoutError(f"array {device.name}: an earlier change has not ended yet")
 
 
 def _quiesce_worker_key(target: KernelArray) -> str:

@@ -1,18 +1,20 @@
 """One thread that waits for changes in all kernel arrays, so that idle arrays cost nothing.
 
-md signals most changes on its sysfs files. A rewritten sector shows only in the kernel log, and a
+md signals most changes on its sysfs files. A bad sector shows only in the kernel log, and a
 removed disk only in a uevent. Either event triggers a check of every array. A slow round-robin
 check of all arrays finds the changes that were not announced at all.
 """
 
 import os
+import re
 import select
 import socket
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from mdcluster.md.kernel.parts.read_errors import KMSG
 from mdcluster.workers import monotonic_ms
@@ -25,9 +27,19 @@ MD_LOG_PREFIX: Final = b";md/raid"
 _NETLINK_KOBJECT_UEVENT: Final = 15  # linux/netlink.h
 _KERNEL_UEVENT_GROUP: Final = 1
 _EVENT_BYTES_MAX: Final = 8192
+_FAILED_READ: Final = re.compile(rb"[0-7],[^;]*;.* error, dev (\S+), sector (\d+) op 0x0:")
+_FAILED_READS_MAX: Final = 64
 
 Subscribe = Callable[[int], bool]
 """Registers an open sysfs file for change notifications, and returns whether that succeeded."""
+
+
+class _FailedRead(NamedTuple):
+    """The block layer's record of a failed read (blk-mq.c, blk_print_req_error)."""
+
+    at_s: float
+    device: str
+    sector: int
 
 
 class WatchedArray(Protocol):
@@ -46,6 +58,7 @@ class PollThread:
         self._lock = threading.Lock()
         self._arrays: deque[WatchedArray] = deque()
         self._arrays_to_check: set[WatchedArray] = set()
+        self._failed_reads: deque[_FailedRead] = deque(maxlen=_FAILED_READS_MAX)
         self._arrays_to_close: list[WatchedArray] = []
         self._wake_fd: int | None = None  # an eventfd; None while the thread is not running
 
@@ -74,7 +87,7 @@ class PollThread:
     def _run(self, wake_fd: int) -> None:
         with ExitStack() as stack:
             stack.callback(os.close, wake_fd)
-            poller = _Poller(stack, wake_fd)
+            poller = _Poller(stack, wake_fd, self._failed_reads)
             notified: set[WatchedArray] = set()
             polled: set[WatchedArray] = set()
             poll_at_ms = round_ms = 0
@@ -114,7 +127,8 @@ class PollThread:
 
 
 class _Poller:
-    def __init__(self, stack: ExitStack, wake_fd: int) -> None:
+    def __init__(self, stack: ExitStack, wake_fd: int, failed_reads: deque[_FailedRead]) -> None:
+        self._failed_reads = failed_reads
         self._epoll = stack.enter_context(select.epoll())
         self._wake_fd = wake_fd
         self._epoll.register(wake_fd, select.EPOLLIN)
@@ -154,16 +168,18 @@ class _Poller:
             if fd == self._wake_fd:
                 os.eventfd_read(fd)
             elif fd in self._event_streams:
-                had_event |= _has_matching_event(fd, self._event_streams[fd])
+                had_event |= self._has_matching_event(fd)
             else:
                 notified.add(self._arrays_by_fd[fd])
         return notified, had_event
 
-
-def _has_matching_event(fd: int, text: bytes) -> bool:
-    try:
-        return text in os.read(fd, _EVENT_BYTES_MAX)
-    except BlockingIOError:
-        return False
-    except OSError:  # The kernel's buffer overflowed, and a lost message may have matched.
-        return True
+    def _has_matching_event(self, fd: int) -> bool:
+        try:
+            event = os.read(fd, _EVENT_BYTES_MAX)
+        except BlockingIOError:
+            return False
+        except OSError:  # The kernel's buffer overflowed, and a lost message may have matched.
+            return True
+        if read := _FAILED_READ.match(event):
+            self._failed_reads.append(_FailedRead(time.monotonic(), read[1].decode(), int(read[2])))
+        return read is not None or self._event_streams[fd] in event

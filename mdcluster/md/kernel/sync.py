@@ -20,8 +20,8 @@ The driver copies in user space (`userspace_copy.py`) where md would go wrong:
   for ever if `sync_max` lies there (raid10.c, raid10_sync_request: giveup).
 * md runs no other sync while a member needs recovery. The dirty chunks of dead nodes must be copied
   first, also to that member, which md does not read meanwhile.
-* md cannot copy around bad blocks. Only a raid1 since Linux 6.8 can replace or repair a member that
-  has a bad sector without failing the member.
+* md cannot copy around bad blocks. A raid10, or a raid1 with `failfast`, cannot replace or repair
+  a member that has a bad sector without failing the member.
 * md overwrites a recovering member even if the source is unreadable (raid1.c, sync_request_write).
   A returning member may have the only copy there, so the driver first tries to read each window.
 * At the end of a replacement, md would drop the old member while other nodes still read it. The
@@ -31,12 +31,13 @@ The driver copies in user space (`userspace_copy.py`) where md would go wrong:
   whole block of a member that has one bad sector (raid1.c, process_checks).
 """
 
+import logging
 import os
 import select
 import threading
 import time
 from collections.abc import Iterable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
 from mdcluster.core.local.suspensions import ALL_SECTORS
@@ -44,13 +45,17 @@ from mdcluster.core.model.array import SCRUB_KINDS, Mismatch, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Range, Ranges, difference, union
 from mdcluster.core.rules.sync.mismatches import MISMATCHES_MAX
+from mdcluster.errors import MdclusterError
 from mdcluster.md.driver import DriverError, SyncStep
+from mdcluster.md.kernel._bad_sectors.syncs import may_hold_old_copy, poison_garbage
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.linux.flush_all import flush_all
 from mdcluster.md.kernel.parts.userspace_copy import MemberIoError, copy_range, is_readable
 from mdcluster.md.scrub import Scrub
 from mdcluster.write_gate import GateCheck
+
+_log = logging.getLogger(__name__)
 
 POLL_MIN_MS: Final = 20
 """The first polling interval, in case md does not signal `sync_completed`. Later intervals grow to
@@ -298,11 +303,19 @@ class KernelSync:
         self._raise_if_failure_pending()
         return self._scrub.take_mismatches()
 
+    @cached_property
+    def _may_overwrite_old_copy(self) -> bool:
+        table, is_mirror = self._array.table, self._array.md.geometry.level == 1
+        return any(
+            m.entry.bitmap_covered
+            or (is_mirror and may_hold_old_copy(table, m, self.position_sectors))
+            for m in table.recovering_members
+        )
+
     def _verify_source_readable(self, end_sectors: int) -> None:
-        """Before md overwrites a re-added member, raise DriverError if the source is unreadable."""
+        """Before md overwrites a former member, raise DriverError if the source is unreadable."""
         array, slot = self._array, self._array.bitmap.slot
-        returns = any(m.entry.bitmap_covered for m in array.table.recovering_members)
-        if not returns or end_sectors <= self._readable_up_to_sectors:
+        if not self._may_overwrite_old_copy or end_sectors <= self._readable_up_to_sectors:
             return
         window, self._readable_up_to_sectors = (
             (self._readable_up_to_sectors, end_sectors),
@@ -453,7 +466,14 @@ class KernelSync:
     def stop(self) -> None:
         """Stop the sync and freeze the array. Nothing is copied after this returns."""
         self.interrupt()
+        if self._array.md._was_stopped_by_others:
+            return
         self._array.bad_blocks.clear_sync_read_errors()
+        try:
+            if self.kind is not SyncKind.RECOVER:
+                poison_garbage(self._array, self._check_write_gate)
+        except MdclusterError as error:
+            _log.error("array %s: cannot mark unreadable sectors: %s", self._array.md.name, error)
         self._array.bad_blocks.sync_window = None
         self._array.freezer.syncing = False
         self._array.reads.apply()
@@ -513,7 +533,9 @@ class KernelSync:
             )
 
     def _flush(self) -> None:
-        if problem := flush_all([member.path for member in self._array.table.members_with_role]):
+        if problem := flush_all(
+            [member._io_path for member in self._array.table.members_with_role]
+        ):
             raise DriverError(f"array {self._array.md.name}: {problem}")
 
     # --- measuring progress -------------------------------------------------------------------

@@ -21,6 +21,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from mdcluster.core import effects, events
+from mdcluster.core._backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
@@ -122,6 +123,9 @@ class Executor:
 
     def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None = None) -> None:
         self._feed(events.BadSectors(array, found, device))
+
+    def _on_foreign_stop(self, array: ArrayId) -> None:
+        self._feed(events.StoppedUncleanly(array))
 
     async def _is_preempted(self) -> bool:
         """Return whether this node's reservation key was preempted, and notify the core if so."""
@@ -620,7 +624,7 @@ class Executor:
             except EXPECTED_ERRORS as error:
                 log.error("array %s: cannot stop the resync: %s", effect.array, error_text(error))
             await asyncio.sleep(delay_s)
-            delay_s = min(2 * delay_s, STOP_RETRY_MAX_S)
+            delay_s = doubled(delay_s, STOP_RETRY_MAX_S)
         self._sync_start_errors.pop(effect.array, None)
 
         async def answer() -> None:
@@ -663,7 +667,7 @@ class Executor:
             await asyncio.sleep(pause_s)
             if not self._is_running(array):
                 return
-            pause_s = min(2 * pause_s, RETRY_MAX_S)
+            pause_s = doubled(pause_s, RETRY_MAX_S)
 
     @contextmanager
     def _logging_errors(self, what: str, array: ArrayId) -> Iterator[None]:

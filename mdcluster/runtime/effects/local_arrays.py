@@ -6,6 +6,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.model.ranges import difference
 from mdcluster.core.rules.geometry import survives_without
+from mdcluster.md._kernel_hooks import LateCalls
 from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver
 from mdcluster.md.kernel.linux.page_cache import PageCaches
 from mdcluster.md.plan import BeforeRunHook, MissingMemberError, plan, run_steps
@@ -65,6 +66,8 @@ class LocalArrays:
                 f"array {state.name}: not found on this node: {', '.join(missing)}; make the disks "
                 "visible here"
             )
+        if here and wanted and isinstance(self._driver, LateCalls):
+            self._driver._raise_if_call_is_late(state.uuid)  # A plan would take its work for done.
         slot_sectors = -1
         status = self._driver.status(state.uuid) if here else None
         adds_bitmap = status is not None and state.writes_bitmap and not status.has_bitmap
@@ -93,8 +96,6 @@ class LocalArrays:
             {m.device for m in status.members if m.role >= 0 and not m.faulty} if status else ()
         )
         new = difference(state.unreadable, status.unreadable if status else ())
-        if self._driver.outlives_daemon and not any(m.bitmap_covered for m in state.writable):
-            new = ()  # Too late: kernel md has overwritten them, except on a re-added member.
         for device, path in paths.items() if self._sector_backups else ():
             assert self._sector_backups is not None
             spans = new if device in in_use else state.unreadable

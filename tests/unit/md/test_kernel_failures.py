@@ -646,14 +646,16 @@ def test_an_interrupted_fail_is_completed_by_a_retry(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without the retry, this host would keep reading a member that no other host writes."""
-    ioctl = MagicMock(side_effect=DriverError("md does not answer"))
-    monkeypatch.setattr(kernel_state, "MdDevice", ioctl)
+    monkeypatch.setattr(kernel_state, "MdDevice", opened := MagicMock())
+    ioctl = opened.return_value.__enter__.return_value.set_disk_faulty
+    ioctl.side_effect = DriverError("md does not answer")
+    opened.return_value.__exit__.return_value = False
     found = md.kernel_array(tmp_path)
     with pytest.raises(DriverError, match="does not answer"):
         found.failures.fail(device(1), 0)
     ioctl.side_effect = None
     found.failures.fail(device(1), 0)
-    assert ioctl.return_value.__enter__.return_value.set_disk_faulty.called
+    assert ioctl.call_count == 2
 
 
 async def test_a_running_unblock_also_covers_a_second_failed_member(

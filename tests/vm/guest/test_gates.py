@@ -533,7 +533,7 @@ async def test_write_protection_passes_the_gate(scsi, lab, chunks):
 
 @pytest.mark.parametrize(("level", "disks", "number"), [(1, 2, 0), (10, 4, 2)])
 async def test_a_medium_error_on_a_read_passes_the_gate(scsi, lab, level, disks, number):
-    """md waits for a slow write before it fails the member, and later writes queue (risk 1)."""
+    """The member stays in use, and gets the writes that queue behind md's repair."""
     lab.disks.substitutes[number] = scsi.path
     await started(lab, array(level, disks=disks))
     await lab.driver.pin_reads(ARRAY, True)
@@ -546,16 +546,9 @@ async def test_a_medium_error_on_a_read_passes_the_gate(scsi, lab, level, disks,
     pending.append(asyncio.create_task(lab.write(first + BLOCK, OLD)))
     await asyncio.sleep(0.45)
     writes = {n: asyncio.create_task(lab.write(first + n * BLOCK, DATA)) for n in range(2, 10)}
-    await lab.wait_for_failure(member(number).device)
-    done, _ = await asyncio.wait(writes.values(), timeout=2)
-    held = scsi.read(DATA_OFFSET_SECTORS * 512 + 2 * BLOCK, 8 * BLOCK)
-    early = [n for n in writes if writes[n] in done and not held.startswith(DATA, (n - 2) * BLOCK)]
-    print(f"figure: medium error on a read, raid{level}: {len(early)} of 8 acknowledged early")
-    await lab.driver.fail(ARRAY, member(number).device)
-    await unblock_member(lab, number)
     await asyncio.gather(*pending, *writes.values())
-    assert await lab.read(first + 2 * BLOCK, 8 * BLOCK) == 8 * DATA
-    assert level == 10 or not early
+    assert scsi.read(DATA_OFFSET_SECTORS * 512 + 2 * BLOCK, 8 * BLOCK) == 8 * DATA
+    assert all(one.in_sync for one in lab.driver.status(ARRAY).members)
 
 
 async def test_a_disk_with_a_device_handler_gets_a_gate(scsi, lab):

@@ -542,7 +542,7 @@ def test_the_ioctls_agree_with_sysfs(make: Make) -> None:
 
 
 def test_mdadm_cannot_change_a_running_array(make: Make) -> None:
-    """mdadm can inspect the array, but cannot change or stop it."""
+    """mdadm can inspect the array, but cannot change its members."""
     bench = make(1)
     path, member = bench.array.md.device_path, bench.disks.path(1)
     before = [m.dir.flags for m in bench.array.table.members.values()]
@@ -555,8 +555,6 @@ def test_mdadm_cannot_change_a_running_array(make: Make) -> None:
         ((path, "--fail", member), 1),
         ((path, "--remove", member), 1),
         (("--grow", path, "--raid-devices=3"), 1),
-        (("--readonly", path), 1),
-        (("--stop", path), 1),
     ):
         done = subprocess.run(["mdadm", *words], capture_output=True, check=False)
         assert done.returncode == rc, (words, done)

@@ -7,6 +7,7 @@ import re
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from itertools import takewhile
 from pathlib import Path
@@ -69,6 +70,7 @@ class ArrayDevice:
         self.handle: MdDevice | None = None
         self._should_stay_open = False
         self._open_lock = threading.Lock()
+        self._should_run = False
 
     @property
     def name(self) -> str:
@@ -96,6 +98,19 @@ class ArrayDevice:
                 raise
             return 0, 0
         return (lo, hi) if lo < hi else (0, 0)
+
+    @property
+    def _was_stopped_by_others(self) -> bool:
+        """Whether a program such as mdadm has stopped the array while no one had it open."""
+        # The flag is read twice, since the driver may begin its own stop in between.
+        return self._should_run and self._is_stopped and self._should_run
+
+    @property
+    def _is_stopped(self) -> bool:
+        try:
+            return self.dir.state in ("clear", "inactive")
+        except SysfsError as error:  # md answers EBUSY while it deletes the device.
+            return error.errno in (errno.ENOENT, errno.ENODEV, errno.EBUSY)
 
     @property
     def write_pending(self) -> bool:
@@ -137,22 +152,42 @@ class ArrayDevice:
             time.sleep(next(delays_s))
 
     def set_faulty(self, number: tuple[int, int]) -> None:
-        """Fail a member, preferably by ioctl, which needs no md lock. If the running array is not
-        open yet, use sysfs: open(2) would wait behind a sync(2) that may wait for this member."""
+        """Fail a member, preferably by ioctl, which needs no md lock. If the array cannot be opened
+        at once, use sysfs: open(2) waits behind a sync(2) that may wait for this member."""
         try:
-            if (opened := self.handle) is not None:
-                opened.set_disk_faulty(number)
-            elif self._should_stay_open:
-                self.member_dir(number).write("state", "faulty")
-            else:
-                with MdDevice(self.device_path) as array:
-                    array.set_disk_faulty(number)
+            with self._opened_briefly() as opened:
+                if opened is not None:
+                    opened.set_disk_faulty(number)
+                else:
+                    self.member_dir(number).write("state", "faulty")
         except (ArrayBusyError, SysfsError) as error:
             if isinstance(error, SysfsError) and error.errno != errno.EBUSY:
                 raise
             # Once md has marked the array as broken, it returns EBUSY even if it fails the member.
             if "faulty" not in self.member_dir(number).flags:
                 raise ArrayBusyError(str(error)) from None
+
+    @contextmanager
+    def _opened_briefly(self) -> Iterator[MdDevice | None]:
+        """Yield the open device, or None if that takes long. The daemon must not keep it open:
+        programs rely on Linux to write back and drop its page cache at their last close."""
+        devices, has_tried, is_done = list[MdDevice](), threading.Event(), threading.Event()
+
+        def hold() -> None:
+            with suppress(DriverError), MdDevice(self.device_path) as device:
+                devices.append(device)
+                has_tried.set()
+                is_done.wait()
+            has_tried.set()
+
+        thread = threading.Thread(target=hold, name="md open", daemon=True)
+        thread.start()
+        has_tried.wait(_OPEN_WAIT_S)
+        try:
+            yield next(iter(devices), None)
+        finally:
+            is_done.set()
+            thread.join(_OPEN_WAIT_S if devices else 0)
 
     def keep_open(self) -> None:
         """Keep the device open, so that no other program can stop it or make it read-only

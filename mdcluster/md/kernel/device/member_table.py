@@ -19,7 +19,7 @@ from mdcluster.md.kernel.device.array_device import (
 )
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
 from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGates
-from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError
+from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError, block_name
 from mdcluster.md.raid import Geometry
 
 _TRANSIENT_ERRNOS: Final = (errno.EBUSY, errno.EAGAIN)
@@ -104,6 +104,15 @@ class MemberTable:
                 return f"the failure of {member.path} is pending"
         return ""
 
+    def _unrepaired_reads(self, member: AttachedMember) -> tuple[tuple[int, int], ...]:
+        """Return the member's new bad blocks, if only reads have caused them. md sets `write_error`
+        before it lists a failed write. The driver clears that flag on a last copy."""
+        with suppress(SysfsError):  # The member is being removed.
+            extents = member.dir.unacknowledged_bad_blocks if member.gate else ()
+            if extents and member.dir.flags.isdisjoint(("write_error", "faulty")):
+                return () if self.is_last_in_sync_copy(member) else extents
+        return ()
+
     @property
     def waits_for_disk_or_failure(self) -> bool:
         """Whether a pending member failure or a slow disk explains why md is not responding."""
@@ -135,7 +144,11 @@ class MemberTable:
     def add(self, member: AttachedMember) -> None:
         """Add a member. The mapping is replaced, because other threads read it without a lock."""
         member.dir.enable_iostats()
+        with suppress(SysfsError):  # An inherited member may be gone.
+            node = str(self.md.dev / block_name(member.disk_number, self.md.root))
+            member._node = node if member._is_at(node) else ""
         if member.gate is not None:
+            member.gate._probed_disk = member.disk
             member.gate.list_mirrors = partial(self._mirrors, member)
             member.gate.is_last_copy = partial(self._is_last_copy_in_md, member)
             member.gate.on_member_failing = lambda: self.on_member_failing()  # noqa: PLW0108 - late binding

@@ -16,8 +16,8 @@ An offline or deleted disk cannot be opened, so no device can be put on it in an
 therefore gets a linear device, the shim, from the start. The gate and the hold device reach the
 member through it. A device-mapper member needs no shim, because it stays while it is in use.
 
-The gate itself is controlled only by messages, which are atomic and wait for no I/O. It is never
-suspended while md must not see errors. dm-multipath stops queueing when a suspend is interrupted,
+The gate itself is controlled only by messages, which are atomic and wait for no I/O. It is
+suspended only to pass errors to md. dm-multipath stops queueing when a suspend is interrupted,
 so killing the daemon would let the errors through.
 """
 
@@ -25,6 +25,7 @@ import errno
 import os
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from pathlib import Path
@@ -40,6 +41,7 @@ REMOVE_WAIT_S: Final = 3.0
 """How long to wait for programs to close an error gate's device before it is removed."""
 DM_SUSPEND_START_WAIT_S: Final = 0.01
 """The time that a starting dm suspend needs to block new I/O after it clears `queue_if_no_path`."""
+_WRITE_TRIAL_S: Final = 0.05
 _READ_DELAY_MS: Final = 60_000
 """A table reload ends the delay early. This limit frees a read that has just missed the reload."""
 
@@ -260,6 +262,36 @@ class GateDevice:
     def retry_and_pass_errors(self) -> None:
         """Retry the delayed requests once, give md their results, and open the error gate. The gate
         is suspended meanwhile, because new requests would fail while it has no working path."""
+        self._suspend_and_retry()
+        self.load_table()
+
+    @property
+    def _holds_reads(self) -> bool:
+        counts = read_attribute(_sysfs_dir(_major_minor(self.major_minor)), "inflight").split()
+        return bool(counts) and counts[0] != "0"
+
+    def _retry_writes(self, may_go_on: Callable[[], bool]) -> bool:
+        """Let the parked writes reach the member while the reads stay delayed, and return whether
+        all succeeded. Later writes are parked again."""
+        self._hold.resume()
+        end_s = time.monotonic() + _WRITE_TRIAL_S
+        while may_go_on() and time.monotonic() < end_s:
+            time.sleep(0.01)
+        self._hold.suspend()
+        return may_go_on() and not self.failed_paths()[1]
+
+    def _pass_errors_and_close(self) -> None:
+        """Like `retry_and_pass_errors`, but no later request reaches the member."""
+        try:
+            self._suspend_and_retry()
+        finally:
+            self._join_read_release()
+            self._hold.suspend()
+            self._gate.resume()  # This turns queueing on again (dm-mpath.c, multipath_resume).
+            self._gate.message("queue_if_no_path")
+            self.close()
+
+    def _suspend_and_retry(self) -> None:
         with ThreadPoolExecutor(1) as pool:
             suspending = pool.submit(self._gate.suspend)
             while not suspending.done() and self._has_queue_if_no_path():
@@ -269,7 +301,6 @@ class GateDevice:
             while wait([suspending], timeout=0.1).not_done:  # The kernel may resubmit reads late.
                 self._release_delayed_reads()
             suspending.result()
-        self.load_table()
 
     @property
     def member_sectors(self) -> int:

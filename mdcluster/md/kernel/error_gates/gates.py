@@ -17,6 +17,7 @@ from queue import SimpleQueue
 from typing import Final, NamedTuple
 
 from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.error_gates._read_errors import ReadErrorPasses
 from mdcluster.md.kernel.error_gates.device import GateDevice
 from mdcluster.md.kernel.error_gates.state import (
     INITIAL_PHASE_BY_POSITION,
@@ -132,6 +133,7 @@ class ErrorGate:
         self, disk: Disk, device: GateDevice, policy: GatePolicy, dm_position: GatePosition
     ) -> None:
         self.disk, self.device = disk, device
+        self._probed_disk = disk  # `MemberTable.add` gives it a path that survives a renaming.
         self.state = GateState(policy, INITIAL_PHASE_BY_POSITION[dm_position])
         self.list_mirrors: ListMirrors = lambda: [[]]
         self.is_last_copy: Callable[[], bool] = lambda: False
@@ -148,6 +150,7 @@ class ErrorGate:
         self._wake = threading.Event()
         self._has_thread = False
         self._in_total_outage = False
+        self._read_passes = ReadErrorPasses()
         self._stopped_managing = False
 
     @property
@@ -165,7 +168,9 @@ class ErrorGate:
         with self._lock:
             if self._stopped_managing or not self.state.apply(event, monotonic_ms()):
                 return
-            self.path_errors += event is GateEvent.PATH_ERROR
+            if event is GateEvent.PATH_ERROR:
+                self.path_errors += 1
+                self._read_passes.on_path_error(in_retry=self.state.retried)
             self._close_if_required()
         self.wake_thread()
 
@@ -287,7 +292,33 @@ class ErrorGate:
                     self._replace_table(self.device.retry_and_pass_errors)
                     self.handle(GateEvent.ERRORS_PASSED_TO_MD)
             elif position is not self._dm_position:
+                if position is GatePosition.RETRY and self._read_passes.is_due(monotonic_ms()):
+                    self._pass_read_errors()
                 self._open(position)
+
+    def _pass_read_errors(self) -> None:
+        def is_retrying() -> bool:
+            return self.state.position is GatePosition.RETRY and not self.state.failure_reported
+
+        self._read_passes.on_tried(monotonic_ms(), passed=False)
+        self._park_queued_io()
+        if not (self._parked and self.device._holds_reads) or self.is_last_copy():
+            return
+        self._park_read_ahead()
+        if not (self.device._delays_reads() and self.device._retry_writes(is_retrying)):
+            return
+        with self._lock:
+            if not is_retrying():
+                return
+            self._dm_position = GatePosition.PASS_ERRORS
+        try:
+            self.device._pass_errors_and_close()
+        finally:
+            with self._lock:
+                self._dm_position, self._parked = GatePosition.CLOSED, False
+                self.state.outage_start_ms = self.state.phase_start_ms = now_ms = monotonic_ms()
+                self._read_passes.on_tried(now_ms, passed=True)
+                self._close_if_required()
 
     def _replace_table(self, load_table: Callable[[], None]) -> None:
         """Replace the dm table. Errors can reach md meanwhile, so this is safe only while writes
@@ -342,6 +373,7 @@ class ErrorGate:
         problem = ""
         self._probe = _Probe(self.disk, self.state.policy.retry_ms, self._on_probe_done)
         while True:
+            self._probe._disk = self._probed_disk
             self._wake.clear()
             phase = self.phase
             try:
@@ -390,6 +422,8 @@ class ErrorGate:
     def _probe_and_advance(self, mirrors: dict[Disk, _Probe]) -> None:
         if self.phase in (GatePhase.OUTAGE, GatePhase.FAILING):
             own, gone = self._probe.poll(), self.device.member_is_gone
+            if not own.has_answered_for(0):
+                self._read_passes.on_probe_failed()
             self._report_failure_if_due(own, mirrors)
             event = self.state.event_after_probe(
                 monotonic_ms(), own, is_last=self.is_last_copy(), gone=gone
@@ -417,6 +451,8 @@ class ErrorGate:
         ]
         with self._lock:
             if not self.state.should_propose_failure(monotonic_ms(), own, mirrors):
+                return
+            if self._read_passes.may_help(monotonic_ms()) and self.device._holds_reads:
                 return
             self.failure_report_count += 1
             self.state.failure_reported = True

@@ -1,6 +1,6 @@
 """The state machine of one member's error gate. It does no I/O and reads no clock.
 
-Guarantee: md sees no path error of a mirrored member until every node has stopped using the member.
+Guarantee: md sees no path error of a mirrored member's write until no node uses the member.
 Otherwise md would acknowledge writes that miss a disk from which other nodes still read.
 
 * A path error closes the gate (`OUTAGE`), which retries the I/O whenever the disk answers a probe.
@@ -8,6 +8,7 @@ Otherwise md would acknowledge writes that miss a disk from which other nodes st
   nodes have closed their gates too (`RELEASED`). No transition leads back from these two phases.
 * Only a last copy passes errors without a commit (`PASSING_ERRORS`, `FAILING`). It has no mirror on
   which the write could succeed, so the application gets the error.
+* A mirrored member that takes its writes may pass the errors of its reads (`_read_errors.py`).
 * A node that is leaving the array releases its gates without a commit, but only while no
   application write is in flight.
 """

@@ -1,7 +1,7 @@
 """Dropping an exclusive array's page cache when this node becomes its only user.
 
-Linux drops the cache at the last close, but the daemon keeps the device open. Pages that were read
-while another node was writing, if only by udev, would stay cached.
+Linux drops the cache at the last close, but a migrating guest keeps the device open. Pages that
+were read while another node was writing, if only by udev, would stay cached.
 """
 
 import logging

@@ -69,6 +69,13 @@ class WriteAdmission:
             if waits and not self.table.pending_failure():
                 self._unblock_writes()
 
+    def _undo_foreign_read_only(self) -> None:
+        """Undo `mdadm --readonly`, as md would refuse the cluster's next change on this host."""
+        with self.activation_lock:
+            is_foreign = self.md.dir.state == "readonly" and not self.md.rejects_writes
+            if is_foreign and self.writes_allowed and not self.table.pending_failure():
+                self._unblock_writes()
+
     def end_write_pending_while_suspended(self) -> None:
         """End write-pending. This is safe, as the caller has suspended and drained all writes."""
         with self.activation_lock:

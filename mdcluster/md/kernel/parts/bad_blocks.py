@@ -2,10 +2,13 @@
 
 md fails a read of a block that all members list. It removes a block from the lists when this host
 writes the block. The only other way to remove an entry is to attach the member again.
+
+A last copy cannot be attached again, so its entries would hide another host's later write. A shared
+array therefore gets none where the last copy itself fails the reads, and holds no poison.
 """
 
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.ranges import Range, Ranges
@@ -23,10 +26,39 @@ class BadBlocks:
     sync_window: Range | None = None  # the range that md may copy now; None if no sync runs
     repair_pending: bool = False  # The committed state lists sectors that need a repair.
     recovery_source_failed: bool = False  # A trial read of a recovery's source has failed.
+    # The members whose `errors` may come from a sync that has ended.
+    _counted_in_sync: set[AttachedMember] = field(default_factory=set, init=False)
+    _is_exclusive: bool = field(default=False, init=False)
+    _unlisted: Ranges = field(default=(), init=False)  # sectors that have become readable again
+    _failed_reads: int = field(default=0, init=False)  # how often a last copy's was confirmed
 
     def set_unreadable(self, unreadable: Ranges) -> None:
-        self.add_to_all_members(ranges.difference(unreadable, self.unreadable))
+        new = ranges.difference(unreadable, self.unreadable)
+        for member in self.table.members_with_role:
+            is_shared_last = not self._is_exclusive and self._is_only_copy(member)
+            if is_shared_last and not member._poisoned:
+                member._unmarked = ranges.union(member._unmarked, new)
+            else:
+                self._add_acknowledged_blocks(member, self._to_device_sectors(member, new))
+            member._unmarked = ranges.intersection(member._unmarked, unreadable)
+            member._poisoned = ranges.difference(member._poisoned, unreadable)
+        self._unlisted = ranges.difference(
+            ranges.union(self._unlisted, self.unreadable), unreadable
+        )
         self.unreadable = unreadable
+
+    def _is_only_copy(self, member: AttachedMember) -> bool:
+        return member.gate is not None and self.table.is_last_in_sync_copy(member)
+
+    @property
+    def _hides_rewritten_sectors(self) -> bool:
+        """Whether a last copy still lists sectors that another host has written since."""
+        return bool(self._unlisted) and any(
+            ranges.intersection(
+                _extents_to_ranges(m.dir.bad_blocks), self._to_device_sectors(m, self._unlisted)
+            )
+            for m in filter(self.table.is_last_in_sync_copy, self.table.in_sync_members)
+        )
 
     def add_to_all_members(self, spans: Ranges) -> None:
         for member in self.table.members_with_role:
@@ -55,7 +87,12 @@ class BadBlocks:
 
     def rewritten_bad_ranges(self) -> Ranges:
         listed = [
-            (m, _extents_to_ranges(m.dir.bad_blocks))
+            (
+                m,
+                ranges.union(
+                    _extents_to_ranges(m.dir.bad_blocks), self._to_device_sectors(m, m._unmarked)
+                ),
+            )
             for m in self.table.members_with_role
             if m.committed_in_sync
         ]
@@ -82,6 +119,8 @@ class BadBlocks:
                     or self.table.is_last_in_sync_copy(member)
                 ):
                     member.dir.write("errors", 0)
+                elif member.dir.errors:
+                    self._counted_in_sync.add(member)
                 blocked = _extents_to_ranges(member.dir.unacknowledged_bad_blocks)
                 if blocked and "write_error" not in member.dir.flags:
                     in_window = ranges.intersection(

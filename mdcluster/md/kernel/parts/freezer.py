@@ -38,7 +38,8 @@ class Freezer:
         """Stop any sync, and keep md from starting another. md's sync thread may be waiting for a
         failed write (raid10.c, raise_barrier). This method unblocks writes that failed on an only
         copy, and `KernelDriver.hasten` unblocks other failed writes."""
-        run_in_thread(self._freeze, self.blocked_writes.unblock_last_copy)
+        if not self.md._was_stopped_by_others:
+            run_in_thread(self._freeze, self.blocked_writes.unblock_last_copy)
 
     def _freeze(self) -> None:
         """Write "frozen" until no sync runs. Linux 6.1 misses a sync thread that is just starting
@@ -66,8 +67,8 @@ class Freezer:
         with self._refreeze_lock:
             if self.was_unfrozen:
                 log.warning(
-                    "array %s: another program wrote to sync_action; nothing was copied, and it is "
-                    "frozen again. Use mdcadm --action for cluster arrays",
+                    "array %s: another program wrote to sync_action or array_state; that is "
+                    "undone, and nothing was copied. Use mdcadm for cluster arrays",
                     self.md.name,
                 )
                 self.freeze()

@@ -210,7 +210,7 @@ class LocalBitmapSlot:
         """Return each member's copy of a bitmap slot, by path. Recovering members count too: if a
         host lost its in-sync members, its last writes and their bits may be on no other disk."""
         members = self._array.table.members.values()
-        paths = [m.path for m in members if m.entry.role >= 0 and not m.failed]
+        paths = [m._io_path for m in members if m.entry.role >= 0 and not m.failed]
         try:
             return {path: self._read_member_bits(path, offset_sectors) for path in paths}
         except MetadataError as error:

@@ -61,7 +61,13 @@ class ReadPolicy:
     @property
     def uses_failfast(self) -> bool:
         """Whether members have md's `failfast` flag, so that even a sync read error fails them."""
-        return self._ignores_max_read_errors and not self.table.lacks_redundancy
+        return self._ignores_max_read_errors and not self._md_repairs_reads
+
+    @property
+    def _md_repairs_reads(self) -> bool:
+        """Whether md rewrites a sector after a failed read. Behind error gates that is rare, and
+        `_bad_sectors/rewrites.py` verifies it. Failing a last copy would make md refuse writes."""
+        return all(m.gate for m in self.table.members_with_role) or self.table.lacks_redundancy
 
     @property
     def _ignores_max_read_errors(self) -> bool:
@@ -70,16 +76,15 @@ class ReadPolicy:
         return self.md.state.level == 1 and kernel_version() < (6, 8)
 
     def set_read_error_policy(self) -> None:
-        """Make a read error fail the member, since md's rewrite from a mirror (raid1.c,
-        fix_read_error) could undo another host's write. If some data has only one copy, keep md's
-        default instead, because failing that copy would make md refuse all writes."""
-        alone = self.table.lacks_redundancy
-        self.md.dir.write("max_read_errors", READ_ERRORS_MAX if alone else 0)
+        """Without error gates, make a read error fail the member. md would answer each path error
+        with a rewrite (raid1.c, fix_read_error), which could undo another host's write."""
+        repairs = self._md_repairs_reads
+        self.md.dir.write("max_read_errors", READ_ERRORS_MAX if repairs else 0)
         for member in self.table.members.values():
             # A faulty member keeps the `failfast` flag that `_disable_read_repair` has set.
             if not (member.failed and "faulty" in member.dir.flags):
                 member.set_flag(
-                    "failfast", "failfast", on=self._ignores_max_read_errors and not alone
+                    "failfast", "failfast", on=self._ignores_max_read_errors and not repairs
                 )
 
     def clear_resync_start(self) -> None:

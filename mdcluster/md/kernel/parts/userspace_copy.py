@@ -1,5 +1,6 @@
 """Copying between the members of a kernel array in user space, where md cannot be used."""
 
+import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -60,6 +61,7 @@ def copy_range(
     """
     written = table.members_with_role
     targets = table.recovering_members if kind is SyncKind.RECOVER else written
+    poisoned = ranges.union(known_unreadable, *(member._poisoned for member in written))
     copied = different = 0
     unreadable: Ranges = ()
     for piece in _split_pieces(table.geometry.pieces(*span)):
@@ -76,7 +78,7 @@ def copy_range(
             )
         check()
         is_done = False
-        if not ranges.overlaps(known_unreadable, piece.lo_sectors, piece.hi_sectors):
+        if not ranges.overlaps(poisoned, piece.lo_sectors, piece.hi_sectors):
             with suppress(BadSectorError):
                 is_done = _copy_piece(piece, source, others, check, kind)
         if not is_done:
@@ -128,7 +130,8 @@ def _salvage_piece(
 ) -> SalvageResult:
     lo, sources = piece.lo_sectors, [place for place in locations if place[0].committed_in_sync]
     copies = [(member.entry, _read_pages(member, at, piece, check)) for member, at in sources]
-    found = scrub.merge(lo, copies, kind, PAGE_SECTORS, known_unreadable)
+    poisoned = ranges.union(known_unreadable, *(member._poisoned for member, _ in sources))
+    found = scrub.merge(lo, copies, kind, PAGE_SECTORS, poisoned)
     recovering = [place for place in locations if not place[0].committed_in_sync]
     if (
         recovering
@@ -224,7 +227,9 @@ def _copy_from_failed_mirror(
         except MemberIoError:
             # The original write may have failed on the mirror too, which newer kernels do not
             # record for a faulty member. This error is then harmless if both copies are equal.
-            if _read(member, lo, hi - lo) != data or flush_disk(member.path, member.disk_number):
+            if _read(member, lo, hi - lo) != data or flush_disk(
+                member._io_path, member.disk_number
+            ):
                 raise
         member.copied_from_failed_mirror.append((lo, hi))
 
@@ -248,7 +253,7 @@ def _split_pieces(pieces: Iterable[Piece]) -> Iterator[Piece]:
 
 
 def _read(member: AttachedMember, offset_sectors: int, length_sectors: int) -> bytes:
-    with _as_member_error(member), DeviceReader(member.path) as reader:
+    with _as_member_error(member), DeviceReader(member._io_path) as reader:
         start = member.entry.data_offset_sectors + offset_sectors
         try:
             return reader.read(start * SECTOR, length_sectors * SECTOR)
@@ -259,6 +264,7 @@ def _read(member: AttachedMember, offset_sectors: int, length_sectors: int) -> b
                 and cause.errno in MEDIUM_ERRORS
                 and is_reachable(member.disk)
             ):
+                member._own_read_failed_s = time.monotonic()
                 raise BadSectorError(str(error), member) from error
             raise
 
@@ -266,7 +272,7 @@ def _read(member: AttachedMember, offset_sectors: int, length_sectors: int) -> b
 def _write(
     member: AttachedMember, offset_sectors: int, data: bytes, check: Callable[[], None]
 ) -> None:
-    with _as_member_error(member), DeviceWriter(member.path, check, bypass_udev=True) as writer:
+    with _as_member_error(member), DeviceWriter(member._io_path, check, bypass_udev=True) as writer:
         writer.write_sectors((member.entry.data_offset_sectors + offset_sectors) * SECTOR, data)
 
 

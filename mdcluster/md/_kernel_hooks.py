@@ -1,0 +1,17 @@
+"""The parts of the driver interface that only the kernel's md needs."""
+
+from typing import Protocol, runtime_checkable
+
+from mdcluster.core.model.ids import ArrayId
+
+
+@runtime_checkable
+class ForeignStopEvents(Protocol):
+    def _on_foreign_stop(self, array: ArrayId) -> None:
+        """Another program has stopped the array on this host."""
+
+
+@runtime_checkable
+class LateCalls(Protocol):
+    def _raise_if_call_is_late(self, array: ArrayId) -> None:
+        """Raise IoTimeoutError while a call that has timed out may still change the array."""

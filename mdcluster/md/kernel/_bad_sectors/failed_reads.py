@@ -1,0 +1,104 @@
+"""The failed reads that md could not repair, which the cluster must list as unreadable.
+
+If every copy fails, md records a bad block. If there is only one copy, md passes the error on in
+silence (raid1.c, raid1_end_read_request), and only the block layer logs it. That record is a hint:
+it is confirmed by a read, and a lost one is made up for by the next failed read.
+"""
+
+import re
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Final
+
+from mdcluster.core.model import ranges
+from mdcluster.core.model.ranges import Range, Ranges
+from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below
+from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.parts.read_errors import ASSUMED_READ_SECTORS
+from mdcluster.md.kernel.parts.userspace_copy import BadSectorError, _read, _split_pieces
+from mdcluster.md.kernel.poll_thread import _FailedRead
+from mdcluster.md.salvage import has_poison
+
+OWN_RECORD_DELAY_S: Final = 0.1
+"""How late the record of the daemon's own failed read may arrive."""
+PROBE_PAUSE_MIN_S: Final = 1.0
+PROBE_PAUSE_FACTOR: Final = 30
+"""A disk can take seconds to fail a read, so the pause is this many times a probe's duration."""
+_NVME_PATH: Final = re.compile(r"^(nvme\d+)c\d+")
+
+
+def acknowledge_unrepaired(array: KernelArray) -> Ranges:
+    """Acknowledge the bad blocks that reads have left in md's lists, and return their sectors."""
+    found: Ranges = ()
+    for member in array.table.members_with_role:
+        if extents := array.table._unrepaired_reads(member):
+            array.blocked_writes.unblock(())  # md may hold its lock until writes go on.
+            for first, length in extents:
+                member.dir.write("bad_blocks", f"{first} {length}")
+            found = ranges.union(found, array_ranges(array.md.geometry, member, extents))
+    return found
+
+
+def confirmed_on_last_copies(array: KernelArray, logged: Iterable[_FailedRead]) -> Ranges:
+    """Return array sectors around the logged reads that still fail, and are not listed yet."""
+    found: Ranges = ()
+    for member in filter(array.table.is_last_in_sync_copy, array.table.in_sync_members):
+        major, minor = member.disk_number
+        starts = dict(devices_below(array.md.root / f"dev/block/{major}:{minor}"))
+        time.sleep(OWN_RECORD_DELAY_S)
+        # A repair's own failed reads must not lead to the next repair.
+        since_s = member._own_read_failed_s + OWN_RECORD_DELAY_S
+        extents = {
+            ((one.sector - starts[name]) // 8 * 8, ASSUMED_READ_SECTORS)
+            for one in logged
+            if one.at_s > since_s and (name := _NVME_PATH.sub(r"\1", one.device)) in starts
+        }
+        spans = array_ranges(array.md.geometry, member, extents)
+        found = ranges.union(found, _unreadable_pieces(array, member, spans))
+    array.bad_blocks._failed_reads += bool(found)
+    return found
+
+
+def _unreadable_pieces(
+    array: KernelArray, member: AttachedMember, spans: Ranges
+) -> Iterator[Range]:
+    for span in ranges.difference(spans, array.bad_blocks.unreadable):
+        for piece in _split_pieces(array.md.geometry.pieces(*span)):
+            at = next(x.offset_sectors for x in piece.copies if x.role == member.entry.role)
+            try:
+                _read(member, at, piece.length_sectors)
+            except BadSectorError:
+                yield piece.lo_sectors, piece.hi_sectors
+
+
+class RewriteProbe:
+    """A test for this host's writes to unreadable sectors that md does not list, and so cannot
+    take off its lists."""
+
+    def __init__(self, array: KernelArray) -> None:
+        self._array = array
+        self._write_count: int | None = 0
+        self._due_s = 0.0
+
+    @property
+    def is_due(self) -> bool:
+        members = self._array.table.in_sync_members
+        return any(m._unmarked for m in members) and time.monotonic() >= self._due_s
+
+    def readable_again(self) -> Ranges:
+        array, began_s, found = self._array, time.monotonic(), []
+        self._due_s, count = began_s + PROBE_PAUSE_MIN_S, array.md.dir.write_count
+        if count is not None and count == self._write_count:
+            return ()
+        for member in filter(array.table.is_last_in_sync_copy, array.table.in_sync_members):
+            for piece in (x for span in member._unmarked for x in array.md.geometry.pieces(*span)):
+                for copy in (x for x in piece.copies if x.role == member.entry.role):
+                    with suppress(BadSectorError):
+                        data = _read(member, copy.offset_sectors, min(piece.length_sectors, 8))
+                        if not has_poison(piece.lo_sectors, data):
+                            found.append((piece.lo_sectors, piece.hi_sectors))
+        self._write_count = count
+        self._due_s += (time.monotonic() - began_s) * PROBE_PAUSE_FACTOR
+        return ranges.union(found)

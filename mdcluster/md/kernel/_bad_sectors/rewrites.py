@@ -1,0 +1,154 @@
+"""Verification of the sectors that md has rewritten from a mirror after a failed read.
+
+Guarantee: a member stays in use only if each rewritten sector equals a mirror's.
+
+md stops only this host's writes for a rewrite (raid1.c, fix_read_error), so it can undo another
+host's write to the very sector that is being read. Each rewrite is therefore compared twice: at
+once, and after a repair of its range has drained the writes that other hosts had in flight.
+
+md counts the rewritten sectors in the member's `errors`, and names them in the kernel log. Both
+outlive the daemon. A rewrite that cannot be located counts as a difference.
+"""
+
+import logging
+import re
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Final
+
+from mdcluster.core.model import ranges
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ranges import Ranges
+from mdcluster.md.kernel._bad_sectors.locations import array_ranges
+from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.parts.read_errors import kernel_log
+from mdcluster.md.kernel.parts.userspace_copy import BadSectorError, MemberIoError, _read
+from mdcluster.md.raid import Piece
+
+log = logging.getLogger(__name__)
+
+LOG_DELAY_S: Final = 0.02
+"""raid1 counts a rewrite just before it logs it."""
+SAMPLE_GAPS_S: Final = (0.0, 0.05, 0.25)
+"""A write in flight also makes copies differ, but not with the same data for this long."""
+REMEMBERED_MAX: Final = 256
+
+
+class _Stage(Enum):
+    REPORTED = auto()
+    IN_REPAIR = auto()
+    DRAINED = auto()
+
+
+@dataclass(eq=False, slots=True)
+class _Rewrite:
+    member: AttachedMember
+    spans: Ranges
+    stage: _Stage = _Stage.REPORTED
+
+
+class Rewrites:
+    def __init__(self, array: KernelArray, request_repair: Callable[[Ranges], None]) -> None:
+        self._array, self._request_repair = array, request_repair
+        self._is_shared = len(array.md.state.running) > 1
+        self._last_records: dict[str, int] = {}  # by a member's kernel name
+        self._undrained: deque[_Rewrite] = deque(maxlen=REMEMBERED_MAX)
+        self.diverged: set[AttachedMember] = set()
+
+    def committed(self, state: ArrayState) -> None:
+        self._is_shared = len(state.running) > 1
+        for one in list(self._undrained):
+            if ranges.intersection(one.spans, state.suspect_ranges):
+                one.stage = _Stage.IN_REPAIR
+            elif one.stage is _Stage.IN_REPAIR:
+                one.stage = _Stage.DRAINED
+
+    @property
+    def is_due(self) -> bool:
+        return any(one.stage is _Stage.DRAINED for one in list(self._undrained))
+
+    def verify(self) -> None:
+        """Reset the `errors` of each member that passes, and add the others to `diverged`."""
+        members = [m for m in self._array.table.members_with_role if m.gate]
+        self.diverged = {m for m in members if m in self.diverged and m.dir.errors}
+        for one in [one for one in self._undrained if one.stage is _Stage.DRAINED]:
+            if one.member in members and self._differs(one.member, one.spans):
+                self._distrust(one.member)
+            self._undrained.remove(one)
+        for member in members:
+            if member.dir.errors and member not in self.diverged and not self._passes(member):
+                self._distrust(member)
+
+    def _distrust(self, member: AttachedMember) -> None:
+        self.diverged.add(member)
+        if not member.dir.errors:
+            member.dir.write("errors", 1)
+
+    def _passes(self, member: AttachedMember) -> bool:
+        bad_blocks, counted = self._array.bad_blocks, member.dir.errors
+        # A sync counts its own rewrites too, without logging them. All writes are suspended there.
+        in_sync = bad_blocks.sync_window is not None or member in bad_blocks._counted_in_sync
+        newest, extents = self._logged(member)
+        if sum(length for _, length in extents) < counted and not in_sync:
+            return False
+        while counted or extents:
+            spans = array_ranges(self._array.md.geometry, member, extents)
+            if self._differs(member, spans):
+                return False
+            self._last_records[member.dir.name], counted = newest, 0
+            bad_blocks._counted_in_sync.discard(member)
+            member.dir.write("errors", 0)
+            self._note(member, spans)
+            newest, extents = self._logged(member)  # The reset may have dropped their count.
+        return True
+
+    def _note(self, member: AttachedMember, spans: Ranges) -> None:
+        if spans:
+            text = "%s could not read %d sectors; md has rewritten them from a mirror"
+            log.warning(text, member.path, ranges.total_sectors(spans))
+        if spans and self._is_shared:
+            self._undrained.append(_Rewrite(member, spans))
+            self._request_repair(spans)
+
+    def _logged(self, member: AttachedMember) -> tuple[int, list[tuple[int, int]]]:
+        """Return the last record's number, and (first, length) of the member's new rewrites."""
+        time.sleep(LOG_DELAY_S)
+        pattern = re.compile(
+            rf"[0-7],(\d+),[^;]*;md/raid10?:{re.escape(self._array.md.dir.name)}: (?:active with|"
+            rf"read error corrected \((\d+) sectors at (\d+) on {member.dir.name}\))"
+        )
+        newest, extents = self._last_records.get(member.dir.name, -1), list[tuple[int, int]]()
+        for found in map(pattern.match, kernel_log()):
+            if found and int(found[1]) > newest:
+                newest = int(found[1])
+                # Records before the array's start belong to an earlier array of that name.
+                extents = [*extents, (int(found[3]), int(found[2]))] if found[2] else []
+        return newest, extents
+
+    def _differs(self, member: AttachedMember, spans: Ranges) -> bool:
+        pages = ((at, min(at + 8, hi)) for lo, hi in spans for at in range(lo, hi, 8))
+        pieces = (piece for page in pages for piece in self._array.md.geometry.pieces(*page))
+        return any(self._keeps_differing(member, piece) for piece in pieces)
+
+    def _keeps_differing(self, member: AttachedMember, piece: Piece) -> bool:
+        offsets = {copy.role: copy.offset_sectors for copy in piece.copies}
+        mirrors = [m for m in self._array.table.in_sync_members if m.entry.role in offsets]
+        first = None
+        for gap_s in SAMPLE_GAPS_S:
+            time.sleep(gap_s)
+            try:
+                own = _read(member, offsets[member.entry.role], piece.length_sectors)
+            except BadSectorError:
+                return False
+            first, copies = first or own, {own}
+            for mirror in (m for m in mirrors if m is not member):
+                with suppress(MemberIoError):  # The member may have the only good copy.
+                    copies.add(_read(mirror, offsets[mirror.entry.role], piece.length_sectors))
+            if len(copies) == 1 or own != first:
+                return False
+        return True

@@ -1,0 +1,151 @@
+"""The kernel driver's handling of failed reads, as far as it needs no kernel."""
+
+import random
+from types import SimpleNamespace
+
+import pytest
+
+from mdcluster.core.model import ranges
+from mdcluster.core.model.array import Member, MemberState, SyncKind
+from mdcluster.md.kernel._bad_sectors import rewrites
+from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below
+from mdcluster.md.kernel._bad_sectors.syncs import BadSectorsOnly, may_hold_old_copy
+from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.error_gates._read_errors import (
+    PASSES_MAX,
+    PASSES_WINDOW_MS,
+    ReadErrorPasses,
+)
+from mdcluster.md.raid import Geometry
+from mdcluster.md.salvage import PartialRead
+
+OFFSET, SIZE = 16, 2048
+MIRROR = Geometry(1, 2, 0, SIZE)
+REWRITTEN = f"6,7,1,-;md/raid1:md_a: read error corrected (8 sectors at {OFFSET + 8} on dm-0)"
+
+
+class Counter(SimpleNamespace):
+    def write(self, name, value):
+        setattr(self, name, value)
+
+
+def member(folder, role, data=bytes(SIZE * 512)):
+    (path := folder / str(role)).write_bytes(bytes(OFFSET * 512) + data)
+    entry = Member(str(role), role, role, MemberState.IN_SYNC, OFFSET, SIZE)
+    counter = Counter(name=f"dm-{role}", errors=0)
+    return AttachedMember(entry, str(path), (0, 0), counter, True, gate=object())
+
+
+@pytest.fixture
+def mirror(tmp_path, monkeypatch):
+    """A shared mirror, on whose first member md has rewritten the second page."""
+    members, log, repairs = [member(tmp_path, role) for role in (0, 1)], [REWRITTEN], []
+    monkeypatch.setattr(rewrites, "kernel_log", lambda: log)
+    monkeypatch.setattr(rewrites, "SAMPLE_GAPS_S", (0, 0))
+    members[0].dir.errors = 8
+    array = SimpleNamespace(
+        md=SimpleNamespace(geometry=MIRROR, state=state(), dir=Counter(name="md_a")),
+        table=SimpleNamespace(members_with_role=members, in_sync_members=members),
+        bad_blocks=SimpleNamespace(sync_window=None, _counted_in_sync=set()),
+    )
+    return rewrites.Rewrites(array, repairs.append), members[0], log, repairs
+
+
+def state(*suspect):
+    return SimpleNamespace(running="ab", suspect_ranges=suspect)
+
+
+def test_a_rewrite_that_has_undone_a_write_fails_the_member(mirror, tmp_path):
+    verifier, first, _, repairs = mirror
+    member(tmp_path, 1, b"n" * SIZE * 512)
+    verifier.verify()
+    assert (verifier.diverged, repairs) == ({first}, [])
+
+
+@pytest.mark.parametrize("was_in_flight", [False, True])
+def test_a_rewrite_is_compared_again_once_all_writes_have_drained(mirror, tmp_path, was_in_flight):
+    verifier, first, _, repairs = mirror
+    verifier.verify()
+    assert (verifier.diverged, first.dir.errors, repairs) == (set(), 0, [((8, 16),)])
+    for commit in state(), state((8, 16)):
+        verifier.committed(commit)
+        assert not verifier.is_due
+    if was_in_flight:
+        member(tmp_path, 1, b"n" * SIZE * 512)
+    verifier.committed(state())
+    verifier.verify()
+    assert (first in verifier.diverged, verifier.is_due) == (was_in_flight, False)
+
+
+@pytest.mark.parametrize(
+    "records", [[], [REWRITTEN, "6,8,1,-;md/raid1:md_a: active with 2 out of 2 mirrors"]]
+)
+def test_a_rewrite_that_the_log_does_not_locate_fails_the_member(mirror, records):
+    verifier, first, log, _ = mirror
+    log[:] = records
+    verifier.verify()
+    assert verifier.diverged == {first}
+
+
+@pytest.mark.parametrize("disks", [2, 3, 4])
+def test_a_member_s_sectors_map_back_to_the_array(tmp_path, disks):
+    geometry, rng = Geometry(10, disks, 8, 64, 2), random.Random(disks)
+    for role in range(disks):
+        first, length = rng.randrange(64), rng.randrange(1, 40)
+        expected = [
+            (sector, sector + 1)
+            for sector in range(geometry.array_sectors)
+            for copy in next(geometry.pieces(sector, sector + 1)).copies
+            if copy.role == role and 0 <= OFFSET + copy.offset_sectors - first < length
+        ]
+        found = array_ranges(geometry, member(tmp_path, role), [(first, length)])
+        assert found == ranges.union(expected)
+
+
+def test_a_partition_lies_at_an_offset_of_its_disk(tmp_path):
+    (partition := tmp_path / "sdb/sdb1").mkdir(parents=True)
+    (partition / "start").write_text("2048\n")
+    assert dict(devices_below(partition)) == {"sdb1": 0, "sdb": 2048}
+
+
+def test_only_a_disk_that_shares_no_data_passes_for_new(tmp_path):
+    data, blank = random.Random(1).randbytes(SIZE * 512), bytes(SIZE * 512)
+    mostly_rewritten = data[: SIZE * 64].ljust(len(data), b"x")
+
+    def may_hold(source, target):
+        table = SimpleNamespace(geometry=MIRROR, in_sync_members=[member(tmp_path, 0, source)])
+        return may_hold_old_copy(table, member(tmp_path, 1, target), 0)
+
+    assert may_hold(data, mostly_rewritten) and may_hold(blank, blank)
+    assert not may_hold(data, blank)
+
+
+def test_a_repair_of_bad_sectors_leaves_a_differing_neighbour_alone(tmp_path):
+    first = PartialRead.joined([PartialRead.all_poison(0, 8), b"a" * 4096])
+    copies = [(member(tmp_path, 0).entry, first), (member(tmp_path, 1).entry, b"b" * 8192)]
+    result = BadSectorsOnly().merge(0, copies, SyncKind.REPAIR, 8, ())
+    assert result.rewrites_per_copy == [((0, 8),), ()]
+
+
+def failing_twice():
+    passes = ReadErrorPasses()
+    for in_retry in (False, True, True):
+        assert not passes.is_due(0)
+        passes.on_path_error(in_retry=in_retry)
+    assert passes.is_due(0)
+    return passes
+
+
+def test_read_errors_do_not_pass_from_a_disk_that_was_away_or_rejects_writes():
+    away, rejecting = failing_twice(), failing_twice()
+    away.on_probe_failed()
+    rejecting.on_tried(0, passed=False)
+    assert not away.may_help(0) and not rejecting.may_help(0)
+
+
+def test_read_errors_pass_only_so_often():
+    passes = failing_twice()
+    for _ in range(PASSES_MAX):
+        assert passes.is_due(0)
+        passes.on_tried(0, passed=True)
+    assert not passes.may_help(PASSES_WINDOW_MS - 1) and passes.may_help(PASSES_WINDOW_MS)
