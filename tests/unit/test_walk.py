@@ -5,24 +5,25 @@ import time
 import uuid
 from collections import Counter
 from contextlib import closing
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from mdcluster.control.arrays import ArrayDetail, MemberInfo, MemberStateName, SnapshotInfo
 from mdcluster.control.verbs import ARGS, ChangeArgs, Verb
-from tests.cluster.harness import Cluster
 from tests.walk import disasters, model, quota
 from tests.walk.arrays import MIB, Array
 from tests.walk.checks import unequal_chunks
 from tests.walk.copies.results import POSTCONDITIONS, UNCHECKED
 from tests.walk.moves import EXCLUDED, ArrayView, moves, restore_move
-from tests.walk.nodes import TOPOLOGIES
+from tests.walk.nodes import TOPOLOGIES, Nodes, Topology
+from tests.walk.oracle import DIFFERENCES
 
 
 @pytest.fixture
 def array(tmp_path):
-    made = Array(Cluster(tmp_path, nodes=0), "r", 1, 2, random.Random(0))
+    made = Array(Nodes(tmp_path, Topology(""), None), "r", 1, 2, random.Random(0))
     with closing(made):
         yield made
 
@@ -106,3 +107,10 @@ def test_a_walk_with_too_little_activity_fails_its_quota():
     assert quota.shortfall(plenty, 60) == []
     assert quota.shortfall(Counter({**plenty, "kill": 0}), 60) == ["kill: 0 of 2"]
     assert "rejoin done: 0 of 1" in quota.shortfall(plenty, 1200)
+
+
+def test_the_manual_gives_a_reason_for_each_difference_from_plain_md():
+    text = (Path(__file__).parents[2] / "docs/reference/KERNEL.md").read_text()
+    table = text.partition("## Differences from plain md")[2].partition("\n## ")[0]
+    rows = [line.strip("| ").split(" | ") for line in table.strip().splitlines()[2:]]
+    assert {event: (plain, ours) for event, plain, ours, _reason in rows} == DIFFERENCES

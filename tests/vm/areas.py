@@ -23,7 +23,7 @@ AREAS = {
         "test_error_gate.py::test_nothing_is_acknowledged_early[6.12-raid1-600-writes]",
     ),
     "failover": Area(
-        "proofs two_guests stay_up policy_leave walk",
+        "proofs two_guests stay_up policy_leave",
         "test_proofs.py::test_writer_killed_in_resync[6.12-0]",
     ),
     "fencing": Area(
@@ -35,7 +35,7 @@ AREAS = {
         "test_site_loss.py::test_a_site_loses_power[6.12-reservations-0-1]",
     ),
     "disks": Area(
-        "bad_disks last_copy medium_errors hanging_disks pulled_disks thin_pool flush",
+        "bad_disks last_copy medium_errors hanging_disks pulled_disks thin_pool flush plain_md",
         "test_medium_errors.py::test_a_repair_and_a_replacement_lose_neither_sector[6.1-1]",
     ),
     "changes": Area(

@@ -21,6 +21,7 @@ from tests.vm.cluster.proof import Proof
 from tests.vm.lab import Guest, Lab, LabError
 from tests.vm.lab.accelerator import uses_uml
 from tests.vm.lab.boot import CHECKOUT
+from tests.vm.lab.kernel_log import MD_STATE, KernelLog
 from tests.vm.lab.kernels import SERIES, TOOLS_PATH
 from tests.vm.lab.qemu import PROGRAM
 from tests.vm.results import Results
@@ -30,14 +31,6 @@ CHOSEN_KERNELS = os.environ.get("MDCLUSTER_VM_KERNEL", "").replace(",", " ").spl
 KERNELS = CHOSEN_KERNELS or list(SERIES)
 WANTED_AREAS = os.environ.get("MDCLUSTER_VM_AREA", "").replace(",", " ").split()
 CONSOLE_LINES = 40
-MD_STATE = """
-cd /sys/block
-grep -sH . md*/md/*_state md*/md/s*_[lh]* md*/md/*sync* md*/md/dev-*/state md*/md/dev-*/*bad*
-for p in /proc/[0-9]*/task/*; do
-    grep -qs "State:.D" $p/status && echo "waits: $(cat $p/comm)" && cat $p/stack
-done; true
-"""
-"""A script that prints md's sysfs state and the kernel stacks of blocked tasks."""
 LOG_LINES = 80
 SEED = os.environ.get("MDCLUSTER_VM_SEED", "") or str(random.randrange(1 << 32))
 ROUNDS = int(os.environ.get("MDCLUSTER_VM_ROUNDS", "0"))
@@ -50,6 +43,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "fixed: the sample that CI runs, in User-Mode Linux")
     config.addinivalue_line("markers", "core: the most telling test of an area (areas.py)")
     config.addinivalue_line("markers", "kernel(series): on this one only, unless it was chosen")
+    config.addinivalue_line("markers", "kernel_logs(*texts): problems that the test provokes")
     config.addinivalue_line("markers", "proof: of a cluster under load; `make vm-soak` repeats it")
     config.addinivalue_line("markers", "small: needs one processor, so others may run beside it")
     config.addinivalue_line("markers", "long: takes minutes, only where a kernel was chosen")
@@ -166,13 +160,17 @@ def booted_lab(request: pytest.FixtureRequest, kernel: str) -> Iterator[Lab]:
 
 
 @pytest.fixture
-def lab(booted_lab: Lab) -> Lab:
-    """The module's lab, with all guests running and all faults of earlier tests removed."""
+def lab(booted_lab: Lab, request: pytest.FixtureRequest) -> Iterator[Lab]:
+    """The module's lab, with all guests running and all faults of earlier tests removed. The test
+    fails if a kernel logs a problem that the test's mark `kernel_logs` does not name."""
     try:
         booted_lab.clear_faults()
     except LabError:  # A leftover fence request has powered a guest off.
         booted_lab.reset()
-    return booted_lab
+    log = KernelLog(booted_lab)
+    yield booted_lab
+    provoked = [text for mark in request.node.iter_markers("kernel_logs") for text in mark.args]
+    assert not [line for line in log.new_problems() if not any(x in line for x in provoked)]
 
 
 @pytest.fixture

@@ -6,12 +6,10 @@ import random
 import shutil
 import signal
 import sys
-import tempfile
 import time
-from pathlib import Path
 
 from tests.cluster.harness import WaitTimeoutError
-from tests.walk import quota
+from tests.walk import backend, quota
 from tests.walk.admin import DONE, LOST, REFUSED
 from tests.walk.nodes import TOPOLOGIES
 from tests.walk.report import Report, Violation
@@ -32,6 +30,7 @@ def arguments():
     length.add_argument("--steps", type=int, help="count steps instead of seconds")
     parser.add_argument("--seed", type=int, default=random.randrange(10**8))
     parser.add_argument("--verbose", action="store_true", help="print every step")
+    backend.add_options(parser)
     return parser.parse_args()
 
 
@@ -41,7 +40,7 @@ def topologies(seed, rounds):
     return [names[number % len(names)] for number in range(rounds)]
 
 
-def run(base, seed, seconds, report, by_steps):
+def run(base, seed, seconds, report, by_steps, nodes):
     begun_s, counts = time.monotonic(), report.counts
     names = topologies(seed, math.ceil(seconds / ROUND_S))
     for number, name in enumerate(names, 1):
@@ -50,13 +49,15 @@ def run(base, seed, seconds, report, by_steps):
             spent_s = counts["steps"] * STEP_S if by_steps else time.monotonic() - begun_s
             if number < len(names):
                 return spent_s > seconds * number / len(names)
-            met = spent_s > seconds + OVERTIME_S or not quota.shortfall(counts, seconds)
+            met = spent_s > seconds + OVERTIME_S or not quota.shortfall(
+                counts, seconds, nodes.kernel
+            )
             return spent_s >= seconds and met
 
         folder = base / f"{number}-{name}"
         folder.mkdir()
         report.log(f"=== {folder.name}")
-        with Walk(folder, TOPOLOGIES[name], f"{seed} {number}", report) as walk:
+        with Walk(folder, TOPOLOGIES[name], f"{seed} {number}", report, nodes) as walk:
             walk.begin()
             while not enough():
                 walk.epoch(enough)
@@ -82,16 +83,17 @@ def print_counts(counts):
 def main():
     given = arguments()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # SIGTERM must stop the daemons too.
-    base = Path(tempfile.mkdtemp(prefix="walk-"))
+    base, nodes = backend.prepare(given, "walk-")
     by_steps = given.steps is not None
     seconds = given.steps * STEP_S if by_steps else given.seconds
     length = f"--steps {given.steps}" if by_steps else f"--seconds {seconds:g}"
+    length += f" --kernel {given.kernel}" if given.kernel else ""
     again = f".venv/bin/python -m tests.walk --seed {given.seed} {length}"
     print(f"seed {given.seed}, {length}, logs in {base}", flush=True)
     report = Report((base / "walk.log").open("w", buffering=1), given.verbose)
     try:
-        run(base, given.seed, seconds, report, by_steps)
-        missing = quota.shortfall(report.counts, seconds)
+        run(base, given.seed, seconds, report, by_steps, nodes)
+        missing = quota.shortfall(report.counts, seconds, given.kernel)
         code, verdict = (2, f"VOID: {'; '.join(missing)}") if missing else (0, "passed")
     except (Violation, WaitTimeoutError) as error:
         code, verdict = 1, f"FAILED: {error}"

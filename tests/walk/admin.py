@@ -1,7 +1,6 @@
 """The walk's requests to the control sockets. A slow change continues in the background."""
 
 import subprocess
-import sys
 import threading
 import time
 import uuid
@@ -88,7 +87,8 @@ class Admin:
 
     def query(self, node, verb, args, kind=None, dry_run=False):
         """Return the answer. If the request fails, return the `ControlError` instead."""
-        end_s = time.monotonic() + QUERY_S
+        query_s = QUERY_S * self.nodes.slowdown
+        end_s = time.monotonic() + query_s
 
         def give_up(reply):
             if time.monotonic() > end_s:
@@ -96,7 +96,7 @@ class Admin:
 
         try:
             with Client(
-                self.nodes[node].socket, silence_timeout_s=QUERY_S, reconnect_timeout_s=0
+                self.nodes[node].socket, silence_timeout_s=query_s, reconnect_timeout_s=0
             ) as client:
                 data = client.call(verb, args, give_up, dry_run=dry_run).data
             return from_json(kind, data, verb, strict=False) if kind else data
@@ -129,10 +129,8 @@ class Admin:
 
     def mdcadm(self, node, *words):
         """Run a read-only `mdcadm` command. Only a traceback is a violation, not an exit code."""
-        command = [sys.executable, "-m", "mdcluster.tools.mdcadm", *words]
-        command.append(f"--socket={self.nodes[node].socket}")
         try:
-            ran = subprocess.run(command, capture_output=True, text=True, timeout=5, check=False)
+            ran = self.nodes.run_tool(node, ["mdcadm", *words], 5)
         except subprocess.TimeoutExpired:  # The command may be waiting for a frozen node.
             return
         self.report.count("mdcadm reports")

@@ -17,8 +17,8 @@ _DEVICE_UUID_AT = 4096 + 168
 
 
 class Image:
-    def __init__(self, path):
-        self.path = path
+    def __init__(self, path, on_moved):
+        self.path, self._on_moved = path, on_moved
         self._away = path.parent.with_name(f"{path.name}.away")
         self._file = path.open("r+b", buffering=0)
         # Make the images differ beyond the smallest size, to expose a grow that skips its resync.
@@ -44,19 +44,19 @@ class Image:
 
     def unmap(self):
         """Move the image away. Nodes that have it open keep using it, but no node can open it."""
-        self.path.rename(self._away)
+        self._on_moved(self.path, self.path.rename(self._away))
 
     def restore(self):
         self._file.truncate(IMAGE_BYTES)
         if self._away.exists():
-            self._away.rename(self.path)
+            self._on_moved(self._away, self._away.rename(self.path))
 
 
 class Array:
     def __init__(self, cluster, name, level, disks, rng):
         self.name, self.level, self.disks = name, level, disks
         self.images = [
-            Image(cluster.image(f"{name}.{number}", IMAGE_BYTES // MIB))
+            Image(cluster.image(f"{name}.{number}", IMAGE_BYTES // MIB), cluster.on_image_moved)
             for number in range(max(disks + 2, 5))
         ]
         self.cells = model.random_cells(SIZES_BYTES[0] * (disks if level == 10 else 2) // 2, rng)

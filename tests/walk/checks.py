@@ -71,7 +71,8 @@ def _health_problem(detail):
 
 def _healthy_means_usable(walk, array, node):
     """Check that reads work and no write hangs while this node reports the array as healthy."""
-    write, end_s = walk.clients.writing.get((node, array)), time.monotonic() + HEALTH_LAG_S
+    write = walk.clients.writing.get((node, array))
+    end_s = time.monotonic() + HEALTH_LAG_S * walk.nodes.slowdown
     while True:
         seen = walk.admin.query(node, Verb.DETAIL, ArrayArgs(array.name), ArrayDetail)
         healthy = isinstance(seen, ArrayDetail) and seen.health is Health.HEALTHY

@@ -7,7 +7,7 @@ import threading
 import time
 import traceback
 
-from tests.nbd_client import NbdClient, NbdConnectError, NbdDisconnectedError, NbdRequestError
+from tests.nbd_client import NbdConnectError, NbdDisconnectedError, NbdRequestError
 from tests.timings import TIMEOUT_S
 from tests.walk.model import CELL_BYTES
 
@@ -69,7 +69,9 @@ class Clients:
         try:
             while True:
                 await asyncio.sleep(PAUSE_S)
-                if not array.quiet and (self._bursting(array) or rng.random() < 0.08):
+                if not array.quiet and (
+                    self._bursting(array) or rng.random() < 0.08 / self._nodes.slowdown
+                ):
                     array.connections += 1
                     await self._session(node, array, rng)
                     array.connections -= 1
@@ -80,7 +82,7 @@ class Clients:
 
     async def _session(self, node, array, rng):
         try:
-            client = await NbdClient.connect(self._nodes.nbd(node, array.name))
+            client = await self._nodes.connect(node, array.name)
         except NbdConnectError:
             return
         try:
@@ -131,7 +133,7 @@ class Clients:
 
     async def verify(self, node, array):
         """Read every cell, and on a voter write one. Raise `NbdError` or `TimeoutError`."""
-        client = await NbdClient.connect(self._nodes.nbd(node, array.name))
+        client = await self._nodes.connect(node, array.name)
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 for cell in array.cells:
@@ -144,11 +146,11 @@ class Clients:
     async def sample(self, node, export, cells):
         """Return the values of these cells in an export, or None if the node does not serve it."""
         try:
-            client = await NbdClient.connect(self._nodes.nbd(node, export), timeout_s=1)
+            client = await self._nodes.connect(node, export, timeout_s=1)
         except NbdConnectError:
             return None
         try:
-            async with asyncio.timeout(1):
+            async with asyncio.timeout(self._nodes.slowdown):
                 return [c.values_in(await client.read(c.offset, CELL_BYTES)) for c in cells]
         except (NbdDisconnectedError, NbdRequestError, TimeoutError):
             return None

@@ -168,6 +168,7 @@ def _run_alone(walk, array, node, peer, half, rng):
     array.quiet = False
     walk.clients.burst(array, 0.5)
     rng.choice((walk.nodes.kill, walk.nodes.terminate))(node)
+    walk.nodes.power_off(node)
     _quiesce(walk, array)
     for image in hidden:
         image.restore()

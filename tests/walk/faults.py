@@ -1,22 +1,27 @@
 """Injection and removal of the walk's node and disk faults."""
 
-import shutil
-
 from mdcluster.control.arrays import MemberStateName
 
 KINDS = ("kill", "freeze", "kill", "terminate", "kill", "freeze", "kill all", "kill")
+KERNEL_KINDS = ("restart", "late", "restart", "late")
+"""Faults that differ from `KINDS` only where the kernel runs the arrays."""
 
 
 def inject_node_fault(walk, rng):
     """Inject a node fault, half of the time on the writer. Faults cycle through `KINDS`."""
     nodes = walk.nodes
     if not walk.faults:
-        walk.faults = rng.sample(KINDS, len(KINDS))
+        kinds = KINDS + (KERNEL_KINDS if nodes.arrays_outlive_daemon else ())
+        walk.faults = rng.sample(kinds, len(kinds))
     kind = walk.faults.pop()
     node = walk.writer if rng.random() < 0.5 else rng.choice(nodes.awake)
     if kind == "kill all":
         for name in sorted(nodes.started):
             nodes.kill(name)
+    elif kind == "late":
+        walk.report.log(f"a driver call of {node} will end late")
+        walk.report.count("late calls")
+        nodes.set_countdown(node, "late", rng.randint(1, 12))
     else:
         getattr(nodes, kind)(node)
 
@@ -39,7 +44,7 @@ def reinstall(walk, rng):
         nodes.reinstalled = name = rng.choice(nodes.topology.voters)
         nodes.kill(name)
         walk.report.log(f"reinstall {name}")
-        shutil.rmtree(nodes[name].state_dir)
+        nodes.erase_state(name)
         nodes.start(name)
 
 

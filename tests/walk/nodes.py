@@ -1,12 +1,22 @@
 """The daemons of a walk: their topology, their faults and their logs."""
 
 import json
+import os
+import shutil
 import signal
 import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
 from typing import NamedTuple
 
 from mdcluster.witness.initialize import initialize
+from tests.cluster import fork_server
 from tests.cluster.harness import Cluster
+from tests.nbd_client import NbdClient
+from tests.timings import TIMEOUT_S
+from tests.walk.copies import daemon
 from tests.walk.report import Violation
 
 SETTINGS = """
@@ -33,13 +43,16 @@ TOPOLOGIES = {
 }
 
 
-def _listens(path):
-    with socket.socket(socket.AF_UNIX) as probe:
-        probe.setblocking(False)
-        return probe.connect_ex(str(path)) == 0
+BUSY_CPU_SHARE = 0.4
+BUSY_MAX_S = 20
 
 
 class Nodes(Cluster):
+    """Daemons with the embedded driver. `guests/nodes.py` has the same interface."""
+
+    slowdown = 1  # the factor for the walks' short waits
+    arrays_outlive_daemon = False
+
     def __init__(self, base, topology, report, settings=SETTINGS, default_timings=True):
         self.topology, self._report = topology, report
         self.started = set()
@@ -74,10 +87,70 @@ class Nodes(Cluster):
     @property
     def listening(self):
         """The awake nodes whose control socket is up, or all awake nodes if there are none."""
-        return [name for name in self.awake if _listens(self[name].socket)] or self.awake
+        return [name for name in self.awake if self._listens(name)] or self.awake
 
-    def nbd(self, name, array):
-        return self[name].base / "run" / "nbd" / f"{array}.sock"
+    def _listens(self, name):
+        with socket.socket(socket.AF_UNIX) as probe:
+            probe.setblocking(False)
+            return probe.connect_ex(str(self[name].socket)) == 0
+
+    def use_faulty_daemons(self, python=None):
+        """Run `copies/daemon.py`. `python` is the command that runs another release's code."""
+        program = [*python, daemon.__file__] if python else [sys.executable, "-m", daemon.__name__]
+        for one in self.daemons.values():
+            one.launch = lambda command: fork_server.start([*program, *command[3:]])
+
+    async def connect(self, name, array, timeout_s=TIMEOUT_S):
+        path = self[name].base / "run" / "nbd" / f"{array}.sock"
+        return await NbdClient.connect(path, timeout_s=timeout_s)
+
+    def run_tool(self, name, words, timeout_s):
+        command = [sys.executable, "-m", f"mdcluster.tools.{words[0]}", *words[1:]]
+        command.append(f"--socket={self[name].socket}")
+        if timeout_s == TIMEOUT_S:
+            return fork_server.run(command)
+        return subprocess.run(
+            command, capture_output=True, text=True, timeout=timeout_s, check=False
+        )
+
+    def on_image_moved(self, old, new):
+        """Do nothing, as the daemons see the images themselves."""
+
+    def lost_path_mark(self, name, image):
+        return self[name].base / f"lost-{image.name}"
+
+    def write_error_mark(self, image, *, medium):
+        return self.base / f"rejects-{image.name}"
+
+    def set_countdown(self, name, fault, count):
+        """Make a fault of `copies/daemon.py` strike at its Nth chance, or never with 0."""
+        (new := self[name].base / "countdown").write_text(f"{count:8}")
+        new.rename(self[name].base / fault)
+
+    def saved_files(self):
+        folders = (one.state_dir for one in self.daemons.values())
+        return [path for folder in folders for path in folder.glob("overwritten/[!.]*")]
+
+    def _stat(self, name):
+        return Path(f"/proc/{self[name].pid}/stat").read_text()
+
+    def is_stopped(self, name):
+        return ") T " in self._stat(name)
+
+    def check_idle(self):
+        """Raise `Violation` if a daemon stays busy, although the walk sends it nothing."""
+
+        def cpu_s(name):
+            ticks = self._stat(name).rpartition(")")[2].split()[11:13]
+            return sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
+
+        busy = self.awake
+        for _ in range(BUSY_MAX_S * self.slowdown):
+            before = {name: cpu_s(name) for name in busy}
+            time.sleep(1)
+            if not (busy := [x for x in busy if cpu_s(x) - before[x] > BUSY_CPU_SHARE]):
+                return self._report.count("checks of idleness")
+        raise Violation(f"no progress: the daemons of {busy} stay busy")
 
     def start(self, name):
         self._report.log(f"start {name}")
@@ -89,10 +162,24 @@ class Nodes(Cluster):
         self[name].kill()
         self._ended(name)
 
+    def restart(self, name):
+        """Kill only the daemon, and start it again at once, as its unit would."""
+        self.kill(name)
+        self.start(name)
+
+    def power_off(self, name):
+        """End the arrays that have outlived their daemon. The embedded driver has none."""
+
+    def erase_state(self, name):
+        shutil.rmtree(self[name].state_dir)
+
+    def _send_last_signal(self, name, number):
+        self[name].signal(number)
+
     def terminate(self, name):
         self._fault("terminate", name)
         self.thaw(name)
-        self[name].signal(signal.SIGTERM)
+        self._send_last_signal(name, signal.SIGTERM)
         self.await_exit(name)
 
     def await_exit(self, name):
@@ -126,6 +213,9 @@ class Nodes(Cluster):
         """Record that the daemon has exited, and save its log before the next start drops it."""
         self.started.remove(name)
         self.frozen.discard(name)
+        self._save_log(name)
+
+    def _save_log(self, name):
         text = "".join(f"{json.dumps(line)}\n" for line in self[name].log_lines)
         with (self.base / f"{name}.log").open("a") as file:
             file.write(text)

@@ -15,16 +15,23 @@ PER_MINUTE = {
     "checks of health": 5,
     "snapshots checked": 0.5,
 }
+GUEST_SLOWDOWN = {"": 1, "uml": 4}
+EMULATION_SLOWDOWN = 20
 EVERY_VERB_S = 900
 """A walk of this length has used every topology, and must have succeeded with every verb."""
+
+
+def effective_s(seconds, kernel):
+    return seconds / GUEST_SLOWDOWN.get(kernel, EMULATION_SLOWDOWN)
 
 
 def changes(counts):
     return sum(counts[f"{verb} done"] for verb in CHANGES)
 
 
-def shortfall(counts, seconds):
+def shortfall(counts, seconds, kernel=""):
     """Return a line for each minimum that a walk of this length has missed."""
+    seconds = effective_s(seconds, kernel)
     wanted = {what: max(rate * seconds / 60, 1) for what, rate in PER_MINUTE.items()}
     if seconds >= EVERY_VERB_S:
         wanted |= {f"{verb} done": 1 for verb in CHANGES if verb not in EXCLUDED}

@@ -55,6 +55,7 @@ def settle(walk, rng):
         )
         for array in walk.arrays:
             _verify(walk, array)
+    walk.nodes.check_idle()
     walk.report.count("settles")
 
 

@@ -13,6 +13,7 @@ from tests.walk.admin import DONE, Admin
 from tests.walk.arrays import Array
 from tests.walk.checks import check_anytime
 from tests.walk.clients import Clients
+from tests.walk.guests.nodes import GuestNodes
 from tests.walk.moves import DESTRUCTIVE, HANDOVERS, ArrayView, moves, restore_move
 from tests.walk.nodes import TOPOLOGIES, Nodes
 from tests.walk.settle import has_leases, settle, until
@@ -31,10 +32,16 @@ FULL_COPIES = (Verb.ADD, Verb.ATTACH, Verb.GROW, Verb.CREATE, Verb.RELEASE)
 
 
 class Walk(ExitStack):
-    def __init__(self, base, topology, seed, report):
+    def __init__(self, base, topology, seed, report, backend):
         super().__init__()
         self.report, self._seed = report, seed
-        self.nodes = self.enter_context(Nodes(base, topology, report))
+        if backend.kernel:
+            nodes = GuestNodes(base, topology, report, backend.kernel, python=backend.python)
+        else:
+            nodes = Nodes(base, topology, report)
+            if backend.python:
+                nodes.use_faulty_daemons(backend.python)
+        self.nodes = self.enter_context(nodes)
         self.admin = Admin(self.nodes, report)
         rng = self._rng("arrays")
         self.arrays = [

@@ -13,6 +13,7 @@ from tests.vm.standalone.frames import FrameError, Message, Reader, pack, to_bas
 
 UML_PART_BYTES = 1024
 """A serial line of User-Mode Linux stops for good once its buffer of 4 KiB has been full."""
+UML_UNREAD_MAX_BYTES = 3 * 1024
 
 
 class Channel:
@@ -25,6 +26,8 @@ class Channel:
         self._lock = threading.Lock()
         self._sending = threading.Lock()
         self._sending_parts = threading.Lock()
+        self._pacing = threading.Lock()
+        self._unread_bytes = 0  # an upper bound of the data that waits in a serial line
         self._waiting: dict[int, Future[Message]] = {}
         self._close_reason = ""
         self._hello = threading.Event()
@@ -52,6 +55,8 @@ class Channel:
             frame = pack({**message, "id": number})
             if len(frame) > 2 * UML_PART_BYTES and uses_uml():
                 self._send_in_parts(frame, timeout_s)
+            elif uses_uml() and "paces" not in message:
+                self._send_paced(frame, timeout_s)
             else:
                 self._send(frame, timeout_s)
             found = answer.result(timeout_s)
@@ -65,6 +70,16 @@ class Channel:
         if "error" in found:
             raise LabError(f"{self._guest}: {message['do']}: {found['error']}")
         return found
+
+    def _send_paced(self, frame: bytes, timeout_s: float) -> None:
+        """An answer proves that the agent has read all earlier requests."""
+        self._hello.wait(timeout_s)  # Until the agent has set up the line, it would echo.
+        with self._pacing:
+            if self._unread_bytes + len(frame) > UML_UNREAD_MAX_BYTES:
+                self.call({"do": "clock", "paces": True}, timeout_s)
+                self._unread_bytes = 0
+            self._unread_bytes += len(frame)
+            self._send(frame, timeout_s)
 
     def _send_in_parts(self, frame: bytes, timeout_s: float) -> None:
         with self._sending_parts:

@@ -225,6 +225,13 @@ class Guest:
         pid = self.call_agent({**message, "env": dict(env or {})})["pid"]
         return GuestProcess(self, name, int(pid), log)
 
+    def call(self, function, *arguments, takes_s=RUN_LIMIT_S):
+        """Call a function in the agent, with JSON values. It may use only the standard library."""
+        if not self.boot_s:
+            raise GuestDeadError(f"{self.name} has not booted")
+        message = {"do": "call", "module": function.__module__, "function": function.__name__}
+        return self.call_agent({**message, "arguments": arguments}, takes_s)["result"]
+
     def clock_ns(self) -> int:
         """Return the guest's CLOCK_MONOTONIC."""
         return int(self.call_agent({"do": "clock"})["monotonic_ns"])

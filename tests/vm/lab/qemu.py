@@ -44,6 +44,8 @@ class Drive:
     """True if the image's file system on the host supports O_DIRECT."""
     throttle: str = ""
     """Further options of QEMU's -drive, such as throttling.iops-total=100."""
+    scsi: bool = False
+    """True for a SCSI disk, which can report medium errors. The guest must load its modules."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +62,8 @@ class Machine:
     mac: str
     drives: Sequence[Drive]
     append: str = ""
+    launcher: Sequence[str] = ()
+    """The words that precede the guest's command on the host, such as `env NAME=value`."""
 
     def socket(self, name: str) -> Path:
         return self.folder / f"{name}.sock"
@@ -71,7 +75,7 @@ class Machine:
     def command(self) -> list[str]:
         """Return QEMU's command line."""
         return [
-            PROGRAM,
+            *(*self.launcher, PROGRAM),
             *("-name", self.name, *ACCELERATORS[self.accelerator]),
             *("-m", str(self.memory_mib), "-smp", str(self.cpus)),
             *("-nodefaults", "-no-user-config", "-display", "none", "-no-reboot"),
@@ -125,8 +129,10 @@ def _disk(number: int, drive: Drive) -> list[str]:
     options = [f"file={drive.image},format=raw,if=none,id=disk{number},file.locking=off"]
     options += [f"cache={cache},discard=unmap", *([drive.throttle] if drive.throttle else [])]
     share = ",share-rw=on" if drive.shared else ""
-    device = f"virtio-blk-pci,drive=disk{number},serial={drive.serial}{share}"
-    return ["-drive", ",".join(options), "-device", device]
+    kind = "scsi-hd" if drive.scsi else "virtio-blk-pci"
+    adapter = ["-device", "virtio-scsi-pci"] if drive.scsi else []
+    device = f"{kind},drive=disk{number},serial={drive.serial}{share}"
+    return ["-drive", ",".join(options), *adapter, "-device", device]
 
 
 class Process:

@@ -63,7 +63,7 @@ class Process(qemu.Process):
 
 def _command(machine, lines, card):
     return [
-        *(*NO_REBOOT, str(machine.kernel), f"mem={machine.memory_mib}M"),
+        *(*machine.launcher, *NO_REBOOT, str(machine.kernel), f"mem={machine.memory_mib}M"),
         *(f"initrd={machine.initramfs}", f"uml_dir={machine.folder}"),
         *("con=null", "ssl=null", "con0=null,fd:1"),
         *(f"ssl{line}=fd:{fd},fd:{fd}" for line, fd in lines.items()),

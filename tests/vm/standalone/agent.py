@@ -6,6 +6,7 @@ A command that times out is killed with its process group. If it survives SIGKIL
 replies with the command's kernel stack, so no command can block the agent forever.
 """
 
+import importlib
 import itertools
 import mmap
 import os
@@ -17,6 +18,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import IO
@@ -72,7 +74,7 @@ class Agent:
     def __init__(self, port: int) -> None:
         self._port = port
         self._sending = threading.Lock()
-        self._request_slots = threading.BoundedSemaphore(CONCURRENT_MAX)
+        self._threads = ThreadPoolExecutor(CONCURRENT_MAX)
         self._spawned: dict[str, subprocess.Popen[bytes]] = {}
         self._actions: dict[str, Callable[[Message], Message]] = {
             "run": self._run,
@@ -86,6 +88,7 @@ class Agent:
             "send": self._send_to_stream,
             "receive": self._receive,
             "hang_up": self._hang_up,
+            "call": self._call,
             "part": self._take_part,
         }
         self._parts = Reader()
@@ -108,18 +111,14 @@ class Agent:
         return {}
 
     def _start_answer(self, message: Message) -> None:
-        self._request_slots.acquire()
-        threading.Thread(target=self._answer, args=(message,), daemon=True).start()
+        self._threads.submit(self._answer, message)
 
     def _answer(self, message: Message) -> None:
         try:
             answer = self._actions[message["do"]](message)
         except Exception as error:  # noqa: BLE001  # The lab needs a reply for every error.
             answer = {"error": f"{type(error).__name__}: {error}"}
-        try:
-            self._send({"id": message.get("id"), **answer})
-        finally:
-            self._request_slots.release()
+        self._send({"id": message.get("id"), **answer})
 
     def _send(self, message: Message) -> None:
         data = memoryview(pack(message))
@@ -185,6 +184,10 @@ class Agent:
             return {"rc": self._spawned[message["name"]].wait(message["timeout_s"])}
         except subprocess.TimeoutExpired:
             return {"rc": None}
+
+    def _call(self, message: Message) -> Message:
+        function = getattr(importlib.import_module(message["module"]), message["function"])
+        return {"result": function(*message["arguments"])}
 
     def _clock(self, _: Message) -> Message:
         return {"monotonic_ns": time.monotonic_ns()}

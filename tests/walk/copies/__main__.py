@@ -7,20 +7,19 @@ import random
 import shutil
 import signal
 import sys
-import tempfile
 import time
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
-from pathlib import Path
 
-from tests import released
 from tests.cluster.harness import WaitTimeoutError
+from tests.walk import backend, quota
 from tests.walk.copies.checks import check_all
 from tests.walk.copies.rig import Rig
 from tests.walk.copies.steps import WEIGHTS, Steps
 from tests.walk.report import Report, Violation
 
 ROUND_STEPS = 60
+LEVELS = (1, 1, 10)
 STEPS_PER_MINUTE = 20
 EVERY_STEP_S = 600
 """A walk of this length must have taken every kind of step."""
@@ -32,17 +31,17 @@ def arguments():
     length.add_argument("--seconds", type=float, default=60)
     length.add_argument("--steps", type=int, help="take this many steps, shared among the clusters")
     parser.add_argument("--seed", type=int, default=random.randrange(10**8))
-    parser.add_argument("--clusters", type=int, default=4, help="how many walk side by side")
-    parser.add_argument("--release", choices=released.RELEASES, help="run its daemons instead")
+    parser.add_argument("--clusters", type=int, help="how many walk side by side (4; guests: 1)")
+    backend.add_options(parser)
     steps = [step.__name__ for step in WEIGHTS]
     parser.add_argument("--without", nargs="+", choices=steps, default=(), metavar="STEP")
     return parser.parse_args()
 
 
-def walk_round(folder, report, end_s, steps_max, python):
+def walk_round(folder, report, end_s, steps_max, nodes):
     seed = folder.name
-    with Rig(folder, report, python) as rig:
-        steps = Steps(rig, random.Random(seed))
+    with Rig(folder, report, *nodes) as rig:
+        steps = Steps(rig, random.Random(seed), random.Random(f"{seed} level").choice(LEVELS))
         steps.start_anew()
         for number in range(min(ROUND_STEPS, steps_max)):
             if time.monotonic() > end_s:
@@ -60,7 +59,7 @@ def walk_round(folder, report, end_s, steps_max, python):
     report.raise_violations()
 
 
-def walk(base, seed, end_s, steps_max, python):
+def walk(base, seed, end_s, steps_max, nodes):
     """Walk fresh clusters until `end_s` or `steps_max`. Return the counts and the violations."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # SIGTERM must stop the daemons too.
     counts, violations, number = Counter(), [], 0
@@ -71,7 +70,7 @@ def walk(base, seed, end_s, steps_max, python):
         with (folder / "walk.log").open("w", buffering=1) as log:
             report = Report(log)
             try:
-                walk_round(folder, report, end_s, steps_left, python)
+                walk_round(folder, report, end_s, steps_left, nodes)
             except (Violation, WaitTimeoutError) as error:
                 report.log(f"VIOLATION {error}")
                 violations.append(f"{folder}: {error}")
@@ -93,10 +92,10 @@ def shortfall(counts, seconds, steps):
 
 def main():
     given = arguments()
-    base = Path(tempfile.mkdtemp(prefix="copies-"))
+    base, nodes = backend.prepare(given, "copies-")
+    given.clusters = given.clusters or (1 if given.kernel else 4)
     length = f"{given.seconds:g} s" if given.steps is None else f"{given.steps} steps"
     print(f"seed {given.seed}, {length}, logs in {base}", flush=True)
-    python = given.release and released.install(base / "release", given.release)
     for step in given.without:
         del WEIGHTS[getattr(Steps, step)]
     if given.steps is None:
@@ -106,7 +105,7 @@ def main():
     with ProcessPoolExecutor(given.clusters, multiprocessing.get_context("fork")) as pool:
         seeds = (given.seed + number for number in range(given.clusters))
         results = [
-            one.result() for one in [pool.submit(walk, base, s, *bounds, python) for s in seeds]
+            one.result() for one in [pool.submit(walk, base, s, *bounds, nodes) for s in seeds]
         ]
     counts = sum((counts for counts, _ in results), Counter())
     print(", ".join(f"{what}: {count}" for what, count in sorted(counts.items())))
@@ -116,7 +115,7 @@ def main():
         )
         return 1
     shutil.rmtree(base)
-    missing = shortfall(counts, given.seconds, given.steps)
+    missing = shortfall(counts, quota.effective_s(given.seconds, given.kernel), given.steps)
     print(f"seed {given.seed}: {'VOID: too few ' + ', '.join(missing) if missing else 'passed'}")
     return 2 if missing else 0
 

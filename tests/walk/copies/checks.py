@@ -3,6 +3,7 @@
 from mdcluster.control.arrays import ArrayDetail, Health, MemberStateName
 from mdcluster.control.verbs import ArrayArgs, Verb
 from mdcluster.metadata.superblock import FEATURE_RECOVERY, ROLE_MAX
+from tests.walk.copies.cures import Administrator
 from tests.walk.copies.disks import BLOCKS
 from tests.walk.copies.health import check_health
 from tests.walk.copies.model import describe
@@ -48,10 +49,22 @@ def check_reads(rig, node, blocks=range(BLOCKS)):
             # Retry, because the node may not yet have applied the end of a recovery.
             rig.until(
                 f"block {block} is on {sorted(holders[block])}, but {node} cannot read it",
-                lambda block=block: any(found is not None for _, found in rig.read(node, [block])),
+                lambda block=block: _can_read(rig, node, block),
                 rig.detection_s,
             )
     rig.report.count("checks of reads")
+
+
+def _can_read(rig, node, block):
+    """A node whose md still lists a rewritten sector must ask for a restart, and gets it."""
+    if any(found is not None for _, found in rig.read(node, [block])):
+        return True
+    status = rig.nodes.arrays_outlive_daemon and rig.admin.status(node)
+    for problem in status.problems if status else ():
+        if problem.cause == "requests" and problem.cures:
+            rig.report.count("restarts for rewritten sectors")
+            Administrator(rig, None).follow(problem.cures[0])
+    return False
 
 
 def check_superblocks(rig, blocks):

@@ -2,14 +2,12 @@
 
 import json
 import subprocess
-import sys
 import time
 from collections import Counter
 
 from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.core.model.cures import DEVICE, NODE, Cure
-from tests.cluster import fork_server
 from tests.timings import TIMEOUT_S
 from tests.walk.copies.disks import BLOCKS
 from tests.walk.copies.health import exit_codes
@@ -91,10 +89,8 @@ class Administrator:
     def _run(self, node, words):
         """Run a command of a cure on this node, and return its refusal or None."""
         rig = self._rig
-        command = [sys.executable, "-m", f"mdcluster.tools.{words[0]}", *words[1:], "--json"]
-        command.append(f"--socket={rig.nodes[node].socket}")
         try:
-            ran = fork_server.run(command)
+            ran = rig.nodes.run_tool(node, [*words, "--json"], TIMEOUT_S)
         except subprocess.TimeoutExpired as late:
             raise Violation(f"bad cure: {' '.join(words)} hangs: {late.stderr}") from None
         rig.report.log(

@@ -7,43 +7,67 @@
   The image is slow from then on, like a busy disk.
 * If the file `stall` is there, it holds a number N. The daemon stops itself (SIGSTOP) just before
   its Nth metadata write from now.
+* The file `late` likewise makes the Nth call of the kernel driver time out, and finish later.
+* While the file `rejects-IMAGE` is one folder up, writes fail from the offset that is its size.
 """
 
 import errno
+import faulthandler
 import os
 import signal
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
+
+from mdcluster.workers import Workers
 
 BAD = b"<a bad sector>"
 BLOCK_BYTES = 4096
 SLOW_S = 0.25
 SYNC_READ_BYTES = 256 * 1024
+LATE_S = 1.5
+_counting = threading.Lock()
+
+
+def counts_down_to_zero(path):
+    with _counting, suppress(FileNotFoundError), path.open("r+") as file:
+        left = int(file.read()) - 1
+        file.seek(0)
+        file.write(f"{left:8}")
+        return left == 0
+    return False
+
+
+def install_late_calls(folder):
+    real_run = Workers.run
+
+    async def run(self, key, deadline_ms, call, *more):
+        caller = sys._getframe(1)
+        is_driver = caller.f_globals["__name__"] == "mdcluster.md.kernel.driver"
+        if not (is_driver and counts_down_to_zero(folder / "late")):
+            return await real_run(self, key, deadline_ms, call, *more)
+        print(f"late: {caller.f_back.f_code.co_name}, {key}", file=sys.stderr, flush=True)
+        waits_for_ever = deadline_ms > 3_600_000
+        deadline_ms = deadline_ms if waits_for_ever else int(LATE_S * 300)
+        return await real_run(self, key, deadline_ms, lambda: time.sleep(LATE_S) or call(), *more)
+
+    Workers.run = run
 
 
 def install(folder):
-    images, counting = {}, threading.Lock()
+    images = {}
     real_open, real_close = os.open, os.close
     real_preadv, real_pwrite, real_pwritev = os.preadv, os.pwrite, os.pwritev
 
     def check_path(image):
+        if "LAB_GUEST" in os.environ:  # The storage box has the faults, and system calls are slow.
+            return
         if image and os.path.exists(f"{folder}/lost-{image}"):
             raise OSError(errno.EIO, "Input/output error (no path)")
         if image and os.path.exists(f"{folder}/slow-{image}"):
             time.sleep(SLOW_S)
-
-    def is_time_to_stall():
-        with counting:
-            try:
-                with (folder / "stall").open("r+") as file:
-                    left = int(file.read()) - 1
-                    file.seek(0)
-                    file.write(f"{left:4}")
-            except FileNotFoundError:
-                return False
-        return left == 0
 
     def open_(path, *args, **keywords):
         parent, name = os.path.split(path)
@@ -72,13 +96,16 @@ def install(folder):
             raise OSError(errno.EIO, "Input/output error (bad sector)")
         return count
 
-    def pwritev(fd, *args):
+    def pwritev(fd, buffers, offset, *flags):
         check_path(images.get(fd))
-        return real_pwritev(fd, *args)
+        with suppress(FileNotFoundError):
+            if offset >= os.path.getsize(f"{folder.parent}/rejects-{images.get(fd)}"):
+                raise OSError(errno.EIO, "Input/output error (write rejected)")
+        return real_pwritev(fd, buffers, offset, *flags)
 
     def pwrite(fd, data, offset):
         check_path(images.get(fd))
-        if images.get(fd) and is_time_to_stall():
+        if images.get(fd) and counts_down_to_zero(folder / "stall"):
             signal.pthread_kill(threading.get_ident(), signal.SIGSTOP)
         return real_pwrite(fd, data, offset)
 
@@ -94,5 +121,7 @@ if __name__ == "__main__":
         aio.ContextPool.acquire = lambda _: None
     else:
         aio.Contexts.take = lambda _: None
-    install(Path(sys.argv[sys.argv.index("--config") + 1]).parent)
+    install(marks := Path(sys.argv[sys.argv.index("--config") + 1]).parent)
+    install_late_calls(marks)
+    faulthandler.register(signal.SIGUSR2, 2)
     sys.exit(main.main())

@@ -14,7 +14,15 @@ SIZE_BYTES = 2 * MIB
 IMAGE_BYTES = DATA_OFFSET_BYTES + SIZE_BYTES
 BLOCKS = 64
 """More blocks than the list of unreadable ranges can hold. Each bitmap chunk has two of them."""
-BAD_BLOCK = BAD.ljust(512, b"?") * (BLOCK_BYTES // 512)
+
+
+def bad_block(*, medium=True):
+    """Return the content of a block whose reads end in a medium error, or in a plain I/O error."""
+    return BAD.ljust(512, b"?" if medium else b"!") * (BLOCK_BYTES // 512)
+
+
+def is_bad(content):
+    return content.startswith(BAD)
 
 
 def offset_of(block):
@@ -51,8 +59,8 @@ FOREIGN_WRITES = {
 
 
 class Disk:
-    def __init__(self, path):
-        self.path, self._images = path, path.parent
+    def __init__(self, path, on_moved):
+        self.path, self._images, self._on_moved = path, path.parent, on_moved
         self.backup = None  # the disk's event count and content at some earlier time
         self.damaged = False  # True from a foreign write until the disk becomes a new member
         self.former_uuid = ""  # the disk's member UUID before the foreign write
@@ -87,7 +95,8 @@ class Disk:
             time.sleep(0.05)  # Let a write that has already begun reach the image.
             staged = self._images.parent / "moving"
             staged.write_bytes(file.read())
-        self.path = staged.rename(path)
+        self._on_moved(self.path, staged.rename(path))
+        self.path = path
 
     @property
     def superblock(self):
@@ -103,6 +112,6 @@ class Disk:
             for offset, data in pieces:
                 os.pwrite(file.fileno(), data, offset)
 
-    def make_bad_block(self, block):
+    def make_bad_block(self, block, *, medium=True):
         """Destroy the block's data. Reads of the block fail until it is written again."""
-        self.write((DATA_OFFSET_BYTES + offset_of(block), BAD_BLOCK))
+        self.write((DATA_OFFSET_BYTES + offset_of(block), bad_block(medium=medium)))

@@ -38,6 +38,8 @@ def _false_report(rig, block, writes):
     users = runners if detail.state != "inactive" else []
     failing = [node for node in users if not _io_works(rig, node, block, writes)]
     fault = f"I/O fails on {failing}" if failing else _redundancy_problem(rig, detail, runners)
+    if failing and rig.nodes.arrays_outlive_daemon and block in rig.unreadable_blocks():
+        failing = []  # md fails such a read without a trace, so the list is the only report.
     for node in rig.nodes.awake if fault else ():
         codes = exit_codes(rig, node)
         if 0 in codes or (node in failing and codes != (2, 2)):

@@ -24,8 +24,8 @@ def describe(data):
 class Model:
     """The data model. It finds copies on the images and in the nodes' `overwritten/` files."""
 
-    def __init__(self, disks, state_dirs):
-        self._disks, self._state_dirs = disks, state_dirs
+    def __init__(self, disks, saved_files):
+        self._disks, self._saved_files = disks, saved_files
         self._serials = itertools.count(1)
         self.allowed = [set() for _ in range(BLOCKS)]  # An empty set means an accepted loss.
         self._holders = [set() for _ in range(BLOCKS)]
@@ -57,7 +57,7 @@ class Model:
                 if data in self.allowed[block]:
                     found[block].add(disk.name)
         # A node saves the file before it overwrites the disk, so the files must be read last.
-        for path in (p for folder in self._state_dirs for p in folder.glob("overwritten/[!.]*")):
+        for path in self._saved_files():
             first, content = int(path.name.split(".")[1]), path.read_bytes()
             for block in range(BLOCKS):
                 at = offset_of(block) - first * 512

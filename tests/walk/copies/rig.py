@@ -1,7 +1,6 @@
 """The copy walk's test rig: three daemons and one small mirror, with helpers to drive them."""
 
 import asyncio
-import sys
 import time
 from contextlib import ExitStack, suppress
 
@@ -9,14 +8,14 @@ from mdcluster.control.arrays import ArrayDetail, MemberStateName
 from mdcluster.control.verbs import ARGS
 from mdcluster.core.model.reasons import Code
 from mdcluster.md.nbd.protocol import NbdError
-from tests.cluster import fork_server
-from tests.nbd_client import NbdClient, NbdRequestError
+from tests.nbd_client import NbdRequestError
 from tests.timings import TIMEOUT_S
 from tests.walk.admin import DONE, Admin
 from tests.walk.copies import daemon
 from tests.walk.copies.disks import BLOCKS, IMAGE_BYTES, MIB, Disk, offset_of
 from tests.walk.copies.model import Model, sectors_of
 from tests.walk.copies.results import check_result
+from tests.walk.guests.nodes import GuestNodes
 from tests.walk.nodes import Nodes, Topology
 from tests.walk.report import Violation
 from tests.walk.settle import has_leases
@@ -24,6 +23,7 @@ from tests.walk.settle import has_leases
 DISKS = 5
 IO_S = 3.0
 POLL_S = 0.05
+KERNEL_SETTINGS = "[policy]\npath_retry_ms = 1000\n"
 
 
 class Rig(ExitStack):
@@ -31,20 +31,23 @@ class Rig(ExitStack):
     detection_s = 10.0
     """How long a fault may go unreported. Detection takes 2 to 3 s, and the machine may be slow."""
 
-    def __init__(self, base, report, python=None):
-        """Start the daemons. `python` is the command that runs another release's code, if any."""
+    def __init__(self, base, report, kernel="", python=None):
+        """Start the daemons. `kernel` and `python` are those of a `Backend`."""
         super().__init__()
         self.report, self.prints_cures = report, python is None
-        self.nodes = self.enter_context(
-            Nodes(base, Topology("abc"), report, settings="", default_timings=False)
-        )
+        if kernel:
+            topology = Topology("ab", witness=True)
+            nodes = GuestNodes(base, topology, report, kernel, KERNEL_SETTINGS, python)
+        else:
+            nodes = Nodes(base, Topology("abc"), report, settings="", default_timings=False)
+            nodes.use_faulty_daemons(python)
+        self.nodes, self._io_s = self.enter_context(nodes), IO_S * nodes.slowdown
         self.admin = Admin(self.nodes, report)
-        self.disks = [Disk(self.nodes.image(f"d{n}", IMAGE_BYTES // MIB)) for n in range(DISKS)]
-        self.model = Model(self.disks, [one.state_dir for one in self.nodes.daemons.values()])
+        images = (nodes.image(f"d{n}", IMAGE_BYTES // MIB) for n in range(DISKS))
+        self.disks = [Disk(image, nodes.on_image_moved) for image in images]
+        self.model = Model(self.disks, nodes.saved_files)
         self.lost_paths = set()
-        program = [*python, daemon.__file__] if python else [sys.executable, "-m", daemon.__name__]
-        for name, one in self.nodes.daemons.items():
-            one.launch = lambda command: fork_server.start([*program, *command[3:]])
+        for name in nodes.daemons:
             self.nodes.start(name)
         self.until("the first election", lambda: has_leases(self))
 
@@ -52,14 +55,14 @@ class Rig(ExitStack):
 
     def within(self, seconds, attempt, daemons_live=True):
         """Repeat `attempt` and return its first true result, or None after the timeout."""
-        end_s = time.monotonic() + seconds
+        end_s = time.monotonic() + min(seconds * self.nodes.slowdown, max(seconds, TIMEOUT_S))
         while not (result := attempt()):
             if daemons_live:
                 self.nodes.check_alive()
             self.report.raise_violations()
             if time.monotonic() > end_s:
                 return None
-            time.sleep(POLL_S)
+            time.sleep(POLL_S * self.nodes.slowdown)
         return result
 
     def until(self, what, attempt, seconds=TIMEOUT_S):
@@ -109,11 +112,11 @@ class Rig(ExitStack):
 
     def lose_path(self, node, disk):
         self.report.log(f"{node} loses its path to {disk}")
-        self.lost_paths.add(mark := self.nodes[node].base / f"lost-{disk}")
+        self.lost_paths.add(mark := self.nodes.lost_path_mark(node, disk.path))
         mark.touch()
 
     def has_lost_path(self, node, disk):
-        return self.nodes[node].base / f"lost-{disk}" in self.lost_paths
+        return self.nodes.lost_path_mark(node, disk.path) in self.lost_paths
 
     def unreadable_blocks(self):
         """Return the blocks that the array lists as unreadable."""
@@ -149,7 +152,7 @@ class Rig(ExitStack):
         """Run `work` with an NBD client on this node. An NBD error or timeout ends it silently."""
 
         async def run():
-            client = await NbdClient.connect(self.nodes.nbd(node, self.name), timeout_s=IO_S)
+            client = await self.nodes.connect(node, self.name, self._io_s)
             try:
                 await work(client)
             finally:
@@ -172,7 +175,7 @@ class Rig(ExitStack):
         async def work(client):
             for block in blocks:
                 data = self.model.begin_write(block, like_filler)
-                await asyncio.wait_for(client.write(offset_of(block), data), IO_S)
+                await asyncio.wait_for(client.write(offset_of(block), data), self._io_s)
                 self.model.acknowledged(block, data)
                 written.append(block)
 
@@ -194,7 +197,7 @@ class Rig(ExitStack):
         async def work(client):
             inside = (block for block in blocks if offset_of(block) < client.size_bytes)
             reads = (one(client, block) for block in inside for _ in range(times))
-            found.extend(await asyncio.wait_for(asyncio.gather(*reads), IO_S))
+            found.extend(await asyncio.wait_for(asyncio.gather(*reads), self._io_s))
 
         found = []
         self._session(node, work)

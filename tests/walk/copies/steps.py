@@ -16,12 +16,12 @@ from tests.walk.admin import DONE
 from tests.walk.copies import checks
 from tests.walk.copies.cures import Administrator
 from tests.walk.copies.disks import (
-    BAD_BLOCK,
     BLOCKS,
     DATA_OFFSET_BYTES,
     FOREIGN_WRITES,
     IMAGE_BYTES,
     SIZE_BYTES,
+    is_bad,
     offset_of,
 )
 from tests.walk.copies.health import check_health
@@ -34,9 +34,10 @@ IN_SYNC, FAULTY = MemberStateName.IN_SYNC, MemberStateName.FAULTY
 
 
 class Steps:
-    def __init__(self, rig, rng):
+    def __init__(self, rig, rng, level=1):
+        """A raid10 has two members, so that its layout is that of a mirror."""
         self.rig, self.rng, self.model = rig, rng, rig.model
-        self.mirrors = rng.choice((2, 2, 3))
+        self.level, self.mirrors = level, rng.choice((2, 2, 3)) if level == 1 else 2
         self.exclusive = rng.random() < 0.6
         # These blocks hold data that looks like a lost sector's filler.
         self.poison_like_blocks = set()
@@ -110,7 +111,7 @@ class Steps:
     # --- creating and healing the array ------------------------------------------------------
 
     def create(self, disks):
-        args = {"name": self.rig.name, "level": 1, "raid_disks": len(disks), "run": True}
+        args = {"name": self.rig.name, "level": self.level, "raid_disks": len(disks), "run": True}
         return self.rig.succeeds(
             self.rng.choice(self.rig.nodes.awake),
             Verb.CREATE,
@@ -118,6 +119,7 @@ class Steps:
             size_sectors=SIZE_BYTES // 512,
             data_offset_sectors=DATA_OFFSET_BYTES // 512,
             bitmap_chunk_sectors=128,
+            chunk_sectors=128 if self.level == 10 else None,
             exclusive=self.exclusive,
             **args,
         )
@@ -183,10 +185,7 @@ class Steps:
     def write(self):
         """Write a few blocks, often next to a bad sector to dirty that sector's bitmap chunk."""
         bad = [
-            b
-            for disk in self.members(IN_SYNC)
-            for b, x in enumerate(disk.blocks())
-            if x == BAD_BLOCK
+            b for disk in self.members(IN_SYNC) for b, x in enumerate(disk.blocks()) if is_bad(x)
         ]
         blocks = [*self.rng.sample(range(BLOCKS), 3), self.rng.choice(bad or [0]) ^ 1, BLOCKS - 1]
         written = self.rig.write(self.node, sorted(set(self.rng.sample(blocks, 4))))
@@ -196,7 +195,7 @@ class Steps:
     def write_like_filler(self):
         """Write data that looks like a lost sector's filler, as a restored image can contain."""
         block = self.rng.randrange(BLOCKS - 1)
-        bad = any(disk.blocks()[block] == BAD_BLOCK for disk in self.rig.disks)
+        bad = any(is_bad(disk.blocks()[block]) for disk in self.rig.disks)
         if bad or not self.wait_for_syncs() or self.unreadable_blocks():
             return False
         self.poison_like_blocks.add(block)
@@ -209,16 +208,38 @@ class Steps:
         disk = self.pick(self.members(IN_SYNC))
         count = self.rng.choice((1, 1, 1, 2, 3, 8, UNREADABLE_RANGES_MAX + 4))
         blocks = sorted(set(self.rng.sample(range(BLOCKS), count)) - self.poison_like_blocks)
+        medium = count > 3 or self.rng.random() < 0.6
         self.fault(
-            f"bad sectors on {disk}: {blocks}", lambda: list(map(disk.make_bad_block, blocks))
+            f"bad sectors on {disk}: {blocks}, {medium=}",
+            lambda: [disk.make_bad_block(block, medium=medium) for block in blocks],
         )
+
+    def reject_writes(self):
+        """Make a member reject data writes, while a mirror takes them."""
+        if not self.wait_for_syncs() or len(intact := self.intact()) < 2:
+            return False
+        disk, medium = self.rng.choice(intact), self.rng.random() < 0.5
+        self.rig.report.log(f"{disk} rejects writes, {medium=}")
+        (mark := self.rig.nodes.base / "mark").touch()
+        os.truncate(mark, DATA_OFFSET_BYTES)
+        mark = mark.rename(self.rig.nodes.write_error_mark(disk.path, medium=medium))
+        self.write()
+        return mark.unlink()
+
+    def late_call(self):
+        """Let one of a node's next calls of the kernel driver time out, and finish later."""
+        self.rig.nodes.set_countdown(self.node, "late", self.rng.randint(1, 6))
+        return self.rng.choice((self.restart, self.fail, self.add, self.repair, self.heal))()
+
+    def rest(self):
+        self.rig.nodes.check_idle()
 
     def silent_damage(self):
         """Change blocks on one member. A check must list exactly those, and a repair undo it."""
         rig, in_sync, detail = self.rig, self.intact(), self.rig.detail()
         contents = {tuple(disk.blocks()) for disk in in_sync}
         is_quiet = detail.health is Health.HEALTHY and detail.running and rig.is_sync_idle()
-        if not is_quiet or len(contents) > 1 or BAD_BLOCK in (good := contents.pop()):
+        if not is_quiet or len(contents) > 1 or any(map(is_bad, good := contents.pop())):
             return False
         disk, blocks = self.rng.choice(in_sync), sorted(self.rng.sample(range(BLOCKS), 3))
 
@@ -357,8 +378,11 @@ class Steps:
 
     def kill(self):
         nodes, node = self.rig.nodes, self.rng.choice((self.rig.writer(), self.node))
-        nodes.kill(node)
-        nodes.start(node)
+        if self.rng.random() < 0.7:
+            nodes.restart(node)
+        else:
+            nodes.kill(node)
+            nodes.start(node)
         self.rig.until("the node answers", lambda: self.rig.admin.status(node))
 
     def run_with_stalled_writer(self, verb, meanwhile, write, /, **args):
@@ -366,18 +390,16 @@ class Steps:
         rig, writer = self.rig, self.rig.writer()
         others = [node for node in rig.nodes.awake if node != writer]
         node = self.node if self.node in others else self.rng.choice(others)
-        stall, process = rig.nodes[writer].base / "stall", rig.nodes[writer]
-        stall.with_suffix(".new").write_text(str(write))
-        stall.with_suffix(".new").rename(stall)
+        rig.nodes.set_countdown(writer, "stall", write)
         command = rig.send(node, verb, 0, **args)
-        rig.within(SETTLE_S, lambda: _is_stopped(process.pid) or not command.is_alive())
-        stall.unlink()
+        rig.within(SETTLE_S, lambda: rig.nodes.is_stopped(writer) or not command.is_alive())
+        rig.nodes.set_countdown(writer, "stall", 0)
         time.sleep(0.05)
-        if _is_stopped(process.pid):
+        if rig.nodes.is_stopped(writer):
             rig.report.log(f"{writer} is stalled")
             rig.report.count("stalls")
             rig.nodes.frozen.add(writer)
-            command.join(SETTLE_S)
+            command.join(SETTLE_S * rig.nodes.slowdown)
             afterwards = meanwhile(command)
             if self.rng.random() < 0.3:
                 rig.nodes.kill(writer)
@@ -561,15 +583,13 @@ class Steps:
         return unchanged
 
 
-def _is_stopped(pid):
-    with open(f"/proc/{pid}/stat") as file:
-        return file.read().rpartition(")")[2].split()[0] == "T"
-
-
 WEIGHTS = {
     Steps.write: 8,
     Steps.write_like_filler: 1,
     Steps.bad_sectors: 5,
+    Steps.reject_writes: 1,
+    Steps.late_call: 1.5,
+    Steps.rest: 0.7,
     Steps.silent_damage: 2,
     Steps.back_up: 2,
     Steps.foreign_write: 3,

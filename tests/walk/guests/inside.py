@@ -1,0 +1,163 @@
+"""The functions that the walks call in a guest's agent. They use only the standard library."""
+
+import base64
+import ctypes
+import errno
+import fcntl
+import mmap
+import os
+import stat
+import struct
+import subprocess
+import time
+import zlib
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+BLKROGET, BLKPG, BLKDISCARD, BLKZEROOUT = 0x125E, 0x1269, 0x1277, 0x127F
+_ADD_PARTITION, _DELETE_PARTITION = 1, 2
+_shown = set()
+
+
+def pack(data):
+    return base64.b64encode(zlib.compress(data)).decode()
+
+
+def unpack(text):
+    return zlib.decompress(base64.b64decode(text))
+
+
+def write_file(path, text):
+    Path(path).parent.mkdir(parents=True, exist_ok=True)
+    Path(f"{path}.new").write_text(text)
+    os.rename(f"{path}.new", path)
+
+
+def read_log(path, offset):
+    with open(path, "rb") as file:
+        file.seek(offset)
+        return pack(file.read())
+
+
+def read_files(folder, known):
+    files = (path for path in Path(folder).glob("[!.]*") if path.name not in known)
+    return {path.name: pack(path.read_bytes()) for path in files}
+
+
+def show_disks(devices):
+    """Make a device node for each of `San.devices`, and remove those of the other disks."""
+    box = "/dev/ubdb"
+    if not os.path.exists(box):
+        box = "/dev/sda"
+        while not os.path.exists(box):
+            subprocess.run(["modprobe", "--all", "virtio_scsi", "sd_mod"], check=True)
+            time.sleep(0.2)
+    if tables := [
+        f"lun{first},,,,0 {sectors} linear {box} {first}"
+        for first, sectors in devices.values()
+        if not os.path.exists(f"/dev/mapper/lun{first}")
+    ]:
+        subprocess.run(["dmsetup", "create", "--concise", ";".join(tables)], check=True)
+    for path in _shown - set(devices):
+        os.unlink(path)
+    for path in set(devices) - _shown:
+        Path(path).parent.mkdir(parents=True, exist_ok=True)
+        os.mknod(path, stat.S_IFBLK | 0o600, os.stat(f"/dev/mapper/lun{devices[path][0]}").st_rdev)
+    _shown.clear()
+    _shown.update(devices)
+
+
+def describe(path):
+    """Return an array's size and whether it is read-only. An open could wait for its I/O."""
+    try:
+        block = Path("/sys/block", os.path.basename(os.path.realpath(path)))
+        return int((block / "size").read_text()) * 512, (block / "ro").read_text() == "1\n"
+    except OSError:
+        return 0, True
+
+
+def request(path, mode, action, offset, size, data=""):
+    """Open the device, do one durable request, and close it. Return an errno and the data."""
+    flags = os.O_RDONLY if action == "read" else os.O_RDWR
+    flags |= os.O_DIRECT if mode in ("direct", "partition") else 0
+    with ExitStack() as stack:
+        try:
+            stack.callback(os.close, fd := os.open(path, flags))
+            if os.lseek(fd, 0, os.SEEK_END) < offset + size:
+                return errno.ESHUTDOWN, ""
+            if mode == "partition":
+                stack.callback(os.close, fd := os.open(_partition(path, fd, offset, size), flags))
+                offset = 0
+        except OSError:
+            return errno.ESHUTDOWN, ""
+        try:
+            if action == "read":
+                return 0, pack(_read(fd, mode, offset, size))
+            if fcntl.ioctl(fd, BLKROGET, bytes(4)) != bytes(4):
+                return errno.EPERM, ""
+            if action == "write":
+                _write(fd, mode, offset, unpack(data))
+            else:  # A discard promises no zeroes, so the range is zeroed after it.
+                for number in (BLKDISCARD, BLKZEROOUT)[action != "trim" :]:
+                    fcntl.ioctl(fd, number, struct.pack("2Q", offset, size))
+            os.fsync(fd)
+        except OSError as error:
+            return errno.EIO if error.errno == errno.EFAULT else error.errno, ""
+    return 0, ""
+
+
+def write_and_close(path, offset, data):
+    with open(path, "r+b", buffering=0) as file:
+        os.pwrite(file.fileno(), unpack(data), offset)
+
+
+def opens_exclusively(path):
+    with suppress(OSError):
+        os.close(os.open(path, os.O_RDONLY | os.O_EXCL))
+        return True
+    return False
+
+
+def _partition(path, fd, offset, size):
+    """Make the range the device's first partition, without a table. Return its path."""
+    partition = ctypes.create_string_buffer(struct.pack("2qi132x", offset, size, 1))
+
+    def change(what):
+        fcntl.ioctl(fd, BLKPG, struct.pack("3iP", what, 0, 152, ctypes.addressof(partition)))
+
+    with suppress(OSError):
+        change(_DELETE_PARTITION)
+    change(_ADD_PARTITION)
+    whole = os.path.realpath(path)
+    return f"{whole}{'p' * whole[-1].isdigit()}1"
+
+
+def _read(fd, mode, offset, size):
+    if mode == "mmap":
+        # The kernel does the copying. A page fault in Python would stop all threads, or end them.
+        with mmap.mmap(fd, size, prot=mmap.PROT_READ, offset=offset) as view, _scratch() as file:
+            _require(file.write(view), size)
+            return os.pread(file.fileno(), size, 0)
+    with mmap.mmap(-1, size) as buffer:
+        _require(os.preadv(fd, [buffer], offset), size)
+        return buffer[:]
+
+
+def _write(fd, mode, offset, data):
+    if mode == "mmap":
+        with mmap.mmap(fd, len(data), offset=offset) as view, _scratch() as file:
+            file.write(data)
+            with suppress(OSError):  # A page that cannot be read cannot be written this way.
+                return _require(os.preadv(file.fileno(), [view], 0), len(data))
+    with mmap.mmap(-1, len(data)) as buffer:
+        buffer[:] = data
+        return _require(os.pwritev(fd, [buffer], offset), len(data))
+
+
+def _scratch():
+    return open(os.memfd_create("scratch"), "r+b", buffering=0)
+
+
+def _require(done, size):
+    if done != size:
+        raise OSError(errno.EIO, "short transfer")

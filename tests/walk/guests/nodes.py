@@ -1,0 +1,177 @@
+"""The nodes of a walk as guests with the kernel driver, fenced by the lab's power switch."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from dataclasses import replace
+
+from mdcluster.core.timing import Timing
+from tests.vm.cluster.harness import FENCE_AGENT, TIMING
+from tests.vm.lab import GuestDeadError, Lab
+from tests.vm.lab.kernel_log import KernelLog
+from tests.walk.copies import daemon
+from tests.walk.guests import inside
+from tests.walk.guests.clients import Devices
+from tests.walk.guests.host import Host
+from tests.walk.guests.san import San
+from tests.walk.nodes import SETTINGS, Nodes
+from tests.walk.report import Violation
+
+FENCE_EXCUSE_S = 30
+"""A node may be fenced for this long after a fault of a node, times the machine's slowdown."""
+EMULATION_STRETCH = 4
+"""Emulated CPUs outnumber the real ones, so their leases and deadlines are this much longer."""
+STRETCHED = (
+    *("heartbeat", "lease", "election_min", "election_max", "io_lease", "suspect", "evict"),
+    *("fence_delay", "probe_deadline", "hold_deadline", "apply_deadline", "prepare_deadline"),
+)
+
+
+class GuestNodes(Nodes):
+    arrays_outlive_daemon = True
+
+    def __init__(self, base, topology, report, kernel, settings=SETTINGS, python=None):
+        """`kernel` is "uml" or a series for QEMU. `python` runs another release's code."""
+        names, is_uml = topology.voters + topology.spectators, kernel == "uml"
+        if is_uml:
+            os.environ["MDCLUSTER_VM_ACCEL"] = "uml"
+        self.lab = Lab(nodes=len(names), kernel="6.1" if is_uml else kernel, cpus=2 - is_uml)
+        self._is_emulated = self.lab.accelerator == "tcg"
+        self.slowdown = 10 if self._is_emulated else 3
+        self._guests = dict(zip(names, self.lab.guests, strict=True))
+        self._python = python or [sys.executable, "-P"]
+        self._san, self._devices = San(base / "san"), Devices(report, base.name)
+        self._kernel_log = KernelLog(self.lab)
+        self._last_fault_s, self._fences_seen = 0.0, 0
+        cpus = sorted(os.sched_getaffinity(0))
+        for number, guest in enumerate(self.lab.guests):
+            if is_uml:  # A system call is much cheaper if the guest stays on one CPU.
+                pinned = "taskset", "-c", str(cpus[number % len(cpus)])
+                guest.machine = replace(guest.machine, launcher=pinned)
+            self._san.connect(guest)
+        super().__init__(base, topology, report, settings)
+        if topology.witness:
+            self._san.add(base / "quorum")
+
+    def __exit__(self, kind, *error):
+        try:
+            for host in self.daemons.values() if kind or self._report.violations else ():
+                host.save_evidence()
+            super().__exit__(kind, *error)
+        finally:
+            self._devices.close()
+            self.lab.close()
+
+    def _daemon(self, name, _port):
+        host = Host(name, self.base / name, self._guests[name], self._report, self._prepare)
+        host.command = [*self._python, daemon.__file__, "--name", name, "--log-format", "json"]
+        host.command += ["--config", "/etc/mdcluster.toml"]
+        return host
+
+    def _line(self, name):
+        role = " spectator" if name in self.topology.spectators else ""
+        return f"{self._guests[name].address} {name}{role}\n"
+
+    def _config(self):
+        timing = dict(TIMING)
+        for name in STRETCHED if self._is_emulated else ():
+            timing[f"{name}_ms"] = getattr(Timing(), f"{name}_ms") * EMULATION_STRETCH
+        lines = [
+            f"[driver]\nkind = 'kernel'\nmembers = ['{self.images}/*']\n{self._settings}[timing]",
+            *(f"{name} = {value}" for name, value in timing.items()),
+            f"[fence.agent]\ncommand = '{FENCE_AGENT}'\nsettle_ms = 0",
+            *(f"nodes.{name}.plug = '{guest.name}'" for name, guest in self._guests.items()),
+        ]
+        return "\n".join(lines)
+
+    def _prepare(self, host):
+        host.guest.run(f"mkdir -p {self.base} && mount -t tmpfs walk {self.base}")
+        host.call(inside.write_file, "/etc/clusterips", self.clusterips.read_text())
+        host.call(inside.write_file, "/etc/mdcluster.toml", self._config())
+        host.call(inside.show_disks, self._san.devices())
+
+    # --- disks -------------------------------------------------------------------------------
+
+    def image(self, name, mib=64):
+        self._san.add(path := super().image(name, mib))
+        return path
+
+    def on_image_moved(self, old, new):
+        self._san.move(old, new, visible=new.parent == self.images)
+        for host in self.daemons.values():
+            host.call(inside.show_disks, self._san.devices())
+
+    def lost_path_mark(self, name, image):
+        return self._san.lost_path_mark(self._guests[name], image)
+
+    def write_error_mark(self, image, *, medium):
+        return self._san.write_error_mark(image, medium=medium)
+
+    # --- access to a node --------------------------------------------------------------------
+
+    def _listens(self, name):
+        return self[name].is_listening
+
+    async def connect(self, name, array, timeout_s=None):
+        return await self._devices.connect(self._guests[name], f"/dev/md/{array}")
+
+    def run_tool(self, name, words, timeout_s):
+        command = [*self._python, "-m", f"mdcluster.tools.{words[0]}", *words[1:]]
+        try:
+            ran = self._guests[name].run(command, timeout_s=timeout_s, check=False)
+        except GuestDeadError as error:
+            return subprocess.CompletedProcess(command, 1, "{}", str(error))
+        if ran.rc is None:
+            raise subprocess.TimeoutExpired(command, timeout_s, ran.out, ran.err)
+        return subprocess.CompletedProcess(command, ran.rc, ran.out, ran.err)
+
+    def set_countdown(self, name, fault, count):
+        self._last_fault_s = time.monotonic()
+        self[name].call(inside.write_file, f"/etc/{fault}", f"{count:8}")
+
+    def _stat(self, name):
+        return self[name].stat()
+
+    def saved_files(self):
+        for host in self.daemons.values():
+            host.fetch_saved_files()
+        return super().saved_files()
+
+    # --- faults of nodes ---------------------------------------------------------------------
+
+    def _send_last_signal(self, name, number):
+        self[name].end(number)
+
+    def restart(self, name):
+        self._fault("restart", name)
+        self[name].end(signal.SIGKILL)
+        self[name].wait_exit()
+        self._ended(name)
+        self.start(name)
+
+    def power_off(self, name):
+        self[name].kill()
+
+    def erase_state(self, name):
+        self[name].erases_state = True
+
+    def check_alive(self):
+        super().check_alive()
+        if problems := self._kernel_log.new_problems():
+            raise Violation(f"kernel: {problems[0]}")
+        is_excused = time.monotonic() < self._last_fault_s + FENCE_EXCUSE_S * self.slowdown
+        if len(self.awake) < len(self.daemons):
+            self._last_fault_s, is_excused = time.monotonic(), True
+        requests = self.lab.fence.requests[self._fences_seen :]
+        self._fences_seen += len(requests)
+        for request in (one for one in requests if one.action != "status"):
+            self._report.log(f"{request.by} fences {request.target}")
+            self._report.count("fences")
+            if not is_excused:
+                raise Violation(f"{request.target} was fenced, although no node had a fault")
+
+    def _save_log(self, name):
+        """The log is saved as it is written."""
+        self._last_fault_s = time.monotonic()
