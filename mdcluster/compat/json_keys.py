@@ -1,4 +1,4 @@
-"""The keys by which `mdcinspect` shows the fields of committed states, where the two differ."""
+"""The JSON keys of `mdcinspect` for renamed fields, which keep their released names there."""
 
 STATE_KEYS = {
     "version_at_re_add": "returned_after",

@@ -16,6 +16,8 @@ DEGRADED_WAIT_MS = 3000
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
+    """The parts of clusterips and the settings that the core needs, and the driver's traits."""
+
     me: Incarnation
     name: str
     timing: Timing  # applies until the cluster commits timings

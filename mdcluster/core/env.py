@@ -61,6 +61,8 @@ class Jitter:
 
 
 class Env:
+    """A node's identity, settings and current time, and the collector of one step's effects."""
+
     def __init__(self, config: NodeConfig, now_ms: int = 0) -> None:
         self.config = config  # `Node` replaces this object on a reload, so do not keep a copy
         self.me = config.me

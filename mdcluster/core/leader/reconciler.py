@@ -32,6 +32,8 @@ WRITER_TRANSFER_WAIT_MS = 10_000
 
 
 class Reconciler:
+    """Proposes the changes that arrays need without a command, such as the start of a sync."""
+
     def __init__(
         self,
         env: Env,

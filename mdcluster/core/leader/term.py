@@ -66,6 +66,8 @@ _REFRESHED_ARRAYS_MAX = 15
 
 
 class WriterTerm:
+    """The parts that exist only while this node is the writer. `WriterMemory` outlasts them."""
+
     def __init__(
         self,
         env: Env,
@@ -430,7 +432,8 @@ class WriterTerm:
     def may_unblock(self, state: ArrayState) -> bool:
         return self.syncs.may_unblock(state)
 
-    def progress(self, state: ArrayState) -> changes.Checkpoint | None:  # of the sync
+    def progress(self, state: ArrayState) -> changes.Checkpoint | None:
+        """Return the running sync's checkpoint that is not committed yet, if there is one."""
         return self.syncs.pending_checkpoint(state)
 
     def superblock_failed(

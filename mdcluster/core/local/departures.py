@@ -91,6 +91,8 @@ class _RefusedDeparture(NamedTuple):
 
 
 class Departures:
+    """Proposes this node's member failures and departures from arrays until they are committed."""
+
     def __init__(
         self,
         env: Env,

@@ -48,6 +48,8 @@ class PendingProposal:
 
 
 class Proposer:
+    """Holds this node's unanswered proposals, and resends them to whichever node is the writer."""
+
     def __init__(
         self,
         env: Env,

@@ -63,6 +63,8 @@ class _Request:
 
 
 class Suspensions:
+    """Suspends the ranges that the writer asks for, and confirms each once it has drained."""
+
     def __init__(
         self,
         env: Env,

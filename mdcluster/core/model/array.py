@@ -33,6 +33,8 @@ class MemberState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Member:
+    """One disk of an array: its role and state, and after a failure what a re-add must copy."""
+
     device: DeviceId
     number: int  # the superblock's `dev_number`; unique in the array and never reused
     role: int  # 0 to `raid_disks` - 1; -1 for a spare or a faulty member
@@ -162,6 +164,12 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class ArrayState:
+    """Everything that the cluster has agreed on about one array.
+
+    A commit replaces the whole state. The superblocks, and the md array on each node, are derived
+    from it.
+    """
+
     uuid: ArrayId
     name: str
     level: int  # 1 or 10

@@ -273,7 +273,11 @@ class EndIncarnation:
 
 @dataclass(frozen=True, slots=True)
 class DeferFence:
-    """Fail these members now, and fence `incarnation` from them later. The writer proposes this."""
+    """Fail the members on which a silent incarnation could not be fenced, as after a site's loss.
+
+    The writer proposes this so that the array can go on. The members cannot return before a
+    `CompleteFence`, because the incarnation may still write to them.
+    """
 
     SINCE: ClassVar[int] = 5
     array: ArrayId

@@ -59,6 +59,8 @@ OnStepDown = Callable[[str], None]
 
 
 class Election:
+    """This node's role in the election: its votes, its campaigns, and its lease as the writer."""
+
     def __init__(
         self,
         env: Env,

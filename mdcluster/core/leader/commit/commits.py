@@ -112,6 +112,8 @@ class CommitHooks(Protocol):
 
 
 class Commits:
+    """Moves each proposal through its entry's `Pipeline`, and answers the proposer."""
+
     def __init__(
         self,
         env: Env,

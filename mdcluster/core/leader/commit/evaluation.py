@@ -79,6 +79,8 @@ _SINGLE_ARRAY_CHANGES = (
 
 
 class ProposalEvaluator:
+    """Computes the state that a proposal would commit, or why it cannot be committed now."""
+
     def __init__(
         self,
         env: Env,

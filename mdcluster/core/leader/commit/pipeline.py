@@ -45,6 +45,8 @@ class UnappliedCommit:
 
 @dataclass(slots=True)
 class Pipeline:
+    """One entry's queued proposals, its commit in progress, and those not applied everywhere."""
+
     key: str
     queue: deque[Proposal] = field(default_factory=deque)
     stage: Stage = Stage.IDLE

@@ -71,6 +71,8 @@ class StartPlan:
 
 
 class RoundPlanner:
+    """Decides what the nodes must prepare for a change, and whether their replies allow it."""
+
     def __init__(
         self,
         env: Env,

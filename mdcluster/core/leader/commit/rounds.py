@@ -85,6 +85,8 @@ OnRoundDone = Callable[[Round, str], None]
 
 
 class Rounds:
+    """Sends the requests of prepare and probe rounds, and collects replies until a deadline."""
+
     def __init__(
         self,
         env: Env,

@@ -25,6 +25,8 @@ PAUSE_FOR_FENCE = "a node has been fenced"
 
 
 class SyncRunner:
+    """Owns the `SyncJob` of each array that this writer syncs, and passes events to it."""
+
     def __init__(
         self,
         env: Env,
