@@ -1,7 +1,8 @@
 """The last stage of start-up: the control socket, the mdstat copy, metrics and periodic checks."""
 
 import asyncio
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
+from datetime import datetime
 from functools import partial
 from typing import Protocol
 
@@ -33,8 +34,10 @@ from mdcluster.requests.requests import RequestBuilder
 from mdcluster.runtime import naming, observe
 from mdcluster.runtime.change_events import ChangeReporter
 from mdcluster.runtime.effects.snapshots import LocalSnapshots
+from mdcluster.runtime.history import History
 from mdcluster.runtime.space import FreeSpaceMonitor
 from mdcluster.runtime.view_cache import ViewCache
+from mdcluster.status._node_states import NodeStates
 
 CONTROL_SOCKET = "control.sock"
 
@@ -72,10 +75,13 @@ class Frontend:
         def disk_waits(name: str) -> tuple[WaitInfo, ...]:
             return (*journal.waiting(name), *space.waiting(name))
 
-        monitor = HealthMonitor(access, peers.mesh.links, disk_waits, sampler, forks)
+        states, changed_s = NodeStates(), _change_times_s(history)
+        monitor = HealthMonitor(access, peers.mesh.links, disk_waits, sampler, forks, states)
         runtime.wait_exchange.local_waits = monitor.local_waits
         mesh = PeerInfoSources(peers.mesh.links, live.spectators, self._add_mesh_status)
-        queries = Queries(access, monitor, mesh, snapshots, forks)
+        queries = Queries(
+            access, monitor, mesh, snapshots, forks, node_states=states, changed_s=changed_s
+        )
         mdstat: MdstatCopy = MdstatCopy(
             paths.run_dir,
             lambda: queries.mdstat_rows(mdstat.unreported_states),
@@ -145,3 +151,14 @@ class Frontend:
             warnings=(*status.warnings, *risks),
             problems=tuple(WaitInfo(status.node, text, 0, WaitCause.FENCING) for text in risks),
         )
+
+
+def _change_times_s(history: History) -> dict[str, int]:
+    """Return the Unix time of each array's last recorded change. The journal stores no times."""
+    times_s, number = {}, 0
+    while entries := history.entries_after(number).entries:
+        number = entries[-1].number
+        for entry in (one for one in entries if one.event == "changed"):
+            with suppress(ValueError):
+                times_s[entry.array_uuid] = int(datetime.fromisoformat(entry.time).timestamp())
+    return times_s

@@ -14,6 +14,7 @@ from mdcluster.config.keystore import KeyPair, load_key_pair
 from mdcluster.config.settings import Settings
 from mdcluster.core import events
 from mdcluster.core.local.departures import shutdown_extra_ms
+from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.timing import vote_delay_ms
 from mdcluster.core.view import NodeView
 from mdcluster.daemon import startup
@@ -47,7 +48,7 @@ class Service:
     def __init__(self, config: DaemonConfig, notifier: SystemdNotifier) -> None:
         self._live_config = LiveConfig(config)
         self._notifier = notifier
-        self._logger = observe.EventLogger()
+        self._logger = observe.EventLogger(self._array_name)
         self._stop = asyncio.Event()
         self._restart_requested = False
         self._can_reload = False
@@ -94,6 +95,12 @@ class Service:
         self._schedule_storing_lease_ms()
         facts = live.config.own_node.name, me.node, live.settings.cluster_name, start, me.boot_id
         log.info("node %s is %s in cluster %s, start %d, incarnation %s", *facts)
+
+    def _array_name(self, uuid: str) -> str | None:
+        if not hasattr(self, "_core"):  # Start-up logs events before it has read the journal.
+            return None
+        state = self._core.node.stable_state.array(ArrayId(uuid))
+        return state.name if state else None
 
     def _schedule_storing_lease_ms(self) -> None:
         """If `lease_ms` was lowered, journal the new value once the older, longer leases expire."""

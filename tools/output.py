@@ -1,4 +1,4 @@
-"""Output of `mdcadm`: reports on stdout, and one-line messages on stderr."""
+"""Output of `mdcadm`: reports on stdout, and messages on stderr."""
 
 import json
 import os
@@ -8,8 +8,10 @@ from contextlib import suppress
 from typing import Any, TextIO
 
 from mdcluster.control.json_records import to_json
+from mdcluster.core.model.cures import cures_of
 from mdcluster.devnames import is_numeric_name
 from mdcluster.formatting import printable
+from mdcluster.tools._layout import message_lines, terminal_width
 from mdcluster.tools.cli.values import NAME_MAX
 
 PROGRAM_NAME = "mdcadm"
@@ -42,8 +44,13 @@ class Output:
             self.error(text)
 
     def error(self, text: str) -> None:
+        """Print a message. It is one line, for logs and scripts, unless stderr is a terminal."""
+        prefix = f"{PROGRAM_NAME}: "
+        lines = [prefix + one_line(text)]
+        if width := terminal_width(self.err):
+            lines = [*message_lines(one_line(text), cures_of(text), width, prefix, "  ")]
         with suppress(OSError):  # A failure of stderr cannot be reported anywhere.
-            self.err.write(f"{PROGRAM_NAME}: {one_line(text)}\n")
+            self.err.write("".join(f"{line}\n" for line in lines))
             self.err.flush()
 
     def ask(self, reason: str, question: str) -> bool | None:

@@ -28,9 +28,10 @@ describes every option and exit code; `mdcadm --VERB --help` describes one verb.
 * **`--force`** with `--create` or `--add` never overwrites a member of another array of the
   cluster. Run `--zero-superblock` first.
 * **`--grow`** changes the size, the bitmap, or the number of devices of a raid1. Nothing that moves
-  data is supported.
+  data is supported. On a terminal, a shrink asks first.
 * **`--bitmap`.** Every node has its own bitmap, and `clustered` means the same as `internal`. With
   `none`, the crash of any node causes a full resync.
+* **`--action=repair`** keeps the data that most members have, and the first member's only in a tie.
 * **`--action=frozen`** is refused. Use `--pause` and `--resume`.
 * **`--monitor`** must run on every node. Normally the writer's (the elected leader's) sends
   alerts. Spares never move between arrays.

@@ -10,6 +10,7 @@ from mdcluster.config.clusterips import ClusterFile
 from mdcluster.config.settings import Settings
 from mdcluster.control.access import group_warnings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
+from mdcluster.core.model.cures import Cure
 from mdcluster.daemon.checks import host
 from mdcluster.daemon.keys import all_nodes_on_one_machine, unencrypted_link_warnings
 from mdcluster.daemon.sites import site_warnings
@@ -36,7 +37,8 @@ def configuration_findings(
     yield from warnings(Topic.KEYS, *unencrypted_link_warnings(file))
     with suppress(OSError):
         if file.uses_keys and clusterips.stat().st_mode & stat.S_IWOTH:
-            text = f"any user can add a key to {clusterips}; run chmod 644 {clusterips}"
+            cure = Cure((("chmod", "644", str(clusterips)),))
+            text = f"any user can add a key to {clusterips}; run {cure}"
             yield from errors(Topic.KEYS, text)
     yield from warnings(Topic.SITES, *site_warnings(settings, file))
 

@@ -20,6 +20,7 @@ from mdcluster.control.errors import ControlError
 from mdcluster.control.provision import CommandResult, ConfigFile, DiskInfo, HostSurvey, SetupError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
+from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.reasons import Code
 from mdcluster.daemon.provision import disks, system
 from mdcluster.files import read_bounded
@@ -132,8 +133,8 @@ class LocalHost:
         except WitnessError as error:
             if error.refusal.code != Code.NEEDS_FORCE:
                 raise
-            cure = f"to overwrite it, run mdcadm --init-quorum-disk --force {path}"
-            raise SetupError(f"{error.refusal.cause}; {cure}") from None
+            cure = mdcadm("--init-quorum-disk", "--force", str(path), risky=True)
+            raise SetupError(f"{error.refusal.cause}; to overwrite it, run {cure}") from None
 
     def check(self) -> None:
         options = [f"--clusterips={self._files[ConfigFile.CLUSTERIPS]}"]

@@ -2029,6 +2029,7 @@ NAMES = {
         Scene=WatchState Section=ScreenSection allot=allocate_lines cut=fit_blocks
         in_sync=count_in_sync lasting=long_waits progress=progress_text snapshot=snapshot_text
         span=format_duration window=layout_screen layout_screen(scene=state)
+        group_by_cause=tools.render.causes:
         snapshot_text(scene=state) ScreenSection.share=weight WatchState.running=node_counts
     """,
     "tools.mdadm.examine": """

@@ -143,8 +143,8 @@ def _find_node_by_name(cluster_file: ClusterFile, name: str) -> NodeLine:
         if node.name.lower() == name.lower():
             return node
     raise errors.SelfNotFoundError(
-        f"no line of clusterips is named {name!r}{did_you_mean(name, cluster_file.nodes)}; "
-        f"it lists {_format_nodes(cluster_file.nodes)}"
+        f"no line of clusterips is named {name!r}; "
+        f"it lists {_format_nodes(cluster_file.nodes)}{did_you_mean(name, cluster_file.nodes)}"
     )
 
 

@@ -13,6 +13,9 @@ SECRET_CHARS_MIN = 4
 _PUBLIC_OPTIONS = frozenset(
     {"ip", "ipaddr", "ipport", "plug", "port", "delay", "lanplus", "power_timeout", "power_wait"}
     | {"password_script", "identity_file", "status_file"}
+    | {"username", "login", "method", "privlvl", "cipher", "region", "zone", "devices", "nodename"}
+    | {"ssl", "ssl_insecure", "ssl_secure", "ssh", "secure", "use_sudo", "missing_as_off"}
+    | {"inet4_only", "inet6_only", "login_timeout", "shell_timeout", "retry_on", "passwd_script"}
 )
 """The fence agent options that are safe to show. Any other option may be a credential."""
 _CLUSTER_WIDE_PREFIXES = (

@@ -6,7 +6,7 @@ are errors, and so are timings that `mdcluster.core.timing.violations` finds uns
 
 import re
 import tomllib
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
@@ -97,6 +97,8 @@ class LogSettings:
 
 @dataclass(frozen=True, slots=True)
 class Settings:
+    """The contents of `mdcluster.toml`, with defaults for the keys that it omits."""
+
     cluster_name: str = "mdcluster"
     timing: Timing = field(default_factory=Timing)
     paths: Paths = field(default_factory=Paths)
@@ -172,6 +174,10 @@ _TYPE_NAMES: dict[type, str] = {
     list: "an array",
     dict: "a table",
 }
+
+
+def _suggestion(word: str, known: Collection[str]) -> str:
+    return did_you_mean(word, known) or f"; expected one of {', '.join(known)}"
 
 
 def _describe_value(value: object) -> str:
@@ -352,8 +358,7 @@ class _SettingsReader:
                     section,
                     "",
                     f"unknown section or key {_quoted(section)}"
-                    f"{did_you_mean(section, _TOP_LEVEL_SECTIONS)}; "
-                    f"expected one of {', '.join(_TOP_LEVEL_SECTIONS)}",
+                    f"{_suggestion(section, _TOP_LEVEL_SECTIONS)}",
                 )
         values = {name: self._read_section(name, _table_of(document, name)) for name in _VALIDATORS}
         timing, level_2_timing = _timings_with_defaults(values["timing"])
@@ -402,16 +407,14 @@ class _SettingsReader:
                 self._add_error(
                     name,
                     key,
-                    f"unknown key {_quoted(key)} in [{name}]{did_you_mean(key, checks)}; "
-                    f"expected one of {', '.join(checks)}",
+                    f"unknown key {_quoted(key)} in [{name}]{_suggestion(key, checks)}",
                 )
                 continue
             try:
                 values[key] = checks[key](value)
             except InvalidValueError as error:
-                self._add_error(
-                    name, key, f"{name}.{key}: expected {error}; found {_describe_value(value)}"
-                )
+                text = f"{name}.{key}: expected {error}; found {_describe_value(value)}"
+                self._add_error(name, key, text.replace("?; found", "? Found", 1))
         return values
 
     def _read_sites(self, table: object) -> SiteSettings:

@@ -41,6 +41,7 @@ class NodeInfo(NamedTuple):
     feature_level: int = 0  # the highest level that the node offers; 0 if unknown
     site: str = ""
     fenced: bool = False  # True if the node is absent and cannot write to any array
+    state: str = ""  # alive, suspect, silent, fenced or stopped; '' from daemons before 0.7
 
 
 class QuorumInfo(NamedTuple):

@@ -237,32 +237,32 @@ RULES: tuple[TimingRule, ...] = (
         "single writer",
         "longest true time of lease_usable_ms",
         lambda t: t.max_true_ms(t.lease_usable_ms),
-        "shortest true time of sticky_ms",
+        "shortest true time of the vote delay",
         lambda t: t.min_true_ms(t.sticky_ms),
         "The writer stops writing lease_usable_ms after it sent a heartbeat. Each voter that "
-        "acknowledged the heartbeat votes for no other node for sticky_ms after receiving it. "
+        "acknowledged the heartbeat votes for no other node for the vote delay after receiving it. "
         "Both allow for drift, so the old writer stops before a new one can be elected.",
         fields_to_lower=("drift_ppm",),
     ),
     TimingRule(
         "election after lease expiry",
-        "sticky_ms on any clock",
+        "the vote delay on any clock",
         lambda t: t.on_any_clock(t.sticky_ms),
         "election_min_ms",
         lambda t: t.election_min_ms,
-        "A candidate votes for itself, so it must wait out sticky_ms too. By then, voters that "
+        "A candidate votes for itself, so it must wait out that delay too. By then, voters that "
         "received the same last heartbeat are free to vote.",
         fields_to_raise=("election_min_ms",),
         fields_to_lower=("lease_ms", "drift_ppm"),
     ),
     TimingRule(
         "vote after restart",
-        "withhold_ms on any clock",
+        "the vote delay on any clock",
         lambda t: t.on_any_clock(t.withhold_ms),
         "election_min_ms",
         lambda t: t.election_min_ms,
         "A restarted voter may have acknowledged a lease before it stopped, so it does not vote "
-        "for withhold_ms. When all nodes start together, that wait is over before the first "
+        "for that delay. When all nodes start together, that wait is over before the first "
         "election.",
         fields_to_raise=("election_min_ms",),
         fields_to_lower=("lease_ms", "drift_ppm"),
@@ -447,8 +447,9 @@ def safety_proof_text(timing: Timing) -> list[str]:
     lines = [
         f"Clocks are assumed to drift by at most {timing.drift_ppm} ppm. Leases are shortened and "
         "waits lengthened by that much. All times are in ms.",
+        "These values are derived from the settings, and cannot be set:",
         f"lease_usable_ms = {timing.lease_usable_ms}: lease_ms minus drift.",
-        f"sticky_ms = withhold_ms = {timing.sticky_ms}: lease_ms plus drift, rounded up, plus "
+        f"vote delay = {timing.sticky_ms}: lease_ms plus drift, rounded up, plus "
         f"{CLOCK_TICK_MS} for a clock read in whole ms.",
         f"io_lease_usable_ms = {timing.io_lease_usable_ms}: io_lease_ms minus drift.",
         "watchdog_fence_ms: none, there is no watchdog; a silent node needs another fencing method."
@@ -457,8 +458,9 @@ def safety_proof_text(timing: Timing) -> list[str]:
         f"{WATCHDOG_TIMEOUTS_TO_RESET} x watchdog_ms "
         "(a late keepalive, the kernel's keepalive at process exit, the reset) + "
         "device_timeout_ms, plus drift of both clocks, since the node's last request.",
-        f"landed_ms = {timing.write_settle_ms}: device_timeout_ms plus drift; the time for which a "
-        "stopped host's writes can still reach the disks.",
+        f"settling time = {timing.write_settle_ms}: device_timeout_ms plus drift; the time for "
+        "which a stopped host's writes can still reach the disks.",
+        "The settings, and the rules that they must obey:",
         f"suspect_ms = {timing.suspect_ms}: keep it below the failure detection time of the file "
         "system or cluster stack on top, which may then replay the node's journal.",
         f"fence_delay_ms = {timing.fence_delay_ms}: no fence agent runs before a node has been "

@@ -54,7 +54,7 @@ def check_agent_node_names(settings: Settings, names: Iterable[str]) -> None:
         if name not in known:
             raise ConfigError(
                 f"[fence.agent.nodes.{name[:60]}]: clusterips has no such node"
-                f"{did_you_mean(name, known)}; its nodes are {', '.join(known)}"
+                + (did_you_mean(name, known) or f"; its nodes are {', '.join(known)}")
             )
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from mdcluster.blockdev import command_timeout_ms
 from mdcluster.config.fencing import AgentSettings
 from mdcluster.config.settings import Settings
+from mdcluster.core.model.cures import Cure
 from mdcluster.fence.agent_metadata import AgentMetadata, read_metadata
 from mdcluster.fence.pr_commands import Lun, ReservationError
 from mdcluster.fence.registrations import devices_matching
@@ -47,7 +48,7 @@ def agent_warnings(
         if secrets and settings_file and settings_file.stat().st_mode & stat.S_IROTH:
             yield (
                 f"{settings_file} is world-readable and holds the fence agent's {secrets[0]}: "
-                f"chmod 600 {settings_file}"
+                f"{Cure((('chmod', '600', str(settings_file)),))}"
             )
 
 

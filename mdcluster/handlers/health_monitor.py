@@ -21,6 +21,7 @@ from mdcluster.runtime import observe
 from mdcluster.runtime.health_samples import HealthSampler
 from mdcluster.runtime.wait_exchange import PEER_WAITS_EXPIRY_S, merge_waits
 from mdcluster.status import health, views
+from mdcluster.status._node_states import NodeStates
 from mdcluster.status.measurements import merge_measured_waits
 from mdcluster.status.wait_ages import WaitAges
 from mdcluster.write_gate import boottime_ms
@@ -42,7 +43,9 @@ class HealthMonitor:
         state_disk_waits: Callable[[str], tuple[WaitInfo, ...]],
         sampler: HealthSampler | None,
         forks: ForkMonitor | None,
+        node_states: NodeStates | None = None,
     ) -> None:
+        self._node_states = node_states or NodeStates()
         self._node, self._links, self._state_disk_waits = node, links, state_disk_waits
         self._sampler, self._forks = sampler, forks
         self._wait_ages = WaitAges()
@@ -61,7 +64,8 @@ class HealthMonitor:
     def refresh(self) -> dict[ArrayId, health.HealthReport]:
         view = self._node.view()
         waits = self.waits(view)
-        self._node.runtime.wait_exchange.announce(view.up, health.waits_to_share(waits))
+        shared = (*health.waits_to_share(waits), *self._node_states.notices(view))
+        self._node.runtime.wait_exchange.announce(view.up, shared)
         before = _ratings(self.reports)
         self.reports = self.assess(view, waits).rate_arrays(views.array_states(view))
         if (ratings := _ratings(self.reports)) != before:

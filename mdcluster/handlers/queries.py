@@ -5,6 +5,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
+from itertools import chain
 from typing import Final
 from uuid import uuid4
 
@@ -36,6 +37,7 @@ from mdcluster.runtime import observe
 from mdcluster.runtime.effects.snapshots import LocalSnapshots
 from mdcluster.runtime.wait_exchange import trim_to_fit_reply
 from mdcluster.status import health, views
+from mdcluster.status._node_states import NodeStates
 from mdcluster.status.mdstat_rows import MdstatRows
 from mdcluster.status.speed import SyncSpeeds
 from mdcluster.status.write_caches import with_write_caches
@@ -70,7 +72,12 @@ class Queries:
         snapshots: LocalSnapshots | None,
         forks: ForkMonitor | None,
         program_version: str = VERSION,
+        *,
+        node_states: NodeStates | None = None,
+        changed_s: Mapping[str, int] | None = None,
     ) -> None:
+        """`changed_s` has the Unix time of each array's last change before this daemon started."""
+        self._node_states = node_states or NodeStates()
         self._node, self._health, self._peer_info = node, monitor, peer_info
         self._snapshots, self._forks, self._program_version = snapshots, forks, program_version
         self._speeds = SyncSpeeds()
@@ -78,7 +85,7 @@ class Queries:
         self._idle_at_disconnect: set[NodeId] = set()
         self._connected_since_s: dict[NodeId, int] = {}
         self._seen_commit_versions: dict[str, CommitVersion] = {}
-        self._commit_times_s: dict[str, int] = {}
+        self._commit_times_s = dict(changed_s or {})
         self._apply_deadlines_ms: dict[ArrayId, tuple[CommitVersion, int]] = {}
         self._refresh_delay_s, self._refresh_scheduled = REFRESH_DELAY_S, False
         observe.notifications.connect(self._on_event)
@@ -90,6 +97,8 @@ class Queries:
         view, state = self._node.view(), self._local_state(())
         views.record_progress(view, self._speeds, state.now_ms)
         status = self._peer_info.add_to_status(views.status(view, state, self._program_version))
+        announced = self._node.runtime.wait_exchange.peer_waits(view.up).values()
+        status = self._node_states.add_to(status, view, chain.from_iterable(announced))
         waits = health.without_own_fencing(self._health.waits(view), view.name)
         assessment, states = self._health.assess(view, waits), views.array_states(view)
         found = assessment.rate_cluster(status, states)
@@ -276,7 +285,7 @@ class Queries:
 
     def _commit_times(self, view: NodeView) -> Mapping[str, int]:
         """Update and return the Unix time of each entry's latest commit, since the core has no
-        wall clock. Entries without a commit since this daemon started are missing."""
+        wall clock. An entry is missing if neither this daemon nor the history saw a commit."""
         versions, before, now_s = (
             views.commit_versions(view),
             self._seen_commit_versions,

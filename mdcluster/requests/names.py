@@ -5,7 +5,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from uuid import UUID
 
 from mdcluster.core.model.array import ArrayState, Member, Snapshot
-from mdcluster.core.model.cures import Hint, cures_of, mdcadm
+from mdcluster.core.model.cures import Cure, Hint, cures_of, mdcadm
 from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.devnames import array_name_of, kernel_names
@@ -41,11 +41,15 @@ def replace_uuids_with_paths(
     if not _UUID.search(text):
         return text
     members = {member.device: member for state in arrays for member in state.members}
-    in_commands = {word for cure in cures_of(text) for one in cure.commands for word in one}
+    commands = {str(cure): str(_with_paths(cure, paths)) for cure in cures_of(text)}
+    longest_first = sorted(commands, key=len, reverse=True)
+    pattern = re.compile("|".join([*map(re.escape, longest_first), _UUID.pattern]))
 
     def name(found: re.Match[str]) -> str:
+        if found[0] in commands:
+            return commands[found[0]]
         device = DeviceId(found[0])
-        if device in paths or device not in members or device in in_commands:
+        if device in paths or device not in members:
             return paths.get(device, device)
         number = members[device].number
         if device in former_paths:
@@ -53,9 +57,17 @@ def replace_uuids_with_paths(
         return f"member {number}"
 
     if isinstance(text, Reason):
-        cause, hint = _UUID.sub(name, text.cause), _UUID.sub(name, text.hint)
+        cause, hint = pattern.sub(name, text.cause), pattern.sub(name, text.hint)
         return Reason(text.code, cause, hint, text.cures)
-    return _UUID.sub(name, text)
+    return pattern.sub(name, text)
+
+
+def _with_paths(cure: Cure, paths: Mapping[DeviceId, str]) -> Cure:
+    """Name members by their paths, which `Cure` quotes. Another node may have other paths."""
+    if cure.node:
+        return cure
+    commands = (tuple(paths.get(DeviceId(word), word) for word in one) for one in cure.commands)
+    return cure._replace(commands=tuple(commands))
 
 
 def find_snapshot(arrays: Iterable[ArrayState], text: str) -> tuple[ArrayState, Snapshot] | None:

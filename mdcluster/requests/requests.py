@@ -19,6 +19,7 @@ from mdcluster.core.rules import data_loss
 from mdcluster.core.rules.hints import forget_command
 from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
 from mdcluster.core.view import NodeView
+from mdcluster.errors import MdclusterError
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.ownership import adopted_elsewhere_message, outdated_array_hint
@@ -86,7 +87,14 @@ class RequestBuilder:
         starts_or_stops = isinstance(args, verbs.AssembleArgs | verbs.StopArgs)
         if starts_or_stops and (requests := self._snapshot_changes(verb, args)):
             return requests
-        requests = await BUILDERS[verb](self, verb, args)
+        try:
+            requests = await BUILDERS[verb](self, verb, args)
+        except MdclusterError as error:
+            if error.refusal.cures:
+                paths = self._devices.paths, self._devices.former_paths
+                text = replace_uuids_with_paths(error.refusal, self._array_states(), *paths)
+                error.args = (text,)
+            raise
         if verb not in (Verb.CREATE, Verb.RESOLVE_FORK):  # Those two add their own warnings.
             requests = tuple(map(self._with_loss_warning, requests))
         if isinstance(args, _AddMemberArgs):

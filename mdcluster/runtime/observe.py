@@ -71,9 +71,11 @@ def notify(kind: str, facts: EventFields) -> None:
 
 class EventLogger:
     """Writes notifications to the log, with node names in place of UUIDs. A repeated notification
-    is logged once per `REPEAT_INTERVAL_S`, with a count of those omitted."""
+    is logged once per `REPEAT_INTERVAL_S`, with a count of those omitted. An array keeps its UUID,
+    and gets the name that `array_name` returns for it."""
 
-    def __init__(self) -> None:
+    def __init__(self, array_name: Callable[[str], str | None] = lambda _: None) -> None:
+        self._array_name = array_name
         self._names: dict[str, str] = {}
         self._recent_events: OrderedDict[tuple[object, ...], tuple[float, int]] = OrderedDict()
         notifications.connect(self.receive)
@@ -91,6 +93,8 @@ class EventLogger:
         if repeated is None:
             return
         named = {k: self._names.get(v, v) if isinstance(v, str) else v for k, v in facts.items()}
+        if name := self._array_name(str(facts.get("key", facts.get("array", "")))):
+            named["array_name"] = name
         if repeated:
             named["repeated"] = repeated
         _LOG.log(level, kind, extra={"facts": named})

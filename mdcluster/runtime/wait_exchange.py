@@ -19,6 +19,7 @@ from mdcluster.core.model.cures import WireCures, from_wire
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import NodeId, Text
 from mdcluster.core.model.waits import WaitCause
+from mdcluster.status._node_states import FENCED_NOTICE
 
 DEADLINE_S = 1.0
 ANNOUNCE_INTERVAL_S = 1.5
@@ -105,7 +106,10 @@ class WaitExchange:
     async def query_waits(self, nodes: Iterable[NodeId]) -> dict[NodeId, list[WaitInfo]]:
         """Ask the nodes for their waits. Nodes that miss the deadline are left out."""
         answers = await self._request(nodes, WhyRequest(_new_request_token()), DEADLINE_S)
-        self._peer_waits |= {node: (time.monotonic(), waits) for node, waits in answers.items()}
+        for node, waits in answers.items():
+            _, before = self._peer_waits.get(node, (0.0, []))
+            notices = [wait for wait in before if wait.cause == FENCED_NOTICE]  # No reply has them.
+            self._peer_waits[node] = time.monotonic(), [*waits, *notices]
         return answers
 
     async def request_shutdown(

@@ -97,7 +97,10 @@ def waits_to_share(waits: Iterable[WaitInfo]) -> tuple[WaitInfo, ...]:
 def without_own_fencing(waits: Iterable[WaitInfo], name: str) -> tuple[WaitInfo, ...]:
     """Replace the advice to declare the node `name` fenced, for the reports on that node."""
     cure = mdcadm("--fence-ack", name, risky=True)
-    ends = "the writer has cleared that up; if it lasts, see --why on another node"
+    ends = (
+        "a writer has heard from this node, or has confirmed its restart; if it lasts, see --why "
+        "on another node"
+    )
     return tuple(
         wait._replace(ends=ends, cures=()) if cure in (wait.cures or cures_of(wait.ends)) else wait
         for wait in waits
@@ -217,11 +220,15 @@ class HealthAssessment:
         """Return the reason and the end of the problem of an absent or suspect node."""
         if any(self._node_name(x.node) == node.name for x in self._view.replaced):
             return restarted_node_texts("the node")[0], "the writer has fenced it"
+        if node.alive and node.state == "fenced":
+            return "the node is connected, but fenced", "it has restarted"
         if node.alive:  # A new writer suspects every node until that node's first answer.
             return "the node is connected, but has not answered the writer", "it answers"
         if node.name in map(self._node_name, self._view.up):
             return "the node is connected, but with a new identity", "that identity is admitted"
-        return "the node does not answer", "its daemon runs and can be reached"
+        notes = {"stopped": ", and runs no array", "fenced": ", and is fenced"}
+        text = "the node does not answer" + notes.get(node.state, "")
+        return text, "its daemon runs and can be reached"
 
     def _node_name(self, node: NodeId) -> str:
         return self._names.get(node, node)
@@ -308,13 +315,16 @@ def _degraded_advice(state: ArrayState, view: NodeView, absent: Container[Device
     if MemberState.RECOVERING in states or (state.sync_blocked and MemberState.SPARE in states):
         return Hint("the recovery has finished", _sync_prerequisite_text(state, level))
     if _count_automatic_re_adds(state, view) >= state.degraded:
-        text = "the writer has re-added what failed, which it tries by itself; if you cannot wait, "
+        text = "the failed member returns and is re-added automatically; if you cannot wait, "
         return Hint(text, restore_mirror_hint(state, absent))
     return Hint("you ", restore_mirror_hint(state, absent))
 
 
 def _count_automatic_re_adds(state: ArrayState, view: NodeView) -> int:
-    """Count the members that `ReAdder` keeps trying, if the writer has this node's settings."""
+    """Count the failed members that the writer will re-add by itself.
+
+    The writer's settings are unknown here, so assume that they equal this node's.
+    """
     if state.sync_blocked or not (state.running or is_unowned(state, view.cluster.level)):
         return 0
     policy = view.re_add_delay_ms, view.re_add_only_after_site_loss

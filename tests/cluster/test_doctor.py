@@ -1,5 +1,6 @@
 """mdcadm --doctor with planted misconfigurations, and --report, --fence-drill and --sync-speed."""
 
+import getpass
 import json
 import tarfile
 
@@ -46,6 +47,7 @@ def cluster(tmp_path):
     agent.chmod(0o755)
     with TracedCluster(tmp_path) as made:
         fence = f"[fence]\norder = ['agent']\n[fence.agent]\ncommand = '{agent}'\nsettle_ms = 0\n"
+        fence += f"options.username = '{getpass.getuser()}'\n"
         fence += f"options.password = '{PASSWORD}'\n" + "".join(plug(made, x) for x in "abc")
         for daemon in made.daemons.values():
             daemon.config.write_text(f"{daemon.config.read_text()}\n{fence}")
@@ -133,6 +135,7 @@ def test_voters_that_were_all_renamed_at_once_are_named(tmp_path):
 def test_a_report_has_all_nodes_and_no_secret(cluster, tmp_path):
     writer = cluster.writer()
     victim, other = (one for one in cluster.live_daemons if one is not writer)
+    assert run_mdcadm(other, "--sync-budget", "--max-syncs=4").returncode == 0
     (tmp_path / "fence_process.broken").touch()
     victim.freeze()
     assert "wrong password (hidden)" in writer.until_event("fence_run")["result"]
@@ -146,6 +149,8 @@ def test_a_report_has_all_nodes_and_no_secret(cluster, tmp_path):
     assert "wrong password (hidden)" in files[f"{writer.name}/history.jsonl"]
     assert "fence.agent.options.password = (hidden)" in files[f"{other.name}/settings.txt"]
     assert json.loads(files[f"{writer.name}/cluster.json"])["node"] == writer.name
+    history = files[f"{other.name}/history.jsonl"]
+    assert "@" in history and "(hidden)@" not in history
     assert "wrong password" in files["doctor.txt"]
     assert [name for name, text in files.items() if "fish" in text] == []
     assert file.stat().st_mode & 0o077 == 0

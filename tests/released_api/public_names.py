@@ -12,6 +12,7 @@ INTENDED = {
     *(f"mdcluster.control:{name}" for name in control.__all__),
     "mdcluster.config.settings:PolicySettings.feature_level_max",
     "mdcluster.control.status:ClusterStatus.level_held_by",
+    "mdcluster.control.status:NodeInfo.state",
     "mdcluster.core.config:NodeConfig.feature_level_max",
     "mdcluster.core.view:NodeView.level_held_by",
 }

@@ -174,7 +174,7 @@ def test_the_digest_covers_every_field_of_level_2(name: str) -> None:
 
 def test_the_proof_states_the_main_numbers() -> None:
     text = "\n".join(safety_proof_text(short_timing(watchdog_ms=10_000)))
-    for part in ("lease_usable_ms = 499", "sticky_ms = withhold_ms = 502", "watchdog_fence_ms = "):
+    for part in ("lease_usable_ms = 499", "vote delay = 502", "watchdog_fence_ms = "):
         assert part in text
     assert "VIOLATED" not in text
 

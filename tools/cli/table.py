@@ -228,8 +228,9 @@ _ARRAY_CHANGE_OPTIONS: Final = (
         "afterwards"}),
     _misc_by_default("readwrite", "make an array writable", letter="w", modes=(*_MANAGE, *_MISC),
         support=_CLUSTER),
-    _misc_action("action", "start a check or repair; idle cancels it", "WORD", support=_CLUSTER,
-        note="frozen is refused: use --pause"),
+    _misc_action("action", "start a check or repair; idle cancels it", "WORD", support=_DIFFERS,
+        note="a repair keeps the data that most members have, or in a tie the first member's. "
+        "The word frozen is refused: use --pause"),
     _misc_by_default("zero-superblock", "erase the superblock on a device", support=_CLUSTER,
         note="a member of a running array is refused: --remove it or --stop the array first. "
         "Erasing the last copy of any data destroys the array. A member of another cluster needs "
@@ -293,7 +294,8 @@ _GEOMETRY_OPTIONS: Final = (
     Option("size", "space used on each device, in KiB or with K, M, G, T", "SIZE",
         modes=_GEOMETRY_MODES, letter="z", support=_CLUSTER,
         note="--grow can raise or lower it. Shrink the file system before lowering it, and check "
-        "it afterwards; a larger --size restores access to the truncated data"),
+        "it afterwards; a larger --size restores access to the truncated data. On a terminal, a "
+        "shrink asks first, unless --force is given"),
     Option("array-size", "size of the array as seen by applications", "SIZE", modes=_GROW,
         letter="Z", support=_REFUSED,
         note="use --size instead: it does not erase the truncated data, and a larger --size (or "
@@ -319,7 +321,7 @@ _GEOMETRY_OPTIONS: Final = (
         modes=_GEOMETRY_MODES, support=_REFUSED, note=_WHY_NO_WRITE_BEHIND),
     Option("write-journal", "device for a journal", "DEVICE", modes=_CREATE, support=_REFUSED,
         note=_WHY_NO_JOURNAL),
-    Option("consistency-policy", "resync, bitmap, journal or ppl", "POLICY", letter="k",
+    Option("consistency-policy", "bitmap or resync", "POLICY", letter="k",
         modes=(*_CREATE, *_GROW), support=_DIFFERS,
         note="only bitmap and resync (the same as --bitmap=none) are supported",
         refused_in={Mode.GROW: "use --bitmap=none or --bitmap=internal"}),

@@ -132,7 +132,7 @@ class ChangeRunner:
         self.results.append({"action": error.verb, **subject, **outcome})
         if cures := error.refusal.cures:
             self.results[-1]["cures"] = cures
-        self.output.error(str(error))
+        self.output.error(error.refusal)
 
     def report_waiting(self, reply: Reply) -> None:
         if reply.text and reply.text != self._last_wait_text:

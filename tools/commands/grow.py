@@ -1,7 +1,11 @@
 """`mdcadm --grow`. The messages follow mdadm's Grow.c."""
 
+import os
+
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import GrowArgs, Verb
+from mdcluster.core.model._sizes import size_option
+from mdcluster.core.model.cures import Cure, mdcadm
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
@@ -17,7 +21,10 @@ def grow(runner: ChangeRunner) -> None:
         return
     args = grow_args(runner.command)
     before = _component_sectors(runner, args) if args.size_max else None
+    undo = _confirm_shrink(runner, args)
     reply = runner.send(Verb.GROW, args)
+    if undo:  # Only refusals arrive with their cures, which the layout needs.
+        reply = reply._replace(text=Reason("", reply.text, cures=(undo,)))
     device = array_path(args.array)
     text = f"raid_disks for {device} set to {args.raid_disks}"
     action = f"give {device} {args.raid_disks} raid devices"
@@ -32,6 +39,23 @@ def grow(runner: ChangeRunner) -> None:
                 "room; if the disks were enlarged, rescan them on every host"
             )
     runner.report_done(Verb.GROW, reply, text, action, array=args.array)
+
+
+def _confirm_shrink(runner: ChangeRunner, args: GrowArgs) -> Cure | None:
+    """Ask on a terminal before a shrink, as a unit is easily forgotten. Return the way back."""
+    is_attended = os.isatty(0) and runner.output.err.isatty() and not runner.command.has("json")
+    if args.size_sectors is None or runner.dry_run or not is_attended:
+        return None
+    array = queries.detail(runner.client, args.array)
+    if args.size_sectors >= array.size_sectors:
+        return None
+    warning = (
+        f"this shrinks {array_path(array.name)} from {size_option(array.size_sectors)} to "
+        f"{size_option(args.size_sectors)} per member, and cuts off the data beyond that"
+    )
+    if not (args.force or runner.output.ask(warning, "Shrink the array? ")):
+        raise RefusedError(Verb.GROW, Reason(Code.NEEDS_CONFIRMATION, "the size is unchanged"))
+    return mdcadm("--grow", array.name, f"--size={size_option(array.size_sectors)}")
 
 
 def grow_args(command: Command) -> GrowArgs:

@@ -10,6 +10,7 @@ from mdcluster.control.protocol import Reply
 from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.tools import queries
+from mdcluster.tools._layout import terminal_width, wrap
 from mdcluster.tools.cli.command import Command, Step
 from mdcluster.tools.output import Output, array_path
 
@@ -44,7 +45,9 @@ def detail(command: Command, client: Client, output: Output) -> int:
                 printer.brief_text(array, command.verbosity > 0, command.has("no-devices"))
             )
         else:
-            output.print(printer.detail_text(array, typed.get(name, "")))
+            output.print(
+                printer.detail_text(array, typed.get(name, ""), terminal_width(output.out))
+            )
     if command.has("json"):
         output.print_json({"arrays": found})
     return code
@@ -116,7 +119,7 @@ def why(command: Command, client: Client, output: Output) -> int:
     if command.has("json"):
         output.print_json(data)
     else:
-        output.print(why_text(data))
+        output.print(why_text(data, terminal_width(output.out)))
     return 0
 
 
@@ -187,7 +190,8 @@ def check_timing(command: Command, output: Output) -> int:
         report = {"timing": timing, "proof": proof_lines, "fencing": fencing}
         output.print_json({**report, "violations": broken, "longest_stall_ms": stall_ms})
     else:
-        output.print("\n".join([*proof_lines, *fencing, describe_stall(stall_ms), ""]))
+        for text in (describe_stall(stall_ms), *fencing, "", *proof_lines):
+            output.print("\n".join(wrap(text, terminal_width(output.out), "", "    ")) + "\n")
     for text in broken:
         output.error(text)
     return 1 if broken else 0

@@ -94,7 +94,7 @@ complete -c mdcadm -l data-offset -d 'where data begins on each device' -r
 complete -c mdcadm -l assume-clean -d 'skip the initial resync - the members are identical'
 complete -c mdcadm -l bitmap -d 'internal (default), clustered (the same) or none' -x -a 'internal clustered none'
 complete -c mdcadm -l bitmap-chunk -d 'amount of data covered by one bitmap bit' -r
-complete -c mdcadm -l consistency-policy -d 'resync, bitmap, journal or ppl' -x -a 'bitmap'
+complete -c mdcadm -l consistency-policy -d 'bitmap or resync' -x -a 'bitmap'
 complete -c mdcadm -l nodes -d 'number of nodes with a bitmap' -r
 complete -c mdcadm -l home-cluster -d 'name of the cluster' -r
 complete -c mdcadm -l backup-file -d 'backup file for a reshape' -r

@@ -33,7 +33,8 @@ from mdcluster.core.model.labels import sync_label
 from mdcluster.formatting import human_size_brief, plural
 from mdcluster.tools.live.latency import Latency
 from mdcluster.tools.output import array_path, one_line
-from mdcluster.tools.render.causes import Cause, cause_lines, group_by_cause
+from mdcluster.tools.render._advice import causes_by_heading
+from mdcluster.tools.render.causes import Cause, cause_lines
 from mdcluster.tools.render.cluster import STATE_COLOURS, link_endpoints, node_state
 from mdcluster.tools.render.history import describe_event, local_time
 
@@ -206,13 +207,8 @@ def _sections(state: WatchState) -> Iterator[ScreenSection]:
     yield ScreenSection(Text(title, "bold"), [list(_array_lines(one, state)) for one in arrays], 4)
     paths = {path for array in arrays for m in array.members for path in (m.path, m.former_path)}
     if status is not None:
-        waiting_keys = {wait.key for wait in status.waiting}
-        problems = (wait for wait in status.problems if wait.key not in waiting_keys)
-        waits = (*long_waits(status.waiting), *problems)
-        causes = group_by_cause(waits, has_writer=bool(status.writer))
-        for title, waiting in (("Problems", False), ("Waiting", True)):
-            shown = (one for one in causes if (one.root.key in waiting_keys) == waiting)
-            blocks = [list(_cause_lines(one, paths)) for one in shown]
+        for title, causes in causes_by_heading(status, long_waits(status.waiting)).items():
+            blocks = [list(_cause_lines(one, paths)) for one in causes]
             yield ScreenSection(Text(f"{title}: {len(blocks)}", "bold"), blocks, 4)
     yield ScreenSection(Text("Member latency by node", "bold"), _latency_rows(state), 2)
     events = [[Text(f"  {_shorten(event_text(line), paths)}")] for line in state.events]

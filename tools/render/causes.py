@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.waits import WaitCause
+from mdcluster.tools._layout import message_lines, wrap
 from mdcluster.tools.cli.values import is_member_id
 from mdcluster.tools.output import duration, one_line
 
@@ -70,26 +71,26 @@ def _is_uuid(word: str) -> bool:
     return len(word) == _UUID_CHARS and is_member_id(word)
 
 
-def cause_lines(cause: Cause) -> Iterator[str]:
-    """Yield the cause, then its age and how it ends, then what it affects."""
+def cause_lines(cause: Cause, width: int = 0) -> Iterator[str]:
+    """Yield the cause, then its age and how it ends, then what it affects. `width` wraps them."""
     root, effects = cause
     is_about_node = _is_silence(root)
     # The text of an array's wait for a silent node begins with the name of that node.
     subject = "" if is_about_node and root.subject != root.by[0] else f"{root.subject}: "
-    yield one_line(subject + root.reason)
+    yield from wrap(one_line(subject + root.reason), width, "", "  ")
     since_ms = max(wait.since_ms for wait in (root, *effects))
     if facts := wait_facts(root._replace(since_ms=since_ms, by=() if is_about_node else root.by)):
-        yield f"    {facts}"
+        yield from message_lines(facts, root.cures, width, "    ", "    ")
     if is_about_node:
         arrays = _subjects(wait for wait in (root, *effects) if wait.subject != root.by[0])
-        yield from [f"    affects {arrays}"] * bool(arrays)
+        yield from wrap(arrays, width, "    affects ", "      ") if arrays else ()
     by_reason = defaultdict(list)
     for wait in effects:
         is_same_node = _is_silence(wait) and wait.by[0] in root.by
         if not (is_same_node and (wait.cause == WaitCause.ANSWER or wait.reason == root.reason)):
             by_reason[wait.reason].append(wait)
     for reason, same in by_reason.items():
-        yield f"    - {_subjects(same)}: {one_line(reason)}"
+        yield from wrap(f"{_subjects(same)}: {one_line(reason)}", width, "    - ", "      ")
 
 
 def _subjects(waits: Iterable[WaitInfo]) -> str:

@@ -7,27 +7,38 @@ from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
 from mdcluster.core.model._level_advice import steps_to_raise_level
 from mdcluster.formatting import format_local, sync_budget_text
+from mdcluster.tools._layout import terminal_width, wrap
 from mdcluster.tools.output import Output, one_line
+from mdcluster.tools.render._advice import causes_by_heading, in_order_of_action
 from mdcluster.tools.render.causes import cause_lines, group_by_cause, wait_facts
 
 _COLUMN_TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "VERSION", "LINKS")
-STATE_COLOURS: Final = {"alive": "green", "suspect": "yellow", "silent": "red", "fenced": "red"}
+STATE_COLOURS: Final = {
+    "alive": "green",
+    "suspect": "yellow",
+    "stopped": "yellow",
+    "silent": "red",
+    "fenced": "red",
+}
 
 
 def cluster_text(status: ClusterStatus, output: Output) -> str:
-    lines = [*_header_lines(status), "", *_node_table(status, output)]
-    if refused := list(_refused_link_lines(status)):
-        lines += ["", "Refused", *refused]
-    if status.refused:
-        lines += ["", "Refusals since the daemon started"]
-        lines += ["  " + one_line(f"{x.total} {x.reason}, last {x.latest}") for x in status.refused]
-    if status.warnings:
-        lines += ["", "Warnings", *(f"  {one_line(text)}" for text in status.warnings)]
-    shown = {wait.key for wait in status.waiting}
-    if problems := [one for one in status.problems if one.key not in shown]:
-        lines += ["", "Problems", *(f"  {line}" for line in why_lines(problems))]
-    if status.waiting:
-        lines += ["", "Waiting", *(f"  {line}" for line in why_lines(status.waiting))]
+    width = terminal_width(output.out)
+    lines = [part for line in _header_lines(status) for part in wrap(line, width, "", " " * 13)]
+    lines += ["", *_node_table(status, output)]
+    notes = {
+        "Refused": list(_refused_link_lines(status)),
+        "Refusals since the daemon started": [
+            f"{x.total} {x.reason}, last {x.latest}" for x in status.refused
+        ],
+        "Warnings": list(status.warnings),
+    }
+    for title, texts in notes.items():
+        lines += ["", title] if texts else []
+        lines += [line for text in texts for line in wrap(one_line(text), width, "  ", "    ")]
+    for title, causes in causes_by_heading(status, status.waiting).items():
+        lines += ["", title]
+        lines += [f"  {line}" for one in causes for line in cause_lines(one, max(width - 2, 0))]
     return "\n".join(lines) + "\n"
 
 
@@ -39,9 +50,10 @@ def why_lines(waiting: Sequence[WaitInfo]) -> Iterator[str]:
             yield f"    {facts}"
 
 
-def why_text(data: WhyData) -> str:
-    causes = group_by_cause((*data.waiting, *data.problems), has_writer=bool(data.writer))
-    lines = [line for cause in causes for line in cause_lines(cause)] or ["nothing is blocked"]
+def why_text(data: WhyData, width: int = 0) -> str:
+    waits = in_order_of_action((*data.waiting, *data.problems), has_writer=bool(data.writer))
+    causes = group_by_cause(waits, has_writer=bool(data.writer))
+    lines = [line for one in causes for line in cause_lines(one, width)] or ["nothing is blocked"]
     if data.writer not in ("", data.node, *data.answered):
         lines.append(
             one_line(
@@ -110,7 +122,7 @@ def _node_table(status: ClusterStatus, output: Output) -> Iterator[str]:
 def _refused_link_lines(status: ClusterStatus) -> Iterator[str]:
     for node in status.nodes:
         for why in dict.fromkeys(link.refusal for link in node.links if link.refusal):
-            yield "  " + one_line(f"{node.name}: {why}")
+            yield f"{node.name}: {why}"
 
 
 def _node_row(node: NodeInfo, local_uuid: str) -> tuple[str, ...]:
@@ -126,6 +138,8 @@ def _node_row(node: NodeInfo, local_uuid: str) -> tuple[str, ...]:
 
 
 def node_state(node: NodeInfo) -> str:
+    if node.state in STATE_COLOURS:  # Older daemons omit `state`.
+        return node.state
     if not node.alive:
         return "fenced" if node.fenced else "silent"
     return "suspect" if node.suspect else "alive"

@@ -19,6 +19,7 @@ from mdcluster.control.arrays import (
     SyncState,
 )
 from mdcluster.formatting import format_local, human_size, plural, printable, shell_value
+from mdcluster.tools._layout import message_lines, wrap
 from mdcluster.tools.output import array_link, array_path, duration
 from mdcluster.tools.render.health import EXIT_CODES, describe_wait
 
@@ -97,12 +98,15 @@ def state_text(array: ArrayDetail) -> str:
     return text
 
 
-def detail_text(array: ArrayDetail, typed_path: str = "") -> str:
+def detail_text(array: ArrayDetail, typed_path: str = "", width: int = 0) -> str:
+    """Format the report. With a terminal's `width`, a problem may take several lines."""
     blocks = (
         _header_rows(array, typed_path),
         _device_count_rows(array),
         _layout_rows(array),
         _identity_rows(array),
+        _problem_rows(array, width),
+        ("",),
         _member_table(array),
     )
     return "".join(f"{line}\n" for block in blocks for line in block)
@@ -212,8 +216,6 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
         agreeing = " vs ".join("=".join(map(str, group)) for group in groups)
         who = f"members {agreeing}" if groups else "in places"
         yield _row("Copies Differ", f"sectors {first}-{first + count - 1}, {who}")
-    yield from _problem_rows(array)
-    yield ""
 
 
 def check_result_text(check: CheckInfo) -> str:
@@ -231,15 +233,20 @@ def _node_rows(array: ArrayDetail) -> Iterator[str]:
         yield _row("Not Fenced Yet", printable(", ".join(silent)))
 
 
-def _problem_rows(array: ArrayDetail) -> Iterator[str]:
+def _problem_rows(array: ArrayDetail, width: int) -> Iterator[str]:
+    indent = " " * len(_row("", ""))
     if array.problems:
+        from mdcluster.tools.render._advice import in_order_of_action  # noqa: PLC0415  slow to load
+
         yield _row("Health", array.health)
-    for problem in array.problems:
-        yield _row("Problem", printable(describe_wait(problem)))
+        has_writer = all(problem.cause != "writer" for problem in array.problems)
+        for problem in in_order_of_action(array.problems, has_writer=has_writer):
+            text, cures = printable(describe_wait(problem)), problem.cures if width else ()
+            yield from message_lines(text, cures, width, _row("Problem", ""), indent)
     reported = {problem.key for problem in array.problems}
     for wait in (one for one in array.waiting if one.key not in reported):
         text = f"{wait.subject}: {wait.reason} (for {duration(wait.since_ms)})"
-        yield _row("Waiting", printable(text))
+        yield from wrap(printable(text), width, _row("Waiting", ""), indent)
 
 
 def _site_rows(array: ArrayDetail) -> Iterator[str]:

@@ -13,8 +13,11 @@ EXIT_CODES = {Health.HEALTHY: 0, Health.DEGRADED: EXIT_DEGRADED, Health.BLOCKED:
 def health_problems(
     status: ClusterStatus, arrays: Iterable[ArraySummary]
 ) -> Iterator[tuple[int, str]]:
+    from mdcluster.tools.render._advice import in_order_of_action  # noqa: PLC0415  slow to load
+
     if status.health is not None:
-        yield from ((EXIT_CODES[status.health], describe_wait(wait)) for wait in status.problems)
+        problems = in_order_of_action(status.problems, has_writer=bool(status.writer))
+        yield from ((EXIT_CODES[status.health], describe_wait(wait)) for wait in problems)
     else:
         yield from _problems_of_old_daemon(status, arrays)
 

@@ -491,7 +491,7 @@ class FailureDetector:
             if self.is_connected(incarnation):
                 name = self._env.name_of(incarnation.node)
                 text = (
-                    f"{name} is still connected but was declared fenced ({how}); its writes are "
+                    f"the node is still connected but was declared fenced ({how}); its writes are "
                     "suspended"
                 )
                 out.append(Wait(incarnation.node, WaitCause.LEASE, text, (name,), ends))

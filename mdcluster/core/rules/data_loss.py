@@ -13,8 +13,10 @@ Every step that can destroy data, or the record of its loss, consults this modul
 from collections.abc import Container
 from dataclasses import replace
 
+from mdcluster.core.model._sizes import size_option
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import Change, ForgetArray, ReleaseArray, SetSize
+from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules.geometry import array_size_sectors, mirror_sets
@@ -41,6 +43,7 @@ def loss_warning(state: ArrayState, change: Change) -> str:
         return f"plain md returns wrong data for the unreadable sectors {format_ranges(lost)}"
     if isinstance(change, SetSize) and 0 < change.size_sectors < state.size_sectors:
         end_sectors = array_size_sectors(replace(state, size_sectors=change.size_sectors))
-        cut_off = format_ranges(((end_sectors, array_size_sectors(state)),))
-        return f"sectors {cut_off} are no longer part of {state.name}"
+        old, new = size_option(array_size_sectors(state)), size_option(end_sectors)
+        undo = mdcadm("--grow", state.name, f"--size={size_option(state.size_sectors)}")
+        return f"{state.name} shrank from {old} to {new}; to undo: {undo}"
     return ""

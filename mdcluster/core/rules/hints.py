@@ -51,12 +51,15 @@ def forget_command(name: str) -> Cure:
 
 
 def remove_member_hint(state: ArrayState, member: Member) -> Hint:
+    """Say how to free a member. Its path may be mistyped, so the harmless advice comes first."""
     if not (state.active or state.running):
-        return destroy_hint(state.name)
+        return Hint("choose another disk; or, ", destroy_hint(state.name))
     if survives_without(state, member.device):
-        return Hint("run ", remove_command(state, member), " first")
+        cost = f"choose another disk; taking this one leaves {state.name} with one copy less; "
+        warning = f"{cost}if you mean it, " if member.role >= 0 else ""
+        return Hint(warning, "run ", remove_command(state, member), " first")
     return Hint(
-        "it has the last copy of some data; if you mean it, ",
+        "choose another disk: it has the last copy of some data; if you mean it, ",
         run_first(*stop_arguments(state.name)),
     )
 

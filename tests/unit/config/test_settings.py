@@ -157,7 +157,7 @@ def test_directories_follow_the_run_directory_unless_given() -> None:
         ("[fence]\nwatchdog = 'w'", "2:1: fence.watchdog: expected an absolute path"),
         ("[fence]\nwatchdog = '/dev/w'", "2:1: fence.watchdog is /dev/w, but timing.watchdog_ms"),
         ("[timing]\nwatchdog_ms = 10000", "2:1: timing.watchdog_ms is 10000, so the other nodes"),
-        ("[fence]\norder = ['agnet']", "not 'agnet', did you mean 'agent'?; found an array"),
+        ("[fence]\norder = ['agnet']", "not 'agnet', did you mean 'agent'? Found an array"),
         ("[fence]\norder = ['manual']", "not 'manual'; it always comes last"),
         ("[fence]\norder = ['process', 'process']", "expected each provider once"),
         ("[fence]\norder = 'process'", "fence.order: expected an array chosen from reboot, agent"),

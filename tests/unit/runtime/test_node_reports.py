@@ -90,5 +90,5 @@ async def test_an_automatic_re_add_is_mentioned(scenario, before, after, is_auto
     cluster = scenario(MIRROR + before + failure + after)
     problems = (await ask(cluster, "c", Verb.DETAIL, ArrayArgs("r0"))).problems
     (degraded,) = (wait for wait in problems if wait.cause == WaitCause.DEGRADED)
-    assert ("which it tries by itself" in degraded.ends) is is_automatic
+    assert ("re-added automatically" in degraded.ends) is is_automatic
     assert degraded.cures == (mdcadm("r0", "--re-add", "missing"), mdcadm("r0", "--add", "DEVICE"))

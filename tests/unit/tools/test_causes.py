@@ -35,7 +35,9 @@ FROZEN = (
 def test_a_frozen_node_is_one_entry_with_one_cure():
     assert why_text(WhyData(FROZEN, "a", "a")) == (
         "c is not fenced yet: agent: no answer\n"
-        f"    for 5.0 s; ends when {fencing_hint('c')}\n"
+        "    for 5.0 s; ends when the node answers or is fenced; only if its host is powered off "
+        "(or data may be corrupted):\n"
+        "        mdcadm --fence-ack c\n"
         "    affects data, logs, old\n"
         "    - data: c has not applied the change\n"
         "    - data: writes on a wait\n"
