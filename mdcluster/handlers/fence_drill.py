@@ -88,6 +88,7 @@ class FenceDrill:
             self._limit_ms(),
         )
         voters = {voter.node for voter in view.cluster.voters}
+        answering = (view.up | {None, view.me.node}) - view.suspects
         if node == view.me.node or view.me.node not in voters:
             cause, cure = "this node cannot watch the drill", "run it on another voter"
         elif limit_ms is None:
@@ -95,8 +96,8 @@ class FenceDrill:
             cure = "configure one in [fence], or in a sandbox kill the node's daemon instead"
         elif node not in voters or not _incarnations(view, node):
             cause, cure = f"{name} writes to no array, so it is never fenced", "start one there"
-        elif (voters & view.suspects) or not voters - {None, view.me.node} <= view.up:
-            cause, cure = "a voter does not answer", "see mdcadm --cluster"
+        elif silent := [voter.name for voter in view.cluster.voters if voter.node not in answering]:
+            cause, cure = f"a voter does not answer: {', '.join(silent)}", "see mdcadm --cluster"
         elif quorum.alive <= quorum.needed:
             cause, cure = f"there would be no quorum without {name}", "add a witness or a node"
         else:

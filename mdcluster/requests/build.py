@@ -311,8 +311,8 @@ def grow(
             hint = Hint("add them with ", mdcadm(state.name, "--add", *args.devices))
             raise RequestError(Hint("a change of size cannot add devices; ", hint))
         return tuple(ChangeRequest(x, args.force) for x in resize(args, state, scans.values()))
-    if len(set(args.devices)) != len(args.devices):
-        raise RequestError("a device is named twice")
+    if repeated := [name for name in args.devices if args.devices.count(name) > 1]:
+        raise RequestError(f"{printable(repeated[0])} is named twice")
     names = [name for name in args.devices if not _was_added(args, state, scans.get(name))]
     requests = _add_all(names, args, arrays, scans, new_uuid)
     if requests and state.raid_disks == args.raid_disks:

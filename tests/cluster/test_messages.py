@@ -85,6 +85,9 @@ def test_a_disk_in_use_gets_harmless_advice_first_and_a_quoted_command(cluster):
         advice, _, command = refusal(cluster, "a", *words).partition("run mdcadm ")
         assert shlex.split(command)[:3] == ["r", "--fail", path]
         assert "--remove" in words or "choose another disk" in advice
+    assert_succeeded(run_mdcadm(cluster["a"], "r", "--fail", cluster.detail("r").members[1].path))
+    advice = refusal(cluster, "a", "r", "--remove", path)
+    assert "mdcadm r --add" in advice and "--fail" not in advice
 
 
 def test_a_change_is_logged_by_name_and_keeps_its_time_across_a_restart(cluster):

@@ -52,7 +52,7 @@ from mdcluster.core.rules.geometry import (
     shares_last_copy,
     survives_without,
 )
-from mdcluster.core.rules.hints import already_member_hint, forget_command
+from mdcluster.core.rules.hints import add_mirror_command, already_member_hint, forget_command
 from mdcluster.core.rules.placement import mark_started_on, mark_stopped_on
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.replacement import promote_replacement, replacement_for
@@ -456,6 +456,11 @@ def last_copy_lost_hint(name: str) -> Hint:
     )
 
 
+def _recover_first_hint(state: ArrayState) -> Hint:
+    cure = add_mirror_command(state).then("--wait", state.name)
+    return Hint("let another member recover first: ", cure)
+
+
 def _fail_member(
     state: ArrayState, change: changes.FailMember, context: _ChangeContext
 ) -> ArrayState | str:
@@ -476,8 +481,7 @@ def _fail_member(
             f"{state.name}: cannot set {change.device} faulty: it has the last copy in sync "
             "of some data",
             Hint(
-                "let another member recover first: ",
-                mdcadm(state.name, "--add", DEVICE).then("--wait", state.name),
+                _recover_first_hint(state),
                 "; ",
                 last_copy_lost_hint(state.name),
             ),
@@ -539,7 +543,9 @@ def _remove(
             return Hint(
                 f"{state.name}: hot remove failed for {change.device}: Device or resource busy "
                 f"(it is {member.state.label}); ",
-                run_first(state.name, "--fail", change.device),
+                run_first(state.name, "--fail", change.device)
+                if survives_without(state, change.device)
+                else Hint("it has the last copy of some data, so ", _recover_first_hint(state)),
             )
         failed = _fail_member(
             state, changes.FailMember(state.uuid, change.device, "removed"), context

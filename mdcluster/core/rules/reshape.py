@@ -60,8 +60,8 @@ def _raid_disks_problem(state: ArrayState, wanted: int, force: bool) -> str:
         )
     if state.sync is not None:
         return _sync_running_refusal(state)
-    if any(m.replacement for m in state.members):
-        return Reason(Code.BUSY, "a member is being replaced", wait_for_sync_hint(state))
+    if new := ", ".join(m.device for m in state.members if m.replacement):
+        return Reason(Code.BUSY, f"a member is being replaced by {new}", wait_for_sync_hint(state))
     faulty = [m.device for m in state.members if m.state is MemberState.FAULTY]
     if faulty:
         return Hint(f"{', '.join(faulty)} is faulty; ", run_first(state.name, "--remove", "failed"))
