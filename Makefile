@@ -220,9 +220,14 @@ $(READY): setup.cfg pyproject.toml
 		|| { cat $(VENV)/install.log; exit 1; }
 	@touch $@
 
-generated: $(READY) ## docs/reference/MDADM.md, the page mdcadm(8) and completions, from the table of options; state diagrams
+generated: $(READY) ## docs/reference/MDADM.md, the page mdcadm(8) and completions, from the table of options; state diagrams; docs/man/*.md
 	$(BIN)/python -m mdcluster.tools.pages
 	$(BIN)/python -m tests.diagrams
+	$(BIN)/python -m tests.man_markdown
+
+.PHONY: screenshot
+screenshot: $(READY) ## redraw the README's picture from `mdcadm --watch` in a sandbox
+	$(BIN)/python -m tests.watch_picture
 
 .PHONY: deb deb-tools deb-libraries test-debian
 DIST_PACKAGES := /usr/lib/python3/dist-packages

@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.model.waits import WaitCause
+from mdcluster.tools.render.cluster import STATE_COLOURS
+from tests import man_markdown
 from tests.sim.planted import PLANTED
 
 ROOT = Path(__file__).parents[2]
@@ -29,7 +31,7 @@ def _has_test(folder: str, name: str) -> bool:
 
 
 def test_every_invariant_names_tests() -> None:
-    sections = INVARIANTS.split("\n## ")[1:]
+    sections = re.split(r"\n## (?=\d)", INVARIANTS)[1:]
     assert [s.split(".")[0] for s in sections] == [str(n) for n in range(1, 13)]
     for section in sections:
         assert re.search(r"^- (planted|scenarios|cluster|unit): `", section, re.MULTILINE), section
@@ -124,6 +126,24 @@ def test_pages_and_headings_named_in_the_source_exist():
             if not any(not wanted or wanted in _anchors(page) for page in pages):
                 missing.append(f"{file.relative_to(ROOT)}: {name} {wanted}")
     assert missing == []
+
+
+@pytest.mark.parametrize("page", sorted(DOCS.glob("man/*.[58]")), ids=lambda page: page.name)
+def test_the_markdown_of_a_man_page_is_current_and_has_all_its_words(page):
+    text = Path(f"{page}.md").read_text()
+    assert text == man_markdown.markdown(page), "run make generated"
+    roff = re.sub(r"(?m)^\.(TH|ad) .*|^\.\w+|\\\(..", " ", page.read_text())
+    converted = iter(re.findall(r"\w+", text))
+    assert all(word in converted for word in re.findall(r"\w+", roff))
+
+
+def test_the_status_page_explains_every_row_and_node_state():
+    cluster, detail = ((ROOT / f"tools/render/{x}.py").read_text() for x in ("cluster", "detail"))
+    own_rows = detail[detail.index('_row("Events"') :]  # The rows before it are mdadm's.
+    labels = re.findall(r'f" *([\w ]+) : ', cluster) + re.findall(r'_row\(\s*"([\w ]+)"', own_rows)
+    page = (DOCS / "guide/STATUS.md").read_text()
+    assert len(labels) > 25
+    assert [word for word in (*labels, *STATE_COLOURS) if f"`{word}`" not in page] == []
 
 
 def test_troubleshooting_names_every_cause_of_waiting() -> None:

@@ -59,7 +59,7 @@ def test_the_examples_of_the_manual_page_are_commands() -> None:
             assert isinstance(grammar.parse(words), Command)
 
 
-PAGES = sorted((ROOT / "docs/man").iterdir())
+PAGES = sorted((ROOT / "docs/man").glob("*.[58]"))
 
 
 def rendered(page: Path) -> str:
