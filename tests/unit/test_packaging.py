@@ -15,7 +15,8 @@ def test_the_package_has_the_projects_version():
 
 
 def test_every_shared_file_has_a_target(tmp_path):
-    assert set(dict(hostfiles.files_to_install(tmp_path))) == set(hostfiles.SHARE_DIR.glob("*/*"))
+    shared = set(hostfiles.SHARE_DIR.glob("*/*")) - set(hostfiles.SHARE_DIR.glob("man/*.md"))
+    assert set(dict(hostfiles.files_to_install(tmp_path))) == shared
 
 
 def test_the_example_settings_work_with_and_without_comments():
