@@ -20,7 +20,14 @@ from mdcluster.core.effects import ClientReply
 from mdcluster.core.events import ChangeRequested, DryRunRequested
 from mdcluster.core.model import refusal_texts
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.changes import AdoptArray, SetBitmap, SetSize, StartArray, TransferWriter
+from mdcluster.core.model.changes import (
+    AdoptArray,
+    CreateArray,
+    SetBitmap,
+    SetSize,
+    StartArray,
+    TransferWriter,
+)
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
 from mdcluster.core.model.reasons import Code, Reason
@@ -142,6 +149,14 @@ class Proposals:
                 raise _outcome_unknown_error(f"not every node shows the new size of {name} yet")
         elif isinstance(change, TransferWriter):
             await self._wait_for_new_writer()
+        elif (
+            isinstance(change, CreateArray | AdoptArray)
+            and self._node.view_without_waits().role != "spectator"
+        ):
+            # A node that has only just started may have been left out, and joins next.
+            await self._wait_for_state(
+                change.array, lambda x: me in x.running or x.exclusive or not x.running
+            )
         elif isinstance(change, StartArray) and (change.node or change.array in was_stopped):
             joined = await self._wait_for_state(change.array, lambda state: me in state.running)
             if change.node and not joined:

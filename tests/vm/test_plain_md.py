@@ -16,7 +16,7 @@ from tests.walk.guests.nodes import GuestNodes
 from tests.walk.nodes import Topology
 from tests.walk.oracle import Oracle
 from tests.walk.report import Report
-from tests.walk.twins import Shape
+from tests.walk.twins import SIZES_BYTES, Shape
 
 MIRROR = Shape(level=1, disks=2, bitmap=True, exclusive=False)
 STRIPE = MIRROR._replace(level=10, disks=4)
@@ -60,12 +60,25 @@ def test_a_bad_sector_on_each_half_costs_no_data_and_no_member(oracle, shape, me
     assert found == [oracle.expected[FIRST], oracle.expected[SECOND]]
 
 
-def test_a_check_invents_no_data_where_both_halves_are_bad(oracle):
+def test_a_resync_invents_no_data_where_both_halves_are_bad(oracle):
     oracle.start_anew(MIRROR, (FIRST, SECOND))
+    offset = SIZES_BYTES[0] + FIRST
+    for role in (0, 1):
+        oracle.ours.poke(role, DATA_OFFSET_BYTES + offset, bad_block())
+    oracle.ours.resize(SIZES_BYTES[1])
+    assert oracle.ours.detail().unreadable == ((offset // 512, 8),)
+
+
+def test_a_check_goes_on_where_both_halves_are_bad_and_a_spare_stays_usable(oracle):
+    oracle.start_anew(MIRROR, (FIRST, SECOND))
+    oracle.ours.change(Verb.ADD, device=str(oracle.ours.images[2]))
     for role in (0, 1):
         spoil(oracle, FIRST, role)
     oracle.ours.scrub("check")
     assert oracle.ours.detail().unreadable == ((FIRST // 512, 8),)
+    oracle.ours.fail(0)
+    oracle.ours.wait()
+    assert oracle.ours.in_sync() == 2
     assert oracle.ours.request("direct", "read", FIRST) is None
 
 

@@ -4,6 +4,7 @@ import subprocess
 import threading
 import time
 import uuid
+from contextlib import ExitStack, contextmanager
 
 from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.client import Client, RefusedError
@@ -59,6 +60,7 @@ class Admin:
     def __init__(self, nodes, report):
         self.nodes, self.report = nodes, report
         self._commands = []
+        self._clients = {}
 
     @property
     def pending(self):
@@ -95,14 +97,25 @@ class Admin:
                 raise ControlError(reply.text)
 
         try:
-            with Client(
-                self.nodes[node].socket, silence_timeout_s=query_s, reconnect_timeout_s=0
-            ) as client:
+            with self._client(node, query_s) as client:
                 data = client.call(verb, args, give_up, dry_run=dry_run).data
             return from_json(kind, data, verb, strict=False) if kind else data
         except ControlError as error:
             self.check_error(f"{node}: {verb} {args}", error)
             return error
+
+    @contextmanager
+    def _client(self, node, query_s):
+        """Keep a connection to a guest's daemon, since connecting costs as much as a query."""
+        key = self.nodes.lasting_connection_key(node)
+        client = self._clients.pop(key, None) or Client(
+            self.nodes[node].socket, silence_timeout_s=query_s, reconnect_timeout_s=0
+        )
+        with ExitStack() as closing:
+            yield closing.enter_context(client)
+            if key:
+                self._clients[key] = client
+                closing.pop_all()
 
     def status(self, node):
         found = self.query(node, Verb.STATUS, NoArgs(), ClusterStatus)

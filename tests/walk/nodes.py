@@ -94,6 +94,9 @@ class Nodes(Cluster):
             probe.setblocking(False)
             return probe.connect_ex(str(self[name].socket)) == 0
 
+    def lasting_connection_key(self, name):
+        """Return the identity of the node's daemon if connections should be kept, or else None."""
+
     def use_faulty_daemons(self, python=None):
         """Run `copies/daemon.py`. `python` is the command that runs another release's code."""
         program = [*python, daemon.__file__] if python else [sys.executable, "-m", daemon.__name__]

@@ -65,6 +65,10 @@ def must_pin(state: ArrayState, suspects: frozenset[NodeId]) -> bool:
         state.resync_sectors is not None
         or state.repair_sectors is not None
         or any(slot.dirty for slot in state.slots)
-        or (state.sync is not None and state.sync.kind is not SyncKind.RECOVER)
+        or (
+            state.sync is not None
+            and state.sync.kind is not SyncKind.RECOVER
+            and not state.sync.span
+        )
         or any(x.node in suspects for x in state.running)
     )

@@ -515,7 +515,8 @@ class KernelDriver:
         due = target.table.ungated_members if self._gates.may_create() else []
         if not (target.md.read_only or target.bad_blocks.repair_pending):
             due += [m for m in target.bad_blocks.members_with_stale_entries() if m not in due]
-        for member in due:
+        attached = (m for m in target.table.members.values() if not m.failed and m not in due)
+        for member in (*due, *(m for m in attached if m in target.bad_blocks._disabled_spares)):
             busy = running.sync or target.table.recovering_members or target.table.has_path_outage
             if (
                 busy

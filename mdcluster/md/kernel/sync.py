@@ -26,6 +26,7 @@ The driver copies in user space (`userspace_copy.py`) where md would go wrong:
   A returning member may have the only copy there, so the driver first tries to read each window.
 * At the end of a replacement, md would drop the old member while other nodes still read it. The
   driver therefore copies the last sectors itself, and calls `take_in` only after the commit.
+* md aborts a check or repair at a block that has a bad sector on every copy (sync_request_write).
 * md only counts differences, so a check rereads each window that has any.
 * md cannot follow a `RepairPolicy`. It repairs from the first copy, and even its check overwrites a
   whole block of a member that has one bad sector (raid1.c, process_checks).
@@ -149,7 +150,9 @@ class KernelSync:
     def _needs_userspace_copy(self) -> bool:
         """Return whether the driver must copy instead of md. The file's header lists the cases."""
         array = self._array
-        if self._has_repair_policy:
+        if self._has_repair_policy or (
+            self.kind in SCRUB_KINDS and array.bad_blocks._md_aborted_scrub
+        ):
             return True
         replaces = any(m.entry.replacement for m in array.table.recovering_members)
         if array.bad_blocks.has_bad_blocks or (replaces and array.md.geometry.level == 10):
@@ -285,11 +288,20 @@ class KernelSync:
         )
         if not all(m.dir.has_iostats for m in self._members_for_io_count()):
             moved = planned  # Without I/O counters, reaching the limit is the only evidence.
+        if moved < planned and self._finished:
+            self._note_early_end()
         if array.bitmap.slot is not None and self.kind is not SyncKind.CHECK:
             array.bitmap.slot.mark_copied(self._position_array_sectors, end_sectors)
         self.position_sectors, self._position_array_sectors = hi, end_sectors
         copied, next_dirty = min(moved, planned), self._next_position_to_copy(hi)
         return SyncStep(hi, planned, copied, next_dirty, found, mismatches=mismatches)
+
+    def _note_early_end(self) -> None:
+        array = self._array
+        if self.kind in SCRUB_KINDS:
+            array.bad_blocks._md_aborted_scrub = True
+            members = array.table.members.values()
+            array.bad_blocks._disabled_spares = tuple(m for m in members if m.entry.role < 0)
 
     def _locate_mismatches(self, end_sectors: int) -> tuple[Mismatch, ...]:
         """Return the differences that md's check has counted in the current window."""
@@ -365,6 +377,8 @@ class KernelSync:
             slot.mark_copied(self._position_array_sectors, end_sectors)
         if self.kind is SyncKind.RECOVER and hi == self._end_sectors:
             self._array.bad_blocks.recovery_source_failed = False
+        if hi == self._end_sectors:
+            self._array.bad_blocks._md_aborted_scrub = False
         self.position_sectors, self._position_array_sectors = hi, end_sectors
         mismatches = self._scrub.take_mismatches()
         return SyncStep(hi, copied, copied, self.next_dirty(hi), found, unreadable, mismatches)
@@ -401,6 +415,7 @@ class KernelSync:
             return
         self._raise_if_stopped()
         if limit < end and self.next_dirty(hi) < self._end_sectors:
+            self._note_early_end()
             raise DriverError(
                 f"array {self._array.md.name}: md has ended the {self.kind} before {hi}"
             )

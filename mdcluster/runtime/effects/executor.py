@@ -416,7 +416,8 @@ class Executor:
             )
 
     def _begin_unblock(self, effect: effects.UnblockMembers) -> None:
-        """Unblock members. Error gates get their own queue, as the array's may wait for them."""
+        """Unblock members. Release the error gates in a separate queue, because work in the array's
+        queue may be waiting for them."""
 
         async def release_gates(driver: ErrorGateDriver) -> None:
             with self._logging_errors("release an error gate", effect.array):

@@ -22,7 +22,7 @@ def bad_block(*, medium=True):
 
 
 def is_bad(content):
-    return content.startswith(BAD)
+    return BAD in content
 
 
 def offset_of(block):

@@ -40,7 +40,11 @@ def _failed(rig, node, args):
 def _removed(rig, node, args):
     if args["device"] == "faulty":
         return True  # Nothing can be checked, because another member may fail at any time.
-    return not any(_has(rig, one, args) for one in (rig.detail(), *_details_on_running_nodes(rig)))
+    details = rig.detail(), *_details_on_running_nodes(rig)
+    for disk in rig.disks:  # A disk may also be listed as the faulty member that it once was.
+        if str(disk.path) == args["device"] and not disk.damaged and (found := disk.superblock):
+            return all(m.uuid != str(found.device_uuid) for one in details for m in one.members)
+    return not any(_has(rig, one, args) for one in details)
 
 
 def _added(rig, node, args):

@@ -33,7 +33,7 @@ class Host:
         self._lock = threading.RLock()
         self._wake = threading.Event()
         self._is_wanted = self._is_frozen = self._is_closed = False
-        self._process = self._exit_code = None
+        self.process = self._exit_code = None
         self._log = base.with_suffix(".log")
         self._log_offset = 0
         (self.state_dir / "overwritten").mkdir(parents=True)
@@ -55,8 +55,8 @@ class Host:
 
     def _keep_running(self):
         if not self.guest.alive:
-            self._process, self.is_listening = None, False
-        if self._process:
+            self.process, self.is_listening = None, False
+        if self.process:
             self._observe()
         elif self._is_wanted and not self._is_frozen and self._exit_code is None:
             if not self.guest.alive:
@@ -67,18 +67,18 @@ class Host:
             if self.erases_state:
                 self.guest.run(f"rm -r {STATE_DIR}/* && sync")
                 self.erases_state = False
-            self._process = self.guest.spawn("mdclusterd", self.command)
+            self.process = self.guest.spawn("mdclusterd", self.command)
 
     def _observe(self):
-        code = self._process.poll()
-        text = inside.unpack(self.guest.call(inside.read_log, self._process.log, self._log_offset))
+        code = self.process.poll()
+        text = inside.unpack(self.guest.call(inside.read_log, self.process.log, self._log_offset))
         self._log_offset += len(text)
         with self._log.open("ab") as file:
             file.write(text)
         if b"Traceback" in text:
             self._report.violation(f"a traceback in the log of {self.name}")
         if code is not None:
-            self._process, self._exit_code, self.is_listening = None, code, False
+            self.process, self._exit_code, self.is_listening = None, code, False
         elif not self.is_listening:
             self.is_listening = SOCKET_PATH in self.guest.read_text("/proc/net/unix")
 
@@ -96,13 +96,13 @@ class Host:
 
     def signal(self, number):
         with self._lock, suppress(GuestDeadError):
-            if self._process:
-                self._process.signal(number, group=False)
+            if self.process:
+                self.process.signal(number, group=False)
 
     def wait_exit(self):
         """Return the daemon's exit code. A fence in the meantime counts as a clean exit."""
         self._is_wanted, end_s = False, time.monotonic() + TIMEOUT_S
-        while self._process:
+        while self.process:
             if time.monotonic() > end_s:
                 raise WaitTimeoutError(f"{self.name} has not ended\n{self.log()}")
             self._wake.set()
@@ -139,7 +139,7 @@ class Host:
     def stat(self):
         """Return the daemon's line in /proc, or "" if it does not run."""
         with suppress(LabError):
-            if process := self._process:
+            if process := self.process:
                 return self.guest.read_text(f"/proc/{process.pid}/stat")
         return ""
 

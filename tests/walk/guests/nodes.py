@@ -114,6 +114,9 @@ class GuestNodes(Nodes):
     def _listens(self, name):
         return self[name].is_listening
 
+    def lasting_connection_key(self, name):
+        return self[name].process
+
     async def connect(self, name, array, timeout_s=None):
         return await self._devices.connect(self._guests[name], f"/dev/md/{array}")
 

@@ -34,6 +34,8 @@ def acknowledge_unrepaired(array: KernelArray) -> Ranges:
     found: Ranges = ()
     for member in array.table.members_with_role:
         if extents := array.table._unrepaired_reads(member):
+            if not array.md.raid_thread_idle:
+                continue  # Until md has retried the read, the entry keeps suspended ranges still.
             array.blocked_writes.unblock(())  # md may hold its lock until writes go on.
             for first, length in extents:
                 member.dir.write("bad_blocks", f"{first} {length}")

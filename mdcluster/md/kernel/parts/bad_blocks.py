@@ -28,6 +28,9 @@ class BadBlocks:
     recovery_source_failed: bool = False  # A trial read of a recovery's source has failed.
     # The members whose `errors` may come from a sync that has ended.
     _counted_in_sync: set[AttachedMember] = field(default_factory=set, init=False)
+    _md_aborted_scrub: bool = field(default=False, init=False)
+    # After that, md gives these spares no role until they are attached again (`recovery_disabled`).
+    _disabled_spares: tuple[AttachedMember, ...] = field(default=(), init=False)
     _is_exclusive: bool = field(default=False, init=False)
     _unlisted: Ranges = field(default=(), init=False)  # sectors that have become readable again
     _failed_reads: int = field(default=0, init=False)  # how often a last copy's was confirmed

@@ -115,7 +115,7 @@ class MemberRoles:
                 self.md.set_faulty(member.md_major_minor)
                 member.dir.write("state", "-blocked")
                 self.admission.end_write_pending_while_suspended()
-            self._detach(member.dir, member.disk_number)
+            self._detach(member.dir, member.md_major_minor)
             self.table.remove(member.device)
             self.takeover.save()
         self._wait_until_closed(member._io_path)

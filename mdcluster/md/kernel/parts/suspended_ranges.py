@@ -1,6 +1,9 @@
 """Suspended write ranges of a kernel array.
 
 * No range is moved while a member failure is pending, because Linux 6.1 would wait for ever.
+* No range is moved while md handles a bad block. Its thread may resubmit a part of the failed read,
+  which waits for the move, while the move waits for that thread (md.c, md_handle_request). Kernels
+  with `md_cloned_bio` do not have this fault.
 * Before an operation in which md waits for all I/O, the driver suspends all writes. Otherwise a
   write that fails meanwhile could be unblocked only after that wait.
 """
@@ -21,6 +24,7 @@ from mdcluster.md.kernel.device.array_device import (
     run_in_thread,
 )
 from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.linux.sysfs import SysfsError
 from mdcluster.md.kernel.parts.admission import WriteAdmission, WritesBlockedError
 from mdcluster.md.kernel.parts.blocked_writes import BlockedWrites
 
@@ -62,10 +66,19 @@ class SuspendedRanges:
 
     def _wait_for_unblock(self, timeout_s: float) -> None:
         delays_s = poll_delays_s()
+        end_s = time.monotonic() + timeout_s
+        while self._may_be_retrying_read() and time.monotonic() < end_s:
+            time.sleep(next(delays_s))
         while self.table.has_path_outage and not self.table.pending_failure():
             time.sleep(next(delays_s))  # Linux 6.1 would await the gate's held I/O under md's lock.
         problem = "failure pending: not every node has applied it"
         self.md.wait_until(lambda: not self.table.pending_failure(), problem, timeout_s)
+
+    def _may_be_retrying_read(self) -> bool:
+        with suppress(SysfsError):  # A member is being removed.
+            members = self.table.in_sync_members
+            return not self.md.raid_thread_idle and any(m.dir.bad_blocks for m in members)
+        return False
 
     @property
     def is_request_applied(self) -> bool:
