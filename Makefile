@@ -64,7 +64,7 @@ unit-rest: $(READY)
 test-extended: SEEDS := 300
 test-extended: WALK_SEED := 1
 test-extended: WALK_STEPS := 60
-test-extended: extended-tools sim planted extended walk copy-walk $(or $(VM),vm-fixed) ## what CI runs after `make test` (VM=vm: all guests)
+test-extended: extended-tools sim planted extended walk copy-walk kernel-walk-fixed $(or $(VM),vm-fixed) ## what CI runs after `make test` (VM=vm: all guests)
 
 extended: $(READY)
 	$(UNIT) tests/scenarios $(EXTENDED)
@@ -140,6 +140,16 @@ walk: $(READY) ## WALK_S=1200 seconds of random commands and faults on real daem
 copy-walk: $(READY) ## the same with damaged disks and mistakes: no block may lose its last good copy
 	$(BIN)/python -m tests.walk.copies $(WALK)
 
+.PHONY: kernel-walk kernel-walk-fixed
+kernel-walk: uml-tools $(READY) ## both walks on the kernel driver, and 500 steps against plain md
+	$(BIN)/python -m tests.walk --kernel uml $(WALK)
+	$(BIN)/python -m tests.walk.copies --kernel uml $(WALK)
+	$(BIN)/python -m tests.walk.oracle --steps 500 $(if $(WALK_SEED),--seed $(WALK_SEED))
+
+kernel-walk-fixed: uml-tools $(READY)
+	$(BIN)/python -m tests.walk.copies --kernel uml --steps 25 --seed 11
+	$(BIN)/python -m tests.walk.oracle --steps 60 --seed 1
+
 sim: $(READY) ## SEEDS=N simulated clusters, or REPLAY=seed to see one in words
 	$(BIN)/python -m tests.sim.run $(if $(REPLAY),--replay $(REPLAY),--seeds $(SEEDS))
 
@@ -203,7 +213,8 @@ extended-tools: tools ## those of the tests that are marked `extended`, likewise
 
 uml-tools:
 	@tests/need-tools.sh busybox:busybox-static depmod:kmod dmsetup:dmsetup mke2fs:e2fsprogs \
-		setpriv:util-linux mdadm:mdadm udevadm:udev fence_dummy:fence-agents
+		setpriv:util-linux mdadm:mdadm udevadm:udev fence_dummy:fence-agents \
+		cc:gcc gencat:libc6-dev
 
 vm-tools: uml-tools ## the tools of the vm tier, likewise
 	@tests/need-tools.sh qemu-system-x86_64:qemu-system-x86 systemctl:systemd \

@@ -141,6 +141,8 @@ class BadSectorEvents(Protocol):
 
 
 class MdDriver(Protocol):
+    """The md arrays of one host. A driver carries out commits and reports faults to the core."""
+
     @property
     def serial_holds(self) -> bool:
         """Whether only one node at a time may move its suspended range, as before Linux 6.7."""

@@ -117,6 +117,10 @@ class ArrayWatcher:
         pending = unfrozen = False
         with contextlib.suppress(OSError, DriverError):  # The array is being stopped.
             pending, unfrozen = self._health_files.is_write_pending, array.freezer.was_unfrozen
+            unfrozen |= (
+                not (array.md.read_only or array.md.rejects_writes)
+                and self._health_files.is_read_only
+            )
         if may_have_failed:
             self._failure_job.run()
         if pending and array.admission.writes_allowed:
@@ -329,6 +333,10 @@ class _HealthFiles:
         if not self._fds:
             return self._array.md.dir.state == "write-pending"
         return os.pread(self._fds[0], READ_BYTES_MAX, 0).startswith(b"write-pending")
+
+    @property
+    def is_read_only(self) -> bool:
+        return bool(self._fds) and os.pread(self._fds[0], READ_BYTES_MAX, 0).startswith(b"readonly")
 
     def _open(self, members: Mapping[DeviceId, AttachedMember], subscribe: Subscribe) -> None:
         self.close()

@@ -79,6 +79,8 @@ class _ArrayRecord:
 
 
 class ArrayRecords:
+    """What this node must restore when it starts an array again, and the stops it has prepared."""
+
     def __init__(
         self, driver: MdDriver, applier: Applier, enqueue: Callable[[ArrayId, Work], None]
     ) -> None:

@@ -142,3 +142,10 @@ def test_the_block_size_never_shrinks():
         running_array(), changes.RaiseBlockSize(ARRAY, 4096), changes.RaiseBlockSize(ARRAY, 2048)
     )
     assert state.block_bytes == 4096
+
+
+def test_a_repair_of_bad_sectors_pins_no_reads():
+    """md would split a pinned read at the bad block, which can deadlock Linux 6.1."""
+    begin = changes.BeginSync(ARRAY, SyncKind.REPAIR, background=True, ranged=True)
+    state = apply_changes(running_array(), changes.NoteBadSectors(ARRAY, ((0, 8),)), begin)
+    assert state.sync.span and not must_pin(state, frozenset())

@@ -7,6 +7,7 @@ import pytest
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import Member, MemberState, SyncKind
+from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel._bad_sectors import rewrites
 from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below
 from mdcluster.md.kernel._bad_sectors.syncs import BadSectorsOnly, may_hold_old_copy
@@ -66,7 +67,7 @@ def test_a_rewrite_that_has_undone_a_write_fails_the_member(mirror, tmp_path):
 def test_a_rewrite_is_compared_again_once_all_writes_have_drained(mirror, tmp_path, was_in_flight):
     verifier, first, _, repairs = mirror
     verifier.verify()
-    assert (verifier.diverged, first.dir.errors, repairs) == (set(), 0, [((8, 16),)])
+    assert (verifier.diverged, first.dir.errors, repairs) == (set(), 8, [((8, 16),)])
     for commit in state(), state((8, 16)):
         verifier.committed(commit)
         assert not verifier.is_due
@@ -75,6 +76,25 @@ def test_a_rewrite_is_compared_again_once_all_writes_have_drained(mirror, tmp_pa
     verifier.committed(state())
     verifier.verify()
     assert (first in verifier.diverged, verifier.is_due) == (was_in_flight, False)
+    assert first.dir.errors == 8 * was_in_flight
+
+
+def test_a_lost_request_for_the_repair_is_repeated(mirror, monkeypatch):
+    verifier, _, _, repairs = mirror
+    monkeypatch.setattr(rewrites, "RECHECK_S", 0)
+    for _ in range(2):
+        verifier.verify()
+    assert repairs == [((8, 16),)] * 2
+
+
+def test_a_mirror_that_is_away_proves_nothing(mirror, tmp_path):
+    verifier, first, _, _ = mirror
+    (tmp_path / "1").unlink()
+    with pytest.raises(DriverError):
+        verifier.verify()
+    member(tmp_path, 1, b"n" * SIZE * 512)
+    verifier.verify()
+    assert verifier.diverged == {first}
 
 
 @pytest.mark.parametrize(

@@ -7,18 +7,20 @@ it is confirmed by a read, and a lost one is made up for by the next failed read
 
 import re
 import time
+from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Final
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.ranges import Range, Ranges
-from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below
+from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below, pages
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.parts.read_errors import ASSUMED_READ_SECTORS
 from mdcluster.md.kernel.parts.userspace_copy import BadSectorError, _read, _split_pieces
 from mdcluster.md.kernel.poll_thread import _FailedRead
+from mdcluster.md.raid import Piece
 from mdcluster.md.salvage import has_poison
 
 OWN_RECORD_DELAY_S: Final = 0.1
@@ -81,7 +83,8 @@ class RewriteProbe:
 
     def __init__(self, array: KernelArray) -> None:
         self._array = array
-        self._write_count: int | None = 0
+        self._inputs: tuple[int | None, list[Ranges]] = (None, [])
+        self._pages: deque[tuple[AttachedMember, Piece]] = deque()
         self._due_s = 0.0
 
     @property
@@ -90,17 +93,25 @@ class RewriteProbe:
         return any(m._unmarked for m in members) and time.monotonic() >= self._due_s
 
     def readable_again(self) -> Ranges:
-        array, began_s, found = self._array, time.monotonic(), []
-        self._due_s, count = began_s + PROBE_PAUSE_MIN_S, array.md.dir.write_count
-        if count is not None and count == self._write_count:
-            return ()
-        for member in filter(array.table.is_last_in_sync_copy, array.table.in_sync_members):
-            for piece in (x for span in member._unmarked for x in array.md.geometry.pieces(*span)):
-                for copy in (x for x in piece.copies if x.role == member.entry.role):
-                    with suppress(BadSectorError):
-                        data = _read(member, copy.offset_sectors, min(piece.length_sectors, 8))
-                        if not has_poison(piece.lo_sectors, data):
-                            found.append((piece.lo_sectors, piece.hi_sectors))
-        self._write_count = count
+        began_s, found = time.monotonic(), []
+        self._due_s = began_s + PROBE_PAUSE_MIN_S
+        self._pages = self._pages or deque(self._pages_to_probe())
+        while self._pages and time.monotonic() < self._due_s:
+            member, page = self._pages.popleft()
+            span = page.lo_sectors, page.hi_sectors
+            for copy in (x for x in page.copies if x.role == member.entry.role):
+                with suppress(BadSectorError):
+                    if has_poison(span[0], _read(member, copy.offset_sectors, page.length_sectors)):
+                        self._array.bad_blocks.add_to_all_members((span,))
+                        member._unmarked = ranges.difference(member._unmarked, (span,))
+                    else:
+                        found.append(span)
         self._due_s += (time.monotonic() - began_s) * PROBE_PAUSE_FACTOR
-        return ranges.union(found)
+        return ranges.intersection(ranges.union(found), self._array.bad_blocks.unreadable)
+
+    def _pages_to_probe(self) -> Iterator[tuple[AttachedMember, Piece]]:
+        table, before = self._array.table, self._inputs
+        members = list(filter(table.is_last_in_sync_copy, table.in_sync_members))
+        self._inputs = self._array.md.dir.write_count, [m._unmarked for m in members]
+        for member in members if self._inputs != before or before[0] is None else ():
+            yield from ((member, page) for page in pages(table.geometry, member._unmarked))

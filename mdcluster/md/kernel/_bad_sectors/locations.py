@@ -9,7 +9,8 @@ from mdcluster.core.model import ranges
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.linux.dm import DmDevice, DmError
-from mdcluster.md.raid import Geometry
+from mdcluster.md.raid import Geometry, Piece
+from mdcluster.md.salvage import PAGE_SECTORS
 
 
 def array_ranges(
@@ -24,6 +25,12 @@ def array_ranges(
                 at = lo + piece.lo_sectors - copy.offset_sectors
                 found.append((max(at, piece.lo_sectors), min(at + length, piece.hi_sectors)))
     return ranges.union(span for span in found if span[0] < span[1])
+
+
+def pages(geometry: Geometry, spans: Ranges) -> Iterator[Piece]:
+    for lo, hi in spans:
+        for at in range(lo, hi, PAGE_SECTORS):
+            yield from geometry.pieces(at, min(at + PAGE_SECTORS, hi))
 
 
 def devices_below(block: Path, start_sectors: int = 0) -> Iterator[tuple[str, int]]:

@@ -7,7 +7,8 @@ host's write to the very sector that is being read. Each rewrite is therefore co
 once, and after a repair of its range has drained the writes that other hosts had in flight.
 
 md counts the rewritten sectors in the member's `errors`, and names them in the kernel log. Both
-outlive the daemon. A rewrite that cannot be located counts as a difference.
+outlive the daemon, and the count is reset last. A rewrite that cannot be located counts as a
+difference.
 """
 
 import logging
@@ -16,18 +17,18 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.md.kernel._bad_sectors.locations import array_ranges
+from mdcluster.md.kernel._bad_sectors.locations import array_ranges, pages
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.parts.read_errors import kernel_log
-from mdcluster.md.kernel.parts.userspace_copy import BadSectorError, MemberIoError, _read
+from mdcluster.md.kernel.parts.userspace_copy import BadSectorError, _read
 from mdcluster.md.raid import Piece
 
 log = logging.getLogger(__name__)
@@ -36,6 +37,8 @@ LOG_DELAY_S: Final = 0.02
 """raid1 counts a rewrite just before it logs it."""
 SAMPLE_GAPS_S: Final = (0.0, 0.05, 0.25)
 """A write in flight also makes copies differ, but not with the same data for this long."""
+RECHECK_S: Final = 5.0
+"""A repair may wait for hours behind another sync, so copies are also compared this often."""
 REMEMBERED_MAX: Final = 256
 
 
@@ -50,6 +53,11 @@ class _Rewrite:
     member: AttachedMember
     spans: Ranges
     stage: _Stage = _Stage.REPORTED
+    compared_s: float = field(default_factory=time.monotonic)
+
+    @property
+    def is_due(self) -> bool:
+        return self.stage is _Stage.DRAINED or time.monotonic() >= self.compared_s + RECHECK_S
 
 
 class Rewrites:
@@ -57,6 +65,8 @@ class Rewrites:
         self._array, self._request_repair = array, request_repair
         self._is_shared = len(array.md.state.running) > 1
         self._last_records: dict[str, int] = {}  # by a member's kernel name
+        self._located: dict[str, int] = {}  # sectors that were logged before they were counted here
+        self._compared: dict[AttachedMember, int] = {}  # the part of `errors` that has passed once
         self._undrained: deque[_Rewrite] = deque(maxlen=REMEMBERED_MAX)
         self.diverged: set[AttachedMember] = set()
 
@@ -70,19 +80,28 @@ class Rewrites:
 
     @property
     def is_due(self) -> bool:
-        return any(one.stage is _Stage.DRAINED for one in list(self._undrained))
+        return any(one.is_due for one in list(self._undrained))
 
     def verify(self) -> None:
-        """Reset the `errors` of each member that passes, and add the others to `diverged`."""
+        """Add the members that differ to `diverged`, and reset `errors` where all is verified."""
         members = [m for m in self._array.table.members_with_role if m.gate]
         self.diverged = {m for m in members if m in self.diverged and m.dir.errors}
-        for one in [one for one in self._undrained if one.stage is _Stage.DRAINED]:
-            if one.member in members and self._differs(one.member, one.spans):
-                self._distrust(one.member)
-            self._undrained.remove(one)
+        self._compared = {m: min(self._compared.get(m, 0), m.dir.errors) for m in members}
+        for one in [one for one in self._undrained if one.is_due]:
+            self._compare_again(one, is_in_use=one.member in members)
         for member in members:
             if member.dir.errors and member not in self.diverged and not self._passes(member):
                 self._distrust(member)
+
+    def _compare_again(self, one: _Rewrite, *, is_in_use: bool) -> None:
+        stage = one.stage
+        if is_in_use and self._differs(one.member, one.spans):
+            self._distrust(one.member)
+        one.compared_s = time.monotonic()
+        if stage is _Stage.DRAINED or not is_in_use:
+            self._undrained.remove(one)
+        elif stage is _Stage.REPORTED:  # The core may have dropped the request.
+            self._request_repair(one.spans)
 
     def _distrust(self, member: AttachedMember) -> None:
         self.diverged.add(member)
@@ -90,21 +109,29 @@ class Rewrites:
             member.dir.write("errors", 1)
 
     def _passes(self, member: AttachedMember) -> bool:
-        bad_blocks, counted = self._array.bad_blocks, member.dir.errors
+        counted = member.dir.errors
+        if new := counted - self._compared[member]:
+            if not self._new_rewrites_pass(member, new):
+                return False
+            self._compared[member] = counted
+        if any(one.member is member for one in self._undrained):
+            return True
+        member.dir.write("errors", 0)
+        self._compared[member] = 0
+        self._array.bad_blocks._counted_in_sync.discard(member)
+        return self._new_rewrites_pass(member, 0)  # The reset may have dropped their count.
+
+    def _new_rewrites_pass(self, member: AttachedMember, sectors: int) -> bool:
+        bad_blocks, name = self._array.bad_blocks, member.dir.name
         # A sync counts its own rewrites too, without logging them. All writes are suspended there.
         in_sync = bad_blocks.sync_window is not None or member in bad_blocks._counted_in_sync
         newest, extents = self._logged(member)
-        if sum(length for _, length in extents) < counted and not in_sync:
+        located = self._located.get(name, 0) + sum(length for _, length in extents)
+        spans = array_ranges(self._array.md.geometry, member, extents)
+        if (located < sectors and not in_sync) or self._differs(member, spans):
             return False
-        while counted or extents:
-            spans = array_ranges(self._array.md.geometry, member, extents)
-            if self._differs(member, spans):
-                return False
-            self._last_records[member.dir.name], counted = newest, 0
-            bad_blocks._counted_in_sync.discard(member)
-            member.dir.write("errors", 0)
-            self._note(member, spans)
-            newest, extents = self._logged(member)  # The reset may have dropped their count.
+        self._last_records[name], self._located[name] = newest, max(located - sectors, 0)
+        self._note(member, spans)
         return True
 
     def _note(self, member: AttachedMember, spans: Ranges) -> None:
@@ -131,8 +158,7 @@ class Rewrites:
         return newest, extents
 
     def _differs(self, member: AttachedMember, spans: Ranges) -> bool:
-        pages = ((at, min(at + 8, hi)) for lo, hi in spans for at in range(lo, hi, 8))
-        pieces = (piece for page in pages for piece in self._array.md.geometry.pieces(*page))
+        pieces = pages(self._array.md.geometry, spans)
         return any(self._keeps_differing(member, piece) for piece in pieces)
 
     def _keeps_differing(self, member: AttachedMember, piece: Piece) -> bool:
@@ -147,7 +173,7 @@ class Rewrites:
                 return False
             first, copies = first or own, {own}
             for mirror in (m for m in mirrors if m is not member):
-                with suppress(MemberIoError):  # The member may have the only good copy.
+                with suppress(BadSectorError):  # The member may have the only good copy.
                     copies.add(_read(mirror, offsets[mirror.entry.role], piece.length_sectors))
             if len(copies) == 1 or own != first:
                 return False

@@ -21,6 +21,7 @@ from mdcluster.md.kernel.error_gates._read_errors import ReadErrorPasses
 from mdcluster.md.kernel.error_gates.device import GateDevice
 from mdcluster.md.kernel.error_gates.state import (
     INITIAL_PHASE_BY_POSITION,
+    SLOW_PROBE_MS,
     GateEvent,
     GatePhase,
     GatePolicy,
@@ -40,6 +41,7 @@ PROBE_INTERVAL_S: Final = 0.25
 _TOTAL_OUTAGE_PROBE_INTERVAL_S: Final = 1.0
 """Replaces `PROBE_INTERVAL_S` to save CPU time once no disk answers for `_TOTAL_OUTAGE_AFTER_S`."""
 _TOTAL_OUTAGE_AFTER_S: Final = 2.0
+_PASS_END_WAIT_S: Final = 10.0
 _REPARK_INTERVAL_MS: Final = 1000
 _FAILED_REPARK_INTERVAL_MS: Final = 60_000
 MODULES: Final = ("dm_multipath", "dm_round_robin")
@@ -452,7 +454,8 @@ class ErrorGate:
         with self._lock:
             if not self.state.should_propose_failure(monotonic_ms(), own, mirrors):
                 return
-            if self._read_passes.may_help(monotonic_ms()) and self.device._holds_reads:
+            answers = (now_ms := monotonic_ms()) - own.last_probe_ms < SLOW_PROBE_MS
+            if answers and self._read_passes.may_help(now_ms) and self.device._holds_reads:
                 return
             self.failure_report_count += 1
             self.state.failure_reported = True
@@ -500,6 +503,10 @@ class ErrorGates:
         for gate in gates.values():
             is_open = gate.state.position is GatePosition.OPEN
             gate.stop_managing()
+            # An exit would interrupt the gate's suspend, and leave it passing all errors.
+            passes = gate._dm_position is GatePosition.PASS_ERRORS
+            if passes and gate._dm_change_lock.acquire(timeout=_PASS_END_WAIT_S):
+                gate._dm_change_lock.release()
             with suppress(DriverError):
                 if is_open and not gate.device.retry_in_flight:
                     gate.device.prepare_for_no_daemon()

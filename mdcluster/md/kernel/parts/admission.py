@@ -13,6 +13,7 @@ from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.device.takeover_state import TakeoverState
+from mdcluster.md.kernel.linux.sysfs import set_writable
 
 
 class WritesBlockedError(DriverError):
@@ -60,6 +61,9 @@ class WriteAdmission:
         for member in self.table.members.values():
             member.copied_from_failed_mirror.clear()
         if not (is_active or self.md.rejects_writes):
+            if self.md.dir.state == "readonly":  # md would restart its sync below the window.
+                set_writable(self.md.dir.path / "sync_action", True)
+                self.md.dir.write("sync_action", "frozen")
             self.md.dir.write("array_state", "active")
 
     def end_write_pending(self) -> None:
