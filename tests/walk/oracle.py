@@ -28,8 +28,12 @@ from tests.walk.nodes import Topology
 from tests.walk.report import Report, Violation
 from tests.walk.twins import CHUNK_BYTES, SIZES_BYTES, ClusterArray, PlainArray, Shape
 
+RECENT_CHUNK = "A re-added member has a sector's only copy, in a chunk written just before it left."
+REWRITTEN = "An unreadable sector is rewritten while a member is out."
 DIFFERENCES = {
     "A member rejects a write.": ("keeps the member", "fails the member"),
+    RECENT_CHUNK: ("keeps it", "saves it to a file"),
+    REWRITTEN: ("re-adds by the bitmap", "copies everything"),
     "`mdadm --stop` on an unused shared array": ("stops it", "starts it again"),
     "`mdadm --readonly` on an unused array": ("refuses writes", "undoes it"),
 }
@@ -61,7 +65,12 @@ class Oracle:
         # The blocks come in pairs, so that writes hit the bitmap chunks of bad sectors.
         offsets = [at + n for at in firsts for n in (0, BLOCK_BYTES)]
         self.expected = dict.fromkeys(offsets)
+        self.copies_all = False
+        self.recent = set()  # the bitmap chunks that the twin may still have marked on its disks
         self.write(offsets)
+        if not shape and rng.random() < 0.6:
+            self.ours.restart()
+            self.recent.clear()
 
     @property
     def roles(self):
@@ -74,10 +83,13 @@ class Oracle:
         return plain
 
     def differs(self, row, *holds):
+        self.report.count("differences")
         if not all(holds):
             raise Violation(f"{row} {DIFFERENCES[row]} is {holds}")
 
     def _new_data(self, offset):
+        self.recent.add(offset // CHUNK_BYTES)
+        self.copies_all |= self.failed is not None and self.ours.is_listed(offset)
         self.expected[offset] = f"{offset:15} {next(self._serials):15} ".encode() * 128
         return self.expected[offset]
 
@@ -168,6 +180,7 @@ class Oracle:
         if self.failed is not None:
             return False
         self.failed = self.rng.choice(self.roles) if role is None else role
+        self.copies_all = False
         return [twin.fail(self.failed) for twin in self.twins]
 
     def add(self):
@@ -178,7 +191,19 @@ class Oracle:
         if self.failed is None or not self.shape.bitmap:
             return False
         role, self.failed = self.failed, None
-        return [twin.re_add(role) for twin in self.twins]
+        for twin in self.twins:
+            twin.re_add(role)
+        self.ours.wait()
+        for offset, data in self.expected.items():
+            is_copied = self.copies_all or offset // CHUNK_BYTES in self.recent
+            is_lost = is_copied and self.ours.is_listed(offset)
+            if is_lost and self.plain.request("direct", "read", offset) == data:
+                saved = (data in path.read_bytes() for path in self.nodes.saved_files())
+                self.differs(
+                    REWRITTEN if self.copies_all else RECENT_CHUNK, any(saved) or not any(data)
+                )
+                self.ours.request("direct", "write", offset, data)
+        return True
 
     def replace(self):
         role = self.rng.choice(self.roles)

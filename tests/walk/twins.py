@@ -175,6 +175,9 @@ class ClusterArray(Twin):
 
         self.until("its sync ends", is_idle)
 
+    def is_listed(self, offset):
+        return any(0 <= offset // 512 - lo < count for lo, count in self.detail().unreadable)
+
     def in_sync(self):
         return sum(m.state is MemberStateName.IN_SYNC for m in self.detail().members)
 

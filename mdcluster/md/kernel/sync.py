@@ -288,7 +288,7 @@ class KernelSync:
         )
         if not all(m.dir.has_iostats for m in self._members_for_io_count()):
             moved = planned  # Without I/O counters, reaching the limit is the only evidence.
-        if moved < planned and self._finished:
+        if moved < planned and not array.freezer.md_is_syncing:
             self._note_early_end()
         if array.bitmap.slot is not None and self.kind is not SyncKind.CHECK:
             array.bitmap.slot.mark_copied(self._position_array_sectors, end_sectors)
