@@ -291,7 +291,7 @@ class KernelDriver:
                     listener.bad_sectors(array, found, device)
 
         def stopped() -> None:
-            log.warning("array %s: another program stopped it; use mdcadm --stop", target.md.name)
+            log.warning("array %s: another program has stopped it on this node", target.md.name)
             for listener in list(self._listeners):
                 if isinstance(listener, ForeignStopEvents):
                     listener._on_foreign_stop(array)
