@@ -28,6 +28,9 @@ _NETLINK_KOBJECT_UEVENT: Final = 15  # linux/netlink.h
 _KERNEL_UEVENT_GROUP: Final = 1
 _EVENT_BYTES_MAX: Final = 8192
 _FAILED_READ: Final = re.compile(rb"[0-7],[^;]*;.* error, dev (\S+), sector (\d+) op 0x0:")
+_FAILED_CHECKSUM: Final = re.compile(
+    rb"[0-7],[^;]*;.*: (\S+): Checksum failed at sector (0x[0-9a-f]+)"
+)
 _FAILED_READS_MAX: Final = 64
 
 Subscribe = Callable[[int], bool]
@@ -35,7 +38,7 @@ Subscribe = Callable[[int], bool]
 
 
 class _FailedRead(NamedTuple):
-    """The block layer's record of a failed read (blk-mq.c, blk_print_req_error)."""
+    """The record of a failed read, by the block layer (blk_print_req_error) or by dm-integrity."""
 
     at_s: float
     device: str
@@ -180,6 +183,8 @@ class _Poller:
             return False
         except OSError:  # The kernel's buffer overflowed, and a lost message may have matched.
             return True
-        if read := _FAILED_READ.match(event):
-            self._failed_reads.append(_FailedRead(time.monotonic(), read[1].decode(), int(read[2])))
+        if read := _FAILED_READ.match(event) or _FAILED_CHECKSUM.match(event):
+            self._failed_reads.append(
+                _FailedRead(time.monotonic(), read[1].decode(), int(read[2], 0))
+            )
         return read is not None or self._event_streams[fd] in event

@@ -1,6 +1,8 @@
 """The kernel driver's handling of failed reads, as far as it needs no kernel."""
 
 import random
+import socket
+from contextlib import ExitStack
 from types import SimpleNamespace
 
 import pytest
@@ -17,6 +19,7 @@ from mdcluster.md.kernel.error_gates._read_errors import (
     PASSES_WINDOW_MS,
     ReadErrorPasses,
 )
+from mdcluster.md.kernel.poll_thread import _Poller
 from mdcluster.md.raid import Geometry
 from mdcluster.md.salvage import PartialRead
 
@@ -169,3 +172,23 @@ def test_read_errors_pass_only_so_often():
         assert passes.is_due(0)
         passes.on_tried(0, passed=True)
     assert not passes.may_help(PASSES_WINDOW_MS - 1) and passes.may_help(PASSES_WINDOW_MS)
+
+
+def test_failed_reads_are_taken_from_the_kernel_s_own_records():
+    found, records = (
+        [],
+        (
+            b"3,1,1,-;critical medium error, dev sdb, sector 18432 op 0x0:(READ) flags 0x0",
+            b"3,2,1,-;device-mapper: integrity: dm-1: Checksum failed at sector 0x4800",
+            b"3,3,1,-;I/O error, dev sdc, sector 8 op 0x1:(WRITE) flags 0x0",
+            b"14,4,1,-;I/O error, dev sdd, sector 8 op 0x0:(READ) flags 0x0",
+        ),
+    )
+    with ExitStack() as stack:
+        kernel, log = map(stack.enter_context, socket.socketpair())
+        poller = _Poller(stack, kernel.fileno(), found)
+        poller._listen(log.fileno(), b"md")
+        for record in records:
+            kernel.send(record)
+            poller._has_matching_event(log.fileno())
+    assert [one[1:] for one in found] == [("sdb", 18432), ("dm-1", 18432)]
