@@ -64,7 +64,7 @@ unit-rest: $(READY)
 test-extended: SEEDS := 300
 test-extended: WALK_SEED := 1
 test-extended: WALK_STEPS := 60
-test-extended: extended-tools sim planted extended walk copy-walk kernel-walk-fixed $(or $(VM),vm-fixed) ## what CI runs after `make test` (VM=vm: all guests)
+test-extended: extended-tools sim planted extended copy-walk kernel-walk-fixed $(or $(VM),vm-fixed) ## what CI runs after `make test` (VM=vm: all guests)
 
 extended: $(READY)
 	$(UNIT) tests/scenarios $(EXTENDED)
@@ -140,14 +140,18 @@ walk: $(READY) ## WALK_S=1200 seconds of random commands and faults on real daem
 copy-walk: $(READY) ## the same with damaged disks and mistakes: no block may lose its last good copy
 	$(BIN)/python -m tests.walk.copies $(WALK)
 
-.PHONY: kernel-walk kernel-walk-fixed
+.PHONY: kernel-walk kernel-walk-fixed oracle-fixed
 kernel-walk: uml-tools $(READY) ## both walks on the kernel driver, and 500 steps against plain md
 	$(BIN)/python -m tests.walk --kernel uml $(WALK)
 	$(BIN)/python -m tests.walk.copies --kernel uml $(WALK)
 	$(BIN)/python -m tests.walk.oracle --steps 500 $(if $(WALK_SEED),--seed $(WALK_SEED))
 
+# The oracle's one guest leaves a core for the embedded driver's walk.
 kernel-walk-fixed: uml-tools $(READY)
 	$(BIN)/python -m tests.walk.copies --kernel uml --steps 25 --seed 11
+	@$(MAKE) $(TOGETHER) oracle-fixed walk WALK_SEED=1 WALK_STEPS=60
+
+oracle-fixed: $(READY)
 	$(BIN)/python -m tests.walk.oracle --steps 60 --seed 1
 
 sim: $(READY) ## SEEDS=N simulated clusters, or REPLAY=seed to see one in words

@@ -62,12 +62,14 @@ def assert_mirrored(shell, value, images="ab", name="data"):
 
 
 @either_kind
+@pytest.mark.soak
 def test_move_to_new_storage(shell):
     follow(shell, "STORAGE.md", "Move to new storage", {5: "rm disks/a disks/b"})
     assert_mirrored(shell, 1, "cd")
 
 
 @either_kind
+@pytest.mark.soak
 def test_a_firmware_update_leaves_the_spare_unused(shell):
     shell.run("mdcadm data --add disks/c")
     outage = "mv disks/a away; io write 2; mv away disks/a"

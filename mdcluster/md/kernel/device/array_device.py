@@ -191,7 +191,8 @@ class ArrayDevice:
 
     def keep_open(self) -> None:
         """Keep the device open, so that no other program can stop it or make it read-only
-        (do_md_stop, md_set_readonly). An open that waits for sync(2) finishes in the background."""
+        (do_md_stop, md_set_readonly). An open that waits for sync(2) finishes in the background.
+        Only programs of earlier releases call this; see `_opened_briefly`."""
 
         def open_device() -> None:
             try:
