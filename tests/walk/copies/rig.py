@@ -49,7 +49,10 @@ class Rig(ExitStack):
         self.lost_paths = set()
         for name in nodes.daemons:
             self.nodes.start(name)
-        self.until("the first election", lambda: has_leases(self))
+        with ExitStack() as on_failure:  # A failed start must not leave the nodes running.
+            on_failure.push(self)
+            self.until("the first election", lambda: has_leases(self), TIMEOUT_S * nodes.slowdown)
+            on_failure.pop_all()
 
     # --- waiting for the cluster -------------------------------------------------------------
 
