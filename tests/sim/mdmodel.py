@@ -632,7 +632,9 @@ class MdArray:
 
     def suspend_range(self, lo: int, hi: int, drained: Callable[[], None]) -> None:
         """Suspend writes to sectors [lo, hi), and call `drained` once earlier writes have ended."""
-        self.suspended_range, self.is_moving_range = (lo, hi), True
+        # While a faulty member blocks writes, the driver waits before it takes md's lock.
+        self.is_moving_range = not any(leg.faulty and leg.blocked for leg in self.members)
+        self.suspended_range = lo, hi
         self.early_unblock_members.clear()
         self.host.world.check.range_moves(self)
         self.resubmit()

@@ -320,6 +320,7 @@ def test_violation_returns_only_without_its_fix(name):
         200067965,  # a command is retried while its refusal waits behind a full state directory
         200070241,  # after a daemon's restart, a write fails just before `ResumeWrites` runs
         200087061,  # md applies a failure while a shutdown tries to stop an array that is in use
+        200105291,  # a range is suspended between a failure's commit and its unblocking
         551202547,  # a later writer recovers an array's creation while a node shuts down
     ],
 )
