@@ -100,6 +100,7 @@ class Nodes(Cluster):
     def use_faulty_daemons(self, python=None):
         """Run `copies/daemon.py`. `python` is the command that runs another release's code."""
         program = [*python, daemon.__file__] if python else [sys.executable, "-m", daemon.__name__]
+        program += daemon.planted_arguments()
         for one in self.daemons.values():
             one.launch = lambda command: fork_server.start([*program, *command[3:]])
 

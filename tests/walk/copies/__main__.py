@@ -3,6 +3,7 @@
 import argparse
 import math
 import multiprocessing
+import os
 import random
 import shutil
 import signal
@@ -13,11 +14,13 @@ from concurrent.futures import ProcessPoolExecutor
 
 from tests.cluster.harness import WaitTimeoutError
 from tests.walk import backend, quota
+from tests.walk.copies import planted, rules, steps
 from tests.walk.copies.checks import check_all
 from tests.walk.copies.rig import Rig
-from tests.walk.copies.steps import WEIGHTS, Steps
+from tests.walk.copies.steps import Steps
 from tests.walk.report import Report, Violation
 
+WEIGHTS = steps.WEIGHTS | rules.weights()
 ROUND_STEPS = 60
 LEVELS = (1, 1, 10)
 STEPS_PER_MINUTE = 20
@@ -35,6 +38,8 @@ def arguments():
     backend.add_options(parser)
     steps = [step.__name__ for step in WEIGHTS]
     parser.add_argument("--without", nargs="+", choices=steps, default=(), metavar="STEP")
+    parser.add_argument("--only", nargs="+", choices=steps, default=steps, metavar="STEP")
+    parser.add_argument("--plant", choices=planted.NAMES, default="", help="remove this rule")
     return parser.parse_args()
 
 
@@ -96,8 +101,10 @@ def main():
     given.clusters = given.clusters or (1 if given.kernel else 4)
     length = f"{given.seconds:g} s" if given.steps is None else f"{given.steps} steps"
     print(f"seed {given.seed}, {length}, logs in {base}", flush=True)
-    for step in given.without:
-        del WEIGHTS[getattr(Steps, step)]
+    for step in list(WEIGHTS):
+        if step.__name__ in given.without or step.__name__ not in given.only:
+            del WEIGHTS[step]
+    os.environ["MDCLUSTER_WALK_PLANT"] = given.plant
     if given.steps is None:
         bounds = time.monotonic() + given.seconds, math.inf
     else:

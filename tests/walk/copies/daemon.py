@@ -14,6 +14,7 @@
 import errno
 import faulthandler
 import os
+import runpy
 import signal
 import sys
 import threading
@@ -29,6 +30,12 @@ SLOW_S = 0.25
 SYNC_READ_BYTES = 256 * 1024
 LATE_S = 1.5
 _counting = threading.Lock()
+
+
+def planted_arguments():
+    """Return the first arguments for a daemon that is to lack the rule that the walk names."""
+    name = os.environ.get("MDCLUSTER_WALK_PLANT")
+    return ["--plant", name] if name else []
 
 
 def counts_down_to_zero(path):
@@ -116,6 +123,9 @@ if __name__ == "__main__":
     from mdcluster.daemon import main
     from mdcluster.md import aio
 
+    if sys.argv[1] == "--plant":
+        runpy.run_path(f"{Path(__file__).parent}/planted/{sys.argv[2]}.py")
+        del sys.argv[1:3]
     # Disable AIO, which would bypass the patched calls. A patched alias would have no effect.
     if hasattr(aio, "ContextPool"):
         aio.ContextPool.acquire = lambda _: None

@@ -66,8 +66,8 @@ class GuestNodes(Nodes):
 
     def _daemon(self, name, _port):
         host = Host(name, self.base / name, self._guests[name], self._report, self._prepare)
-        host.command = [*self._python, daemon.__file__, "--name", name, "--log-format", "json"]
-        host.command += ["--config", "/etc/mdcluster.toml"]
+        host.command = [*self._python, daemon.__file__, *daemon.planted_arguments()]
+        host.command += ["--name", name, "--log-format", "json", "--config", "/etc/mdcluster.toml"]
         return host
 
     def _line(self, name):
