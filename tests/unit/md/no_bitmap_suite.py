@@ -51,12 +51,19 @@ async def assert_failed_write_ends_recovery(lab):
     await lab.driver.limit_sync(ARRAY, HALF)
     await lab.write(BLOCK, os.urandom(BLOCK))  # This sets the chunk's bit while the disk works.
     write = await start_failing_write(lab, last)
+    answered = lab.failures().count(last)
     await lab.driver.unblock(ARRAY, last)
     await lab.driver.activate(ARRAY)
     await lab.wait_for_failure(fresh)
     await lab.driver.fail(ARRAY, fresh)
     await lab.driver.unblock(ARRAY, fresh)
     await lab.driver.activate(ARRAY)
+    # md retries the write sector by sector, so it may block again. The core answers each report.
+    while not write.done():
+        await wait_until(lambda n=answered: write.done() or lab.failures().count(last) > n)
+        answered = lab.failures().count(last)
+        await lab.driver.unblock(ARRAY, last)
+        await lab.driver.activate(ARRAY)
     with pytest.raises(OSError):
         await write
 
