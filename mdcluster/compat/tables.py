@@ -1588,10 +1588,22 @@ NAMES = {
         LeaveRecordStore.read(life=incarnation) read_record(life=incarnation)
     """,
     "members.members": """
-        MARKED_OPS_MAX=PENDING_CLAIMS_MAX Members=MemberDisks ONE_NAME=STABLE_PATH_ADVICE
-        Proved=FoundDevices Written=WriteResults
+        MARKED_OPS_MAX=members._disks.claiming:PENDING_CLAIMS_MAX Members=MemberDisks
+        ONE_NAME=members._disks.verifying:STABLE_PATH_ADVICE
+        PENDING_CLAIMS_MAX=members._disks.claiming: STABLE_PATH_ADVICE=members._disks.verifying:
+        T=members._disks.access: Proved=FoundDevices Written=WriteResults
         MemberDisks.__init__(places=path_cache,alone=is_only_daemon)
         MemberDisks.write_superblocks(projected=on_members) MemberDisks.too_small=size_problem
+        duplicate_device_advice=blockdev: DEVICE=core.model.cures: Hint=core.model.cures:
+        mdcadm=core.model.cures: why_not_erase=core.rules.creation: resolves_fork=core.rules.forks:
+        min_current_version=core.rules.old_copies: PlainMember=members.adoption:
+        check_for_newer_member=members.adoption: plan_adoption=members.adoption:
+        read_plain_member=members.adoption: ClaimedDisk=members.claims: claim_disk=members.claims:
+        undo_claim=members.claims: why_not_claim=members.claims:
+        lock_exclusive=members.discovery.device_scan: stable_name=members.discovery.disks:
+        find_foreign_write=members.foreign_writes: adopted_elsewhere_message=members.ownership:
+        read_last_commit=members.records: require_uuid=members.superblocks: IoTimeoutError=workers:
+        WriteGateClosedError=write_gate:
     """,
     "members.nonce_format": """
         new_value=new_nonce_value plain_problem=why_plain_member_unusable

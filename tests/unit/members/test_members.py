@@ -451,7 +451,7 @@ async def test_a_disk_that_another_host_uses_is_not_taken(
     def busy(path: str) -> ExclusiveLock:
         raise MembersError(f"{path}: Device or resource busy")
 
-    monkeypatch.setattr("mdcluster.members.members.lock_exclusive", busy)
+    monkeypatch.setattr("mdcluster.members._disks.verifying.lock_exclusive", busy)
     assert (await host.members.prepare(claims)).missing == ()  # This host wrote the nonces.
     missing = (await Host(tmp_path, 1).members.prepare(claims)).missing
     assert [device for device, _ in missing] == [kit.device(0), kit.device(1)]

@@ -1,0 +1,1 @@
+"""The parts of `MemberDisks`, one for each job. They share a `DiskAccess`."""
