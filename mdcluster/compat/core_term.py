@@ -119,9 +119,8 @@ _add_end_term(SiteReconciler, "", _transfer_candidate=(None, 0))
 _add_end_term(SuperblockOutages, "_since_ms")
 _add_end_term(
     Commits,
-    """pipelines _recommits _next_catch_up_ms _unblocked_by_node applied._restarted_ms
-    outages._since_ms""",
-    _cached_digest=None,
+    """pipelines _shared.recommits _catch_up._next_catch_up_ms _catch_up._unblocked_by_node
+    applied._restarted_ms outages._since_ms""",
 )
 
 # --- the classes that were split ------------------------------------------------------------

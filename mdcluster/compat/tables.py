@@ -442,6 +442,14 @@ NAMES = {
         ApplyProgress.told=on_apply_ack
     """,
     "core.leader.commit.commits": """
+        ARRAYS_PER_MESSAGE_MAX=core.model.ids: CommitVersion=core.model.ids:
+        FormerWriters=core.leader.former_writers: RECENT_PROPOSALS_MAX=core.model.ids:
+        Tombstone=core.model.cluster: UNAPPLIED_COMMITS_MAX=core.leader.commit.pipeline:
+        UnappliedCommit=core.leader.commit.pipeline: UnblockWrites=core.messages:
+        UpgradeReconciler=core.leader.upgrade_reconciler: cures_of=core.model.cures:
+        expire_old_copies=core.rules.old_copies: has_unrecorded_failure=core.leader.write_paths:
+        must_await_member_path=core.leader.write_paths: tag_of=core.model.features:
+        tombstone_version=core.quorum.stable_state:
         ANSWER_MS=REPLY_ALLOWANCE_MS HERITAGE_MAX=KEPT_PROPOSAL_IDS_MAX
         PROJECT_AGAIN_MAX_MS=SUPERBLOCK_RETRY_MAX_MS PROJECT_TIMER=SUPERBLOCK_TIMER
         REFUSED_MAX=REFUSALS_KEPT_MAX key_of=entry_key_of Commits.__init__(writer=hooks)

@@ -97,6 +97,7 @@ class Node:
         self.me = config.me
         self._start_number = stored.start_number
         self.gated_in_flight = 0  # the number of `GATED_EFFECTS` effects in progress
+        self._has_quiesced = False
         self._report_requested_by: tuple[NodeId, int] | None = None
         self._apply_retry_ms: dict[str, int] = {}
         self._reported_after_step_down: set[Incarnation] = set()
@@ -266,6 +267,9 @@ class Node:
             departures.FAILURE_RETRY_TIMER: self.on_failure_retry_timer,
             departures.DEPARTURE_RETRY_TIMER: self.on_departure_retry_timer,
             departures.SHUTDOWN_TIMER: lambda _: self.departures.on_shutdown_timer(),
+            # These timers only cause a step.
+            "io": lambda _: None,
+            "silence": lambda _: None,
             # These handlers serve late arrivals after a step-down. A writer has its own handlers.
             events.NoncesWritten: lambda e: self.env.emit(effects.DropNonces(e.op)),
             messages.PrepareReply: self._on_late_round_reply,
@@ -274,9 +278,11 @@ class Node:
         }
 
     def _dispatch(self, key: type | str, *args: object) -> None:
-        """Call the handler for `key`, if any. Some timers have none, and only cause a step."""
+        """Call the handler for `key`. Only a writer's input may lack one, after a step-down."""
         if handler := (self.term and self.term.handlers.get(key)) or self._handlers.get(key):
             handler(*args)
+        else:
+            assert self.term is None, f"no handler for {key}"
 
     def _inherit_arrays(self, arrays: frozenset[ArrayId]) -> None:
         self.replica.inherit(arrays)
@@ -303,7 +309,8 @@ class Node:
         self.env.now_ms = max(now_ms, self.env.now_ms)
         self.election.check_lease()
         if isinstance(event, GATED_EFFECT_RESULTS):
-            self.gated_in_flight = max(self.gated_in_flight - 1, 0)
+            assert self.gated_in_flight > 0, f"{event} ends no write"
+            self.gated_in_flight -= 1
         self._dispatch(type(event), event)
         return self._finish_step()
 
@@ -613,7 +620,8 @@ class Node:
             self.suspensions.on_range_suspended(ev)
             return
         why = f"md on {self.env.name} is hung ({ev.problem}); restart this host"
-        self.io_lease.reboot_reason = self.election.ineligible_reason = why
+        self.io_lease.reboot_reason = why
+        self._update_eligibility()
         self.env.notify("md_hangs", array=ev.array, why=why)
         if self.election.is_writer:
             self.election.step_down(why)
@@ -688,14 +696,21 @@ class Node:
     def on_persist_failed(self, ev: events.PersistFailed) -> None:
         """Stop voting, campaigning and leading, because this node cannot persist its state."""
         why = f"cannot write the state directory of {self.env.name}: {ev.why}"
-        self.election.ineligible_reason = self.io_lease.storage_error = why
+        self.io_lease.storage_error = why
+        self._update_eligibility()
         self.env.notify("state_directory_failed", why=ev.why)
         if self.election.is_writer:
-            self.election.step_down(self.election.ineligible_reason)
+            self.election.step_down(why)
 
     def on_persist_recovered(self, _: events.PersistRecovered) -> None:
-        self.election.ineligible_reason = self.io_lease.reboot_reason
         self.io_lease.storage_error = ""
+        self._update_eligibility()
+
+    def _update_eligibility(self) -> None:
+        """Derive the reason from all of its causes, so that the end of one cannot hide another."""
+        stopping = DAEMON_STOPPING if self._has_quiesced else ""
+        lease = self.io_lease
+        self.election.ineligible_reason = lease.reboot_reason or stopping or lease.storage_error
 
     def on_shutdown(self, _: events.ShutdownRequested) -> None:
         if self.departures.shutting_down:
@@ -713,7 +728,8 @@ class Node:
 
     def _quiesce(self) -> bool:
         """Step down for a shutdown, and return whether all metadata and sync writes have ended."""
-        self.election.ineligible_reason = DAEMON_STOPPING
+        self._has_quiesced = True
+        self._update_eligibility()
         if self.election.is_writer:
             self.election.step_down(DAEMON_STOPPING)
         return not self.gated_in_flight

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.leader.commit.commits import Commits
+from mdcluster.core.leader.commit._unblocking import Unblocking
 from mdcluster.core.leader.commit.dry_run import DryRunner
 from mdcluster.core.leader.commit.evaluation import ProposalEvaluator
 from mdcluster.core.leader.commit.round_planner import RoundPlanner
@@ -17,9 +17,9 @@ from tests.scenarios.script import ScenarioError
 
 def test_reminders_only_for_the_oldest_commit_are_caught(monkeypatch):
     def oldest_only(self, pipeline):
-        return self.applied.lagging_nodes(pipeline, pipeline.unapplied[0])
+        return self._applied.lagging_nodes(pipeline, pipeline.unapplied[0])
 
-    monkeypatch.setattr(Commits, "_lagging_nodes", oldest_only)
+    monkeypatch.setattr(Unblocking, "_lagging_nodes", oldest_only)
     with pytest.raises(ScenarioError, match="does not hold"):
         Runner(Path(__file__).with_name("hasten-ack-lost.txt")).run()
 

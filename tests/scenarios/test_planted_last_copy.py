@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.core.leader import term
-from mdcluster.core.leader.commit import commits
+from mdcluster.core.leader.commit import _superblock_writes
 from mdcluster.core.leader.former_writers import FormerWriters
 from mdcluster.core.leader.sync import job
 from mdcluster.core.leader.sync.repair_schedule import RepairScheduler
@@ -31,13 +31,13 @@ BUGS = {
         "member-overwritten",
     ),
     "a failure need not be on disk": (
-        commits,
+        _superblock_writes,
         "has_unrecorded_failure",
         lambda *_: False,
         "failure-reaches-disk",
     ),
     "a failure is applied while no survivor answers": (
-        commits,
+        _superblock_writes,
         "must_await_member_path",
         lambda *_: False,
         "failure-reaches-disk",

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster.core.leader.commit._queues import Queues
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.local.departures import Departures
 from tests.scenarios.runner import Runner
@@ -20,7 +21,7 @@ def test_planted_bug_is_caught(rule, nothing, monkeypatch):
 
 
 def test_force_that_is_not_stored_is_caught(monkeypatch):
-    monkeypatch.setattr(Commits, "_with_accepted_copies", lambda _, state, *__: state)
+    monkeypatch.setattr(Queues, "_with_accepted_copies", lambda _, state, *__: state)
     with pytest.raises(ScenarioError, match="does not hold"):
         Runner(Path(__file__).with_name("force-outlasts-writer.txt")).run()
 

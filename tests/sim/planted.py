@@ -16,7 +16,7 @@ from mdcluster.core.effects import CloseWriteGate, ResumeWrites, ShutdownComplet
 from mdcluster.core.events import Fenced, MemberStatesSampled, RangeSuspended, SyncReached
 from mdcluster.core.joint_timing import JointTiming
 from mdcluster.core.leader import reconciler, term
-from mdcluster.core.leader.commit import commits, evaluation, outages
+from mdcluster.core.leader.commit import _replies, evaluation, outages
 from mdcluster.core.leader.commit.apply_progress import ApplyProgress
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.evaluation import ProposalEvaluator
@@ -203,9 +203,9 @@ def _trusts_old_terms(self: Commits, newest: Any) -> None:
     for old in entries:
         pipeline = self.pipelines.setdefault(old.key, Pipeline(old.key))
         pipeline.entry = old
-        self._on_committed(pipeline, old)
-    self._election.mark_writer_ready()
-    self._hooks.on_ready()
+        self._replication._on_committed(pipeline, old)
+    self._shared.election.mark_writer_ready()
+    self._shared.hooks.on_ready()
 
 
 def _fenced_by_silence(self: FailureDetector, incarnation: Incarnation) -> None:
@@ -909,7 +909,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(3)",
     ),
     "refused_and_done_by_a_retry": PlantedBug(
-        ((commits, "REFUSALS_KEPT_MAX", 0),),
+        ((_replies, "REFUSALS_KEPT_MAX", 0),),
         scenes.config_factory(scenes.refused_too_early, disks=3),
         "(3)",
     ),

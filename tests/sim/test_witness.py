@@ -13,7 +13,7 @@ from mdcluster.core.events import (
     WitnessAccessed,
 )
 from mdcluster.core.leader import voter_reconciler
-from mdcluster.core.leader.commit.commits import Commits
+from mdcluster.core.leader.commit._replication import Replication
 from mdcluster.core.model.changes import FailMember
 from mdcluster.core.quorum import reconfigure
 from mdcluster.core.quorum.reconfigure import WitnessSetup
@@ -417,7 +417,7 @@ BUGS = {
         "(9)",
     ),
     "only_old_voters_commit_a_change": PlantedBug(
-        ((Commits, "_try_commit", _needs_old_quorum),),
+        ((Replication, "try_commit", _needs_old_quorum),),
         config_factory(
             peer_lost_as_witness_gains_its_vote, setup=None, fault_phase_us=2 * SECOND_US
         ),

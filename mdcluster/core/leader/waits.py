@@ -18,9 +18,9 @@ from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.cures import DEVICE, NODE, Hint, mdcadm
 from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.model.labels import sync_label
-from mdcluster.core.model.reasons import Code, reason_of
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules._copies import verdicts
 from mdcluster.core.rules.arrays import last_copy_lost_hint, unused_slot_indexes
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.hints import forget_command
@@ -75,7 +75,7 @@ class WriterWaits:
             text = f"the writer {self._env.name} cannot write the superblock of {device}: {why}"
             transfer = mdcadm("--transfer", NODE)
             ends = Hint("the writer can access the member, or you move the role: ", transfer)
-            if reason_of(why).code == Code.UNAVAILABLE:
+            if isinstance(verdicts.verdict_of(why), verdicts.Unreachable):
                 yield Wait(
                     pipeline.key, WaitCause.SUPERBLOCKS, text, (self._env.name, device), ends
                 )

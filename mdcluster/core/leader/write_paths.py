@@ -14,7 +14,7 @@ from mdcluster.core.leader.commit.pipeline import Pipeline
 from mdcluster.core.leader.commit.rounds import Round, Rounds
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
-from mdcluster.core.model.reasons import Code, reason_of
+from mdcluster.core.rules._copies import verdicts
 
 
 def has_unrecorded_failure(
@@ -27,7 +27,11 @@ def has_unrecorded_failure(
 
 def must_await_member_path(pipeline: Pipeline, state: ArrayState, ev: SuperblocksWritten) -> bool:
     """Return whether a commit that fails a member must wait until another member is reachable."""
-    away = {device for device, why in ev.failed if reason_of(why).code == Code.UNAVAILABLE}
+    away = {
+        device
+        for device, why in ev.failed
+        if isinstance(verdicts.verdict_of(why), verdicts.Unreachable)
+    }
     may_return = any(member.device in away for member in state.in_sync)
     is_new = ev.version in pipeline.failure_versions.values()
     return (

@@ -482,7 +482,8 @@ class Replica:
 
     def on_sampled(self, ev: MemberStatesSampled) -> None:
         """Resume writes once two successive samples show no blocked member, or sample again."""
-        left = max(self._samples_in_flight.get(ev.array, 0) - 1, 0)
+        left = self._samples_in_flight.get(ev.array, 0) - 1
+        assert left >= 0, "each sample has one result"
         self._samples_in_flight[ev.array] = left
         if ev.array not in self._clean_samples or left:
             return  # no unblocking is under way, or the sample predates the last `UnblockMembers`

@@ -141,6 +141,7 @@ class Suspensions:
 
     def on_range_suspended(self, event: RangeSuspended) -> None:
         """Answer the writer once the driver has finished all requested changes of the range."""
+        # The count may be 0, because a stop of the array resets it.
         left = max(self._range_changes_in_flight.get(event.array, 0) - 1, 0)
         self._range_changes_in_flight[event.array] = left
         self._write_activity[event.array].sample(event.write_count, self._env.now_ms)

@@ -26,7 +26,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.core.model.reasons import Code, reason_of
+from mdcluster.core.rules._copies import verdicts
 from mdcluster.md import driver as md
 from mdcluster.md.error_gate_driver import ErrorGateDriver
 from mdcluster.md.scrub import SaveOverwritten, Scrub
@@ -379,10 +379,11 @@ class Executor:
         written, failed = await self._disks.write_superblocks(
             entry, effect.on_members, late_writes=effect.late_writes
         )
-        if any(reason_of(why).code == Code.INVALID for _, why in failed):
+        found = [verdicts.verdict_of(why) for _, why in failed]
+        if any(isinstance(one, verdicts.Overwritten) for one in found):
             # A member may have been overwritten. The periodic check may be many seconds away.
             await self._check_for_adoption(ArrayId(entry.key))
-        if adopted := [why for _, why in failed if reason_of(why).code == Code.CONFLICT]:
+        if adopted := [one for one in found if isinstance(one, verdicts.AdoptedElsewhere)]:
             self._on_adopted(ArrayId(entry.key), adopted[0])
         if failed and await self._is_preempted():
             written, failed = (), ()

@@ -5,12 +5,13 @@ failed only after the reachable members have had all the data for the whole retr
 """
 
 from collections.abc import Sequence
+from typing import assert_never
 
 from mdcluster.core.env import Env
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.model.reasons import Code, reason_of
+from mdcluster.core.rules._copies import verdicts
 from mdcluster.core.rules.geometry import survives_without
 
 
@@ -32,14 +33,21 @@ class SuperblockOutages:
     ) -> dict[DeviceId, FailureKind]:
         """Return the members to fail, given the errors of one attempt to write all superblocks."""
         before = self._since_ms.pop(state.uuid, {})
-        codes = {device: reason_of(why).code for device, why in failed}
-        # A member whose superblock was overwritten (`Code.INVALID`) is not failed here. The
-        # periodic check reports all such members together, as the array may have to keep one.
-        others = [device for device, code in codes.items() if code != Code.INVALID]
-        if (retry_ms := self._env.config.path_retry_ms) is None:
-            return dict.fromkeys(others, FailureKind.NONE)
-        away = [device for device in others if codes[device] == Code.UNAVAILABLE]
-        due = {device: FailureKind.NONE for device in others if device not in away}
+        retry_ms = self._env.config.path_retry_ms
+        away: list[DeviceId] = []
+        due: dict[DeviceId, FailureKind] = {}
+        for device, why in failed:
+            match verdict := verdicts.verdict_of(why):
+                case verdicts.Overwritten():
+                    pass  # The header poll reports these together, as the array may need one.
+                case verdicts.Unreachable():
+                    away.append(device)
+                case verdicts.Unusable() | verdicts.AdoptedElsewhere() | verdicts.StillClaimed():
+                    due[device] = FailureKind.NONE
+                case _:
+                    assert_never(verdict)
+        if retry_ms is None:
+            return due | dict.fromkeys(away, FailureKind.NONE)
         if away and survives_without(state, *away):
             since_ms = self._since_ms[state.uuid] = {d: before.get(d, now_ms) for d in away}
             due |= {d: FailureKind.UNREACHABLE for d in away if now_ms - since_ms[d] >= retry_ms}

@@ -45,7 +45,14 @@ class UnappliedCommit:
 
 @dataclass(slots=True)
 class Pipeline:
-    """One entry's queued proposals, its commit in progress, and those not applied everywhere."""
+    """One entry's queued proposals, its commit in progress, and those not applied everywhere.
+
+    The fields are released in this order, so they cannot be grouped. These belong to one stage:
+
+        ROUND                proposal
+        REPLICATING          proposal, entry, previous_state, acks
+        WRITING_SUPERBLOCKS  entry, writing_superblocks, stall_reason
+    """
 
     key: str
     queue: deque[Proposal] = field(default_factory=deque)

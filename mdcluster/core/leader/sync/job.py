@@ -693,6 +693,7 @@ class SyncJob:
     def on_sync_stopped(self, event: SyncStopped) -> None:
         if event.serial != self.serial:
             return
+        # The count may be 0, because an earlier term's job for this sync may have asked.
         self._stops_pending = max(self._stops_pending - 1, 0)
         if self._phase is SyncPhase.HALTED and not self._stops_pending:
             self._copy_range = None

@@ -1,0 +1,33 @@
+"""Replies to proposers. Refusals are remembered, because a retry may cross one on the network."""
+
+from mdcluster.core.leader.commit._shared import Part
+from mdcluster.core.leader.commit.pipeline import (
+    Proposal,
+)
+from mdcluster.core.messages import (
+    ProposeReply,
+)
+from mdcluster.core.model import refusal_texts
+from mdcluster.core.model.cures import cures_of
+from mdcluster.core.model.features import tag_of
+from mdcluster.core.model.reasons import Code, reason_of
+
+REFUSALS_KEPT_MAX = 256  # the writer remembers refusals so that retries get the same answer
+
+
+class Replies(Part):
+    def answer(self, proposal: Proposal, state: str, text: str) -> None:
+        if proposal.origin is not None:
+            code, cures = "", cures_of(text)
+            if state == "refused":
+                self._memory.refusals[proposal.proposal_id] = text
+                if len(self._memory.refusals) > REFUSALS_KEPT_MAX:
+                    del self._memory.refusals[next(iter(self._memory.refusals))]
+                reason = reason_of(text, Code.CONFLICT)
+                text, code = refusal_texts.text_for_peer(reason), reason.code
+            reply = ProposeReply(
+                self._stable_state.term, proposal.proposal_id, state, str(text), code, cures
+            )
+            self._env.send(proposal.origin, reply)
+        elif state == "refused":
+            self._env.notify("refused", change=tag_of(type(proposal.change)), why=text)

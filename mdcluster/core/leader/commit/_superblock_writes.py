@@ -1,0 +1,148 @@
+"""The stage in which the writer records a commit on the members, before any node applies it."""
+
+from mdcluster.core.effects import WriteSuperblocks
+from mdcluster.core.events import SuperblocksWritten
+from mdcluster.core.leader.commit import _superblock_pacer
+from mdcluster.core.leader.commit._resends import Resends
+from mdcluster.core.leader.commit._shared import Part, Shared
+from mdcluster.core.leader.commit._unblocking import Unblocking
+from mdcluster.core.leader.commit.outages import SuperblockOutages
+from mdcluster.core.leader.commit.pipeline import (
+    Pipeline,
+    Stage,
+)
+from mdcluster.core.leader.write_paths import has_unrecorded_failure, must_await_member_path
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.ids import (
+    ZERO_VERSION,
+)
+from mdcluster.core.rules._copies import verdicts
+
+SUPERBLOCK_TIMER = "project"
+SUPERBLOCK_RETRY_MAX_MS = 8_000
+
+
+class SuperblockWrites(Part):
+    def __init__(self, shared: Shared, resends: Resends, unblocking: Unblocking) -> None:
+        super().__init__(shared)
+        self._resends = resends
+        self._unblocking = unblocking
+        self.outages = SuperblockOutages(shared.env)
+        self._pacer = _superblock_pacer.SuperblockPacer(shared.env)
+
+    def begin(self, pipeline: Pipeline, entry: Entry) -> None:
+        """Write a commit to the commit rings and superblocks. The cluster entry skips this."""
+        assert entry is pipeline.committed, "only the newest commit may reach the members"
+        if not isinstance(entry.state, ArrayState):
+            self._unblocking.send_apply_to_all(pipeline)
+            return
+        pipeline.stage, pipeline.entry, pipeline.stall_reason = Stage.WRITING_SUPERBLOCKS, entry, ""
+        self._resends.set_timer(pipeline, restart=True)
+        self.write(pipeline)
+
+    def write(self, pipeline: Pipeline) -> None:
+        assert pipeline.entry is not None and isinstance(pipeline.entry.state, ArrayState)
+        if pipeline.writing_superblocks or not (
+            self._election.may_open_gate and self._election.has_lease
+        ):
+            return
+        late = self._hooks.former_writers.possibly_writing
+        if late and pipeline.entry.state.released:
+            pipeline.stall_reason = self._hooks.former_writers.fence_silent_writers(late)
+            return
+        if not self._pacer.admit(pipeline, len(self._pipelines) - 1):
+            return
+        pipeline.rewrite_superblocks = False  # This write serves all requests so far.
+        pipeline.writing_superblocks = True
+        on_members = (
+            ZERO_VERSION
+            if self._accepts_outdated_members(pipeline)
+            else self._stable_state.version_on_members(pipeline.key)
+        )
+        self._env.emit(WriteSuperblocks(pipeline.entry, on_members, bool(late)))
+
+    def _accepts_outdated_members(self, pipeline: Pipeline) -> bool:
+        """Return whether a forced start accepts outdated members, below feature level 5."""
+        proposal = pipeline.unapplied[-1].proposal if pipeline.unapplied else None
+        return (
+            proposal is not None
+            and bool(proposal.outdated_members)
+            and self._stable_state.cluster.level < 5
+        )
+
+    def on_queued(self, pipeline: Pipeline) -> None:
+        if self._pacer.is_waiting(pipeline.key) and pipeline.stage is Stage.WRITING_SUPERBLOCKS:
+            self.write(pipeline)  # The new proposal may be urgent.
+
+    def on_gate_opened(self) -> None:
+        for pipeline in list(self._pipelines.values()):
+            if pipeline.stage is Stage.WRITING_SUPERBLOCKS:
+                self.write(pipeline)
+
+    def start_paced_writes(self) -> None:
+        for key in self._pacer.due_keys():
+            pipeline = self._pipelines.get(key)
+            if pipeline is not None and pipeline.stage is Stage.WRITING_SUPERBLOCKS:
+                self.write(pipeline)
+
+    def on_superblocks_written(self, ev: SuperblocksWritten) -> None:
+        self._pacer.on_written(ev.array)
+        self.start_paced_writes()
+        pipeline = self._pipelines.get(ev.array)
+        if pipeline is None:
+            return
+        entry = pipeline.entry
+        if (
+            pipeline.stage is not Stage.WRITING_SUPERBLOCKS
+            or entry is None
+            or ev.version != entry.version
+        ):
+            return  # the event belongs to an earlier term
+        pipeline.writing_superblocks, pipeline.stall_reason = False, ev.refused
+        if not isinstance(entry.state, ArrayState):
+            return
+        if not ev.written and not ev.failed and entry.state.writable:
+            return  # the write gate was closed; the write is retried once the lease is valid
+        pipeline.superblock_errors = ev.failed
+        if why := self._superblock_stall_reason(pipeline, entry.state, ev):
+            pipeline.stall_reason = why
+            return
+        due = self.outages.members_to_fail(entry.state, ev.failed, self._env.now_ms)
+        # Retry soon, or two short outages of a member could look like one long outage.
+        if self.outages.within_path_retry_time(entry.state.uuid, self._env.now_ms):
+            pipeline.superblock_retry_ms = 0
+        if ev.failed:
+            self._retry_superblocks_later(pipeline)
+        else:
+            pipeline.superblock_retry_ms = 0
+            self._stable_state.note_version_on_members(pipeline.key, ev.version)
+        for device, why in ev.failed:
+            self._hooks.superblock_failed(entry.state, device, why, due.get(device))
+        self._unblocking.send_apply_to_all(pipeline)
+
+    def _superblock_stall_reason(
+        self, pipeline: Pipeline, state: ArrayState, ev: SuperblocksWritten
+    ) -> str:
+        """Return why the superblock writes must be retried before nodes get the commit, or ''."""
+        former = self._hooks.former_writers
+        found = (verdicts.verdict_of(why) for _, why in ev.failed)
+        if busy := [one for one in found if isinstance(one, verdicts.StillClaimed)]:
+            return former.fence_silent_writers(former.possibly_writing) or busy[0]
+        unrecorded = has_unrecorded_failure(
+            state, ev.written, self._stable_state.version_on_members(state.uuid)
+        )
+        if unrecorded and (
+            self._hooks.seek_write_path(state, ev.version)
+            or must_await_member_path(pipeline, state, ev)
+        ):
+            return "a member's failure cannot be recorded on any other member"
+        return ""
+
+    def _retry_superblocks_later(self, pipeline: Pipeline) -> None:
+        """Retry failed superblock writes later, since the last good member is never set faulty."""
+        least_ms = self._env.timing.retry_max_ms
+        pipeline.superblock_retry_ms = min(
+            max(2 * pipeline.superblock_retry_ms, least_ms), SUPERBLOCK_RETRY_MAX_MS
+        )
+        self._env.set_timer_in((SUPERBLOCK_TIMER, pipeline.key), pipeline.superblock_retry_ms)
