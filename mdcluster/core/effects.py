@@ -10,7 +10,7 @@
 * A `Send` to the node itself returns as `Received` when it reaches the head of the queue.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from mdcluster.core.messages import Message
 from mdcluster.core.model.array import LeaveRecord, RepairPolicy, SyncKind
@@ -193,9 +193,13 @@ class Apply:
 
     The array runs if the entry lists this incarnation as running, and stops otherwise. md stops
     using failed members, but blocked writes stay blocked until `UnblockMembers` and `ResumeWrites`.
+
+    With `on_members`, the disks that md would open are checked first. If one is an old copy
+    (`rules/_copies/views.py`), nothing is done, and the result's problem is an `OldCopy`.
     """
 
     entry: Entry
+    on_members: CommitVersion = field(default=ZERO_VERSION, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

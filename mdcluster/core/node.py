@@ -21,6 +21,7 @@ from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.liveness.io_lease import IoLease
 from mdcluster.core.local import departures, proposer, read_lease, replica, responder
+from mdcluster.core.local._old_copy_guard import OldCopyGuard
 from mdcluster.core.local._refresh_requests import RefreshRequests
 from mdcluster.core.local._restarts import RestartAnnouncer
 from mdcluster.core.local.block_sizes import BlockSizes
@@ -52,6 +53,7 @@ from mdcluster.core.quorum.reconfigure import WitnessSetup
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.quorum.waiver import DeadPeerWaiver
 from mdcluster.core.quorum.witness import WitnessVoter
+from mdcluster.core.rules._copies import views
 from mdcluster.core.rules.sync.bad_sectors import SUSPECT_RANGES_MAX
 from mdcluster.core.upgrade import Upgrade
 from mdcluster.core.view import NodeView, view_of
@@ -189,6 +191,9 @@ class Node:
         self.read_leases = ReadLeases(
             *base, self.replica, self.departures, self.known_writer, self._start_number
         )
+        self._old_copies = OldCopyGuard(
+            env, self.replica, self.departures, self.proposer, self.read_leases
+        )
         self.waiver = DeadPeerWaiver(*base, self.connections, lambda: self.term)
         self.witness = WitnessVoter(
             *base, lambda: self.term, lambda: self.witness_setup.all_see_writer_on_witness
@@ -223,7 +228,7 @@ class Node:
             events.Probed: self.responder.on_probed,
             events.Applied: self.on_applied,
             events.AdoptedElsewhere: self.departures.on_adopted_elsewhere,
-            events.MembersOverwritten: self.departures.members_overwritten,
+            events.MembersOverwritten: self._old_copies.on_members_overwritten,
             events.WritesCounted: self._refresh_requests.on_writes_counted,
             events.ArrayLeft: self.departures.array_left,
             events.StoppedUncleanly: self.departures.stopped_uncleanly,
@@ -553,7 +558,9 @@ class Node:
             self._apply_retry_ms[ev.key] = wait_ms
             self.env.set_timer_in(("apply", ev.key), wait_ms)
             self.env.notify("apply_failed", key=ev.key, why=ev.problem)
-            if ev.member_lost:
+            if isinstance(ev.problem, views.OldCopy):
+                self._old_copies.leave(ArrayId(ev.key), ev.problem)
+            elif ev.member_lost:
                 self.departures.leave_if_last_copy_lost(ArrayId(ev.key))
         else:
             self._apply_retry_ms.pop(ev.key, None)

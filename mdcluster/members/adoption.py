@@ -16,6 +16,8 @@ from mdcluster.core.model.changes import AdoptArray
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges, union
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._copies import survivors
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.adoption import ADOPTED_BITMAP_SLOT
 from mdcluster.core.rules.geometry import array_size_sectors, copies_of, mirror_sets
 from mdcluster.core.rules.statecheck import level_problem, name_problem
@@ -74,6 +76,11 @@ class PlainMember:
     unreadable: Ranges = ()  # ranges that may hold poison, if the disk comes from another cluster
 
 
+@dataclass(frozen=True, slots=True)
+class _RecoveringMember(PlainMember):
+    committed: ArrayState | None = None  # the last commit on the disk
+
+
 def read_plain_member(path: str, force: bool) -> PlainMember:
     """Read a disk to adopt. `force` also accepts a disk that still has some cluster's guard bit.
 
@@ -110,8 +117,33 @@ def read_plain_member(path: str, force: bool) -> PlainMember:
     plain = PlainMember(path, identity, found.size_bytes, superblock, blocks, header, bool(extents))
     commit = last_commit(found) if superblock.has_guard_bit else None
     if commit and isinstance(commit.state, ArrayState) and commit.key == str(superblock.set_uuid):
+        if superblock.feature_map & FEATURE_RECOVERY:
+            plain = _RecoveringMember(
+                path, identity, found.size_bytes, superblock, blocks, header, committed=commit.state
+            )
         return replace(plain, unreadable=commit.state.unreadable)
     return plain
+
+
+def _as_stand_in(one: PlainMember, given: Sequence[PlainMember]) -> PlainMember:
+    """Count a half re-added member as in sync, if it is the best copy among those given."""
+    if not isinstance(one, _RecoveringMember) or one.committed is None:
+        return one
+    sb, present = one.superblock, {DeviceId(str(x.superblock.device_uuid)) for x in given}
+    if str(sb.device_uuid) not in survivors.stand_ins(Copies(one.committed), present):
+        return one
+    return replace(one, superblock=replace(sb, feature_map=sb.feature_map & ~FEATURE_RECOVERY))
+
+
+def _stand_in_paths(change: AdoptArray, scans: Iterable[DeviceScan]) -> list[str]:
+    in_sync = {member.device for member in change.state.in_sync}
+    return [
+        seen.path
+        for seen in scans
+        if seen.device in in_sync
+        and seen.superblock
+        and seen.superblock.feature_map & FEATURE_RECOVERY
+    ]
 
 
 def plan_adoption(plains: Sequence[PlainMember], name: str | None) -> AdoptArray:
@@ -121,6 +153,7 @@ def plan_adoption(plains: Sequence[PlainMember], name: str | None) -> AdoptArray
     """
     if not plains:
         raise MembersError("no devices given to adopt")
+    plains = [_as_stand_in(one, plains) for one in plains]
     newest = max(plains, key=lambda one: one.superblock.events)
     members = sorted(plains, key=lambda one: one.superblock.dev_number)
     for problem in (
@@ -141,12 +174,15 @@ def check_for_newer_member(change: AdoptArray, scans: Iterable[DeviceScan]) -> s
     Only `--adopt --force` of another cluster's array needs this, as it may leave out members.
     """
     named = {member.device for member in change.state.members}
+    scans = list(scans)
+    # A half re-added member has the event count of its source, but older data.
+    margin = -EVENT_MARGIN - 1 if _stand_in_paths(change, scans) else EVENT_MARGIN
     for seen in scans:
         sb = seen.superblock
         if sb is None or not sb.has_guard_bit or seen.array != change.array or seen.device in named:
             continue
         has_data = sb.role <= ROLE_MAX and not sb.feature_map & FEATURE_RECOVERY
-        if has_data and sb.events > change.events + EVENT_MARGIN:
+        if has_data and not seen.lost_header and sb.events > change.events + margin:
             return (
                 f"{seen.path} has newer data of this array; adopt it instead of the outdated "
                 "members, and --add those afterwards"

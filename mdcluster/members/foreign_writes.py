@@ -10,6 +10,7 @@ from typing import NamedTuple
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.ids import CommitVersion
+from mdcluster.core.rules._copies import views
 from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
 from mdcluster.metadata.cluster_area import may_belong_to_member
@@ -59,7 +60,8 @@ def find_foreign_write(
     if seen.problem or seen.is_claimed or expected.identity not in (None, seen.identity):
         return None
     what = _describe_overwrite(seen, expected, has_magic=raw.startswith(_MAGIC_BYTES))
-    return what and f"{path} was overwritten outside the cluster: {what}"
+    why = what and f"{path} was overwritten outside the cluster: {what}"
+    return views.OldCopy(why) if isinstance(what, views.OldCopy) else why
 
 
 def _metadata_is_intact(
@@ -90,6 +92,6 @@ def _describe_overwrite(seen: DeviceScan, expected: ExpectedMetadata, *, has_mag
     newest = CommitVersion(*device.newest_version)
     if newest >= expected.min_version or device.superblock is None:
         return ""
-    return (
+    return views.OldCopy(
         f"it is an old copy, with events {newest.events} instead of {expected.min_version.events}"
     )

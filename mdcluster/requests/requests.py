@@ -16,10 +16,12 @@ from mdcluster.core.model.ids import MEMBERS_MAX, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.core.rules import data_loss
+from mdcluster.core.rules._copies import survivors
 from mdcluster.core.rules.hints import forget_command
 from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError
+from mdcluster.members.adoption import _stand_in_paths
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.ownership import adopted_elsewhere_message, outdated_array_hint
@@ -274,7 +276,9 @@ class RequestBuilder:
                 raise RequestError(Reason(Code.CONFLICT, cause))
         everywhere = [seen.stable_path or seen.path for seen in scans]
         change = await self._devices.adoption(everywhere, args.name, args.force)
-        return (build.adopt(args, change, self._array_states()),)
+        request = build.adopt(args, change, self._array_states())
+        notes = (f"{path} {survivors.STAND_IN_WARNING}" for path in _stand_in_paths(change, scans))
+        return (replace(request, warning="; ".join(filter(None, (request.warning, *notes)))),)
 
     async def _erase(self, _verb: Verb, args: verbs.EraseArgs) -> Changes:
         present = await self._devices.present()

@@ -14,6 +14,7 @@ INTENDED = {
     "mdcluster.control.status:ClusterStatus.level_held_by",
     "mdcluster.control.status:NodeInfo.state",
     "mdcluster.core.config:NodeConfig.feature_level_max",
+    "mdcluster.core.effects:Apply.on_members",
     "mdcluster.core.view:NodeView.level_held_by",
 }
 """The public names that the next release adds."""

@@ -21,6 +21,7 @@ from mdcluster.core.liveness.reservations import preemption_targets
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import SyncLimits
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
+from mdcluster.core.rules._copies import views
 from mdcluster.core.timing import Timing
 from tests.scenarios.formatting import KINDS
 from tests.scenarios.hosts import Host, incarnation_of
@@ -107,6 +108,18 @@ class FaultCommands:
     def do_wrong_path(self, device: str, where: str) -> None:
         """`wrong-path d3 c` makes the path of d3 lead to another device on host c."""
         self._disk(device).wrong_path_on.add(where)
+
+    def do_sees_clone(self, name, *devices):
+        """`sees-clone b d1` maps host b to new clones of exactly these disks."""
+        for device, disk in self.world.disks.items():
+            disk.clones.pop(name, None)
+            if device in devices:
+                disk.clones[name] = replace(disk, clones={}, fails_for=set())
+
+    def do_finds_old(self, name, array, *devices):
+        """`finds-old b r0 d1` makes the header poll of host b find old copies of these members."""
+        found = tuple((device, views.OldCopy(f"{device} is an old copy")) for device in devices)
+        self._live(name).event(MembersOverwritten(ArrayId(array), found))
 
     def do_old_copy(self, device: str, version: str) -> None:
         """`old-copy d1 1.2` sets the superblock of d1 back to commit version 1.2."""

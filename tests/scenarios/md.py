@@ -14,6 +14,8 @@ from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, MemberState, Mismatch, SyncKind
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._copies import survivors, views
+from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
 from mdcluster.core.rules.geometry import survives_without, sync_end_sectors
 from mdcluster.core.rules.old_copies import min_current_version
 from tests.scenarios import formatting
@@ -63,7 +65,28 @@ class Md(HostBase):
     # --- effects on the members ------------------------------------------------------------
 
     def disk(self, device: DeviceId) -> Disk:
-        return self.world.disks[device]
+        disk = self.world.disks[device]
+        return disk.clones.get(self.name, disk)
+
+    def _old_copy(self, effect):
+        state, commit = effect.entry.state, effect.entry.version
+        wanted = self.incarnation in state.running or (self.core.config.spectator and state.running)
+        starts = wanted and state.uuid not in self.md and effect.on_members != ZERO_VERSION
+        for member in state.writable if starts else ():
+            disk = self.disk(member.device)
+            least = views.version_to_find(state, member, commit, effect.on_members)
+            if disk.works_for(self.name) and disk.version < least:
+                return views.OldCopy(f"{member.device} is an old copy")
+        return None
+
+    def _target_refusal(self, array, devices):
+        state = self.core.stable_state.array(array)
+        if state is None or (state.running and array not in self.md):
+            return None
+        read = [m.device for m in state.in_sync if self.disk(m.device).works_for(self.name)]
+        copies = Copies(state, dict.fromkeys(read, Evidence(Finding.INTACT, 0)))
+        old = (x.device for x in copies if x.device in devices and x.member not in state.writable)
+        return next((survivors.target_refusal(copies, device, 0) for device in old), None)
 
     def _write_superblocks(self, effect: fx.WriteSuperblocks, problem: str) -> ev.Event:
         entry = effect.entry
@@ -93,6 +116,9 @@ class Md(HostBase):
         return ev.SuperblocksWritten(array, entry.version, tuple(written), tuple(failed))
 
     def _write_nonces(self, effect: fx.WriteNonces, problem: str) -> ev.Event:
+        targets = [] if effect.adopt else [member.device for member in effect.members]
+        if refusal := self._target_refusal(effect.array, targets):
+            return ev.NoncesWritten(effect.op, refusal, ())
         nonces = []
         for member in effect.members:
             disk = self.disk(member.device)
@@ -150,6 +176,8 @@ class Md(HostBase):
     def _apply(self, effect: fx.Apply, problem: str) -> ev.Event:
         state = effect.entry.state
         assert isinstance(state, ArrayState)
+        if old := self._old_copy(effect):
+            return ev.Applied(effect.entry.key, effect.entry.version, old)
         if not survives_without(state, *self.dropped.get(state.uuid, ())):
             return ev.Applied(effect.entry.key, effect.entry.version, "the last good member", True)
         if not problem and self.incarnation in state.running:

@@ -13,6 +13,7 @@ from mdcluster.core.model.changes import (
     StopArray,
 )
 from mdcluster.core.model.ids import ZERO_VERSION
+from mdcluster.core.rules._copies import views
 from tests.sim.bad_sectors import without_losses
 from tests.sim.disks import EVERY_HOST
 from tests.sim.layout import layout_of
@@ -25,6 +26,29 @@ class Assembler:
     def __init__(self, world):
         self.world = world
         self._before_rollback = {}  # by path: the contents of a disk before its rollback
+        self.clones = {}  # by host index and device: the version of the clone that the host sees
+
+    def start_with_clone(self, state):
+        """Map a host that is not the writer to a new clone of one member, and start the array."""
+        world, device = self.world, self.world.rng.choice(state.in_sync).device
+        host = next(one for one in world.hosts if one.core and not one.core.term)
+        self.clones[host.index, device] = world.disk_of(device).newest_version
+        self._start(state)
+
+    def find_old_copy(self, host, effect):
+        """Model the executor's look at the disks before a start. No host may start on a clone."""
+        state, commit = effect.entry.state, effect.entry.version
+        if host.incarnation not in getattr(state, "running", ()) or state.uuid in host.md.arrays:
+            return None
+        for member in state.writable if effect.on_members != ZERO_VERSION else ():
+            disk = self.world.disk_of(member.device)
+            if disk and disk.superblock and not disk.plain and disk.is_readable_by(host.index):
+                shown = self.clones.get((host.index, member.device), disk.newest_version)
+                if shown < views.version_to_find(state, member, commit, effect.on_members):
+                    return views.OldCopy(f"{member.device} is an old copy")
+        if any((host.index, member.device) in self.clones for member in state.writable):
+            self.world.check.fail(f"(5) {state.name} starts on a clone")
+        return None
 
     def start_degraded(self):
         """Stop the array, and start it with --run while a member is missing or not listed."""
@@ -155,6 +179,7 @@ class Assembler:
 
     def heal(self):
         """Restore the current contents of rolled-back disks that keep an array from starting."""
+        self.clones.clear()
         for path, (uuid, newer, _) in list(self._before_rollback.items()):
             disk, state = self.world.disks[path], self.world.check.newest_seen[uuid].state
             if state.member(newer.device) in state.in_sync and not state.running:
@@ -174,3 +199,8 @@ def old_copy_in_degraded_raid10(run):
     state = world.workload.array()
     world.workload.submit_command(FailMember(state.uuid, state.in_sync[1].device, "told to"))
     world.after_us(500_000, world.assembler.start_old_copy)
+
+
+def one_host_on_a_clone(run):
+    assembler = run.world.assembler
+    assembler._after_stop(run.world.workload.array(), assembler.start_with_clone)

@@ -52,6 +52,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import is_quorum
 from mdcluster.core.rules import arrays, bitmaps, snapshots
+from mdcluster.core.rules._copies import views
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.rules.sync import crash_repair, mismatches
 from mdcluster.core.timing import Timing
@@ -902,6 +903,11 @@ PLANTED: dict[str, PlantedBug] = {
         ((SuspendCoordinator, "resume_others", _resume_only_own_window),),
         scenes.config_factory(sync_budget.writers_change_with_a_queue, arrays=2),
         "suspends writes for a queued sync",
+    ),
+    "a_uuid_identifies_a_disk": PlantedBug(
+        ((views, "version_to_find", lambda *_: ZERO_VERSION),),
+        scenes.config_factory(assembling.one_host_on_a_clone),
+        "starts on a clone",
     ),
     "members_are_erased": PlantedBug(
         ((ProposalEvaluator, "_erase_refusal", lambda self, change, first: None),),

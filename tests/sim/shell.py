@@ -355,7 +355,8 @@ class ArrayShell(SyncSteps):
             return None, "not to be found"
         if disk.torn or disk.superblock is None:
             return None, "its superblock is torn"
-        return disk.superblock.version, ""
+        clones = self.world.assembler.clones
+        return clones.get((self.host.index, claim.device), disk.superblock.version), ""
 
     def _note_round(self, effect: PrepareDevices) -> None:
         """Track prepared stops. As in the executor, a later round about devices cancels them."""
@@ -444,6 +445,9 @@ class ArrayShell(SyncSteps):
         state = entry.state
         if self.host.fails_every_apply:
             self.done(effect, Applied(entry.key, entry.version, "the disks are gone"))
+            return
+        if old := self.world.assembler.find_old_copy(self.host, effect):
+            self.done(effect, Applied(entry.key, entry.version, old))
             return
         problem = ""
         if isinstance(state, ArrayState) and not self._stays_stopped(entry):

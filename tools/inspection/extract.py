@@ -3,9 +3,13 @@
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
+from dataclasses import replace
 from typing import Final
 
-from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.array import ArrayState, MemberState
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.rules._copies import survivors
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.geometry import survives_without, visible_array_sectors
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
 from mdcluster.errors import MdclusterError
@@ -32,7 +36,7 @@ class UnreadableSectorsError(MetadataError):
 
 def extract(found: ScanResult, output: str) -> Report:
     """Copy the array's data to the new file `output`. On failure, remove the file and raise."""
-    state, paths = state_and_member_paths(found)
+    state, paths, stand_ins = _best_copies(found)
     size_bytes = visible_array_sectors(state) * SECTOR
     try:
         image = os.fdopen(os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
@@ -54,6 +58,7 @@ def extract(found: ScanResult, output: str) -> Report:
         raise
     members = sorted(paths.values())
     text = f"copied {size_bytes} bytes of {state.name} from {', '.join(members)} to {output}"
+    text += "".join(f"; {path} {survivors.STAND_IN_WARNING}" for path in stand_ins)
     entry = {"name": state.name, "members": members, "output": output, "size_bytes": size_bytes}
     report = Report(sections=[Section(text)], json_items=[entry])
     if unreadable := unreadable_ranges(state):
@@ -65,6 +70,13 @@ def extract(found: ScanResult, output: str) -> Report:
 
 def state_and_member_paths(found: ScanResult) -> tuple[ArrayState, dict[str, str]]:
     """Return the newest committed state, and the paths of its in-sync members by device UUID."""
+    return _best_copies(found, may_stand_in=False)[:2]
+
+
+def _best_copies(
+    found: ScanResult, *, may_stand_in: bool = True
+) -> tuple[ArrayState, dict[str, str], list[str]]:
+    """Also return the paths of half re-added members that replace missing ones."""
     for device in found.ungrouped:
         raise ExtractError(str(device.problems[0]) if device.problems else device.path)
     if len(found.arrays) != 1:
@@ -77,10 +89,15 @@ def state_and_member_paths(found: ScanResult) -> tuple[ArrayState, dict[str, str
     if state is None:
         raise ExtractError("the members hold no readable commit; for a plain array use mdadm")
     paths = {str(m.device_uuid): m.path for m in array.members if judged.verdicts[m.path].in_sync}
+    named = {DeviceId(str(m.device_uuid)): m.path for m in array.members}
+    stand_ins = survivors.stand_ins(Copies(state), named) if may_stand_in else ()
+    for member in (m for m in state.members if m.device in stand_ins):
+        state = state.with_member(replace(member, state=MemberState.IN_SYNC))
+        paths[member.device] = named[member.device]
     missing = [member.device for member in state.in_sync if member.device not in paths]
     if not survives_without(state, *missing):
         raise ExtractError(f"some data is only on {', '.join(missing)}; name more members")
-    return state, paths
+    return state, paths, [named[device] for device in stand_ins]
 
 
 def _read_array(state: ArrayState, paths: Mapping[str, str]) -> Iterator[tuple[int, bytes]]:

@@ -20,7 +20,7 @@ from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.stable_state import StableState
-from mdcluster.core.rules._copies import verdicts
+from mdcluster.core.rules._copies import verdicts, views
 from mdcluster.core.rules.arrays import last_copy_lost_hint, unused_slot_indexes
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.hints import forget_command
@@ -238,7 +238,9 @@ def _missing_member_waits(state: ArrayState, name: str, missing: MissingDevices)
     for device in found:
         fail = mdcadm(state.name, "--fail", device)
         ends: str = Hint("the node can access the member, or you set it faulty: ", fail)
-        if state.running:  # other nodes use the member, so the fault lies with this one node
+        if state.running and isinstance(missing[device], views.OldCopy):
+            ends = f"you {views.REMAP_ADVICE}; the nodes that run the array have the current disk"
+        elif state.running:  # other nodes use the member, so the fault lies with this one node
             ends = "the node can access the member; other nodes can, so check its path to the disk"
         elif not survives_without(state, device):
             ends = Hint(

@@ -163,7 +163,7 @@ class Departures:
             if is_dispensable(state, device, found):
                 if device not in known:
                     self._env.notify("member_failed", array=ev.array, device=device, why=why)
-                failure = FailMember(ev.array, device, why, rewritten=True, io_error=True)
+                failure = FailMember(ev.array, device, str(why), rewritten=True, io_error=True)
                 self._proposer.propose_internal(failure, lambda *_: None)
 
     def propose_failure(

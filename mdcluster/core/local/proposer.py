@@ -97,6 +97,13 @@ class Proposer:
                 why = Reason(Code.OUTCOME_UNKNOWN, "cancelled by --deactivate or --stop")
                 self._finish(proposal, "refused", why)
 
+    def _fail_starts(self, array: str, cause: str) -> None:
+        """Report that the array does not run here, although it may have started elsewhere."""
+        for proposal, pending in list(self.pending.items()):
+            start = pending.changes[-1]
+            if isinstance(start, StartArray) and start.array == array and pending.sent:
+                self._finish(proposal, "refused", Reason(Code.OUTCOME_UNKNOWN, cause))
+
     def _add(self, proposal: str, pending: PendingProposal) -> None:
         self.pending[proposal] = pending
         self._send(proposal)

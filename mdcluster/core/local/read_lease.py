@@ -29,6 +29,7 @@ from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState, tombstone_version
+from mdcluster.core.rules._copies import views
 from mdcluster.core.timing import Timing
 
 TIMER = "reads"
@@ -64,6 +65,11 @@ class _Lease:
     until_ms: int | None = None  # the deadline in the latest `AllowReads`
     needs_reapply: bool = False  # reads were blocked, so the state must be applied again
     reapplying: bool = False
+    old_copies: frozenset[DeviceId] = frozenset()  # the members that are outdated on this host
+
+    @property
+    def reads_old_copy(self) -> bool:
+        return any(device in self.old_copies for device, _ in self.sources)
 
 
 class ReadLeases:
@@ -141,8 +147,14 @@ class ReadLeases:
         if lease is None or lease.entry is None or lease.entry.version != entry.version:
             return
         lease.sources, lease.revoked, lease.reapplying = read_sources_of(entry.state), False, False
+        lease.old_copies &= {device for device, _ in lease.sources}
         lease.needs_reapply &= bool(lease.sources)
         self._allow_or_block_reads(array)
+
+    def _note_old_copies(self, array: ArrayId, devices: frozenset[DeviceId]) -> None:
+        if lease := self._leases.get(array):
+            lease.old_copies = devices
+            self._allow_or_block_reads(array)
 
     def on_io_lease_granted(self, term: int) -> None:
         """Note an I/O lease grant, which proves that the writer has held a lease in `term`."""
@@ -214,7 +226,8 @@ class ReadLeases:
 
     def _allow_or_block_reads(self, array: ArrayId) -> None:
         lease = self._leases[array]
-        until_ms = 0 if lease.revoked else self._readable_until_ms(lease, lease.sources)
+        is_barred = lease.revoked or lease.reads_old_copy
+        until_ms = 0 if is_barred else self._readable_until_ms(lease, lease.sources)
         if until_ms != lease.until_ms and (lease.sources or lease.revoked):
             self._env.emit(AllowReads(array, until_ms))
             if not until_ms:
@@ -229,10 +242,12 @@ class ReadLeases:
             replica.apply_again(lease.entry)
 
     def waiting(self) -> list[Wait]:
+        errors = self._replica.apply_errors
         return [
             Wait(array, WaitCause.LEASE, *self._why_reads_fail(array, lease))
             for array, lease in sorted(self._leases.items())
-            if self._is_blocked(lease) and array not in self._departures.left
+            if (self._is_blocked(lease) or isinstance(errors.get(array), views.OldCopy))
+            and array not in self._departures.left
         ]
 
     def _is_blocked(self, lease: _Lease) -> bool:
@@ -246,6 +261,9 @@ class ReadLeases:
         text = f"reads fail on spectator {self._env.name}"
         if problem := self._replica.apply_errors.get(array):
             return f"{text}: it cannot apply a change: {problem}", me, "this problem is fixed"
+        if lease.reads_old_copy:
+            text += f": it sees an old copy of {', '.join(sorted(lease.old_copies))}"
+            return text, me, f"you {views.REMAP_ADVICE}, and restart this node's daemon"
         if lease.revoked and lease.entry and not read_sources_of(lease.entry.state):
             text += ": the array was stopped or made exclusive"
             return text, me, "the array is unmounted and closed on this node"

@@ -171,8 +171,10 @@ class Replica:
             return  # `_resume_applying` applies the entry once the array has stopped
         if entry.key == CLUSTER_KEY or self._has_left_array(entry.key):
             self.on_applied(Applied(entry.key, entry.version, ""))
-        else:
+        elif entry.key in self.states and self.runs(self.states[entry.key]):
             self._env.emit(effects.Apply(entry))
+        else:
+            self._env.emit(effects.Apply(entry, self._stable_state.version_on_members(entry.key)))
 
     def note_tombstones(self, tombstones: tuple[Tombstone, ...]) -> list[ArrayId]:
         new = [g for g in tombstones if self._tombstones.get(g.array, ZERO_VERSION) < g.version]

@@ -24,15 +24,16 @@ from mdcluster.core import effects, events
 from mdcluster.core._backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
-from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.core.rules._copies import verdicts
+from mdcluster.core.rules._copies import verdicts, views
 from mdcluster.md import driver as md
 from mdcluster.md.error_gate_driver import ErrorGateDriver
 from mdcluster.md.scrub import SaveOverwritten, Scrub
 from mdcluster.members.errors import AdoptedByOtherClusterError
 from mdcluster.members.members import MemberDisks
 from mdcluster.members.slots import slot_offset_sectors
+from mdcluster.runtime.effects._copy_checks import CopyChecks
 from mdcluster.runtime.effects.array_records import EXPECTED_ERRORS, ArrayRecords, error_text
 from mdcluster.runtime.effects.header_poll import HeaderPoller
 from mdcluster.runtime.effects.reservations import MemberReservations
@@ -74,6 +75,8 @@ class Executor:
         self._driver = driver
         self._error_gate_driver = driver if isinstance(driver, ErrorGateDriver) else None
         self._disks = disks
+        self._applier = applier
+        self._copy_checks = CopyChecks(driver, disks)
         self._fencing = fencing
         self._reservations = reservations
         self._feed = feed
@@ -292,6 +295,9 @@ class Executor:
         try:
             if not self._is_running(array):
                 self._adopted_elsewhere.discard(array)
+            if old := await self._find_old_copy(effect):
+                self._feed(events.Applied(entry.key, entry.version, old))
+                return
             await self._arrays.apply(entry)
             if self._is_running(array):
                 block_bytes = self._driver.status(array).block_bytes
@@ -308,6 +314,14 @@ class Executor:
         if self._error_gate_driver and not problem and self._is_running(array):
             with self._logging_errors("add error gates", array):
                 await self._error_gate_driver.add_gates(array)
+
+    async def _find_old_copy(self, effect: effects.Apply) -> views.OldCopy | None:
+        state, version = effect.entry.state, effect.entry.version
+        if effect.on_members == ZERO_VERSION or not isinstance(state, ArrayState):
+            return None
+        if not self._applier.wants(state):
+            return None
+        return await self._copy_checks.find_old_copy(state, version, effect.on_members)
 
     async def _leave(self, effect: effects.LeaveArray) -> None:
         """Stop the array. A failed forced stop is fatal, since peers assume that it has stopped."""
@@ -356,6 +370,13 @@ class Executor:
         ):
             return events.Prepared(effect.op, why, (), ())
         result = await self._disks.prepare(effect.claims, named=effect.paths_are_local)
+        targets = {claim.device: claim.path for claim in effect.claims if claim.nonce}
+        if (
+            targets
+            and self._is_running(array)
+            and (refusal := await self._copy_checks.target_refusal(array, targets))
+        ):
+            return events.Prepared(effect.op, str(refusal), (), ())
         if self._reservations and not result.problem:
             found = [claim for claim in effect.claims if claim.device in dict(result.found)]
             if why := await self._reservations.register(found, running=self._is_running(array)):
@@ -401,6 +422,9 @@ class Executor:
         return why
 
     async def _write_nonces(self, effect: effects.WriteNonces) -> events.NoncesWritten:
+        targets = {} if effect.adopt else {one.device: one.path for one in effect.members}
+        if targets and (refusal := await self._copy_checks.target_refusal(effect.array, targets)):
+            return events.NoncesWritten(effect.op, refusal, ())
         problem, nonces = await self._disks.write_nonces(
             effect.op, effect.array, effect.members, effect.force, effect.adopt
         )

@@ -144,6 +144,7 @@ class Replication(Part):
         if isinstance(entry.state, ClusterState):
             for tombstone in entry.state.tombstones:
                 self._drop_pipeline(tombstone)
+        self._superblocks.note_commit(before, entry.state)
         self._superblocks.begin(pipeline, entry)
 
     def _drop_pipeline(self, tombstone: Tombstone) -> None:

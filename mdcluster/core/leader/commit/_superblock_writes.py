@@ -1,5 +1,7 @@
 """The stage in which the writer records a commit on the members, before any node applies it."""
 
+from dataclasses import replace
+
 from mdcluster.core.effects import WriteSuperblocks
 from mdcluster.core.events import SuperblocksWritten
 from mdcluster.core.leader.commit import _superblock_pacer
@@ -16,8 +18,9 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
+    Incarnation,
 )
-from mdcluster.core.rules._copies import verdicts
+from mdcluster.core.rules._copies import verdicts, views
 
 SUPERBLOCK_TIMER = "project"
 SUPERBLOCK_RETRY_MAX_MS = 8_000
@@ -29,7 +32,15 @@ class SuperblockWrites(Part):
         self._resends = resends
         self._unblocking = unblocking
         self.outages = SuperblockOutages(shared.env)
+        # For each array whose newest commit starts it on a node: the nodes that may write instead.
+        self._deputies: dict[str, tuple[Incarnation, ...]] = {}
         self._pacer = _superblock_pacer.SuperblockPacer(shared.env)
+
+    def note_commit(self, before: object, state: object) -> None:
+        if isinstance(before, ArrayState) and isinstance(state, ArrayState):
+            starts = not set(state.running) <= set(before.running)
+            if starts and self._env.me not in state.running:
+                self._deputies[state.uuid] = before.running or state.running
 
     def begin(self, pipeline: Pipeline, entry: Entry) -> None:
         """Write a commit to the commit rings and superblocks. The cluster entry skips this."""
@@ -137,7 +148,18 @@ class SuperblockWrites(Part):
             or must_await_member_path(pipeline, state, ev)
         ):
             return "a member's failure cannot be recorded on any other member"
+        if self._seeks_deputy(state, ev):
+            return "a starting node could not tell a member from its clone"
+        self._deputies.pop(state.uuid, None)
         return ""
+
+    def _seeks_deputy(self, state: ArrayState, ev: SuperblocksWritten) -> bool:
+        """Seek a writer for a start that has missed a member. Return whether the start waits."""
+        deputies = self._deputies.get(state.uuid)
+        if not (deputies and (missed := views.unproven_members(state, ev.written))):
+            return False
+        wanted = replace(state, members=missed, running=deputies)
+        return self._hooks.seek_write_path(wanted, ev.version)
 
     def _retry_superblocks_later(self, pipeline: Pipeline) -> None:
         """Retry failed superblock writes later, since the last good member is never set faulty."""

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from mdcluster.core.env import Env
+from mdcluster.core.leader.commit._open_rounds import open_and_compare
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.evaluation import committed_state
 from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal
@@ -51,6 +52,8 @@ from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules._copies import survivors, views
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.exclusive import nodes_to_stop
 from mdcluster.core.rules.geometry import survives_without
@@ -316,13 +319,20 @@ class RoundPlanner:
         def done(round_: Round, why: str) -> None:
             self._rounds.abandon(round_)
             replies = sorted(round_.replies.items())
-            found = [(x, device) for x, reply in replies for device, _ in reply.found]
+            found = [
+                (x, device)
+                for x, reply in replies
+                for device, shown in reply.found
+                if survivors.forbids_forgetting(Copies(state), device, shown, round_.on_members)
+            ]
             problem = why or next((reply.problem for _, reply in replies if reply.problem), "")
             if found:
                 incarnation, device = found[0]
                 cause = f"node {self._env.name_of(incarnation.node)} still sees member {device}"
                 erase = mdcadm("--zero-superblock", DEVICE, risky=True)
-                problem = Hint(cause, "; unmap it, or give up its data: ", erase)
+                problem = Hint(
+                    cause, ", which has current data; unmap it, or give up its data: ", erase
+                )
             if problem:
                 self._commits.round_failed(pipeline, "refused", prefixed(state.name, problem))
             elif busy := self._commits.evaluator.retry_reason(pipeline, change):
@@ -360,7 +370,11 @@ class RoundPlanner:
                 self._rounds.abandon(round_)
                 self._commits.round_failed(pipeline, "refused", found)
 
-        self._rounds.open_members(state.uuid, _members_to_open(state), incarnations, done)
+        self._open_members(state, incarnations, done)
+
+    def _open_members(self, state: ArrayState, nodes: set[Incarnation], done: OnRoundDone) -> None:
+        others = self._detector.candidates() - nodes
+        open_and_compare(self._rounds, state, (nodes, others), self._env.name_of, done)
 
     def _why_await_members(self, request: Proposal, found: StartPlan) -> str:
         change, now_ms = request.change, self._env.now_ms
@@ -394,12 +408,7 @@ class RoundPlanner:
             self._rounds.abandon(round_)
             done(self._plan_start(change, state, round_, why, force))
 
-        self._rounds.open_members(
-            state.uuid,
-            _members_to_open(state),
-            _filter_by_node(self._detector.candidates(), change.node),
-            tried,
-        )
+        self._open_members(state, _filter_by_node(self._detector.candidates(), change.node), tried)
 
     def _plan_start(
         self, change: Change, state: ArrayState, round_: Round, why: str, force: bool
@@ -417,7 +426,14 @@ class RoundPlanner:
         if unlisted and gone == unlisted:
             text = f"members not among the devices given: {', '.join(unlisted)}"
         text = text or "the node is not connected to the writer"
-        if not isinstance(change, StartArray) or state.running or not round_.participants:
+        problems = (reply.problem for reply in round_.replies.values())
+        is_misplaced = not found and any(isinstance(one, views.OldCopy) for one in problems)
+        if (
+            is_misplaced
+            or not isinstance(change, StartArray)
+            or state.running
+            or not round_.participants
+        ):
             return text
         failures = _failures_for_missing(state, gone)
         if change.run_after_wait and not change.run and self._stable_state.cluster.level >= 4:
@@ -467,7 +483,7 @@ class RoundPlanner:
         missing = dict(reply.missing)
         for device, version in reply.found:
             if version < round_.on_members and not force:
-                missing[device] = (
+                missing[device] = views.OldCopy(
                     f"it is an old copy: its superblock has events {version.events}, expected at "
                     f"least {round_.on_members.events}"
                 )
@@ -626,7 +642,7 @@ def _missing_everywhere(all_missing: list[MissingDevices]) -> MissingDevices:
 
 def _failures_for_missing(state: ArrayState, gone: MissingDevices) -> tuple[FailMember, ...]:
     """Return a failure for each missing member, or () if the array cannot lose them all."""
-    failures = tuple(FailMember(state.uuid, d, why) for d, why in sorted(gone.items()))
+    failures = tuple(FailMember(state.uuid, d, str(why)) for d, why in sorted(gone.items()))
     for failure in failures:
         after = apply_change(state, failure, others=())
         if isinstance(after, Refused):

@@ -1,0 +1,37 @@
+"""Stopping this node's I/O to an array when it finds an old copy (`rules/_copies/views.py`)."""
+
+from dataclasses import dataclass
+
+from mdcluster.core.env import Env
+from mdcluster.core.events import MembersOverwritten
+from mdcluster.core.local.departures import Departures, Rejoin
+from mdcluster.core.local.proposer import Proposer
+from mdcluster.core.local.read_lease import ReadLeases
+from mdcluster.core.local.replica import Replica
+from mdcluster.core.model.ids import ArrayId
+from mdcluster.core.rules._copies import views
+
+
+@dataclass(frozen=True, slots=True)
+class OldCopyGuard:
+    env: Env
+    replica: Replica
+    departures: Departures
+    proposer: Proposer
+    read_leases: ReadLeases
+
+    def on_members_overwritten(self, ev: MembersOverwritten) -> None:
+        state, found = self.replica.newest_state(ev.array), dict(ev.members)
+        old = frozenset(device for device, why in ev.members if isinstance(why, views.OldCopy))
+        self.read_leases._note_old_copies(ev.array, old)
+        if state is not None and (why := views.must_stop(state, found)):
+            self.leave(ev.array, why)
+        else:
+            self.departures.members_overwritten(ev)
+
+    def leave(self, array: ArrayId, why: views.OldCopy) -> None:
+        """Leave without failing a member. The writer refuses a join while the copy is old."""
+        state = self.replica.newest_state(array)
+        if state is not None and self.env.me in state.running and array not in self.departures.left:
+            self.proposer._fail_starts(array, f"{state.name} cannot run on {self.env.name}: {why}")
+            self.departures.leave(array, str(why), rejoin=Rejoin.AT_ONCE)

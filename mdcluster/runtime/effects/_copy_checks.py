@@ -1,0 +1,100 @@
+"""The reads that precede md's use of a disk. `core/rules/_copies/` judges their results."""
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+from mdcluster.core.model.array import ArrayState, Member
+from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
+from mdcluster.core.model.reasons import Reason
+from mdcluster.core.rules._copies import survivors, views
+from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
+from mdcluster.md.driver import MdDriver
+from mdcluster.members.foreign_writes import ExpectedMetadata, find_foreign_write
+from mdcluster.members.members import MemberDisks
+from mdcluster.metadata.device import DeviceReader
+from mdcluster.metadata.superblock import BLOCK, SECTOR
+from mdcluster.runtime.effects.array_records import EXPECTED_ERRORS
+
+SAMPLES = 8
+"""A source counts as unreadable only if this many blocks fail, since it may have bad sectors."""
+
+
+@dataclass(frozen=True, slots=True)
+class CopyChecks:
+    driver: MdDriver
+    disks: MemberDisks
+
+    @property
+    def _deadline_ms(self) -> int:
+        return self.disks.registry._deadline_ms
+
+    async def find_old_copy(
+        self, state: ArrayState, commit: CommitVersion, on_members: CommitVersion
+    ) -> views.OldCopy | None:
+        """Look at each member that md has yet to open. A read that hangs raises an error."""
+        paths, opened = await self.disks.paths_of(state), self.driver.in_use_by(state.uuid)
+
+        async def check(member: Member, path: str) -> views.OldCopy | None:
+            least = views.version_to_find(state, member, commit, on_members)
+            expected = ExpectedMetadata(state.uuid, member.device, least, None)
+            read = partial(find_foreign_write, path, expected)
+            found = await self.disks.workers.run(path, self._deadline_ms, read)
+            if not isinstance(found, views.OldCopy):
+                return None
+            cause = f"{path} is an old copy, without the writer's commit (events {least.events})"
+            return views.OldCopy(f"{cause}; {views.REMAP_ADVICE}")
+
+        new = (m for m in state.writable if m.device in paths and m.device not in opened)
+        results = await asyncio.gather(*(check(m, paths[m.device]) for m in new))
+        return next(filter(None, results), None)
+
+    async def target_refusal(self, array: ArrayId, paths: Mapping[DeviceId, str]) -> Reason | None:
+        """Read the sources, if one of the disks to be claimed has older data of the array.
+
+        While other nodes run the array, they do this instead, because one of them will copy."""
+        state = next((one for one in self.disks.arrays() if one.uuid == array), None)
+        if state is None or (state.running and array not in self.driver.arrays()):
+            return None
+        for device, path in paths.items():
+            if await self._has_older_data(state, device, path):
+                seen = await asyncio.gather(*(self._look_at(state, m) for m in state.in_sync))
+                pairs = zip(state.in_sync, seen, strict=True)
+                copies = Copies(state, {m.device: Evidence(found, 0) for m, found in pairs})
+                return survivors.target_refusal(copies, path or device, since_ms=0)
+        return None
+
+    async def _has_older_data(self, state: ArrayState, device: DeviceId, path: str) -> bool:
+        if copy := Copies(state).get(device):
+            return copy.member not in state.writable
+        registry = self.disks.registry
+        seen = await registry.scan_device(registry.path_of(device) or path, probe=False)
+        return seen.array == state.uuid
+
+    async def _look_at(self, state: ArrayState, member: Member) -> Finding:
+        registry, device = self.disks.registry, member.device
+        with suppress(*EXPECTED_ERRORS):
+            await registry.find(device)
+        # A scan misses a member whose superblock is unreadable, but md can still copy from it.
+        if path := registry.path_of(device) or registry.former_paths.get(device):
+            expected = self.disks.expected_metadata(state.uuid).get(device)
+            read = partial(_read_source, path, state, member, expected)
+            with suppress(*EXPECTED_ERRORS):
+                return await self.disks.workers.run(f"{path} (data)", self._deadline_ms, read)
+        return Finding.UNREACHABLE
+
+
+def _read_source(
+    path: str, state: ArrayState, member: Member, expected: ExpectedMetadata | None
+) -> Finding:
+    if expected and find_foreign_write(path, expected._replace(identity=None)):
+        return Finding.OVERWRITTEN
+    stride_bytes = state.size_sectors * SECTOR // SAMPLES // BLOCK * BLOCK
+    with DeviceReader(path) as reader:
+        for number in range(SAMPLES):
+            with suppress(*EXPECTED_ERRORS):
+                reader.read(member.data_offset_sectors * SECTOR + number * stride_bytes, BLOCK)
+                return Finding.INTACT
+    return Finding.UNREACHABLE
