@@ -2,6 +2,7 @@
 
 * A read fails if it includes a sector that holds `BAD`. A write therefore repairs the sector.
 * While the file `lost-IMAGE` is beside the node's settings, the node cannot reach that image.
+* While the file `lost-IMAGE=` is there, the node reads and writes that clone instead.
 * While the file `slow-IMAGE` is there, each access to that image takes `SLOW_S` longer.
 * If the file `zero-IMAGE` is there, that image is zeroed just before a sync reads it.
   The image is slow from then on, like a busy disk.
@@ -67,6 +68,19 @@ def install(folder):
     images = {}
     real_open, real_close = os.open, os.close
     real_preadv, real_pwrite, real_pwritev = os.preadv, os.pwrite, os.pwritev
+
+    def with_clones(call):
+        def redirected(fd, *args):
+            with suppress(FileNotFoundError), open(f"{folder}/lost-{images[fd]}=", "r+b") as clone:
+                return call(clone.fileno(), *args)
+            return call(fd, *args)
+
+        return lambda fd, *args: (redirected if images.get(fd) else call)(fd, *args)
+
+    if "LAB_GUEST" not in os.environ:
+        real_preadv, real_pwrite, real_pwritev = map(
+            with_clones, (real_preadv, real_pwrite, real_pwritev)
+        )
 
     def check_path(image):
         if "LAB_GUEST" in os.environ:  # The storage box has the faults, and system calls are slow.

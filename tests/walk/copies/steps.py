@@ -26,6 +26,7 @@ from tests.walk.copies.disks import (
 )
 from tests.walk.copies.health import check_health
 from tests.walk.copies.model import poison_block, sectors_of
+from tests.walk.copies.rescue import rescue_or_start_anew
 from tests.walk.report import Violation
 from tests.walk.settle import has_leases
 
@@ -144,7 +145,7 @@ class Steps:
         rig = self.rig
         rig.restore_paths()
         if not self.intact():
-            return self.start_anew()
+            return rescue_or_start_anew(self)
         if not rig.prints_cures:
             return self._heal_by_the_manual()
         administrator = Administrator(rig, self.new_disk)
@@ -152,7 +153,7 @@ class Steps:
             start = start_arguments(rig.name, exclusive=self.exclusive)
             administrator.follow(mdcadm(*start))
         if not (rig.detail().running and administrator.restore_health()):
-            return self.start_anew()
+            return self.start_anew() if self.intact() else rescue_or_start_anew(self)
         return True
 
     def _heal_by_the_manual(self):
@@ -485,7 +486,7 @@ class Steps:
                 disk.damaged = False
             self.start_anew() if len(self.members(IN_SYNC)) > 1 else self.rewrite()
         elif not intact:
-            self.start_anew()
+            rescue_or_start_anew(self)
         return done
 
     def zero_superblock(self):

@@ -46,7 +46,9 @@ static int open_lun(off64_t at, int writes) {
     return fail(0);
   for (const char *kind = "?!"; writes && (name[1] = *kind); kind++)
     if (!fstatat(luns, name, &file, 0) && at % LUN_BYTES >= file.st_size) return fail(*kind == '?');
-  return openat(luns, name, O_RDWR | O_CLOEXEC);
+  char clone[3] = {name[0], '='};
+  int fd = openat(paths, clone, O_RDWR | O_CLOEXEC);
+  return fd >= 0 ? fd : openat(luns, name, O_RDWR | O_CLOEXEC);
 }
 
 ssize_t preadv64(int fd, const struct iovec *parts, int count, off64_t at) {

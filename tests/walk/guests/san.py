@@ -6,6 +6,7 @@ embedded driver's images:
 * A sector that holds the mark `BAD` cannot be read, so a write repairs it. The mark's next byte
   chooses a medium error (`?`) or a plain I/O error (`!`).
 * All I/O fails while an image is deleted or truncated, or on a node that has lost its path.
+* A file with the name of a lost path's mark and a `=` is a clone, which that node gets instead.
 * An image can reject the writes above an offset, with either error.
 """
 
