@@ -43,11 +43,13 @@ from mdcluster.members.ownership import Ownership
 from mdcluster.members.sector_backups import SectorBackups
 from mdcluster.mesh.hello import Hello
 from mdcluster.runtime import observe
+from mdcluster.runtime.effects._snapshot_watch import SnapshotWatch
 from mdcluster.runtime.effects.executor import Executor
 from mdcluster.runtime.effects.header_poll import HeaderPoller
 from mdcluster.runtime.effects.local_arrays import LocalArrays
 from mdcluster.runtime.effects.reservations import MemberReservations
 from mdcluster.runtime.effects.snapshots import inherit_arrays
+from mdcluster.runtime.effects.work_queues import WorkQueues
 from mdcluster.runtime.health_samples import HealthSampler
 from mdcluster.runtime.history import History
 from mdcluster.runtime.loop import Runtime
@@ -183,10 +185,13 @@ async def start_effect_handlers(
         known=core.known_arrays,
         sector_backups=saved,
     )
-    sampler = HealthSampler(driver, disks.registry, node.stable_state.array)
+    queues = WorkQueues(runtime.broken)
+    owned.push_async_callback(queues.close)
+    snapshots = SnapshotWatch(driver, disks, node.stable_state.array, runtime.feed, queues)
+    sampler = HealthSampler(driver, disks.registry, snapshots.state_of)
 
     def writers_arrays() -> Iterable[ArrayId]:
-        return (state.uuid for state in disks.arrays()) if node.election.is_writer else ()
+        return snapshots.arrays_and_snapshots() if node.election.is_writer else ()
 
     def array_name(array: ArrayId) -> str:
         return state.name if (state := node.stable_state.array(array)) else array
@@ -200,13 +205,14 @@ async def start_effect_handlers(
         disks,
         arrays,
         fencing,
-        runtime.feed,
+        snapshots.feed,
         runtime.broken,
         inherited=core.inherited_arrays,
         reservations=reservations,
         header_poller=watch,
         saver_for_repair=lambda array: saved.saver_for_repair(array_name(array)),
     )
+    watch.expected_metadata = snapshots.expected_metadata
     owned.push_async_callback(runtime.close)
     return EffectHandlers(executor, fencing, reservations, sampler)
 

@@ -1915,6 +1915,7 @@ NAMES = {
         HealthAssessment.of_arrays=rate_arrays HealthAssessment.of_cluster=rate_cluster
     """,
     "status.mdstat_rows": "MdstatRows.refresh(here=local_state,conditions=health_reports)",
+    "status.measurements": "survives_without=core.rules.geometry:",
     "status.speed": """
         SAMPLE_MIN_MS=SAMPLE_INTERVAL_MIN_MS SPAN_MS=AVERAGING_WINDOW_MS Speeds=SyncSpeeds
         SyncSpeeds.note=record

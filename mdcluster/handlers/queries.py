@@ -149,8 +149,14 @@ class Queries:
     async def detail(self, args: ArrayArgs, sink: ReplySink) -> None:
         await self._node.registry.verify_cached_paths()
         if split := find_snapshot(self._node.states(), args.array):
-            view, local_state = self._node.view_without_waits(), self._local_state((split[1].uuid,))
-            sink.done("", views.snapshot_detail(view, local_state, split[0]))
+            view, local_state = self._node.view(), self._local_state((split[1].uuid,))
+            report = self._health.assess(view, self._health.waits(view))._rate_snapshot(
+                split[1].name
+            )
+            detail = views.snapshot_detail(view, local_state, split[0])
+            sink.done(
+                "", health.detail_with_health(detail, report._replace(serving=detail.running))
+            )
             return
         state = self._node.array(args.array)
         if args.newest:

@@ -15,3 +15,9 @@ class ForeignStopEvents(Protocol):
 class LateCalls(Protocol):
     def _raise_if_call_is_late(self, array: ArrayId) -> None:
         """Raise IoTimeoutError while a call that has timed out may still change the array."""
+
+
+@runtime_checkable
+class CheapRequestCounts(Protocol):
+    def _request_counts(self, array: ArrayId) -> tuple[list[int], list[int]]:
+        """Return the completed requests and those in flight, without the cost of `activity`."""

@@ -2,10 +2,13 @@
 
 Only the cluster writes a member's superblock and cluster area header. If either is missing, foreign
 or outdated, another program has written to the disk and may have damaged the data too. A torn or
-unreadable block is not evidence, because a power cut can cause it.
+unreadable block is not evidence, because a power cut can cause it. If the superblock has a bad
+sector, the cluster area's headers decide alone.
 """
 
+from contextlib import suppress
 from typing import NamedTuple
+from uuid import UUID
 
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member
@@ -15,9 +18,9 @@ from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
 from mdcluster.metadata.cluster_area import may_belong_to_member
 from mdcluster.metadata.device import DeviceReader
-from mdcluster.metadata.errors import DeviceLocation, MetadataError
+from mdcluster.metadata.errors import DeviceError, DeviceLocation, MetadataError
 from mdcluster.metadata.scan import read_header_copies, read_member
-from mdcluster.metadata.superblock import MAGIC, SUPER_BYTES, SUPER_OFFSET_BYTES, decode
+from mdcluster.metadata.superblock import BLOCK, MAGIC, SUPER_BYTES, SUPER_OFFSET_BYTES, decode
 
 _MAGIC_BYTES = MAGIC.to_bytes(4, "little")
 
@@ -40,8 +43,24 @@ def expected_metadata(
 
 
 def read_superblock_and_headers(path: str) -> tuple[bytes, list[bytes]]:
+    """A block with a bad sector reads as b"". Raise MetadataError if the disk is unreachable."""
     with DeviceReader(path) as reader:
-        return reader.read(SUPER_OFFSET_BYTES, SUPER_BYTES), read_header_copies(reader, [])
+        with suppress(DeviceError):
+            return reader.read(SUPER_OFFSET_BYTES, SUPER_BYTES), read_header_copies(reader, [])
+        # Only a read that fails between two good ones shows a bad sector, and not an outage.
+        _require_answer(reader)
+        superblock, headers = b"", read_header_copies(reader, [])
+        with suppress(DeviceError):
+            superblock = reader.read(SUPER_OFFSET_BYTES, SUPER_BYTES)
+        _require_answer(reader)
+        return superblock, headers
+
+
+def _require_answer(reader: DeviceReader) -> None:
+    try:
+        reader.read(0, BLOCK)
+    except DeviceError:  # The damage may cover the whole start of the disk.
+        reader.read(reader.size_bytes // 2 // BLOCK * BLOCK, BLOCK)
 
 
 def find_foreign_write(
@@ -67,6 +86,8 @@ def find_foreign_write(
 def _metadata_is_intact(
     raw: bytes, headers: list[bytes], path: str, expected: ExpectedMetadata
 ) -> bool:
+    if not raw:
+        return may_belong_to_member(headers, UUID(expected.array), UUID(expected.device))
     try:
         found = decode(raw, DeviceLocation(path, SUPER_OFFSET_BYTES))
     except MetadataError:

@@ -9,6 +9,9 @@ from mdcluster.control.arrays import WaitInfo
 from mdcluster.core._backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules._copies.records import Evidence
+from mdcluster.core.rules.snapshots import snapshot_array
+from mdcluster.md._kernel_hooks import CheapRequestCounts
 from mdcluster.md.activity import SampledDriver
 from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.members.discovery.registry import DeviceRegistry
@@ -29,6 +32,9 @@ class HealthSampler:
         state_of: Callable[[ArrayId], ArrayState | None],
     ) -> None:
         self._activity_source = driver if isinstance(driver, SampledDriver) else None
+        self._counter = driver if isinstance(driver, CheapRequestCounts) else None
+        self._completed_requests: dict[ArrayId, int] = {}
+        self._driver = driver
         self._registry = registry
         self._state_of = state_of
         self._arrays: dict[ArrayId, ArrayMeasurements] = {}
@@ -37,6 +43,14 @@ class HealthSampler:
         self._member_missing = asyncio.Event()
 
     def record_poll(self, array: ArrayId, probes: Mapping[DeviceId, SuperblockProbe]) -> None:
+        self._record(array, probes, {})
+
+    def _record(
+        self,
+        array: ArrayId,
+        probes: Mapping[DeviceId, SuperblockProbe],
+        evidence: Mapping[DeviceId, Evidence],
+    ) -> None:
         if (state := self._state_of(array)) is None:
             return
         activity = None
@@ -44,13 +58,30 @@ class HealthSampler:
             activity = self._activity_source.activity(array) if self._activity_source else None
         one = self._arrays[array] = self._arrays.get(array) or ArrayMeasurements()
         one.sample(state, probes, activity, boottime_ms())
+        one._note_evidence(evidence)
+        one._has_dropped_all = activity is not None and not self._driver.in_use_by(array)
         self._arrays_with_problems.pop(array, None)
         if one.has_problems:
             self._arrays_with_problems[array] = one
         if one.has_unreadable_members:
             self._member_missing.set()
 
+    def _was_used(self, array: ArrayId) -> bool:
+        """Return whether applications on this node have had requests since the previous call."""
+        completed, in_flight = [0], [0]
+        with suppress(DriverError):
+            if self._counter:
+                completed, in_flight = self._counter._request_counts(array)
+            elif self._activity_source:
+                requests = self._activity_source.activity(array).requests
+                completed, in_flight = requests.completed, requests.in_flight
+        before = self._completed_requests.get(array, 0)
+        self._completed_requests[array] = sum(completed)
+        return any(in_flight) or sum(completed) != before
+
     def keep_only(self, arrays: Collection[ArrayId]) -> None:
+        for array in self._completed_requests.keys() - arrays:
+            del self._completed_requests[array]
         for array in self._arrays.keys() - arrays:
             del self._arrays[array]
             self._arrays_with_problems.pop(array, None)
@@ -62,6 +93,10 @@ class HealthSampler:
         for state in states if self._arrays_with_problems else ():
             if one := self._arrays_with_problems.get(state.uuid):
                 yield from one.waits(state, node, self._registry.reappeared_members)
+            if state.snapshot and (one := self._arrays_with_problems.get(state.snapshot.uuid)):
+                yield from one._snapshot_waits(
+                    snapshot_array(state), node, self._registry.reappeared_members
+                )
 
     async def rescan(self) -> None:
         """Rescan devices while a member is unreadable, since its path may have changed."""

@@ -159,6 +159,9 @@ class HealthAssessment:
         report = self._rate(self._findings(state, serving), serving)
         return report._replace(sync_is_queued=True) if state.name in self._queued_arrays else report
 
+    def _rate_snapshot(self, name: str) -> HealthReport:
+        return self._rate(self._findings_about(name))
+
     def _serving_nodes(self, state: ArrayState) -> tuple[str, ...]:
         live = (
             incarnation for incarnation in state.running if incarnation not in self._view.silent
@@ -258,14 +261,27 @@ class HealthAssessment:
         absent_here = is_voter and wanted_here and view.me not in state.running
         if state.active and (absent_here or not serving):
             found.append((Health.BLOCKED, _not_running_wait(state, view.name if serving else "")))
-        if weakness := _single_point_of_failure(state, view, self._missing_disks):
-            found.append((Health.DEGRADED, weakness))
+        found += [(Health.DEGRADED, wait) for wait in self._redundancy_problems(state)]
         if unreadable := unreadable_ranges(state):
             text = f"no member can supply these sectors, so reads fail: {format_ranges(unreadable)}"
             ends = "you overwrite them: restore the files that use them from a backup"
             wait = WaitInfo(state.name, text, 0, WaitCause.UNREADABLE, (), ends)
             found.append((Health.DEGRADED, wait))
         return found
+
+    def _redundancy_problems(self, state: ArrayState) -> list[WaitInfo]:
+        weakness = _single_point_of_failure(state, self._view, self._missing_disks)
+        if weakness is None:
+            return []
+        findings = self._findings_about(state.snapshot.name) if state.snapshot else ()
+        damage = [
+            wait
+            for _, wait in findings
+            if any(map(state.is_snapshot_member, map(DeviceId, wait.by)))
+        ]
+        if damage and state.degraded == 1:  # `--rejoin` would be refused.
+            weakness = weakness._replace(ends="the snapshot's disk has rejoined, or is replaced")
+        return [*damage, weakness]
 
     def _findings_about(self, array: str) -> list[_Finding]:
         """Return the problems of an array, excluding those of a node with the same name."""

@@ -5,11 +5,13 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from mdcluster.control.arrays import WaitInfo
-from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.cures import Hint, mdcadm, start_arguments, stop_arguments
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.rules.geometry import survives_without
+from mdcluster.core.rules._copies.ailments import Ailment, ailment_of
+from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
+from mdcluster.core.rules.hints import add_mirror_command
 from mdcluster.md.activity import ActivitySample, RequestCounts, _NeedsRestart
 from mdcluster.md.io_counters import IoCounters
 from mdcluster.status.slow_members import MemberLatencies
@@ -73,6 +75,8 @@ class ArrayMeasurements:
         self._counters: Mapping[DeviceId, IoCounters] = {}
         self._latencies = MemberLatencies()
         self._runs_here = False
+        self._has_dropped_all = False  # md runs the array here, but reads no member any more
+        self._evidence: dict[DeviceId, Evidence] = {}
 
     def sample(
         self,
@@ -86,14 +90,30 @@ class ArrayMeasurements:
             count, _ = self._failed_reads.pop(device, (0, ""))
             if read.problem:
                 self._failed_reads[device] = count + 1, read.problem
-        with_role = {member.device for member in state.writable if member.role >= 0}
-        self._failed_reads = {x: miss for x, miss in self._failed_reads.items() if x in with_role}
+                self._evidence[device] = Evidence(Finding.UNREACHABLE, now_ms)
+            else:
+                self._evidence.pop(device, None)
+        in_use = {member.device for member in state.writable}
+        self._failed_reads = {x: miss for x, miss in self._failed_reads.items() if x in in_use}
+        self._evidence = {x: seen for x, seen in self._evidence.items() if x in in_use}
         self._runs_here = activity is not None
         if activity is None:
             self._request_health, self._latencies = _RequestHealth(), MemberLatencies()
             return
         self._request_health.sample(activity, now_ms)
         self._sample_latencies(state, probes, activity.members)
+
+    def _note_evidence(self, evidence: Mapping[DeviceId, Evidence]) -> None:
+        """Refine the last `sample`, whose probes only tell whether a disk had a problem."""
+        self._evidence |= evidence
+
+    def _ailments(self, state: ArrayState) -> Iterator[tuple[DeviceId, Ailment, str]]:
+        """Yield each disk with a lasting problem, and the text of that problem."""
+        copies = Copies(state, self._evidence)
+        for copy in copies:
+            count, why = self._failed_reads.get(copy.device, (0, ""))
+            if count > FAILED_READS_MAX and copy.member in state.writable:
+                yield copy.device, ailment_of(copies, copy), why
 
     def _sample_latencies(
         self,
@@ -118,7 +138,7 @@ class ArrayMeasurements:
 
     @property
     def has_errors(self) -> bool:
-        return bool(self._failed_reads or self._request_health.problem)
+        return bool(self._failed_reads or self._request_health.problem or self._has_dropped_all)
 
     @property
     def has_problems(self) -> bool:
@@ -132,21 +152,50 @@ class ArrayMeasurements:
         self, state: ArrayState, node: str, reappeared: Container[DeviceId]
     ) -> Iterator[WaitInfo]:
         """Yield the problems. `reappeared` has the members that are back as new block devices."""
-        unread = {
-            x: why for x, (count, why) in self._failed_reads.items() if count > FAILED_READS_MAX
-        }
-        for device in (m.device for m in state.writable if m.device in unread):
-            text = f"{node} cannot read {device}: {unread[device]}"
-            is_needed = not survives_without(state, *unread)
-            if is_needed and self._runs_here:
+        for device, ailment, why in self._ailments(state):
+            text, ends = f"{node} cannot read {device}: {why}", f"{node} can read the disk again"
+            if ailment is Ailment.DISPENSABLE:
+                cure = mdcadm(state.name, "--fail", device)
+                ends = Hint(ends, "; if the disk itself is lost, run ", cure)
+            elif ailment is Ailment.LAST_COPY_WORN:
+                ends = _rescue_advice(state)
+            elif self._runs_here:
                 ends = _last_copy_advice(state, is_back=device in reappeared)
                 yield WaitInfo(state.name, text, 0, WaitCause.PATH, (device,), ends)
-            else:
-                ends = f"{node} can read the disk again"
-                if not is_needed:
-                    cure = mdcadm(state.name, "--fail", device)
-                    ends = Hint(ends, "; if the disk itself is lost, run ", cure)
-                yield WaitInfo(state.name, text, 0, WaitCause.MEMBER, (node, device), ends)
+                continue
+            yield WaitInfo(state.name, text, 0, WaitCause.MEMBER, (node, device), ends)
+        yield from self._io_waits(state, node)
+
+    def _snapshot_waits(
+        self, snapshot: ArrayState, node: str, reappeared: Container[DeviceId]
+    ) -> Iterator[WaitInfo]:
+        """Like `waits`, for the one-member array that stands for a snapshot."""
+        name, ailments = snapshot.name, [*self._ailments(snapshot)]
+        restart = mdcadm("--stop", name, node=node).then("--assemble", name)
+        restart_advice = Hint("you close the snapshot and run ", restart)
+        for device, ailment, why in ailments:
+            reads_fail = self._runs_here and ailment is not Ailment.LAST_COPY_WORN
+            cause = WaitCause.PATH if reads_fail else WaitCause.MEMBER
+            is_back = device in reappeared
+            ends = restart_advice if is_back else self._snapshot_advice(name, node, ailment)
+            text = f"{node} cannot read the snapshot's disk {device}: {why}"
+            yield WaitInfo(name, text, 0, cause, (node, device), ends)
+        if self._has_dropped_all and not self._failed_reads:
+            text = f"reads fail on {node}, which has stopped using the snapshot's disk"
+            yield WaitInfo(name, text, 0, WaitCause.REQUESTS, (node,), restart_advice)
+        else:
+            yield from self._io_waits(snapshot, node)
+
+    def _snapshot_advice(self, name: str, node: str, ailment: Ailment) -> Hint:
+        has_data = ailment is not Ailment.LAST_COPY_OVERWRITTEN
+        cure = mdcadm("--forget", name, risky=has_data)
+        if self._runs_here:
+            cure = mdcadm("--stop", name, node=node, risky=has_data).then("--forget", name)
+        if has_data:
+            return Hint(f"{node} can read the disk again; to give up the snapshot, run ", cure)
+        return Hint("you discard any backup that was running, and run ", cure)
+
+    def _io_waits(self, state: ArrayState, node: str) -> Iterator[WaitInfo]:
         if problem := self._request_health.problem:
             text = f"requests of applications on {node} {problem}"
             ends = "requests succeed again; if no other problem explains it, see the kernel log"
@@ -170,6 +219,12 @@ def merge_measured_waits(
     kept = [*paths.values(), *(wait for wait in waits if wait.key not in paths)]
     kept_keys = {wait.key for wait in kept}
     return (*kept, *(wait for wait in measured if wait.key not in kept_keys))
+
+
+def _rescue_advice(state: ArrayState) -> str:
+    if any(member.state is MemberState.RECOVERING for member in state.members):
+        return "the recovery has copied its data, and the disk is set faulty"
+    return Hint("you copy its data to a new disk: ", add_mirror_command(state))
 
 
 def _last_copy_advice(state: ArrayState, *, is_back: bool) -> str:

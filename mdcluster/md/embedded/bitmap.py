@@ -8,7 +8,8 @@ drivers/md/md-bitmap.c). `mdcluster.metadata.bitmap` defines the on-disk format.
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager
 from typing import Final
 
 from mdcluster.metadata import bitmap as raw
@@ -96,6 +97,12 @@ class SlotBitmap:
     async def rewrite(self) -> None:
         self._mark_pages_dirty(0, 8 * self.size_bytes)
         await self._flush()
+
+    @asynccontextmanager
+    async def _frozen(self) -> AsyncIterator[bytes]:
+        """Yield every bit that is set or counts as durable, and delay bitmap writes meanwhile."""
+        async with self._lock:
+            yield raw.union((bytes(self._bits), bytes(self._durable_bits)))
 
     async def with_chunk_size(self, chunk_sectors: int) -> "SlotBitmap":
         async with self._clear_lock, self._lock:  # Let bitmap writes end; `close` cannot stop them.

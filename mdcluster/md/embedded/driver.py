@@ -21,6 +21,7 @@ from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.formatting import plural
+from mdcluster.md._rescue import BitsOnlyOnTargetsError
 from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.driver import (
     LAST_COPY_GONE_MESSAGE,
@@ -412,12 +413,17 @@ class EmbeddedDriver:
 
     async def merge_bits(self, array: ArrayId, slot_offsets_sectors: tuple[int, ...]) -> None:
         target = self._writable_array(array)
+        refusal = None
         for offset in slot_offsets_sectors:
             bits = await target.read_slot(offset)
             try:
                 await target.bitmap.merge(bits)
             except OSError as error:
-                raise DriverError(f"array {target.name}: bits cannot be merged: {error}") from error
+                refusal = error
+        if refusal is not None:
+            copied = [await target._copy_bitmap_to(member) for member in target.members.recovering]
+            kind = BitsOnlyOnTargetsError if copied and all(copied) else DriverError
+            raise kind(f"array {target.name}: bits cannot be merged: {refusal}") from refusal
 
     # --- sync operations ----------------------------------------------------------------------
 

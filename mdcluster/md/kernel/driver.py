@@ -11,7 +11,7 @@ import os
 import subprocess
 import threading
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -78,6 +78,7 @@ class _RunningArray:
     watcher: ArrayWatcher
     sync: KernelSync | None = None
     paused: bool = False  # This node has no I/O lease, so the error gates must hold all I/O.
+    unwritable: Collection[DeviceId] = ()  # These members refused the last superblock write.
     is_crash_repair: bool = False  # The current sync operation is the repair after a node's crash.
     repairs_bad_sectors: bool = False  # The current sync operation repairs a suspect range.
 
@@ -731,6 +732,10 @@ class KernelDriver:
 
     # --- syncs -----------------------------------------------------------------------------------
 
+    def _note_unwritable(self, array: ArrayId, devices: Collection[DeviceId]) -> None:
+        if running := self._arrays.get(array):
+            running.unwritable = devices
+
     async def start_repair(self, array: ArrayId, position_sectors: int, scrub: Scrub) -> None:
         await self._start_sync(array, SyncKind.REPAIR, position_sectors, scrub)
 
@@ -750,6 +755,10 @@ class KernelDriver:
                 f"array {target.md.name}: invalid sync position {position_sectors}"
             )
         scrub = BadSectorsOnly() if running.repairs_bad_sectors else scrub
+        sources = {member.device for member in target.table.in_sync_members}
+        if kind is SyncKind.RECOVER and sources.intersection(running.unwritable):
+            # Copy in user space. md would rewrite the source's bitmap, and abort at the error.
+            target.bad_blocks.recovery_source_failed = True
         sync = KernelSync(target, kind, position_sectors, self._check_write_gate, scrub)
         sync.is_crash_repair = running.is_crash_repair
         await self._run_to_end(target, sync.start)
@@ -842,6 +851,9 @@ class KernelDriver:
             for member in [*running.array.table.members.values()]:
                 errors = member.gate.path_errors if member.gate else 0
                 yield array, member.device, disk_counters(member.disk_number, errors)
+
+    def _request_counts(self, array: ArrayId) -> tuple[list[int], list[int]]:
+        return self._running_array(array).array.md.dir.request_counts
 
     def activity(self, array: ArrayId) -> ActivitySample:
         """Return request counts. They omit reads of listed sectors, which md fails in silence."""

@@ -22,12 +22,13 @@ from typing import Any, TypeVar
 
 from mdcluster.core import effects, events
 from mdcluster.core._backoff import doubled
-from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules._copies import verdicts, views
 from mdcluster.md import driver as md
+from mdcluster.md._rescue import AvoidsWritesToSources, BitsOnlyOnTargetsError
 from mdcluster.md.error_gate_driver import ErrorGateDriver
 from mdcluster.md.scrub import SaveOverwritten, Scrub
 from mdcluster.members.errors import AdoptedByOtherClusterError
@@ -406,6 +407,8 @@ class Executor:
             await self._check_for_adoption(ArrayId(entry.key))
         if adopted := [one for one in found if isinstance(one, verdicts.AdoptedElsewhere)]:
             self._on_adopted(ArrayId(entry.key), adopted[0])
+        if isinstance(self._driver, AvoidsWritesToSources):
+            self._driver._note_unwritable(ArrayId(entry.key), dict(failed))
         if failed and await self._is_preempted():
             written, failed = (), ()
         state = entry.state
@@ -566,13 +569,21 @@ class Executor:
             if isinstance(effect, effects.SetBits):
                 await self._driver.set_bits(array, effect.lo_sectors, effect.hi_sectors)
             else:
-                state = self._disks.state(array)
-                offsets = [slot_offset_sectors(state, index) for index in effect.slots]
-                await self._driver.merge_bits(array, tuple(offsets))
+                await self._merge_bits(effect)
             dirty = self._driver.next_dirty(array, 0)
         except EXPECTED_ERRORS as error:
             problem = error_text(error)
         self._feed(events.BitsSet(array, effect.serial, dirty, problem))
+
+    async def _merge_bits(self, effect: effects.MergeBits) -> None:
+        state = self._disks.state(effect.array)
+        offsets = tuple(slot_offset_sectors(state, index) for index in effect.slots)
+        try:
+            await self._driver.merge_bits(effect.array, offsets)
+        except BitsOnlyOnTargetsError:
+            sync = state.sync
+            if sync is None or (sync.serial, sync.kind) != (effect.serial, SyncKind.RECOVER):
+                raise
 
     async def _start_sync(self, effect: effects.StartSync) -> None:
         """Start a sync. There is no completion event: the first `LimitSync` reports any error."""

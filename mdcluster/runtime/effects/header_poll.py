@@ -1,7 +1,8 @@
 """Periodic reads of member headers, to detect adoption, foreign writes and unreadable members.
 
 Each node reads the members of the arrays that it runs, since md writes data without asking the
-writer. The writer also reads the members of all other arrays.
+writer. The writer also reads the members of all other arrays. Each read yields `Evidence`.
+`_poll_schedule.py` chooses the arrays. A disk that hangs delays only the report of its own array.
 """
 
 import asyncio
@@ -14,6 +15,7 @@ from typing import Final, NamedTuple
 
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules._copies.records import Evidence, Finding
 from mdcluster.md.driver import MdDriver
 from mdcluster.members.discovery.device_scan import identity_of
 from mdcluster.members.discovery.registry import DeviceRegistry
@@ -25,14 +27,13 @@ from mdcluster.members.foreign_writes import (
 )
 from mdcluster.members.ownership import Ownership
 from mdcluster.metadata.errors import MetadataError
-from mdcluster.runtime._poll_budget import PollBudget
+from mdcluster.runtime._poll_schedule import PollSchedule
 from mdcluster.runtime.health_samples import HealthSampler
 from mdcluster.status.measurements import SuperblockProbe
 from mdcluster.workers import IoTimeoutError, Workers
+from mdcluster.write_gate import boottime_ms
 
 POLL_S: Final = 1.0
-_POLL_PERIOD_FACTOR_MAX: Final = 10
-"""To limit CPU use, the polling period may grow to this multiple of `POLL_S`."""
 ARRAYS_PER_POLL: Final = 16
 BATCH_TIMEOUT_MS: Final = 250
 _BATCH_KEY: Final = "ownership poll"
@@ -44,7 +45,12 @@ class _PollResults(NamedTuple):
 
     overwritten: _OverwriteReasons
     header_reads: dict[DeviceId, SuperblockProbe]
-    intact: set[DeviceId]
+    evidence: dict[DeviceId, Evidence]  # lacks the disks whose read was inconclusive
+
+    def record(self, device: DeviceId, read: SuperblockProbe, finding: Finding | None) -> None:
+        if finding is not None:
+            self.evidence[device] = Evidence(finding, boottime_ms())
+        self.header_reads[device] = read
 
 
 class _PolledMember(NamedTuple):
@@ -83,34 +89,53 @@ class HeaderPoller:
             None
         )
         self.on_polled: Callable[[Sequence[ArrayId]], None] = lambda _arrays: None
-        # Results are kept between polls, because a slow read may complete after its poll.
-        self._header_reads: dict[ArrayId, dict[DeviceId, SuperblockProbe]] = {}
+        was_used = health_sampler._was_used if health_sampler else lambda _array: False
+        self._schedule = PollSchedule(POLL_S, ARRAYS_PER_POLL, was_used)
+        self._slow_arrays: set[ArrayId] = set()  # an earlier poll still waits for their members
         self._overwritten_arrays: set[ArrayId] = set()  # as last reported to `on_overwritten`
         self._loop = asyncio.get_running_loop()
         ownership.on_write_refused = self._report_adopted_soon
 
     async def poll(self) -> None:
-        """Check a batch of arrays per period, forever. Every batch includes arrays with errors."""
-        due: list[ArrayId] = []
-        budget = PollBudget()
-        while True:
-            await asyncio.sleep(budget.period_s(POLL_S, _POLL_PERIOD_FACTOR_MAX * POLL_S))
-            budget = PollBudget()
-            arrays = dict.fromkeys((*self._driver.arrays(), *self._all_arrays_if_writer()))
-            due = due or list(arrays)
-            batch, due = due[:ARRAYS_PER_POLL], due[ARRAYS_PER_POLL:]
-            self._header_reads = {array: self._header_reads.get(array, {}) for array in arrays}
-            if self._health_sampler:
-                self._health_sampler.keep_only(arrays)
-                batch += self._health_sampler.arrays_with_errors()[:ARRAYS_PER_POLL]
-            batch = [array for array in dict.fromkeys(batch) if array in arrays]
-            for array, results in (await self._check_arrays(batch)).items():
-                probes = {
-                    device: results.header_reads.pop(device) for device in [*results.header_reads]
-                }
-                if self._health_sampler:
-                    self._health_sampler.record_poll(array, probes)
-            self.on_polled(batch)
+        """Check a batch of arrays per period, forever."""
+        async with asyncio.TaskGroup() as slow_polls:
+            while True:
+                await asyncio.sleep(POLL_S)
+                found = {array: _PollResults({}, {}, {}) for array in self._next_batch()}
+                with self._schedule.counting_cost():
+                    members = {array: [*self._members(array, found[array])] for array in found}
+                await self._read_in_one_thread(deque(m for one in members.values() for m in one))
+                for array, results in found.items():
+                    if unread := [
+                        m for m in members[array] if m.device not in results.header_reads
+                    ]:
+                        self._slow_arrays.add(array)
+                        slow_polls.create_task(self._finish_slow_poll(array, unread, results))
+                    else:
+                        self._report(array, results)
+                self.on_polled([*found])
+
+    def _next_batch(self) -> list[ArrayId]:
+        arrays = dict.fromkeys((*self._driver.arrays(), *self._all_arrays_if_writer()))
+        failing = []
+        if self._health_sampler:
+            self._health_sampler.keep_only(arrays)
+            failing = self._health_sampler.arrays_with_errors()
+        batch = self._schedule.next_batch(arrays, failing)
+        return [array for array in batch if array not in self._slow_arrays]
+
+    async def _finish_slow_poll(
+        self, array: ArrayId, unread: Iterable[_PolledMember], results: _PollResults
+    ) -> None:
+        await asyncio.gather(*(self._check_member(one, self._read_for_poll) for one in unread))
+        self._slow_arrays.remove(array)
+        self._report(array, results)
+
+    def _report(self, array: ArrayId, results: _PollResults) -> None:
+        with self._schedule.counting_cost():
+            self._report_overwritten(array, results.overwritten)
+            if self._health_sampler:  # It gets copies, as a late read may still add its result.
+                self._health_sampler._record(array, {**results.header_reads}, {**results.evidence})
 
     async def check_for_adoption(self, array: ArrayId) -> None:
         """Check now whether another cluster has adopted a member, and call `on_adopted` if so."""
@@ -126,25 +151,16 @@ class HeaderPoller:
         unproven = (
             f"cannot confirm that {self._registry.path_of(device) or device} is intact"
             for device in sources
-            if device not in results.intact
+            if (seen := results.evidence.get(device)) is None or seen.finding is not Finding.INTACT
         )
         return next(iter(results.overwritten.values()), "") or next(unproven, "")
 
     async def _check_open_members(self, array: ArrayId) -> _PollResults:
-        results = _PollResults({}, {}, set())
+        results = _PollResults({}, {}, {})
         opened = (one for one in self._members(array, results) if one.identity is not None)
-        await asyncio.gather(*map(self._check_member, opened))
+        await asyncio.gather(*(self._check_member(one, self._read) for one in opened))
         self._report_overwritten(array, results.overwritten)
         return results
-
-    async def _check_arrays(self, arrays: Sequence[ArrayId]) -> dict[ArrayId, _PollResults]:
-        found = {
-            array: _PollResults({}, self._header_reads.get(array, {}), set()) for array in arrays
-        }
-        await self._check_batch(deque(m for one in arrays for m in self._members(one, found[one])))
-        for array in arrays:
-            self._report_overwritten(array, found[array].overwritten)
-        return found
 
     def _report_overwritten(self, array: ArrayId, found: _OverwriteReasons) -> None:
         if found or array in self._overwritten_arrays:
@@ -158,59 +174,67 @@ class HeaderPoller:
             if path is None and opened:
                 path = self._registry.former_paths.get(device)
             if path is None:
-                results.header_reads[device] = SuperblockProbe(
-                    "it is not found; check its path and [driver] members"
-                )
+                read = SuperblockProbe("it is not found; check its path and [driver] members")
+                results.record(device, read, Finding.UNREACHABLE)
             else:
                 yield _PolledMember(device, path, opened.get(device), expected.get(device), results)
 
-    async def _check_batch(self, unread: deque[_PolledMember]) -> None:
-        """Read all members in one thread, since a thread switch costs more than a read. If a member
-        blocks that thread, each remaining member gets its own thread."""
+    async def _read_in_one_thread(self, unread: deque[_PolledMember]) -> None:
+        """Read members until `BATCH_TIMEOUT_MS` is over. A thread switch costs more than a read."""
 
         def read_all() -> None:
             for member in _drain(unread):
-                self._read(member)
+                self._read_for_poll(member)
 
         if unread:
             with suppress(IoTimeoutError):
                 await self._workers.run(_BATCH_KEY, BATCH_TIMEOUT_MS, read_all)
-        await asyncio.gather(*map(self._check_member, _drain(unread)))
+        unread.clear()
 
-    async def _check_member(self, member: _PolledMember) -> None:
+    async def _check_member(
+        self, member: _PolledMember, read: Callable[[_PolledMember], None]
+    ) -> None:
         try:
-            await self._workers.run(member.path, self._deadline_ms, partial(self._read, member))
+            await self._workers.run(member.path, self._deadline_ms, partial(read, member))
         except IoTimeoutError:
-            member.results.header_reads[member.device] = SuperblockProbe("it does not answer")
+            silent = SuperblockProbe("it does not answer")
+            member.results.record(member.device, silent, Finding.UNREACHABLE)
+
+    def _read_for_poll(self, member: _PolledMember) -> None:
+        with self._schedule.counting_cost():
+            self._read(member)
 
     def _read(self, member: _PolledMember) -> None:
         began_s = time.monotonic()
         try:
             headers = read_superblock_and_headers(member.path)
             took_ms = (time.monotonic() - began_s) * 1000 / (1 + len(headers[1]))  # mean per read
-            read = SuperblockProbe(self._why_wrong_device(member, headers), took_ms)
+            finding, problem = self._examine(member, headers)
+            read = SuperblockProbe(problem, took_ms)
         except MembersError:
-            read = SuperblockProbe("it is gone")
+            finding, read = Finding.UNREACHABLE, SuperblockProbe("it is gone")
         except MetadataError as error:
-            read = SuperblockProbe(error.what)
+            finding, read = Finding.UNREACHABLE, SuperblockProbe(error.what)
             self._is_adopted(member)  # The cluster area may be readable despite the error.
-        member.results.header_reads[member.device] = read
+        member.results.record(member.device, read, finding)
 
-    def _why_wrong_device(self, member: _PolledMember, headers: tuple[bytes, list[bytes]]) -> str:
-        """Return why the device is not the expected member, or ''. If md has the member open, an
-        adoption or overwritten headers are reported to the core instead of being returned."""
+    def _examine(
+        self, member: _PolledMember, headers: tuple[bytes, list[bytes]]
+    ) -> tuple[Finding | None, str]:
+        """Return the finding, and any problem for health reports. If md has the member open, an
+        adoption or overwritten headers go to the core instead, which reports them itself."""
+        is_open = member.identity is not None
         if self._is_adopted(member, headers[1]):
-            return "another cluster has adopted it" * (member.identity is None)
+            return Finding.OVERWRITTEN, "" if is_open else "another cluster has adopted it"
         why = find_foreign_write(member.path, member.expected, headers) if member.expected else None
-        if member.identity is None:
-            return why or ""
-        if why:
+        if why and is_open:
             member.results.overwritten[member.device] = why
-        if identity_of(member.path) != member.identity:
-            return "another device has its name now"
-        if why == "":
-            member.results.intact.add(member.device)
-        return ""
+        if is_open and identity_of(member.path) != member.identity:
+            return Finding.UNREACHABLE, "another device has its name now"
+        if why:
+            return Finding.OVERWRITTEN, "" if is_open else why
+        problem = "" if headers[0] else "its superblock has a bad sector"
+        return None if why is None else Finding.INTACT, problem
 
     def _is_adopted(self, member: _PolledMember, headers: list[bytes] | None = None) -> bool:
         try:
