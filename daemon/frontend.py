@@ -22,6 +22,7 @@ from mdcluster.daemon.node_verbs import NodeVerbs
 from mdcluster.daemon.shared_disks import report_shared_disks
 from mdcluster.daemon.sites import report_member_sites
 from mdcluster.daemon.startup import Core, EffectHandlers, Network
+from mdcluster.handlers._clone_monitor import clone_waits, clone_warnings, log_clones
 from mdcluster.handlers.dispatcher import Dispatcher, Reloader
 from mdcluster.handlers.fence_drill import FenceDrill
 from mdcluster.handlers.fork_monitor import ForkMonitor
@@ -73,7 +74,7 @@ class Frontend:
         access = NodeAccess(runtime, node.view, view, driver, disks.registry, scope)
 
         def disk_waits(name: str) -> tuple[WaitInfo, ...]:
-            return (*journal.waiting(name), *space.waiting(name))
+            return (*journal.waiting(name), *space.waiting(name), *clone_waits(disks, name))
 
         states, changed_s = NodeStates(), _change_times_s(history)
         monitor = HealthMonitor(access, peers.mesh.links, disk_waits, sampler, forks, states)
@@ -127,12 +128,15 @@ class Frontend:
         shared = report_shared_disks(disks, runtime.feed)
         for job in (forks.run(), space.run(), sampler.rescan(), monitor.run(), sites, shared):
             owned.callback(asyncio.create_task(job).cancel)
+        owned.callback(asyncio.create_task(log_clones(disks, name)).cancel)
         return mdstat
 
     def _live_findings(self) -> list[Finding]:
         peers = self._network.peers
         of_keys = (*key_change_warnings(peers.mesh.roster), *peers.departure_warnings())
+        clones = clone_warnings(self._core.disks, self._live_config.config.own_node.name)
         return [
+            *warnings(Topic.PATHS, *sorted(clones)),
             *warnings(Topic.KEYS, *of_keys, *self._network.revocations.warnings()),
             *errors(Topic.FENCING, *self._reservation_problems()),
         ]

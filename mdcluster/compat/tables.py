@@ -868,7 +868,10 @@ NAMES = {
         voter_problem=voter_limit_refusal witness_problem=witness_limit_refusal
     """,
     "core.rules.cluster.voters": "birth=bootstrap_entry",
-    "core.rules.creation": "erase_problem=why_not_erase member_of=to_member taken=name_conflict",
+    "core.rules.creation": """
+        erase_problem=why_not_erase member_of=to_member taken=name_conflict
+        end_snapshot_hint=core.rules.hints: remove_member_hint=core.rules.hints:
+    """,
     "core.rules.exclusive": """
         displaced=nodes_to_stop not_exclusive=not_exclusive_refusal
         settle_owners=keep_started_only_on_owners
@@ -1553,7 +1556,7 @@ NAMES = {
     "members.claims": """
         Check=GateCheck Marked=ClaimedDisk mark=claim_disk objection=why_not_claim unmark=undo_claim
         why_not_claim(looks=scans) undo_claim(marked=disk) ClaimedDisk.before=original_block
-        ClaimedDisk.hold=lock
+        ClaimedDisk.hold=lock why_not_erase=core.rules.creation:
     """,
     "members.discovery.device_scan": """
         Hold=ExclusiveLock Identity=DiskIdentity Look=DeviceScan candidates=candidate_paths
@@ -1611,7 +1614,7 @@ NAMES = {
         lock_exclusive=members.discovery.device_scan: stable_name=members.discovery.disks:
         find_foreign_write=members.foreign_writes: adopted_elsewhere_message=members.ownership:
         read_last_commit=members.records: require_uuid=members.superblocks: IoTimeoutError=workers:
-        WriteGateClosedError=write_gate:
+        WriteGateClosedError=write_gate: DeviceRegistry=members.discovery.registry:
     """,
     "members.nonce_format": """
         new_value=new_nonce_value plain_problem=why_plain_member_unusable

@@ -135,6 +135,7 @@ class AdoptArgs(NamedTuple):
     devices: tuple[str, ...]
     name: str | None = None  # overrides the name in the superblocks
     force: bool = False  # True accepts members of a defunct cluster.
+    clone: bool = False  # True makes a new array `name` of storage snapshots of cluster members.
 
 
 class ReleaseArgs(NamedTuple):

@@ -277,7 +277,8 @@ class Proposals:
             done = _completed_steps(requests).done
             before = () if _has_device_keywords(args) else args.steps[: len(args.steps) - len(done)]
             return ManageResult((*before, *done))
-        adopted = [x.change.array for x in requests or () if isinstance(x.change, AdoptArray)]
+        changes = (request.change for request in requests or ())
+        adopted = [x.array for x in changes if isinstance(x, AdoptArray | CreateArray)]
         if adopted:
             name: str = adopted[0]
         elif isinstance(args, verbs.CreateArgs):

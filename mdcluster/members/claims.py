@@ -14,7 +14,8 @@ from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
-from mdcluster.core.rules.creation import why_not_erase
+from mdcluster.core.rules._copies.erasing import Target, permit_overwrite
+from mdcluster.core.rules._copies.twins import Clone, Undecided
 from mdcluster.core.rules.hints import already_member_hint, remove_member_hint
 from mdcluster.members.discovery.device_scan import (
     DeviceScan,
@@ -147,22 +148,23 @@ def _why_not_re_add(state: ArrayState, member: NewMember, seen: DeviceScan) -> s
 def _in_use_problem(
     member: NewMember, seen: DeviceScan, state: ArrayState | None, arrays: tuple[ArrayState, ...]
 ) -> str:
+    """Return the refusal of `permit_overwrite` in the words that suit a new member, or ''."""
     device = seen.device or (DeviceId(str(seen.nonce.device)) if seen.nonce else None)
-    for other in arrays:
-        present = other.member(device) if device is not None else None
-        if present is None:
-            if device is not None and (why := why_not_erase(device, member.path, (other,))):
-                return why
+    target = Target(member.path, device, seen.twin, seen.device_id_in_nonce)
+    if not isinstance(refusal := permit_overwrite(target, arrays), Reason):
+        return ""
+    for other in () if isinstance(seen.twin, Clone | Undecided) else arrays:
+        if device is None or (present := other.member(device)) is None:
             continue
         if seen.other_cluster:
-            return _adopted_elsewhere_error(other, present.device, member.path, seen)
-        if other.snapshot is not None and other.is_snapshot_member(present.device):
-            return why_not_erase(present.device, member.path, (other,))
+            return _adopted_elsewhere_error(other, device, member.path, seen)
+        if other.is_snapshot_member(device):
+            break
         if other is state:
             return Reason(Code.CONFLICT, already_member_hint(other, present, member.path))
         cause = f"{member.path} is a member of array {other.name} (it is {present.state.label})"
         return Hint(cause, "; ", remove_member_hint(other, present))
-    return ""
+    return refusal
 
 
 def _overwrite_warning(
@@ -170,6 +172,8 @@ def _overwrite_warning(
 ) -> str:
     if seen.other_cluster and seen.array == array:
         return f"{member.path} belongs to another {seen.other_cluster}: it may have newer data"
+    if isinstance(seen.twin, Clone) and seen.superblock is not None and not seen.other_cluster:
+        return f"{member.path} appears to be a clone of {seen.twin.original}"
     if seen.superblock is not None and seen.array == array and not seen.written_by_mdadm:
         if not _has_newer_data(seen, state):
             return ""  # The disk was removed from this array and returns as a new member.

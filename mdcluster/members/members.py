@@ -25,10 +25,11 @@ from mdcluster.core.timing import Timing
 from mdcluster.members._disks.access import DiskAccess
 from mdcluster.members._disks.claiming import Claims
 from mdcluster.members._disks.erasing import Eraser
+from mdcluster.members._disks.identifying import with_twins
 from mdcluster.members._disks.verifying import FoundDevices, Verifier
 from mdcluster.members._disks.writing import MemberWriter, WriteResults
+from mdcluster.members.discovery._twin_registry import TwinRegistry
 from mdcluster.members.discovery.device_scan import DeviceScan
-from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.foreign_writes import ExpectedMetadata, expected_metadata
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.leave_records import LeaveRecordStore
@@ -62,7 +63,7 @@ class MemberDisks:
         version_on_members: Callable[[ArrayId], CommitVersion] = lambda _: ZERO_VERSION,
     ) -> None:
         self.workers = Workers()
-        self.registry = DeviceRegistry(
+        self.registry = TwinRegistry(
             patterns, self.workers, timing.probe_deadline_ms, in_use, path_cache
         )
         self.forks = ForkDetector(self.registry, self.workers, timing.probe_deadline_ms, entries)
@@ -126,7 +127,9 @@ class MemberDisks:
         return self._disks.state(array)
 
     async def look(self, paths: Iterable[str]) -> dict[str, DeviceScan]:
-        return await self._disks.look(paths)
+        """Scan these devices now, and tell members from their clones."""
+        scans = await self._disks.look(paths)
+        return dict(zip(scans, await with_twins(self._disks, [*scans.values()]), strict=True))
 
     async def with_history(self, looks: Mapping[str, DeviceScan]) -> dict[str, DeviceScan]:
         return await self._disks.with_history(looks)

@@ -18,6 +18,8 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, start_arguments
 from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.core.model.reasons import Code, Reason, prefixed, reason_of
+from mdcluster.core.rules._copies.erasing import at_path_only
+from mdcluster.core.rules._copies.twins import Clone, Undecided, naming_refusal
 from mdcluster.core.rules.adoption import adoption_problem
 from mdcluster.core.rules.arrays import Refused, apply_change, last_copy_lost_hint
 from mdcluster.core.rules.creation import why_not_erase
@@ -112,6 +114,9 @@ def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], scans: DeviceScan
         if array is None or parse_uuid(array) != parse_uuid(state.uuid):
             cause = f"{printable(name)} is not a member of array {state.name}"
             raise RequestError(prefixed(cause, _describe_array_of(seen, arrays)))
+        refusal = naming_refusal(seen.path, seen.twin)
+        if refusal and (args.force or not state.running or not _lists_original(seen, scans)):
+            raise RequestError(refusal)
         listed.add(device)
     if listed and not state.running and listed.isdisjoint(m.device for m in state.in_sync):
         raise RequestError(_no_in_sync_member_refusal(state, args.devices))
@@ -119,6 +124,12 @@ def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], scans: DeviceScan
     omit = tuple(unlisted) if listed and not state.running else ()
     start = changes.StartArray(state.uuid, args.force, args.run, args.readonly, omit=omit)
     return ChangeRequest(replace(start, run_after_wait=args.run_after_wait), args.force)
+
+
+def _lists_original(clone: DeviceScan, scans: DeviceScans) -> bool:
+    """Return whether the member is named as well, as by a pattern in mdadm.conf."""
+    same = (seen for seen in scans.values() if seen.device == clone.device)
+    return any(not isinstance(seen.twin, Clone | Undecided) for seen in same)
 
 
 def _no_in_sync_member_refusal(state: ArrayState, devices: Sequence[str]) -> Reason:
@@ -264,7 +275,7 @@ def add_or_re_add(
     state = find_array(arrays, args.array)
     seen = scan_of(args.device, scans)
     former = None
-    if seen.device is not None and seen.array == state.uuid:
+    if seen.device is not None and seen.array == state.uuid and not isinstance(seen.twin, Clone):
         former = state.removed_member(seen.device)
     if seen.plain_md_problem or seen.other_cluster or seen.lost_header:
         former = None
@@ -330,7 +341,9 @@ def wants_bitmap(kind: str) -> bool:
 
 def _was_added(args: GrowArgs, state: ArrayState, seen: DeviceScan | None) -> bool:
     """Return whether an earlier attempt at this `--grow` has already added the device."""
-    member = state.member(seen.device) if seen is not None and seen.device is not None else None
+    if seen is None or seen.device is None or isinstance(seen.twin, Clone | Undecided):
+        return False
+    member = state.member(seen.device)
     if member is None or member.state is MemberState.FAULTY:
         return False
     return member.state is MemberState.SPARE or state.raid_disks == args.raid_disks
@@ -419,10 +432,15 @@ def erase(
     if seen.member_ids is None:
         raise RequestError(f"{seen.path} has no mdcluster metadata; use mdadm --zero-superblock")
     array, device = seen.member_ids
-    erased = ChangeRequest(changes.EraseDevice(array, device, seen.path), args.force)
+    change = changes.EraseDevice(array, device, seen.path)
+    if seen.twin is not None:
+        change = changes.EraseDevice(array, at_path_only(device), seen.stable_path or seen.path)
+    erased = ChangeRequest(change, args.force)
     state = next((state for state in arrays if state.member(device) is not None), None)
-    if state is None:
+    if state is None or isinstance(seen.twin, Clone):
         return (erased,)
+    if refusal := naming_refusal(seen.path, seen.twin):
+        raise RequestError(refusal)
     if seen.other_cluster:
         hint = Hint(
             "to overwrite it anyway, first run ",
@@ -433,26 +451,9 @@ def erase(
         raise RequestError(adopted_elsewhere_message(seen.path, seen.other_cluster, hint))
     if state.active or state.running or state.released:
         raise RequestError(why_not_erase(device, seen.path, arrays))
-    _refuse_cloned_disk(seen, device, scans, paths)
     if survives_without(state, device):
         return ChangeRequest(RemoveMember(state.uuid, device)), erased
     return ChangeRequest(changes.ForgetArray(state.uuid)), erased
-
-
-def _refuse_cloned_disk(
-    seen: DeviceScan, device: DeviceId, scans: DeviceScans, paths: MemberPaths
-) -> None:
-    """Raise RequestError unless the device is the member itself, not a copy with the same UUID."""
-    known = scans.get(paths.present.get(device, ""))
-    if known is None:
-        raise RequestError(
-            f"{seen.path} is one of several devices with the UUID of member {device}; detach the "
-            "others first"
-        )
-    if known.identity != seen.identity:
-        raise RequestError(
-            f"{seen.path} is a copy of member {known.path}; detach that member first"
-        )
 
 
 def predict_states(

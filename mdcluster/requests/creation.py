@@ -15,6 +15,7 @@ from mdcluster.core.model.ids import MEMBERS_MAX, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges, union
 from mdcluster.core.model.reasons import Code, Reason, prefixed, reason_of
 from mdcluster.core.model.refusal_texts import FORCE_HINT, OVERWRITE_HINT
+from mdcluster.core.rules._copies.twins import Clone, Undecided
 from mdcluster.core.rules.creation import name_conflict
 from mdcluster.core.rules.geometry import ordered_mirror_sets
 from mdcluster.core.rules.hints import destroy_hint
@@ -53,7 +54,7 @@ def create_or_replace(
     """Build a `--create`, which replaces a stopped array of the same name if it reuses a member.
     With `Scope.NODE`, a stopped array counts as absent, as in mdadm, so no reuse is required."""
     old = next((state for state in arrays if state.name == array_name_of(args.name)), None)
-    reused = old and any(seen.device and old.member(seen.device) for seen in scans.values())
+    reused = old and any(_is_member(seen, old) for seen in scans.values())
     keeps_name = not (reused or scope is Scope.NODE)
     if old is None or keeps_name or old.active or old.running or old.released:
         return (create(args, scans, arrays, now_s),)
@@ -79,6 +80,12 @@ def create_or_replace(
             raise
         cause = f"{error.refusal.cause}; {cause}"
     raise RequestError(Reason(Code.NEEDS_CONFIRMATION, cause, OVERWRITE_HINT))
+
+
+def _is_member(seen: DeviceScan, state: ArrayState) -> bool:
+    """A member that `wipefs` has treated is still known by its cluster area."""
+    _, device = seen.ids_if_overwritten or (seen.array, seen.device)
+    return bool(device and state.member(device)) and not isinstance(seen.twin, Clone | Undecided)
 
 
 def create(

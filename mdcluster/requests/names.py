@@ -8,6 +8,7 @@ from mdcluster.core.model.array import ArrayState, Member, Snapshot
 from mdcluster.core.model.cures import Cure, Hint, cures_of, mdcadm
 from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._copies.twins import naming_refusal
 from mdcluster.devnames import array_name_of, kernel_names
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.requests.errors import RequestError
@@ -150,6 +151,8 @@ def find_member(
     if seen is not None and seen.device is not None:
         member_seen = state.member(seen.device)
         if member_seen is not None:
+            if refusal := naming_refusal(seen.path, seen.twin):
+                raise RequestError(refusal)
             return member_seen
     elif (gone := _find_member_by_path(state.members, text, paths)) is not None:
         return gone  # The device is unreadable, so its last known path identifies it.

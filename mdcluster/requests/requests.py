@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, Protocol
 
@@ -17,15 +17,19 @@ from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.core.rules import data_loss
 from mdcluster.core.rules._copies import survivors
+from mdcluster.core.rules._copies.fitting import block_size_refusal
+from mdcluster.core.rules._copies.twins import Clone
 from mdcluster.core.rules.hints import forget_command
 from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
 from mdcluster.core.view import NodeView
+from mdcluster.devnames import array_name_of
 from mdcluster.errors import MdclusterError
 from mdcluster.members.adoption import _stand_in_paths
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.ownership import adopted_elsewhere_message, outdated_array_hint
 from mdcluster.requests import build, snapshots
+from mdcluster.requests._import_clone import import_clone
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.creation import create_or_replace
 from mdcluster.requests.errors import RequestError
@@ -112,6 +116,18 @@ class RequestBuilder:
         warning = state and data_loss.loss_warning(state, request.change)
         return replace(request, warning=warning) if warning else request
 
+    async def _refuse_larger_blocks(
+        self, args: MemberArgs | verbs.GrowArgs, disks: Iterable[DeviceScan]
+    ) -> None:
+        """Refuse in a dry run too, and before the request's first step. Each node checks again."""
+        state = find_array(self._array_states(), args.array)
+        for new in (seen for seen in disks if seen.block_bytes > state.block_bytes):
+            members = await self._devices.look(await self._visible_paths(state.writable))
+            array_bytes = max([state.block_bytes, *(x.block_bytes for x in members.values())])
+            sizes = new.block_bytes, array_bytes
+            if refusal := block_size_refusal(state, new.path, *sizes, force=args.force):
+                raise RequestError(refusal)
+
     async def _with_placement(self, requests: Changes, args: _AddMemberArgs) -> Changes:
         flagged = args.write_mostly if isinstance(args, verbs.CreateArgs | verbs.ManageArgs) else ()
         view, settings = self._view(), self._sites()
@@ -142,8 +158,19 @@ class RequestBuilder:
         self._refuse_array_of_other_cluster(scans.values())
         if any(seen.header for seen in scans.values()):
             scans = await self._devices.with_history(scans)
+        elif self.scope is Scope.CLUSTER and not any(seen.device for seen in scans.values()):
+            await self._refuse_name_of_lost_array(array_name_of(args.name))
         made = create_or_replace(args, scans, self._array_states(), self._now_s(), self.scope)
         return with_local_owner(made, self._view()) if args.exclusive else made
+
+    async def _refuse_name_of_lost_array(self, name: str) -> None:
+        """The usual advice, to erase the members, cannot work once they are blank or gone."""
+        old = next((state for state in self._array_states() if state.name == name), None)
+        if old and not (old.active or old.running or await self._visible_paths(old.members)):
+            cause = f"cannot create {name}: the name is taken by a stopped array"
+            forget = mdcadm("--forget", name, risky=True)
+            hint = Hint("this node finds no member; if they are permanently lost, run ", forget)
+            raise RequestError(Reason(Code.CONFLICT, cause, hint))
 
     async def _exclusive_array_changes(
         self, verb: Verb, args: verbs.ActivateArgs | verbs.ExclusiveArgs
@@ -187,7 +214,9 @@ class RequestBuilder:
             paths = [present[m.device] for m in members if m.device in present]
             return build.grow(args, self._array_states(), await self._devices.look(paths))
         scans = await self._devices.look(build.devices_named(args))
-        return build.grow(args, self._array_states(), scans)
+        requests = build.grow(args, self._array_states(), scans)
+        await self._refuse_larger_blocks(args, scans.values())
+        return requests
 
     async def _split(self, _verb: Verb, args: verbs.SplitArgs) -> Changes:
         scans = await self._devices.look([args.device] if args.device.startswith("/") else [])
@@ -212,7 +241,6 @@ class RequestBuilder:
 
     async def _assemble(self, _verb: Verb, args: verbs.AssembleArgs) -> Changes:
         scans = await self._devices.look(build.devices_named(args))
-        await self._refuse_cloned_disks(scans.values())
         start = build.assemble(args, self._array_states(), scans)
         state, visible = find_array(self._array_states(), args.array), {}
         if args.force and not state.running:
@@ -220,7 +248,9 @@ class RequestBuilder:
             visible = await self._devices.with_history(await self._devices.look(paths) | scans)
             scans = {name: visible[name] for name in scans}
         first = build.changes_before_assemble(args, self._array_states(), scans, visible)
-        return (*first, with_scope(start, args.scope or self.scope, self._view()))
+        # `--activate` has no `--force`, so a forced start activates an exclusive array here.
+        default = Scope.NODE if state.exclusive and args.force else self.scope
+        return (*first, with_scope(start, args.scope or default, self._view()))
 
     async def _transfer_writer(self, _verb: Verb, args: verbs.NodeArgs) -> Changes:
         return (build.transfer(args, node_names(view := self._view()), connected_nodes(view)),)
@@ -244,23 +274,15 @@ class RequestBuilder:
                 hint = Hint("only if that cluster no longer exists, run ", cure)
                 raise RequestError(Reason(Code.CONFLICT, cause, hint))
 
-    async def _refuse_cloned_disks(self, listed: Collection[DeviceScan]) -> None:
-        """Refuse a copy of a member: members are found by UUID, so the original would start."""
-        present = await self._devices.present() if listed else {}
-        paths = {x.path: present[x.device] for x in listed if x.device and x.device in present}
-        members = await self._devices.look(tuple(paths.values()))
-        for path, member in paths.items():
-            if all(one.identity != members[member].identity for one in listed):
-                raise RequestError(
-                    f"{path} is a copy of member {member}, or another path to it; list {member}"
-                )
-
     async def _adopt(self, _verb: Verb, args: verbs.AdoptArgs) -> Changes:
         paths = tuple(dict.fromkeys(args.devices))
         if bad := [path for path in paths if not path.startswith("/")]:
             raise RequestError(f"{printable(bad[0])} is not an absolute device path")
         if not 0 < len(paths) <= MEMBERS_MAX:
             raise RequestError(f"{len(paths)} devices to adopt; expected 1 to {MEMBERS_MAX}")
+        if args.clone:
+            named = await self._devices.with_history(await self._devices.look(paths))
+            return import_clone(args, [*named.values()], self._view(), self._now_s())
         arrays = {state.uuid: state.name for state in self._array_states()}
         scans = (await self._devices.look(paths)).values()
         for seen in scans:
@@ -272,6 +294,11 @@ class RequestBuilder:
                         f"this cluster has its own array {name}: first run ", forget_command(name)
                     )
                     raise RequestError(Reason(Code.CONFLICT, cause, hint))
+                if isinstance(seen.twin, Clone):
+                    cure = mdcadm("--import-clone", f"--name={name[:24]}-clone", *paths)
+                    hint = Hint("to start it as a new array, run ", cure)
+                    cause = f"{seen.path} is a clone of {seen.twin.original}"
+                    raise RequestError(Reason(Code.CONFLICT, cause, hint))
                 cause = f"{seen.path} already belongs to array {name} of this cluster"
                 raise RequestError(Reason(Code.CONFLICT, cause))
         everywhere = [seen.stable_path or seen.path for seen in scans]
@@ -281,12 +308,16 @@ class RequestBuilder:
         return (replace(request, warning="; ".join(filter(None, (request.warning, *notes)))),)
 
     async def _erase(self, _verb: Verb, args: verbs.EraseArgs) -> Changes:
-        present = await self._devices.present()
-        named = build.devices_named(args)
-        scans = await self._devices.look(named)
-        owners = [seen.member_ids[1] for seen in scans.values() if seen.member_ids is not None]
-        scans |= await self._devices.look([present[one] for one in owners if one in present])
-        return build.erase(args, self._array_states(), scans, build.MemberPaths({}, present))
+        scans = await self._devices.look(build.devices_named(args))
+        requests = build.erase(args, self._array_states(), scans, build.MemberPaths({}, {}))
+        seen, view = scans[args.device], self._view()
+        path = seen.stable_path or seen.path
+        may_differ = path.startswith("/dev/") and not path.startswith("/dev/disk/by-id/")
+        if seen.twin is not None and may_differ and view.writer != view.me.node:
+            cause = f"other disks have the UUID of {path}, and the writer may know one by that name"
+            hint = "run the command on the writer, with the path that the disk has there"
+            raise RequestError(Reason(Code.CONFLICT, cause, hint))
+        return requests
 
     async def _manage(self, _verb: Verb, args: verbs.ManageArgs) -> Changes:
         """Build the changes for several steps, each against the state that earlier steps leave."""
@@ -347,10 +378,11 @@ class RequestBuilder:
         if isinstance(args, ReplaceArgs):
             paths = build.MemberPaths(self._known_paths, {})
             return (build.replace_member(args, arrays, scans, paths),)
-        if verb is Verb.ADD:
-            return (build.add(args, arrays, scans),)
-        if verb is Verb.ATTACH:
-            return (build.add_or_re_add(args, arrays, scans),)
+        if verb in (Verb.ADD, Verb.ATTACH):
+            request = (build.add if verb is Verb.ADD else build.add_or_re_add)(args, arrays, scans)
+            if isinstance(request.change, AddMember):
+                await self._refuse_larger_blocks(args, scans.values())
+            return (request,)
         kinds = {Verb.FAIL: build.fail, Verb.REMOVE: build.remove, Verb.READD: build.re_add}
         if verb not in kinds:
             raise RequestError(f"{verb} does not apply to a member")

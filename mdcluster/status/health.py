@@ -20,6 +20,7 @@ from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.cures import DEVICE, Hint, cures_of, mdcadm, start_arguments
 from mdcluster.core.model.ids import ArrayId, DeviceId, NodeId
 from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules._advice import with_syncs_allowed
 from mdcluster.core.rules.hints import add_mirror_command, restore_mirror_hint
 from mdcluster.core.rules.site_placement import mirrors_at_one_site
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
@@ -318,7 +319,7 @@ def _single_point_of_failure(
         by = tuple(m.device for m in mirrors)
         text = f"site {mirrors[0].site} has every copy of some data, which would be lost with it"
         cure = mdcadm(name, "--add", DEVICE, "--replace", by[-1], "--with", DEVICE)
-        ends = Hint("you move a copy to a disk at another site: ", cure)
+        ends = Hint("you move a copy to a disk at another site: ", with_syncs_allowed(state, cure))
     else:
         return None
     return WaitInfo(name, text, 0, WaitCause.DEGRADED, by, ends)
@@ -327,7 +328,7 @@ def _single_point_of_failure(
 def _degraded_advice(state: ArrayState, view: NodeView, absent: Container[DeviceId]) -> str:
     states, level = {member.state for member in state.members}, view.cluster.level
     if state.snapshot is not None and state.degraded == 1:
-        return Hint("you run ", mdcadm("--rejoin", state.snapshot.name))
+        return Hint("you run ", with_syncs_allowed(state, mdcadm("--rejoin", state.snapshot.name)))
     if MemberState.RECOVERING in states or (state.sync_blocked and MemberState.SPARE in states):
         return Hint("the recovery has finished", _sync_prerequisite_text(state, level))
     if _count_automatic_re_adds(state, view) >= state.degraded:

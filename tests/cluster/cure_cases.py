@@ -430,7 +430,7 @@ def only_an_outdated_member_is_left(admin):
     admin("b", "r", "--add", admin.legs[2])
 
 
-@cures("A superblock was overwritten", "A clone of a member is visible")
+@cures("A superblock was overwritten", "A clone of a member is visible", "clone")
 def a_member_was_cloned_or_overwritten(admin):
     cluster, legs = admin.cluster, admin.legs
     admin.create()
@@ -440,6 +440,7 @@ def a_member_was_cloned_or_overwritten(admin):
     clone = shutil.copy(legs[0], cluster.images / "clone")
     cluster.start_all()
     assert str(clone) in admin("b", "--assemble", "r", code=1)
+    until_causes(admin, "b", "clone")
     clone.unlink()
     admin("b", "--assemble", "r")
     assert_healthy(admin)

@@ -162,8 +162,8 @@ def test_a_clone_beside_a_member_changes_nothing(cluster: TracedCluster) -> None
         cluster.change_member(Verb.REMOVE, "r", str(new))
         cluster.change_member(Verb.FAIL, "r", str(images[1]))
         clone.write_bytes(images[1].read_bytes())
-        for path in (clone, images[1]):
-            with pytest.raises(RefusedError, match="one is a clone of the other"):
+        for path, why in ((clone, "is a copy of member"), (images[1], "a clone of the other")):
+            with pytest.raises(RefusedError, match=why):
                 cluster.change_member(Verb.READD, "r", str(path))
         clone.unlink()
         cluster.change_member(Verb.READD, "r", str(images[1]))

@@ -88,6 +88,17 @@ def test_restore_the_array_and_then_one_member(shell):
 
 
 @either_kind
+def test_import_snapshots(shell):
+    copy = "cp disks/a disks/c; cp disks/b disks/d"
+    dry_run = "mdcadm --import-clone --name=monday --dry-run disks/c disks/d"
+    while "Would import" not in (plan := shell.attempt(f"{copy}; {dry_run}").stdout):
+        assert "is older than" in plan  # A commit fell between the two copies.
+    follow(shell, "STORAGE.md", "Start snapshots as a new array", {1: "io write 2"})
+    assert_mirrored(shell, 1, "cd", "monday")
+    assert_mirrored(shell, 2)
+
+
+@either_kind
 def test_rename(shell):
     follow(shell, "ARRAYS.md", "Rename an array")
     assert_mirrored(shell, 1, name="archive")

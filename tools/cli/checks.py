@@ -114,10 +114,8 @@ def _check_misc(command: Command) -> None:
         _check_split(command)
     if action == "resolve-fork" and (len(command.steps) > 1 or not command.options.get("keep")):
         raise UsageError("give one array and the half to keep: --resolve-fork ARRAY --keep=MEMBER")
-    if action == "adopt":
-        _refuse_duplicates(command.devices)
-        if "name" in command.options:
-            values.check_new_name(command.options["name"])
+    if action in ("adopt", "import-clone"):
+        _check_adoption(command, action)
     command.steps = tuple(
         Step(step.action, values.array_name(step.device), step.device)
         if step.device and step.action in ARRAY_ACTIONS
@@ -138,6 +136,14 @@ def _check_sync_options(command: Command, action: str) -> None:
         raise UsageError("give one array and one member: --action=repair --trust=MEMBER ARRAY")
 
 
+def _check_adoption(command: Command, action: str) -> None:
+    _refuse_duplicates(command.devices)
+    if command.has("name"):
+        values.check_new_name(command.options["name"])
+    elif action == "import-clone":
+        raise UsageError("the new array needs a name: --import-clone --name=NAME DEVICE...")
+
+
 def _check_split(command: Command) -> None:
     if len(command.steps) > 2 or not command.has("name"):
         raise UsageError("--split takes an array and a name: --split ARRAY --name=SNAP [MEMBER]")
@@ -150,7 +156,7 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("older-than", ("scheduled-check",)),
         ("config", ("check-timing", "test-fencing", "serve", "examine", "detail")),
         ("metadata", _DEVICE_ACTIONS),
-        ("name", ("adopt", "split", "update-subarray", "setup")),
+        ("name", ("adopt", "import-clone", "split", "update-subarray", "setup")),
         ("witness", ("setup",)),
         ("sites", ("setup",)),
         ("fence-agent", ("setup",)),

@@ -129,6 +129,8 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
     _own_action("adopt", "convert a stopped mdadm array; list all active members",
         note="--force takes over the array of a lost cluster: data is corrupted if any of its "
         "nodes can still write"),
+    _own_action("import-clone", "start storage snapshots of members as a new array",
+        note="it needs --name, and gives the array and the devices new UUIDs"),
     _own_action("release", "convert a cluster array back to a plain md array"),
     _own_action("forget", "drop a snapshot, or a stopped array whose disks are lost"),
     _misc_by_default("exclusive", "let only one node at a time run an array; also with --create",

@@ -19,6 +19,7 @@ Create, start and stop:
   mdcadm --adopt DEVICE...      convert a stopped mdadm array; with --force,
                                 data is corrupted if another host still writes
   mdcadm --release ARRAY        convert it back
+  mdcadm --import-clone --name=NAME DEVICE...    start storage snapshots
   mdcadm --shared|--forget|--resolve-fork|--wait-ready|--serve ARRAY
 Manage disks:
   mdcadm ARRAY --fail|--remove|--add|--re-add|--replace DEVICE...

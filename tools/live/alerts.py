@@ -38,7 +38,7 @@ _CRITICAL_EVENTS: Final = (
     *("NodeLost", "NoWriter", "DaemonLost", "Forked", "Blocked", "Unhealthy"),
 )
 _WARNING_EVENTS: Final = ("Rebuild", "SparesMissing", "Waiting", "WriterChanged", "SlowMember")
-_INTENDED_WAIT_CAUSES: Final = ("paused", "readonly")
+_INTENDED_WAIT_CAUSES: Final = ("paused", "readonly", "clone")
 """Causes of waits that an administrator has requested. They raise no `Waiting` alert."""
 _CAUSES_WITH_OWN_ALERT: Final = frozenset({"answer", "fencing", "writer", "fork", "slow"})
 """The causes of waits that have their own alert: NodeLost, NoWriter, Forked or SlowMember."""

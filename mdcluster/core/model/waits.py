@@ -26,6 +26,7 @@ class WaitCause(StrEnum):
     SLOW = "slow"  # a member answers much more slowly than it used to, and than its mirrors
     UNGATED = "ungated"  # a member has no error gate yet
     FORK = "fork"  # split brain: two halves of an array were each used without the other
+    CLONE = "clone"  # a node sees a second disk with the UUID of a member
     NOT_RUNNING = "runner"  # the array is not running on a node where it should
     TWO_OWNERS = "two_owners"  # a single-node array runs on two nodes during a live migration
     RELEASE = "release"  # an array is being converted to plain md

@@ -8,9 +8,9 @@ from mdcluster.core.model.changes import CreateArray, NewMember
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ARRAYS_MAX, MEMBERS_MAX, DeviceId
 from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.rules._copies.erasing import protection
 from mdcluster.core.rules.geometry import bitmap_pages_needed, has_redundancy, mirror_sets
-from mdcluster.core.rules.hints import destroy_hint, end_snapshot_hint, remove_member_hint
-from mdcluster.core.rules.site_loss import unfenced_problem
+from mdcluster.core.rules.hints import destroy_hint
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
 from mdcluster.core.rules.sync.bad_sectors import retry_unreadable
 
@@ -163,17 +163,8 @@ def _member_problems(change: CreateArray, others: tuple[ArrayState, ...]) -> Ite
 
 
 def why_not_erase(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> str:
-    """Return why the device must not be erased, or ''. Faulty members and spares are protected."""
-    for state in arrays:
-        if state.snapshot is not None and state.is_snapshot_member(device):
-            cause = f"{path} holds snapshot {state.snapshot.name} of array {state.name}"
-            return Reason(Code.CONFLICT, cause, end_snapshot_hint(state.snapshot))
-        if (member := state.member(device)) is not None:
-            cause = f"{path} is a member of array {state.name} ({member.state.label})"
-            return Reason(Code.CONFLICT, cause, remove_member_hint(state, member))
-        if why := unfenced_problem(state, device):
-            return Reason(Code.BUSY, f"{path} was a member of array {state.name}: {why}")
-    return ""
+    """Return why the device must not be erased, or ''."""
+    return protection(device, path, arrays) or ""
 
 
 def device_problem(new: NewMember, size_sectors: int, others: Iterable[ArrayState]) -> str:

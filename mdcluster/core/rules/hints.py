@@ -13,19 +13,15 @@ from mdcluster.core.model.cures import (
     stop_arguments,
 )
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.rules._advice import with_syncs_allowed
 from mdcluster.core.rules.geometry import survives_without
 
 
 def wait_for_sync_hint(state: ArrayState) -> Hint:
     """Recommend `--wait`, after any commands needed to let a stopped or paused sync continue."""
-    steps = []
+    commands = with_syncs_allowed(state, mdcadm("--wait", state.name)).commands
     if not (state.active or state.sync_only):
-        steps.append(start_arguments(state.name, exclusive=state.exclusive))
-    if state.readonly:
-        steps.append(("--readwrite", state.name))
-    if state.paused_since_s:
-        steps.append(("--resume", state.name))
-    commands = tuple(("mdcadm", *step) for step in (*steps, ("--wait", state.name)))
+        commands = (("mdcadm", *start_arguments(state.name, exclusive=state.exclusive)), *commands)
     return Hint("run ", Cure(commands), " first")
 
 
@@ -38,7 +34,8 @@ def remove_command(state: ArrayState, *members: Member) -> Cure:
 def add_mirror_command(state: ArrayState) -> Cure:
     if state.degraded:
         return mdcadm(state.name, "--add", DEVICE)
-    return mdcadm("--grow", state.name, f"--raid-devices={state.raid_disks + 1}", "--add", DEVICE)
+    grow = mdcadm("--grow", state.name, f"--raid-devices={state.raid_disks + 1}", "--add", DEVICE)
+    return with_syncs_allowed(state, grow)
 
 
 def destroy_hint(name: str) -> Hint:
@@ -70,7 +67,8 @@ def already_member_hint(state: ArrayState, member: Member, path: str) -> Hint:
     if member.state is not MemberState.FAULTY:
         return Hint(cause)
     anew = mdcadm(state.name, "--remove", member.device, "--add", path)
-    again = (mdcadm(state.name, "--re-add", path), ", or ") if member.bitmap_covered else ()
+    re_add = with_syncs_allowed(state, mdcadm(state.name, "--re-add", path))
+    again = (re_add, ", or ") if member.bitmap_covered else ()
     return Hint(cause, "; run ", *again, anew)
 
 
@@ -90,4 +88,4 @@ def restore_mirror_hint(state: ArrayState, absent: Container[DeviceId] | None = 
     if device is None:
         return Hint("run ", add_mirror_command(state))
     again = mdcadm(state.name, "--re-add", device if absent is None else "missing")
-    return Hint("run ", again, ", or ", add_mirror_command(state))
+    return Hint("run ", with_syncs_allowed(state, again), ", or ", add_mirror_command(state))

@@ -1,6 +1,7 @@
 """The state that all jobs on the member disks share, and their guarded writes."""
 
 import asyncio
+import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -18,10 +19,14 @@ from mdcluster.core.model.ids import (
     DeviceId,
     NodeId,
 )
-from mdcluster.core.rules.creation import why_not_erase
+from mdcluster.core.model.reasons import Reason
+from mdcluster.core.rules._copies.erasing import Target, permit_overwrite
+from mdcluster.core.rules._copies.fitting import block_size_refusal
+from mdcluster.core.rules._copies.permits import Permit
 from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
+from mdcluster.md import member_io
 from mdcluster.members import area, errors
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.discovery.disks import stable_name
@@ -129,12 +134,39 @@ class DiskAccess:
             if seen.member_ids == (state.uuid, member.device)
         )
 
-    def why_attached(self, seen: DeviceScan, device: DeviceId) -> str:
-        """Refuse a disk that md has attached as another member, whatever its metadata says now."""
-        attached = None if seen.identity is None else self.member_on(seen.identity)
-        if attached is None or attached == device:
-            return ""
-        return why_not_erase(attached, seen.path, (a for a in self.arrays() if a.member(attached)))
+    def attached_as(self, seen: DeviceScan) -> DeviceId | None:
+        """Return the member as which md has attached the disk, whatever its metadata says now."""
+        return None if seen.identity is None else self.member_on(seen.identity)
+
+    def permit(
+        self, seen: DeviceScan, device: DeviceId | None, becomes: DeviceId | None = None
+    ) -> Permit | Reason:
+        """Ask to overwrite a disk whose metadata names `device`."""
+        target = Target(
+            seen.path, device, seen.twin, seen.device_id_in_nonce, self.attached_as(seen)
+        )
+        return permit_overwrite(target, self.arrays(), becomes)
+
+    async def block_size_refusal(
+        self, state: ArrayState, seen: DeviceScan, *, force: bool
+    ) -> Reason | None:
+        """Compare the block sizes that the disk and the array have on this host."""
+        disk_bytes = await self._block_bytes(seen)
+        if disk_bytes <= state.block_bytes:
+            return None
+        # The recorded size lags behind a start, and older feature levels have none.
+        paths = [path for m in state.writable if (path := self.registry.path_of(m.device))]
+        members = await self.registry.scan_devices(paths, probe=False)
+        array_bytes = max([state.block_bytes, *[await self._block_bytes(x) for x in members]])
+        return block_size_refusal(state, seen.path, disk_bytes, array_bytes, force=force)
+
+    async def _block_bytes(self, seen: DeviceScan) -> int:
+        if seen.identity is not None and seen.identity[0] != 0 and not seen.problem:
+            with suppress(OSError, IoTimeoutError):
+                probe = partial(_image_block_bytes, seen.path)
+                found = await self.workers.run(seen.path, self.timing.probe_deadline_ms, probe)
+                return max(found, seen.block_bytes)
+        return seen.block_bytes
 
     async def refuse_if_adopted_elsewhere(self, paths: Iterable[str]) -> None:
         deadline_ms, check = self.timing.probe_deadline_ms, self.ownership.check
@@ -173,3 +205,12 @@ class DiskAccess:
         except MdclusterError as error:
             return str(error)
         return ""
+
+
+def _image_block_bytes(path: str) -> int:
+    """Return the alignment that the embedded driver needs for an image file."""
+    fd = os.open(path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
+    try:
+        return member_io._probe_align(fd)
+    finally:
+        os.close(fd)

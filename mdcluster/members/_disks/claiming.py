@@ -12,17 +12,19 @@ from mdcluster.core.model.ids import (
     DeviceId,
 )
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._copies.permits import Permit
 from mdcluster.core.rules.forks import resolves_fork
 from mdcluster.errors import MdclusterError
-from mdcluster.members import errors
+from mdcluster.members import _overwriting, errors
 from mdcluster.members._disks.access import DiskAccess
+from mdcluster.members._disks.identifying import with_twins
 from mdcluster.members.adoption import (
     PlainMember,
     check_for_newer_member,
     plan_adoption,
     read_plain_member,
 )
-from mdcluster.members.claims import ClaimedDisk, claim_disk, undo_claim, why_not_claim
+from mdcluster.members.claims import ClaimedDisk, undo_claim, why_not_claim
 from mdcluster.members.discovery.device_scan import DeviceScan
 
 PENDING_CLAIMS_MAX = 64
@@ -100,10 +102,11 @@ class Claims:
         members = [await self._with_local_path(member) for member in members]
         if lost := next((m.device for m in members if not m.path), None):
             return Reason(Code.NOT_FOUND, f"member {lost} was not found"), ()
-        scans = await self._disks.registry.scan_devices(m.path for m in members)
-        for member, seen in zip(members, scans, strict=True):
-            if problem := self._disks.why_attached(seen, member.device):
-                return problem, ()
+        scans: Sequence[DeviceScan] = await self._disks.registry.scan_devices(
+            m.path for m in members
+        )
+        if any(seen.device != m.device for m, seen in zip(members, scans, strict=True)):
+            scans = await with_twins(self._disks, scans)
         if adopt is not None and resolves_fork(adopt):
             problem = _why_fork_members_changed(adopt, scans)
         elif adopt is not None:
@@ -111,14 +114,20 @@ class Claims:
         else:
             problem = await self._why_forked(members, scans, force)
             problem = problem or why_not_claim(array, members, scans, self._disks.arrays(), force)
-            if not (problem or force):
-                problem = await self._block_size_problem(array, members, scans)
+            problem = problem or await self._block_size_problem(array, members, scans, force)
+        permits = []
+        for member, seen in zip(members, scans, strict=True):
+            permit = self._disks.permit(seen, seen.device, member.device)
+            if isinstance(permit, Reason):
+                is_final = problem and self._disks.attached_as(seen) is None
+                return problem if is_final else permit, ()
+            permits.append(permit)
         if problem := problem or self._concurrent_claim_problem(scans):
             return problem, ()
         wanted = {seen.identity for seen in scans}
         self._disks_being_claimed |= wanted
         try:
-            return await self._claim_all(op, array, members, scans)
+            return await self._claim_all(op, array, members, scans, permits)
         finally:
             self._disks_being_claimed -= wanted
 
@@ -133,29 +142,14 @@ class Claims:
         return ""
 
     async def _block_size_problem(
-        self, array: ArrayId, members: Sequence[NewMember], scans: Sequence[DeviceScan]
+        self, array: ArrayId, members: Sequence[NewMember], scans: Sequence[DeviceScan], force: bool
     ) -> str:
-        """Return a refusal if a new member has a larger block size than the array, or ''.
-
-        The array would keep that size permanently, which can make its file systems unreadable.
-        """
-        state = next((one for one in self._disks.arrays() if one.uuid == array), None)
-        if state is None:
-            return ""
-        paths = [path for m in state.in_sync if (path := self._disks.registry.path_of(m.device))]
-        there = await self._disks.registry.scan_devices(paths)
-        block_bytes = max((one.block_bytes for one in there if not one.problem), default=4096)
-        block_bytes = max(block_bytes, state.block_bytes)
-        for member, seen in zip(members, scans, strict=True):
-            known = state.member(member.device) or state.removed_member(member.device)
-            if seen.block_bytes > block_bytes and not known:
-                return Reason(
-                    Code.NEEDS_FORCE,
-                    f"{seen.path} has blocks of {seen.block_bytes} bytes, but the array has "
-                    f"{block_bytes}: its file systems and partition tables may become "
-                    "unreadable; use --force if they support the larger block size, which the "
-                    "array then keeps",
-                )
+        for state in (one for one in self._disks.arrays() if one.uuid == array):
+            for member, seen in zip(members, scans, strict=True):
+                known = state.member(member.device) or state.removed_member(member.device)
+                accepted = force or known is not None
+                if why := await self._disks.block_size_refusal(state, seen, force=accepted):
+                    return why
         return ""
 
     def _concurrent_claim_problem(self, scans: Sequence[DeviceScan]) -> str:
@@ -168,10 +162,15 @@ class Claims:
         )
 
     async def _claim_all(
-        self, op: int, array: ArrayId, members: Sequence[NewMember], scans: Sequence[DeviceScan]
+        self,
+        op: int,
+        array: ArrayId,
+        members: Sequence[NewMember],
+        scans: Sequence[DeviceScan],
+        permits: Sequence[Permit],
     ) -> tuple[str, tuple[tuple[DeviceId, bytes], ...]]:
-        pairs = zip(members, scans, strict=True)
-        answers = await asyncio.gather(*(self._claim_disk(array, m, seen) for m, seen in pairs))
+        disks = zip(members, scans, permits, strict=True)
+        answers = await asyncio.gather(*(self._claim_disk(array, *disk) for disk in disks))
         claimed = [answer for answer in answers if isinstance(answer, ClaimedDisk)]
         problems = [answer for answer in answers if isinstance(answer, str)]
         if problems:
@@ -199,7 +198,7 @@ class Claims:
         return member if path is None else replace(member, path=path)
 
     async def _claim_disk(
-        self, array: ArrayId, member: NewMember, seen: DeviceScan
+        self, array: ArrayId, member: NewMember, seen: DeviceScan, permit: Permit
     ) -> ClaimedDisk | str:
         # md on this host keeps a faulty member open with O_EXCL until the member is removed.
         attached = any(
@@ -208,7 +207,13 @@ class Claims:
             for state in self._disks.arrays()
         )
         call = partial(
-            claim_disk, seen, array, member, self._disks.gate.check, exclusive=not attached
+            _overwriting.claim,
+            permit,
+            seen,
+            array,
+            member,
+            self._disks.gate.check,
+            exclusive=not attached,
         )
         try:
             disk = await self._disks.run_metadata_write(member.path, call)

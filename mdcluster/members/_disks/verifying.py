@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from mdcluster.blockdev import duplicate_device_advice
+from mdcluster.blockdev import duplicate_device_advice, read_attribute, sysfs_dir
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.changes import DeviceClaim
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
@@ -14,6 +14,7 @@ from mdcluster.core.model.ids import (
     CommitVersion,
     DeviceId,
 )
+from mdcluster.core.model.reasons import Reason
 from mdcluster.errors import MdclusterError
 from mdcluster.members import errors
 from mdcluster.members._disks.access import DiskAccess
@@ -172,7 +173,7 @@ class Verifier:
         known = (
             a.member(claim.device) or a.removed_member(claim.device) for a in self._disks.arrays()
         )
-        if claim.nonce and (why := self._disks.why_attached(seen, claim.device)):
+        if claim.nonce and (why := await self._why_not_attach(seen, claim)):
             return why
         if not claim.nonce or any(known) or not self._disks.is_only_daemon():
             return ""
@@ -185,6 +186,23 @@ class Verifier:
         except MdclusterError as error:
             return str(error)
         return ""
+
+    async def _why_not_attach(self, seen: DeviceScan, claim: DeviceClaim) -> str:
+        """Return why md on this host could not apply the commit that adds the disk, or ''."""
+        assert seen.nonce is not None
+        if isinstance(refusal := self._disks.permit(seen, None, claim.device), Reason):
+            return refusal
+        array = ArrayId(str(seen.nonce.array))
+        state = next((one for one in self._disks.arrays() if one.uuid == array), None)
+        if state is None or not self._disks.in_use_by(array):
+            return ""
+        if (folder := sysfs_dir(seen.path)) and read_attribute(folder, "ro") == "1":
+            return f"{seen.path} is read-only on this host"
+        placed_like = state.member(claim.device) or state.removed_member(claim.device)
+        placed_like = placed_like or min(state.members, key=lambda m: m.data_offset_sectors)
+        if problem := _size_problem(seen, placed_like, state.size_sectors):
+            return problem
+        return await self._disks.block_size_refusal(state, seen, force=True) or ""
 
     def _other_cluster_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
         """Return an error if another cluster owns the disk, unless our nonce now claims it."""

@@ -16,6 +16,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.rules._copies.twins import Twin
 from mdcluster.members.discovery import disks
 from mdcluster.members.discovery.signatures import (
     describe_contents,
@@ -64,6 +65,7 @@ class DeviceScan:
     last_commit: Entry | None = None  # from the commit rings; set by `MemberDisks.with_history`
     is_old_copy: bool = False  # whether the disk is an old copy of an in-sync member
     device: DeviceId | None = None  # always replaced by the device UUID in the superblock
+    twin: Twin | None = None  # set by `MemberDisks.look` if other disks have this device UUID
 
     def __post_init__(self) -> None:
         device = None if self.superblock is None else str(self.superblock.device_uuid)

@@ -669,10 +669,12 @@ async def test_a_new_member_with_larger_blocks_needs_force(
     tmp_path: Path, host: Host, pair: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Larger blocks would hide a file system or partition table made for smaller blocks."""
-    await host.create(kit.create_request(*pair, clean=True))
+    state = await host.create(kit.create_request(*pair, clean=True))
     new = kit.new_member(image(tmp_path, "c"), 2, -1)
     sizes = property(lambda reader: 4096 if reader.path == new.path else 512)
     monkeypatch.setattr("mdcluster.metadata.device.DeviceReader.block_bytes", sizes)
+    assert "a running array" in (await host.members.write_nonces(2, ARRAY, (new,), True))[0]
+    host.set_entry(kit.entry(replace(state, running=())))
     problem, _ = await host.members.write_nonces(2, ARRAY, (new,), False)
     assert "has blocks of 4096 bytes, but the array has 512" in problem
     assert (await host.members.write_nonces(2, ARRAY, (new,), True))[0] == ""

@@ -1,4 +1,4 @@
-"""A simulated administrator who blindly runs the first cure that `--why` or a refusal prints."""
+"""A simulated administrator who blindly runs any harmless cure that `--why` or a refusal prints."""
 
 import json
 import subprocess
@@ -19,27 +19,30 @@ TRIES_MAX = 3
 
 
 class Administrator:
-    """The follower of cures. `new_disk` is a function that returns an empty non-member disk."""
+    """The follower of cures. `new_disk` is a function that returns an empty non-member disk.
 
-    def __init__(self, rig, new_disk):
-        self._rig, self._new_disk = rig, new_disk
+    `rng` draws among the printed cures. Without it, they are tried in their order.
+    """
+
+    def __init__(self, rig, new_disk, rng=None):
+        self._rig, self._new_disk, self._rng = rig, new_disk, rng
         self._tries = Counter()
 
     def restore_health(self):
         """Run cures until every node is healthy. Return False if the next cure would lose data."""
-        rig, end_s, before = self._rig, time.monotonic() + TIMEOUT_S, None
+        rig, end_s, before = self._rig, time.monotonic() + TIMEOUT_S, []
         while any(exit_codes(rig, node)[1] for node in rig.nodes.awake):
             problems = self._problems()
             if time.monotonic() > end_s:
                 raise Violation(f"no cure: {problems}")
             self._act_as_application(problems)
-            cure = next((wait.cures[0] for wait in problems if wait.cures), None)
-            if cure and cure == before:  # Follow a cure only if two polls in a row recommend it.
-                if cure.risky:
+            printed = [wait.cures for wait in problems if wait.cures]
+            if printed and printed == before:  # Act only if two polls in a row agree.
+                if all(cure.risky for cure in printed[0]):
                     return False
-                self.follow(cure)
-                cure = None
-            before = cure
+                self.follow(self._draw(cure for cures in printed for cure in cures))
+                printed = []
+            before = printed
             time.sleep(POLL_S)
         rig.report.count("cured")
         return True
@@ -61,9 +64,27 @@ class Administrator:
         for node in detail.running if "requests" in causes else ():
             rig.write(node, [BLOCKS // 2 - 1])
 
+    def _members(self):
+        return tuple((m.uuid, m.state) for m in self._rig.detail().members)
+
+    def _draw(self, cures):
+        """Return one of the least tried cures that are not risky, or None."""
+        harmless, members = [cure for cure in cures if not cure.risky], self._members()
+        if self._rng:
+            self._rng.shuffle(harmless)
+        return min(harmless, key=lambda cure: self._tries[cure, members], default=None)
+
     def follow(self, cure):
-        rig = self._rig
-        members = tuple((m.uuid, m.state) for m in rig.detail().members)
+        """Run the cure and, if it is refused, a cure of that refusal."""
+        if refusal := self.run(cure):
+            if other := self._draw(from_json(Cure, x, "cure") for x in refusal.get("cures", ())):
+                self.follow(other)
+            else:
+                time.sleep(1)
+
+    def run(self, cure):
+        """Run the commands of the cure, and return the first refusal or None."""
+        rig, members = self._rig, self._members()
         self._tries[cure, members] += 1
         if self._tries[cure, members] > TRIES_MAX:
             raise Violation(f"bad cure: {cure} has changed nothing, {TRIES_MAX} times")
@@ -79,12 +100,8 @@ class Administrator:
             for one, before in added.items():
                 one.note_new_member(before)
             if refusal:
-                cures = [from_json(Cure, one, "cure") for one in refusal.get("cures", ())]
-                if cures and not cures[0].risky:
-                    self.follow(cures[0])
-                else:
-                    time.sleep(1)
-                return
+                return refusal
+        return None
 
     def _run(self, node, words):
         """Run a command of a cure on this node, and return its refusal or None."""

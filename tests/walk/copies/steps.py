@@ -148,7 +148,7 @@ class Steps:
             return rescue_or_start_anew(self)
         if not rig.prints_cures:
             return self._heal_by_the_manual()
-        administrator = Administrator(rig, self.new_disk)
+        administrator = Administrator(rig, self.new_disk, self.rng)
         if not rig.detail().running:
             start = start_arguments(rig.name, exclusive=self.exclusive)
             administrator.follow(mdcadm(*start))
