@@ -21,7 +21,9 @@ INTERVAL_S: Final = 30
 def clone_waits(disks: MemberDisks, node: str) -> Iterator[WaitInfo]:
     registry = disks.registry
     for device, found in registry.twins.items():
-        reused = {path for other, path in registry.paths.items() if other != device}
+        # Since the scan, a clone may have become a member in its own right.
+        members = (member.device for state in disks.arrays() for member in state.writable)
+        reused = {registry.path_of(other) for other in members if other != device}
         paths = sorted(set(found) - reused)
         state = next((state for state in disks.arrays() if state.member(device)), None)
         if state is None or len(paths) < 2:
