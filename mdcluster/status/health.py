@@ -21,6 +21,8 @@ from mdcluster.core.model.cures import DEVICE, Hint, cures_of, mdcadm, start_arg
 from mdcluster.core.model.ids import ArrayId, DeviceId, NodeId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules._advice import with_syncs_allowed
+from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules._copies.returns import Return, failed_by_errors
 from mdcluster.core.rules.hints import add_mirror_command, restore_mirror_hint
 from mdcluster.core.rules.site_placement import mirrors_at_one_site
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
@@ -345,7 +347,8 @@ def _count_automatic_re_adds(state: ArrayState, view: NodeView) -> int:
     if state.sync_blocked or not (state.running or is_unowned(state, view.cluster.level)):
         return 0
     policy = view.re_add_delay_ms, view.re_add_only_after_site_loss
-    covered = (member for member in state.members if member.bitmap_covered)
+    with_role = Return.BY_BITMAP, Return.BY_FULL_RECOVERY
+    covered = (m for m, verdict in failed_by_errors(Copies(state)) if verdict in with_role)
     return sum(first_re_add_delay_ms(member, *policy) is not None for member in covered)
 
 

@@ -5,22 +5,32 @@ site, or were lost with a node or a site link. A member that md failed for a bad
 re-added soon, because its mirror may have bad sectors too. If that member stays away or keeps
 failing, a spare replaces it.
 
+A spare takes a held role (`rules/_copies/returns.py`) once a superblock write has reached it.
+A spare that was away too first gives the member `_MEMBER_HEAD_START_MS` to return.
+
 Each attempt is an ordinary `ReAddMember`, with the usual checks. The backoff is not replicated, so
 a new writer starts with the shortest delay.
 """
 
+from collections.abc import Container
 from dataclasses import dataclass
 
 from mdcluster.core._backoff import doubled
 from mdcluster.core.env import Env
 from mdcluster.core.model.array import ArrayState, Member, MemberState
-from mdcluster.core.model.changes import FailMember, ReAddMember
+from mdcluster.core.model.changes import FailMember, ReAddMember, ReplaceMember
 from mdcluster.core.model.ids import CommitVersion, DeviceId
+from mdcluster.core.rules._copies import returns
+from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.sync.bad_sectors import awaits_bad_sector_re_add
 
 BAD_SECTOR_RE_ADD_DELAY_MS = 1000
 USE_SPARE_AFTER_MS = 16_000
 """Once the backoff exceeds this, a spare replaces a member that failed for a bad sector."""
+_MEMBER_HEAD_START_MS = 30_000
+"""The disks of a restarted storage box, and the nodes' paths to them, return one by one."""
+_HEAD_START_RETRY_MS = 5000
 RETRY_MAX_MS = 60_000  # between re-add attempts while a member is unreachable
 RE_ADD_DELAY_MAX_MS = 3_600_000
 """Longest delay for a flapping member. The delay resets once the member has worked this long."""
@@ -49,6 +59,40 @@ class ReAdder:
     def __init__(self, env: Env) -> None:
         self._env = env
         self._backoffs: dict[DeviceId, _Backoff] = {}
+        self._spares_away_ms: dict[DeviceId, int] = {}  # when each was last found unreachable
+
+    def _next_takeover(
+        self, state: ArrayState, unwritten: Container[DeviceId]
+    ) -> ReplaceMember | None:
+        """Return the change that gives a held role to a spare, if one is due.
+
+        `unwritten` has the members that did not take the superblock write of `state`.
+        """
+        if not state.degraded or not (holders := returns.role_holders(copies := Copies(state))):
+            return None
+        now_ms = self._env.now_ms
+        spares = {m.device for m in state.members if m.state is MemberState.SPARE}
+        reached = {device for device in spares if device not in unwritten}
+        failed = {m.device for m in state.members if returns.is_failed_spare(m)}
+        self._spares_away_ms = {
+            device: at_ms
+            for device, at_ms in self._spares_away_ms.items()
+            if now_ms - at_ms < _MEMBER_HEAD_START_MS
+        } | dict.fromkeys(failed | (spares - reached), now_ms)
+        if returned := reached & self._spares_away_ms.keys():
+            for holder in holders:
+                self._retry_soon(holder.device)
+        if (choice := returns.next_spare(copies, reached - returned)) is None:
+            return None
+        change = ReplaceMember(state.uuid, holders[-1].device, choice[0].device)
+        must_wait = isinstance(apply_change(state, change, others=()), Refused)  # as in a pause
+        return None if must_wait else change
+
+    def _retry_soon(self, device: DeviceId) -> None:
+        """Shorten the wait between attempts. A flapping member keeps its longer delay."""
+        if (backoff := self._backoffs.get(device)) and backoff.due_ms is not None:
+            soon_ms = self._env.now_ms + max(_HEAD_START_RETRY_MS, backoff.delay_ms)
+            backoff.due_ms = min(backoff.due_ms, soon_ms)
 
     def next_attempt(
         self, state: ArrayState, *, unowned: bool = False
@@ -58,7 +102,9 @@ class ReAdder:
             return None
         now_ms, config = self._env.now_ms, self._env.config
         policy = config.re_add_delay_ms, config.re_add_only_after_site_loss
-        for member in state.members:
+        for member, verdict in returns.failed_by_errors(Copies(state)):
+            # A covered member may get a role later, as when a snapshot is forgotten.
+            may_return = member.bitmap_covered or verdict is returns.Return.AS_SPARE
             if (delay_ms := first_re_add_delay_ms(member, *policy)) is None:
                 continue
             backoff = self._backoffs.get(member.device)
@@ -72,7 +118,7 @@ class ReAdder:
             if backoff.due_ms is not None and now_ms >= backoff.due_ms:
                 backoff.retry_ms = doubled(backoff.retry_ms, RETRY_MAX_MS)
                 # Without a bitmap the re-add is refused. Try it once, for the refusal's advice.
-                backoff.due_ms = now_ms + backoff.retry_ms if member.bitmap_covered else None
+                backoff.due_ms = now_ms + backoff.retry_ms if may_return else None
                 return ReAddMember(state.uuid, member.device, "", automatic=True)
         return None
 
@@ -87,7 +133,7 @@ class ReAdder:
         delay_ms = first_ms if before is None else doubled(before.delay_ms, RE_ADD_DELAY_MAX_MS)
         backoff = _Backoff(member.version_at_failure, delay_ms, first_ms, now_ms + delay_ms, now_ms)
         self._backoffs[member.device] = backoff
-        if member.bitmap_covered:
+        if member.bitmap_covered or returns.is_failed_spare(member):
             self._env.notify(
                 "re_add_scheduled", array=state.uuid, device=member.device, delay_ms=delay_ms
             )

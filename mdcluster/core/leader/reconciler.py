@@ -143,6 +143,10 @@ class Reconciler:
             return
         if pipeline.stage is not Stage.IDLE or pipeline.unapplied or pipeline.queue:
             return
+        unwritten = dict(pipeline.superblock_errors)
+        if takeover := self._memory.re_adder._next_takeover(state, unwritten):
+            self._commits.propose_internal(takeover)
+            return
         self._syncs.resume(state.uuid)
         if not self._syncs.stopping and not self._syncs.end_leftover_suspensions(state):
             level = self._stable_state.cluster.level

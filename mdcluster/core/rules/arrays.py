@@ -3,7 +3,8 @@
 * A change is atomic and idempotent. A change without effect returns the same state object.
 * The last in-sync copy of any data is never failed or removed.
 * A spare starts recovering in the commit that vacates a role, or that ends a bitmap resync (the
-  resync of the chunks that dead nodes left dirty).
+  resync of the chunks that dead nodes left dirty). After an I/O error, it waits until the writer
+  has reached it (`_copies/returns.py`).
 * No recovery starts during a bitmap resync. The dead nodes' bits may then exist only in the
   writer's bitmap slot, which md clears as it recovers. `--pause` and `--readonly` also wait for
   that resync, because the state does not record where the bits are.
@@ -40,6 +41,8 @@ from mdcluster.core.model.ids import (
 )
 from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.rules import re_add, site_loss, site_placement, snapshots
+from mdcluster.core.rules._copies import returns
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.adoption import adoption_problem, release_array, release_refusal
 from mdcluster.core.rules.bitmaps import set_bitmap, trust_bitmap
 from mdcluster.core.rules.creation import create, creation_problem, device_problem, to_member
@@ -496,6 +499,9 @@ def _fail_member(
         version_at_re_add=ZERO_VERSION,
         io_error=change.io_error,
     )
+    may_return = change.io_error and not change.rewritten
+    if member.role < 0 and may_return and context.level >= re_add.SITES_FEATURE_LEVEL:
+        failed = returns.as_failed_spare(failed)
     if failed.bitmap_covered:  # a dead node's last bits may have reached only this member
         state = _reserve_dirty_slots(state)
     if member.state is MemberState.IN_SYNC:
@@ -575,12 +581,13 @@ def _add(state: ArrayState, change: changes.AddMember, context: _ChangeContext) 
         return prefixed(f"{state.name}: cannot add the device", problem)
     number = _unused_device_number(state)
     spare = to_member(new, number, -1, MemberState.SPARE)
-    return replace(
+    state = replace(
         state,
         members=(*state.members, spare),
         removed=tuple(m for m in state.removed if m.device != new.device),
         next_dev_number=min(max(state.next_dev_number, number + 1), DEVICE_NUMBERS_MAX),
     )
+    return _activate_spares(state, reached={new.device})  # All nodes have just read its nonce.
 
 
 def _unused_device_number(state: ArrayState) -> int:
@@ -622,6 +629,10 @@ def _re_add(
         member = replace(member, write_mostly=change.write_mostly)
     if context.level >= re_add.SITES_FEATURE_LEVEL:
         member = replace(member, version_at_re_add=context.on_members)
+    if role < 0:
+        return state.with_member(
+            replace(member, state=MemberState.SPARE, io_error=False, site_loss=False)
+        )
     return _start_recovery(state, member, role)
 
 
@@ -633,6 +644,10 @@ def _is_failed_by_io_error(state: ArrayState, device: DeviceId) -> bool:
 def _replace(
     state: ArrayState, change: changes.ReplaceMember, context: _ChangeContext
 ) -> ArrayState | str:
+    if change.by and state.member(change.device) in returns.role_holders(Copies(state)):
+        taken = _activate_spares(state, reached={change.by})
+        if taken is not state:
+            return taken
     new = replacement_for(state, change)
     if isinstance(new, str):
         return new
@@ -678,21 +693,17 @@ def _apply_consequences(state: ArrayState, level: int) -> ArrayState:
     if not state.running:
         state = trust_bitmap(complete_resize(state))  # no node can still use the old size or bitmap
     state = mismatches.clip_to_array(bad_sectors.clip_to_array(state, level), level)
-    state = end_obsolete_sync(_free_unneeded_slots(_expire_bitmap_re_adds(_activate_spares(state))))
+    state = _activate_spares(_expire_bitmap_re_adds(state))  # An expired member holds no role.
+    state = end_obsolete_sync(_free_unneeded_slots(_expire_bitmap_re_adds(state)))
     return crash_repair.clear_finished_repair(re_add.clear_re_add_fields(state))
 
 
-def _activate_spares(state: ArrayState) -> ArrayState:
-    """Give vacant roles to spares, in order, unless that leaves a data centre without a copy."""
+def _activate_spares(state: ArrayState, reached: Container[DeviceId] = ()) -> ArrayState:
     if state.released or state.sync_blocked or _in_bitmap_resync(state):
         return state
-    for role in bad_sectors.roles_for_spares(state, snapshots.assignable_roles(state)):
-        spares = (m for m in state.members if m.state is MemberState.SPARE)
-        fitting = (
-            m for m in spares if not site_placement.site_conflict(state, replace(m, role=role))
-        )
-        if spare := min(fitting, key=lambda m: m.number, default=None):
-            state = _start_recovery(state, spare, role)
+    while state.degraded and (choice := returns.next_spare(Copies(state), reached)):
+        spare, role = choice
+        state = _start_recovery(state, spare.member, role)
     return state
 
 

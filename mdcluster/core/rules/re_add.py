@@ -18,6 +18,8 @@ from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
 from mdcluster.core.model.ids import CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._copies import returns
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.geometry import needs_sync, ordered_mirror_sets, vacant_roles
 from mdcluster.core.rules.site_loss import unfenced_problem
 from mdcluster.core.rules.snapshots import assignable_roles
@@ -80,16 +82,14 @@ def full_recovery_refusal(state: ArrayState, device: DeviceId, cause: str) -> Re
 
 
 def role_for_re_add(state: ArrayState, member: Member, refused: str) -> int | str:
-    vacant = assignable_roles(state)
-    if not vacant:
-        return full_recovery_refusal(state, member.device, f"{refused}: its role was taken over")
-    if not state.writes_bitmap:
-        return full_recovery_refusal(state, member.device, f"{refused}: the array has no bitmap")
-    if not member.bitmap_covered:
-        cause = f"{refused}: it may differ where the bitmaps show no writes"
-        return full_recovery_refusal(state, member.device, cause)
+    """Return the member's role, which is -1 for a spare, or a refusal."""
+    verdict, vacant = returns.re_add_verdict(Copies(state), member), assignable_roles(state)
+    if isinstance(verdict, returns.NoReturn):
+        return full_recovery_refusal(state, member.device, f"{refused}: {verdict.value}")
     if why := unfenced_problem(state, member.device):
         return Reason(Code.BUSY, f"{refused} now: {why}")
+    if verdict is returns.Return.AS_SPARE:
+        return -1
     if member.unverified and must_compact_roles(state):
         return Reason(Code.BUSY, f"{refused} now: the roles are being renumbered; try again")
     if member.last_role >= 0:

@@ -1,0 +1,19 @@
+"""Planted bugs in the rules for spares and returning members."""
+
+import pytest
+
+from mdcluster.core.leader import auto_re_add
+from mdcluster.core.rules._copies import returns
+from tests.scenarios.planted import assert_caught
+
+BUGS = {
+    "no role is held": (returns, "role_holders", lambda _: []),
+    "a role is held for good": (auto_re_add.ReAdder, "_next_takeover", lambda *_: None),
+    "a failed spare stays out": (returns, "as_failed_spare", lambda member: member),
+    "the member has no head start": (auto_re_add, "_MEMBER_HEAD_START_MS", 0),
+}
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_planted_bug_is_caught(monkeypatch, name):
+    assert_caught(monkeypatch, (*BUGS[name], "spare-in-outage"))
