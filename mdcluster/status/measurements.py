@@ -11,6 +11,7 @@ from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules._copies.ailments import Ailment, ailment_of
 from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
+from mdcluster.core.rules.arrays import last_copy_lost_hint
 from mdcluster.core.rules.hints import add_mirror_command
 from mdcluster.md.activity import ActivitySample, RequestCounts, _NeedsRestart
 from mdcluster.md.io_counters import IoCounters
@@ -229,7 +230,9 @@ def _rescue_advice(state: ArrayState) -> str:
 
 def _last_copy_advice(state: ArrayState, *, is_back: bool) -> str:
     if not is_back:
-        return "the disk is back: it has the last copy of some data"
+        return Hint(
+            "the disk is back: it has the last copy of some data; ", last_copy_lost_hint(state.name)
+        )
     cure = mdcadm(*stop_arguments(state.name)).then(
         *start_arguments(state.name, exclusive=state.exclusive)
     )

@@ -105,7 +105,7 @@ class ChangeRunner:
                 self.output.print(dry_run.verbose_text(reply.data, ", ".join(actions)))
             return
         self.output.info(text)
-        may_warn = verb in (Verb.ERASE, Verb.RELEASE, Verb.GROW, Verb.ADD)
+        may_warn = verb in (Verb.ADOPT, Verb.ERASE, Verb.RELEASE, Verb.GROW, Verb.ADD)
         if reply.text not in text and (may_warn or self.command.verbosity > 0):
             self.output.info(reply.text)
         if verb in (Verb.CREATE, Verb.ASSEMBLE, Verb.ADOPT) and reply.data is not None:

@@ -15,7 +15,7 @@ from mdcluster.md.driver import MdDriver
 from mdcluster.members.foreign_writes import ExpectedMetadata, find_foreign_write
 from mdcluster.members.members import MemberDisks
 from mdcluster.metadata.device import DeviceReader
-from mdcluster.metadata.superblock import BLOCK, SECTOR
+from mdcluster.metadata.superblock import BLOCK, ROLE_MAX, SECTOR
 from mdcluster.runtime.effects.array_records import EXPECTED_ERRORS
 
 SAMPLES = 8
@@ -52,7 +52,7 @@ class CopyChecks:
         return next(filter(None, results), None)
 
     async def target_refusal(self, array: ArrayId, paths: Mapping[DeviceId, str]) -> Reason | None:
-        """Read the sources, if one of the disks to be claimed has older data of the array.
+        """Read the sources, if one of the disks to be overwritten has older data of the array.
 
         While other nodes run the array, they do this instead, because one of them will copy."""
         state = next((one for one in self.disks.arrays() if one.uuid == array), None)
@@ -71,7 +71,8 @@ class CopyChecks:
             return copy.member not in state.writable
         registry = self.disks.registry
         seen = await registry.scan_device(registry.path_of(device) or path, probe=False)
-        return seen.array == state.uuid
+        had_role = seen.superblock is not None and seen.superblock.role <= ROLE_MAX
+        return had_role and seen.array == state.uuid
 
     async def _look_at(self, state: ArrayState, member: Member) -> Finding:
         registry, device = self.disks.registry, member.device

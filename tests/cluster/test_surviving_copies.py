@@ -1,0 +1,60 @@
+"""Hosts on old LUNs, and the best surviving copy, as fixed steps of the copy walk."""
+
+import pytest
+
+from mdcluster.control.verbs import Verb
+from tests.timings import TIMEOUT_S
+from tests.walk.copies.rules import survivors, views
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.mark.parametrize(
+    "mirror", [False, pytest.param(True, marks=pytest.mark.soak)], indirect=True
+)
+def test_no_host_runs_on_clones_and_no_disk_returns_without_a_source(mirror):
+    assert views.old_luns(mirror)
+    assert survivors.return_without_source(mirror)
+
+
+@pytest.mark.soak
+def test_a_snapshot_does_not_rejoin_without_a_source(mirror):
+    d0, d1, *_ = mirror.rig.disks
+    mirror.must_succeed(Verb.SPLIT, d1, name="s", force=True)
+    d0.unplug()
+    ran = mirror.rig.nodes.run_tool("a", ["mdcadm", "--rejoin", "s"], TIMEOUT_S)
+    assert ran.returncode and "best surviving copy" in ran.stderr
+    mirror.must_succeed(Verb.STOP)
+
+
+@pytest.mark.soak
+def test_the_best_copy_is_erased_only_by_force(mirror):
+    rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
+    mirror.must_succeed(Verb.FAIL, d1)
+    mirror.must_succeed(Verb.STOP)
+    d0.unplug()
+    assert "best surviving copy" in rig.run("a", Verb.ERASE, device=str(d1.path)).text
+    mirror.must_succeed(Verb.ERASE, d1, force=True)
+
+
+@pytest.mark.soak
+def test_adopting_a_half_re_added_member_warns(mirror):
+    rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
+    mirror.must_succeed(Verb.FAIL, d1)
+    mirror.must_succeed(Verb.STOP)
+    mirror.must_succeed(Verb.READD, d1)
+    d0.unplug()
+    mirror.must_succeed(Verb.FORGET)
+    ran = rig.nodes.run_tool("a", ["mdcadm", "--adopt", "--force", str(d1.path)], TIMEOUT_S)
+    assert ran.returncode == 0 and "check the file system" in ran.stderr
+
+
+@pytest.mark.soak
+def test_a_last_copy_that_is_rolled_back_stops_the_array(mirror):
+    rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
+    old = d0.path.read_bytes()
+    mirror.must_succeed(Verb.FAIL, d1)
+    d0.write((0, old))
+    d0.damaged = True
+    rig.until("every node stops", lambda: not rig.detail().running)
+    assert mirror.heal() and rig.report.counts["rescues"] == 1
