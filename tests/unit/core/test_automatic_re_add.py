@@ -76,3 +76,10 @@ def test_a_command_wins_even_over_a_queued_attempt(changes):
     assert ReAddSchedule().seconds_to_next_attempt(state_after(*changes)) is None
     assert isinstance(state_after(*changes, m.ReAddMember("r", "d1", "", automatic=True)), Refused)
     assert not state_after(*changes, m.ReAddMember("r", "d1", "/dev/d1")).member("d1").io_error
+
+
+def test_the_newest_copy_is_re_added_first():
+    clock, state = ReAddSchedule(0), state_after(FAIL_BY_IO_ERROR)
+    newer = replace(state.member("d1"), device="newer", version_at_failure=CommitVersion(1, 9))
+    state = replace(state, members=(*state.members, newer))
+    assert clock.adder.next_attempt(state).device == "newer"

@@ -5,6 +5,8 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.control.arrays import Health, WaitInfo
+from mdcluster.core.model.array import MemberState
+from mdcluster.core.rules._copies.records import Evidence, Finding
 from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.io_counters import IoCounters
 from mdcluster.status.health import HealthAssessment
@@ -155,3 +157,22 @@ def test_the_better_informed_of_two_equal_waits_is_shown():
         "evidence",  # of the path, which comes first
         "core",
     ]
+
+
+def waits_about_unreadable(state, device, evidence):
+    measured = ArrayMeasurements()
+    for now_ms in (0, 1000):
+        measured.sample(state, {device: SuperblockProbe("gone")}, None, now_ms)
+    measured._note_evidence(evidence)
+    return [*map(with_cures, measured.waits(state, "a", ()))]
+
+
+def test_an_unreadable_spare_is_reported():
+    spare = replace(STATE.members[0], device="spare", role=-1, state=MemberState.SPARE)
+    (wait,) = waits_about_unreadable(replace(STATE, members=(*STATE.members, spare)), "spare", {})
+    assert wait.cures[0].commands[0][-2:] == ("--fail", "spare")
+
+
+def test_no_cure_fails_a_member_whose_mirror_is_overwritten():
+    (wait,) = waits_about_unreadable(STATE, A, {B: Evidence(Finding.OVERWRITTEN, 0)})
+    assert not any("--fail" in cure.commands[0] for cure in wait.cures)

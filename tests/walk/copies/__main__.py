@@ -45,7 +45,9 @@ def arguments():
 
 def walk_round(folder, report, end_s, steps_max, nodes):
     seed = folder.name
-    with Rig(folder, report, *nodes) as rig:
+    has_sites = random.Random(f"{seed} sites").random() < 1 / 3
+    report.log(f"{has_sites=}")
+    with Rig(folder, report, *nodes, has_sites=has_sites) as rig:
         steps = Steps(rig, random.Random(seed), random.Random(f"{seed} level").choice(LEVELS))
         steps.start_anew()
         for number in range(min(ROUND_STEPS, steps_max)):

@@ -117,15 +117,18 @@ def install(folder):
             raise OSError(errno.EIO, "Input/output error (bad sector)")
         return count
 
-    def pwritev(fd, buffers, offset, *flags):
+    def check_write(fd, offset):
         check_path(images.get(fd))
         with suppress(FileNotFoundError):
             if offset >= os.path.getsize(f"{folder.parent}/rejects-{images.get(fd)}"):
                 raise OSError(errno.EIO, "Input/output error (write rejected)")
+
+    def pwritev(fd, buffers, offset, *flags):
+        check_write(fd, offset)
         return real_pwritev(fd, buffers, offset, *flags)
 
     def pwrite(fd, data, offset):
-        check_path(images.get(fd))
+        check_write(fd, offset)
         if images.get(fd) and counts_down_to_zero(folder / "stall"):
             signal.pthread_kill(threading.get_ident(), signal.SIGSTOP)
         return real_pwrite(fd, data, offset)

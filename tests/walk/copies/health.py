@@ -8,9 +8,9 @@ from tests.walk.copies.disks import BLOCKS
 from tests.walk.report import Violation
 
 
-def exit_codes(rig, node):
+def exit_codes(rig, node, array=""):
     """Return the exit codes that `--detail --test` and `--cluster --test` give on this node."""
-    detail = rig.admin.query(node, Verb.DETAIL, ArrayArgs(rig.name), ArrayDetail)
+    detail = rig.admin.query(node, Verb.DETAIL, ArrayArgs(array or rig.name), ArrayDetail)
     status = rig.admin.status(node)
     return (
         detail_code(detail) if isinstance(detail, ArrayDetail) else 4,

@@ -24,6 +24,8 @@ DISKS = 5
 IO_S = 3.0
 POLL_S = 0.05
 KERNEL_SETTINGS = "[policy]\npath_retry_ms = 1000\n"
+SITES = "[sites]\neast = ['{0}/d0*', '{0}/d3*']\nwest = ['{0}/d1*']\n"
+"""The other disks have no site, so that a disk for any role is at hand."""
 
 
 class Rig(ExitStack):
@@ -31,15 +33,16 @@ class Rig(ExitStack):
     detection_s = 10.0
     """How long a fault may go unreported. Detection takes 2 to 3 s, and the machine may be slow."""
 
-    def __init__(self, base, report, kernel="", python=None):
+    def __init__(self, base, report, kernel="", python=None, *, has_sites=False):
         """Start the daemons. `kernel` and `python` are those of a `Backend`."""
         super().__init__()
         self.report, self.prints_cures = report, python is None
+        settings = SITES.format(base / "images") if has_sites else ""
         if kernel:
             topology = Topology("ab", witness=True)
-            nodes = GuestNodes(base, topology, report, kernel, KERNEL_SETTINGS, python)
+            nodes = GuestNodes(base, topology, report, kernel, KERNEL_SETTINGS + settings, python)
         else:
-            nodes = Nodes(base, Topology("abc"), report, settings="", default_timings=False)
+            nodes = Nodes(base, Topology("abc"), report, settings, default_timings=False)
             nodes.use_faulty_daemons(python)
         self.nodes, self._io_s = self.enter_context(nodes), IO_S * nodes.slowdown
         self.admin = Admin(self.nodes, report)
@@ -151,11 +154,11 @@ class Rig(ExitStack):
     def succeeds(self, node, verb, /, **args):
         return self.run(node, verb, **args).outcome == DONE
 
-    def _session(self, node, work):
+    def _session(self, node, work, array=""):
         """Run `work` with an NBD client on this node. An NBD error or timeout ends it silently."""
 
         async def run():
-            client = await self.nodes.connect(node, self.name, self._io_s)
+            client = await self.nodes.connect(node, array or self.name, self._io_s)
             try:
                 await work(client)
             finally:
@@ -188,7 +191,7 @@ class Rig(ExitStack):
         self.report.counts["writes"] += len(written)
         return written
 
-    def read(self, node, blocks=range(BLOCKS), times=1):
+    def read(self, node, blocks=range(BLOCKS), times=1, array=""):
         """Return (block, data) for each answered read. `data` is None if the read failed."""
 
         async def one(client, block):
@@ -203,6 +206,6 @@ class Rig(ExitStack):
             found.extend(await asyncio.wait_for(asyncio.gather(*reads), self._io_s))
 
         found = []
-        self._session(node, work)
+        self._session(node, work, array)
         self.report.counts["reads"] += len(found)
         return found
