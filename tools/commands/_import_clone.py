@@ -15,5 +15,3 @@ def run(runner: ChangeRunner) -> None:
         text = "" if runner.dry_run else started_text(name, reply)
         plan = f"import {devices} as {array_path(name)}"
         runner.report_done(Verb.ADOPT, reply, text, plan, array=name, devices=devices)
-        if not runner.dry_run and command.verbosity == 0:  # `--verbose` has printed it already.
-            runner.output.info(reply.text)
