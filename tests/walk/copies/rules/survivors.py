@@ -18,7 +18,8 @@ def return_without_source(steps):
     if steps.rng.random() < 0.3:
         steps.stop()
     before = old.superblock
-    steps.fault(f"{source} dies", source.unplug)
+    for node in steps.rig.nodes.awake:  # Unlike an unplugged disk, it still has its device file.
+        steps.rig.lose_path(node, source)
     steps.rig.send(steps.node, verb, device=str(old.path), force=True)
     if old.superblock != before:
         raise Violation(f"best copy: {old} became a target, although {source} is dead")
@@ -32,7 +33,6 @@ def lose_source_after_re_add(steps):
     source, old = pair
     if not (steps.stop() and steps.succeeds(Verb.READD, device=str(old.path))):
         return steps.heal()
-    steps.fault(f"{source} dies", source.unplug)
     return _go_back(steps, source, old)
 
 
@@ -52,6 +52,8 @@ def _source_and_old_copy(steps):
 
 
 def _go_back(steps, source, old):
+    steps.fault(f"{source} dies", source.unplug)
+    steps.rig.restore_paths()
     steps.fault(f"{source} has lost its data", lambda: source.write(*FOREIGN_WRITES["zeroed"]))
     source.backup = None
     rescue(steps, old)
