@@ -66,6 +66,13 @@ class CopyChecks:
                 return survivors.target_refusal(copies, path or device, since_ms=0)
         return None
 
+    async def restart_advice(self, array: ArrayId) -> str | None:
+        """Return the driver's refusal if the last copy is not lost, but back as a new device."""
+        await self.disks.registry.scan()
+        if self.disks.registry.reappeared_members.isdisjoint(self.driver.in_use_by(array)):
+            return None
+        return await self.driver.why_not_change(array, reshape=False)
+
     async def _has_older_data(self, state: ArrayState, device: DeviceId, path: str) -> bool:
         if copy := Copies(state).get(device):
             return copy.member not in state.writable

@@ -432,7 +432,8 @@ class Executor:
     async def _write_nonces(self, effect: effects.WriteNonces) -> events.NoncesWritten:
         targets = {} if effect.adopt else {one.device: one.path for one in effect.members}
         if targets and (refusal := await self._copy_checks.target_refusal(effect.array, targets)):
-            return events.NoncesWritten(effect.op, refusal, ())
+            why = await self._copy_checks.restart_advice(effect.array) or refusal
+            return events.NoncesWritten(effect.op, why, ())
         problem, nonces = await self._disks.write_nonces(
             effect.op, effect.array, effect.members, effect.force, effect.adopt
         )

@@ -79,7 +79,8 @@ def test_a_member_counts_as_unread_from_the_second_miss_to_the_next_read(runs, u
     node = Node(runs)
     assert node.sample_after(1000, unread=unread) == []
     assert node.sample_after(1000, unread=unread) == causes
-    assert bool(node.waits[0].cures) == (len(unread) == 1)  # `--fail` is no cure for a last copy
+    harmless = [cure for cure in node.waits[0].cures if not cure.risky]
+    assert bool(harmless) == (len(unread) == 1)  # `--fail` is no cure for a last copy
     assert node.sample_after(1000) == []
 
 
@@ -88,7 +89,8 @@ def test_a_last_copy_that_is_back_needs_a_restart():
     for _ in range(2):
         node.sample_after(1000, unread=[A, B], back=[A])
     restart = f"mdcadm --stop {STATE.name} --all-nodes, then mdcadm --assemble {STATE.name}"
-    assert [[*map(str, wait.cures)] for wait in node.waits] == [[restart], []]
+    assert [*map(str, node.waits[0].cures)] == [restart]
+    assert all(cure.risky for cure in node.waits[1].cures)
 
 
 @pytest.mark.parametrize(

@@ -91,4 +91,5 @@ async def test_an_automatic_re_add_is_mentioned(scenario, before, after, is_auto
     problems = (await ask(cluster, "c", Verb.DETAIL, ArrayArgs("r0"))).problems
     (degraded,) = (wait for wait in problems if wait.cause == WaitCause.DEGRADED)
     assert ("re-added automatically" in degraded.ends) is is_automatic
-    assert degraded.cures == (mdcadm("r0", "--re-add", "missing"), mdcadm("r0", "--add", "DEVICE"))
+    cure = mdcadm("--resume", "r0").then if "pause" in after else mdcadm
+    assert degraded.cures == (cure("r0", "--re-add", "missing"), mdcadm("r0", "--add", "DEVICE"))
