@@ -183,7 +183,6 @@ async def start_effect_handlers(
         disks,
         spectator=spectator,
         known=core.known_arrays,
-        sector_backups=saved,
     )
     queues = WorkQueues(runtime.broken)
     owned.push_async_callback(queues.close)
@@ -192,9 +191,6 @@ async def start_effect_handlers(
 
     def writers_arrays() -> Iterable[ArrayId]:
         return snapshots.arrays_and_snapshots() if node.election.is_writer else ()
-
-    def array_name(array: ArrayId) -> str:
-        return state.name if (state := node.stable_state.array(array)) else array
 
     deadline_ms = node.env.timing.probe_deadline_ms
     watch = HeaderPoller(
@@ -210,7 +206,7 @@ async def start_effect_handlers(
         inherited=core.inherited_arrays,
         reservations=reservations,
         header_poller=watch,
-        saver_for_repair=lambda array: saved.saver_for_repair(array_name(array)),
+        saver_for_repair=lambda array: saved._saver_for_sync(lambda: disks.state(array)),
     )
     watch.expected_metadata = snapshots.expected_metadata
     owned.push_async_callback(runtime.close)

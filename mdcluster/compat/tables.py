@@ -1216,6 +1216,7 @@ NAMES = {
     "md.embedded.sync": """
         BY_BITMAP=BITMAP_SYNC_KINDS DEPTH=PARALLEL_BATCHES STRETCH_SECTORS=BATCH_SECTORS
         Sync=SyncCopier SyncCopier.by_bitmap=uses_bitmap SyncCopier.limit=copy_up_to
+        ranges_for_recovering_member=md.salvage:
     """,
     "md.embedded.writes": """
         Ticket=AdmittedWrite Writes=WriteTracker WriteTracker.finish(ticket=write)
@@ -1468,6 +1469,7 @@ NAMES = {
         RefusedError=MemberIoError STEP_SECTORS=COPY_STEP_SECTORS complete=copy_missed_writes
         copy=compat.unused: refused_ranges=failed_write_ranges copy_missed_writes(array=table)
         copy_range(listed=known_unreadable,array=table)
+        SalvageResult=md.salvage: ranges_for_recovering_member=md.salvage:
     """,
     "md.kernel.poll_thread": """
         ARRAYS_PER_ROUND=ROUND_ROBIN_BATCH_SIZE LOOK_MS=POLL_MS MD_MESSAGE=MD_LOG_PREFIX

@@ -6,6 +6,8 @@ from mdcluster.core.model import ranges
 from mdcluster.core.model.array import Member, Mismatch, RepairPolicy, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules._copies.syncs import SyncRules, Versions
 from mdcluster.core.rules.sync.mismatches import merged
 from mdcluster.md.salvage import SalvageResult, failed_ranges, salvage, sector_versions
 from mdcluster.metadata.superblock import SECTOR
@@ -22,7 +24,28 @@ class Scrub:
     ) -> None:
         self.policy = policy or RepairPolicy()
         self._save = save if self.policy.saves else None
+        self._save_loss: SaveOverwritten = save or (lambda *_: None)
+        self._copies: Copies | None = None
         self._found: tuple[Mismatch, ...] = ()
+
+    def _knowing(self, copies: Copies) -> "Scrub":
+        self._copies = copies
+        return self
+
+    def _rules(self, kind: SyncKind) -> SyncRules:
+        return SyncRules(kind, self.policy, self._copies)
+
+    def _compare(self, lo_sectors: int, rows: Sequence[Versions], kind: SyncKind) -> int:
+        """Count the copies that differ from the first, as md does. A check also lists them."""
+        mismatched = 0
+        for sector, row in enumerate(rows, lo_sectors):
+            readable = [data for _, data in row if data is not None]
+            if readable and (count := len(readable) - readable.count(readable[0])):
+                mismatched += count
+                if kind is SyncKind.CHECK:
+                    self._note(sector, _agreeing_members(*zip(*row, strict=True)))
+        self._found = merged(self._found)
+        return mismatched
 
     def merge(
         self,

@@ -7,7 +7,7 @@ In both cases only an administrator can judge the old data.
 
 import logging
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count, groupby
@@ -16,7 +16,9 @@ from typing import Final
 
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.model.ranges import Ranges, intersection
+from mdcluster.core.model.ranges import Ranges, intersection, overlaps
+from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules._copies.syncs import guarded_ranges
 from mdcluster.core.rules.data_loss import sectors_to_salvage
 from mdcluster.files import sync_dir, write_synced
 from mdcluster.md.driver import DriverError
@@ -32,9 +34,12 @@ log = logging.getLogger(__name__)
 
 DEADLINE_MS: Final = 3000
 REPAIR_BACKUPS_MAX_BYTES: Final = 64 << 20
-"""A repair saves nothing more once the folder holds this much."""
+"""Once the folder holds this much, a sync saves only listed sectors."""
 FILE_COST_MIN_BYTES: Final = 64 << 10
 """Each file counts as at least this much, which also bounds the number of files."""
+_FULL_TEXT: Final = (
+    "array %s: %s is full, so the sync saves nothing from sector %d on but small listed ranges"
+)
 
 
 class SectorBackups:
@@ -57,25 +62,32 @@ class SectorBackups:
 
     def saver_for_repair(self, array_name: str) -> SaveOverwritten:
         """Return the function with which one repair saves data. Several threads may call it."""
-        lock, room_bytes = threading.Lock(), None
+        return self._saver(array_name, tuple)
+
+    def _saver_for_sync(self, state: Callable[[], ArrayState]) -> SaveOverwritten:
+        return self._saver(state().name, lambda: guarded_ranges(Copies(state())))
+
+    def _saver(self, array_name: str, guarded: Callable[[], Ranges]) -> SaveOverwritten:
+        """The `guarded` ranges get twice the room, and are never overwritten unsaved."""
+        lock, used_bytes, has_warned = threading.Lock(), None, False
 
         def save(device: DeviceId, sector: int, data: bytes) -> None:
-            nonlocal room_bytes
-            with lock, _as_driver_error(array_name):
-                if room_bytes is None:
-                    sizes = (_cost_bytes(x.stat().st_size) for x in self._folder.glob("*"))
-                    room_bytes = max(REPAIR_BACKUPS_MAX_BYTES - sum(sizes), 0)
-                if room_bytes < 0:
-                    return
-                room_bytes -= _cost_bytes(len(data))
-                if room_bytes < 0:
-                    text = "array %s: %s is full, so the repair saves nothing from sector %d on"
-                    log.warning(text, array_name, self._folder, sector)
-                else:
-                    target = self._write(f"{array_name}.{sector}.{device}", data)
-                    log.warning(
-                        "array %s: data that the repair overwrites is in %s", array_name, target
-                    )
+            nonlocal used_bytes, has_warned
+            with lock, _as_driver_error(array_name, self._folder):
+                if used_bytes is None:
+                    used_bytes = sum(_cost_bytes(x.stat().st_size) for x in self._folder.glob("*"))
+                needed_bytes = used_bytes + _cost_bytes(len(data))
+                if needed_bytes > REPAIR_BACKUPS_MAX_BYTES:
+                    if not overlaps(guarded(), sector, sector + len(data) // SECTOR):
+                        if not has_warned:
+                            log.warning(_FULL_TEXT, array_name, self._folder, sector)
+                        has_warned = True
+                        return
+                    if needed_bytes > 2 * REPAIR_BACKUPS_MAX_BYTES:
+                        raise OSError("the folder is full")
+                target = self._write(f"{array_name}.{sector}.{device}", data)
+                used_bytes = needed_bytes
+                log.warning("array %s: data that the sync overwrites is in %s", array_name, target)
 
         return save
 
@@ -113,11 +125,15 @@ def _cost_bytes(size_bytes: int) -> int:
 
 
 @contextmanager
-def _as_driver_error(array_name: str) -> Iterator[None]:
+def _as_driver_error(array_name: str, folder: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        text = f"array {array_name}: cannot save the data that the repair would overwrite: {error}"
+        text = (
+            f"array {array_name}: cannot save the data that the sync would overwrite "
+            f"({error.strerror or error}); on the writer, make {folder} a writable folder, and "
+            "move old files out of it"
+        )
         raise DriverError(text) from error
 
 

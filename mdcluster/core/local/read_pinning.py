@@ -5,7 +5,7 @@ changing data. So every node reads from the first in-sync member, which is also 
 from the first suspicion until the dead node's dirty chunks are resynced. Reads are also pinned
 while any part of the array may differ, and while this node hears no writer.
 
-Balanced reads avoid write-mostly members and members at another site.
+Balanced reads avoid distrusted members, write-mostly members and members at another site.
 """
 
 from collections.abc import Iterable
@@ -13,7 +13,10 @@ from collections.abc import Iterable
 from mdcluster.core.effects import PinReads
 from mdcluster.core.env import Env
 from mdcluster.core.model.array import ArrayState, SyncKind
-from mdcluster.core.model.ids import DeviceId, NodeId
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.rules._copies import reads
+from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules.geometry import resync_sources
 
 
 class ReadPinning:
@@ -44,31 +47,24 @@ class ReadPinning:
             wanted = PinReads(
                 state.uuid,
                 without_writer or must_pin(state, suspects),
-                _members_to_avoid(state, site),
+                reads.members_to_avoid(Copies(state), site),
             )
             if self._last_emitted.get(key) != wanted:
                 self._last_emitted[key] = wanted
                 self._env.emit(wanted)
 
 
-def _members_to_avoid(state: ArrayState, site: str) -> tuple[DeviceId, ...]:
-    """Return the members that reads avoid. A remote member is preferred to a write-mostly one."""
-    wanted = [m for m in state.in_sync if not m.write_mostly]
-    at_home = site and any(m.site in ("", site) for m in wanted)
-    far = [m for m in state.writable if at_home and m.site not in ("", site)]
-    return tuple(m.device for m in state.writable if m.write_mostly or m in far)
-
-
 def must_pin(state: ArrayState, suspects: frozenset[NodeId]) -> bool:
     """Return whether the members may differ, or a node that runs the array may have died."""
-    return (
+    if (
         state.resync_sectors is not None
         or state.repair_sectors is not None
         or any(slot.dirty for slot in state.slots)
-        or (
-            state.sync is not None
-            and state.sync.kind is not SyncKind.RECOVER
-            and not state.sync.span
-        )
         or any(x.node in suspects for x in state.running)
-    )
+    ):
+        return True
+    if wrong := reads.distrusted(Copies(state)):
+        # md's raid10 cannot avoid a member, but pinned reads avoid all later copies.
+        return state.level == 10 and wrong.isdisjoint(resync_sources(state))
+    sync = state.sync
+    return sync is not None and sync.kind is not SyncKind.RECOVER and not sync.span

@@ -431,7 +431,12 @@ class EmbeddedDriver:
         self._find_foreign_write = find_foreign_write
 
     async def start_repair(self, array: ArrayId, position_sectors: int, scrub: Scrub) -> None:
-        await self.start_sync(array, SyncKind.REPAIR, position_sectors)
+        await self._start_sync(array, SyncKind.REPAIR, position_sectors, scrub)
+
+    async def _start_sync(
+        self, array: ArrayId, kind: SyncKind, position_sectors: int, scrub: Scrub
+    ) -> None:
+        await self.start_sync(array, kind, position_sectors)
         if sync := self._get_array(array).sync:
             sync.scrub = scrub
 

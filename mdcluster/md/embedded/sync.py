@@ -18,6 +18,8 @@ from typing import Final
 from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges, difference, union
+from mdcluster.core.rules._copies.permits import Permit
+from mdcluster.md._sector_sync import SectorSync
 from mdcluster.md.buffers import aligned_buffer, as_aligned
 from mdcluster.md.driver import DriverError, SyncStep
 from mdcluster.md.embedded.array import EmbeddedArray
@@ -25,7 +27,6 @@ from mdcluster.md.embedded.members import AttachedMember, BadSectorError
 from mdcluster.md.faults import IoPurpose
 from mdcluster.md.member_io import MemberIo
 from mdcluster.md.raid import Piece, differing_sectors
-from mdcluster.md.salvage import ranges_for_recovering_member
 from mdcluster.md.scrub import Scrub
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.write_gate import GateCheck
@@ -33,7 +34,6 @@ from mdcluster.write_gate import GateCheck
 BATCH_SECTORS: Final = 2048
 PARALLEL_BATCHES: Final = 2
 BITMAP_SYNC_KINDS: Final = (SyncKind.RESYNC, SyncKind.BITMAP)
-_RESYNCING_KINDS: Final = (SyncKind.RESYNC, SyncKind.BITMAP, SyncKind.REPAIR)
 
 
 class SyncCopier:
@@ -63,7 +63,7 @@ class SyncCopier:
         self._copied_sectors = 0
         self._mismatched_sectors = 0
         self._unreadable_ranges: Ranges = ()
-        array.resyncing = kind in _RESYNCING_KINDS
+        array.resyncing = kind in BITMAP_SYNC_KINDS
 
     async def copy_up_to(self, hi_sectors: int) -> SyncStep:
         """Copy up to `hi_sectors`. Raise on an error, a stop request or a closed write gate."""
@@ -179,12 +179,14 @@ class SyncCopier:
             self._copied_sectors += _batch_sectors(batch)
 
     async def _sync_piece(self, piece: Piece, buffer: memoryview) -> None:
+        span = piece.lo_sectors, piece.hi_sectors
         if not self._array.bad_sectors.may_have_poison(piece):
             with suppress(BadSectorError):
-                if self.kind not in SCRUB_KINDS:
-                    await self._copy(piece, buffer)
-                    return
-                if await self._copies_are_equal(piece):
+                if self.kind in SCRUB_KINDS:
+                    if await self._copies_are_equal(piece):
+                        return
+                elif permit := self.scrub._rules(self.kind).permit_copy(span):
+                    await self._copy(piece, buffer, permit)
                     return
         await self._sync_by_sector(piece)
 
@@ -193,47 +195,41 @@ class SyncCopier:
         array, lo = self._array, piece.lo_sectors
         unit = array.align_bytes // SECTOR
         self._source(piece)  # raises DriverError if no member is in sync
+        span, bad_sectors = (lo, piece.hi_sectors), array.bad_sectors
+        sync = SectorSync(self.scrub, self.kind, span, unit, bad_sectors.unreadable)
+        targets: list[tuple[AttachedMember, int, bytes | None]] = []
         try:
-            copies = await array.bad_sectors.read_copies(piece, unit, IoPurpose.COPY)
+            sources = await bad_sectors.read_copies(piece, unit, IoPurpose.COPY)
+            for copy in piece.copies:
+                for member in (
+                    m for m in array.members.members_in_role(copy.role) if not m.in_sync
+                ):
+                    at = member.sector_of(copy)
+                    read = partial(bad_sectors._read, member, at, span, unit, IoPurpose.COPY)
+                    targets.append((member, at, await read() if sync.needs_target_data else None))
         except OSError as error:
             raise DriverError(f"array {array.name}: read near sector {lo}: {error}") from error
-        self._sources.update(member.entry.device for member, *_ in copies)
+        self._sources.update(member.entry.device for member, *_ in sources)
         self._refuse_if_failure_pending()
-        listed = array.bad_sectors.unreadable
-        versions = [(member.entry, data) for member, _, data in copies]
-        merge = partial(self.scrub.merge, lo, versions, self.kind, unit, listed)
-        found = await asyncio.to_thread(merge) if self.scrub.policy.saves else merge()
-        self._mismatched_sectors += found.mismatched_sectors
-        self._unreadable_ranges = union(self._unreadable_ranges, found.unreadable)
-        if self._writes_poison and difference(found.unreadable, listed):
-            return
-        writes = [
-            (m, at, spans)
-            for (m, at, _), spans in zip(copies, found.rewrites_per_copy, strict=True)
-        ]
-        writes += [
-            (
-                member,
-                member.sector_of(copy),
-                ranges_for_recovering_member(lo, found, self.kind, unit),
-            )
-            for copy in piece.copies
-            for member in array.members.members_in_role(copy.role)
-            if not member.in_sync
-        ]
-        if any(spans for *_, spans in writes):
+        plan = await asyncio.to_thread(
+            sync.plan,
+            [(member.entry, data) for member, _, data in sources],
+            [(member.entry, data) for member, _, data in targets],
+        )
+        self._mismatched_sectors += plan.mismatched_sectors
+        self._unreadable_ranges = union(self._unreadable_ranges, plan.unreadable)
+        if plan.writes:
             await self._check_sources()
-        for member, at, spans in writes:
-            for first, end in spans:
-                part = found.data[(first - lo) * SECTOR : (end - lo) * SECTOR]
-                await self._write(member, at + first - lo, as_aligned(part))
+        for index, offset_sectors, data, permit in plan.writes:
+            member, at, _ = (*sources, *targets)[index]
+            await self._write(member, at + offset_sectors, as_aligned(data), permit)
 
-    async def _copy(self, piece: Piece, buffer: memoryview) -> None:
+    async def _copy(self, piece: Piece, buffer: memoryview, permit: Permit) -> None:
         source, at = self._source(piece)
         data = await self._read(source, at, piece, buffer)
         await self._check_sources()
         targets = self._targets(piece)
-        await _gather_all(self._write(member, at, data) for member, at in targets)
+        await _gather_all(self._write(member, at, data, permit) for member, at in targets)
 
     async def _copies_are_equal(self, piece: Piece) -> bool:
         data = await self._read(*self._source(piece), piece)
@@ -288,7 +284,7 @@ class SyncCopier:
             raise self._fail_member(member, f"read of sector {at}", error) from error
         return buffer
 
-    async def _write(self, member: AttachedMember, at: int, data: memoryview) -> None:
+    async def _write(self, member: AttachedMember, at: int, data: memoryview, _: Permit) -> None:
         self._written_members.add(member.io)
         try:
             await member.io.write(at, data, IoPurpose.COPY, check=self._gate_check)

@@ -30,7 +30,6 @@ from mdcluster.md import driver as md
 from mdcluster.md._kernel_hooks import ForeignStopEvents
 from mdcluster.md.activity import ActivitySample, RequestCounts, _NeedsRestart
 from mdcluster.md.io_counters import IoCounters, disk_counters
-from mdcluster.md.kernel._bad_sectors.syncs import BadSectorsOnly
 from mdcluster.md.kernel.array import CLOSE_RETRY_S, CLOSE_WAIT_S, METADATA_TYPE, KernelArray
 from mdcluster.md.kernel.array_watcher import ArrayWatcher, FailureCallback
 from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S, kernel_version, poll_delays_s
@@ -80,7 +79,6 @@ class _RunningArray:
     paused: bool = False  # This node has no I/O lease, so the error gates must hold all I/O.
     unwritable: Collection[DeviceId] = ()  # These members refused the last superblock write.
     is_crash_repair: bool = False  # The current sync operation is the repair after a node's crash.
-    repairs_bad_sectors: bool = False  # The current sync operation repairs a suspect range.
 
 
 class KernelDriver:
@@ -449,7 +447,6 @@ class KernelDriver:
             running.watcher._rewrites.committed(state)
             if running.watcher._rewrites.is_due:
                 running.watcher.wake()
-            running.repairs_bad_sectors = bool(range_in_repair(state))
             running.is_crash_repair = is_repairing(state) and not range_in_repair(state)
             running.array.bad_blocks._is_exclusive = state.exclusive
             running.array.bad_blocks.repair_pending = bool(state.suspect_ranges)
@@ -754,7 +751,6 @@ class KernelDriver:
             raise md.DriverError(
                 f"array {target.md.name}: invalid sync position {position_sectors}"
             )
-        scrub = BadSectorsOnly() if running.repairs_bad_sectors else scrub
         sources = {member.device for member in target.table.in_sync_members}
         if kind is SyncKind.RECOVER and sources.intersection(running.unwritable):
             # Copy in user space. md would rewrite the source's bitmap, and abort at the error.

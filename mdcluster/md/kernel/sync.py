@@ -28,7 +28,7 @@ The driver copies in user space (`userspace_copy.py`) where md would go wrong:
   driver therefore copies the last sectors itself, and calls `take_in` only after the commit.
 * md aborts a check or repair at a block that has a bad sector on every copy (sync_request_write).
 * md only counts differences, so a check rereads each window that has any.
-* md cannot follow a `RepairPolicy`. It repairs from the first copy, and even its check overwrites a
+* md can neither choose among disputed copies nor save one. Even its check overwrites a
   whole block of a member that has one bad sector (raid1.c, process_checks).
 """
 
@@ -42,9 +42,10 @@ from functools import cached_property, partial
 from typing import Final
 
 from mdcluster.core.local.suspensions import ALL_SECTORS
-from mdcluster.core.model.array import SCRUB_KINDS, Mismatch, SyncKind
+from mdcluster.core.model.array import SCRUB_KINDS, Mismatch, RepairPolicy, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Range, Ranges, difference, union
+from mdcluster.core.rules._copies.permits import Permit
 from mdcluster.core.rules.sync.mismatches import MISMATCHES_MAX
 from mdcluster.errors import MdclusterError
 from mdcluster.md.driver import DriverError, SyncStep
@@ -88,7 +89,7 @@ class KernelSync:
         scrub: Scrub | None = None,
     ) -> None:
         self._scrub = scrub or Scrub()
-        self._has_repair_policy = scrub is not None
+        self._rules = self._scrub._rules(kind)
         self._action = _ACTIONS[kind]
         self._located_windows = 0
         self.kind = kind
@@ -131,18 +132,18 @@ class KernelSync:
         if self.kind is SyncKind.RECOVER and array.bitmap.slot is not None and self.uses_bitmap:
             with array.roles.guard_bitmap_update():
                 array.bitmap.slot.mark_dirty_for_resync()  # Make md copy what the members missed.
-        in_userspace = self._needs_userspace_copy()
-        if self._would_copy_below_start(by_md=not in_userspace):
+        permit = None if self._needs_userspace_copy() else self._permit_for_md()
+        if self._would_copy_below_start(by_md=permit is not None):
             raise DriverError(
                 f"array {array.md.name}: the bitmap has dirty chunks below position "
                 f"{self.position_sectors} of the {self.kind}"
             )
         array.freezer.syncing = True
-        if in_userspace:
+        if permit is None:
             self._userspace_copy_members = self._active_devices()
             return
         try:
-            self._start_in_md()
+            self._start_in_md(permit)
         except DriverError:
             self.stop()
             raise
@@ -150,9 +151,8 @@ class KernelSync:
     def _needs_userspace_copy(self) -> bool:
         """Return whether the driver must copy instead of md. The file's header lists the cases."""
         array = self._array
-        if self._has_repair_policy or (
-            self.kind in SCRUB_KINDS and array.bad_blocks._md_aborted_scrub
-        ):
+        has_policy = self._rules.policy != RepairPolicy() or self._rules.is_for_bad_sectors
+        if has_policy or (self.kind in SCRUB_KINDS and array.bad_blocks._md_aborted_scrub):
             return True
         replaces = any(m.entry.replacement for m in array.table.recovering_members)
         if array.bad_blocks.has_bad_blocks or (replaces and array.md.geometry.level == 10):
@@ -175,10 +175,17 @@ class KernelSync:
         short = bool(array.table.vacant_roles) and (array.md.geometry.level == 10 or has_spare)
         return short or bool(array.table.recovering_members)
 
+    def _permit_for_md(self) -> Permit | None:
+        if permit := self._rules.permit_copy((self._position_array_sectors, ALL_SECTORS)):
+            return permit
+        permit = self._rules.permit_filling_blank_members()
+        is_mirror = self._array.md.geometry.level == 1
+        return permit if permit and is_mirror and not self._may_overwrite_old_copy else None
+
     def _active_devices(self) -> frozenset[DeviceId]:
         return frozenset(member.device for member in self._array.table.members_with_role)
 
-    def _start_in_md(self) -> None:
+    def _start_in_md(self, _: Permit) -> None:
         self._array.freezer.disable_refreeze()
         self._array.roles.prevent_auto_recovery()
         put = self._array.md.dir.write

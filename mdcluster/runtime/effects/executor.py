@@ -27,8 +27,10 @@ from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules._copies import verdicts, views
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.md import driver as md
 from mdcluster.md._rescue import AvoidsWritesToSources, BitsOnlyOnTargetsError
+from mdcluster.md._sector_sync import GuardedSync
 from mdcluster.md.error_gate_driver import ErrorGateDriver
 from mdcluster.md.scrub import SaveOverwritten, Scrub
 from mdcluster.members.errors import AdoptedByOtherClusterError
@@ -596,7 +598,12 @@ class Executor:
         await self._queues.wait_idle((effect.array, "sync"))
         self._sync_start_errors.pop(effect.array, None)
         try:
-            if effect.repair and isinstance(self._driver, md.ScrubbingSync):
+            if isinstance(self._driver, GuardedSync):
+                scrub = Scrub(effect.repair, self._saver_for_repair(effect.array))
+                scrub = scrub._knowing(Copies(self._disks.state(effect.array)))
+                start = effect.array, effect.kind, effect.position_sectors
+                await self._driver._start_sync(*start, scrub)
+            elif effect.repair and isinstance(self._driver, md.ScrubbingSync):
                 scrub = Scrub(effect.repair, self._saver_for_repair(effect.array))
                 await self._driver.start_repair(effect.array, effect.position_sectors, scrub)
             else:

@@ -115,7 +115,7 @@ class SyncJob:
         self._full_copy_from = max(self._synced_to, self._bitmap.resume_sectors)
         if self._slots_to_zero:
             self._synced_to = 0  # dead nodes may have left dirty chunks in the part already synced
-        self._mismatches = state.mismatches if self.kind is SyncKind.CHECK else ()
+        self._mismatches = mismatches._found_by_running_check(state)
         self.repair = mismatches.repair_policy(state)
         self._listed_ranges = mismatches.listed_positions(state) if sync.listed_only else None
         self._mismatch_sectors = state.mismatched_sectors if scrubs else 0  # total found so far

@@ -1,7 +1,8 @@
 """The list of sectors whose copies differ, and the choice of the copy that a repair keeps.
 
-A check fills the list, and a repair empties it. The list is bounded but always covers every
-difference: once it is full, its last entry grows, and no longer says which members agree.
+An entry stays until a check or repair has passed it with all the members concerned. The list is
+bounded but always covers every difference: once it is full, its last entry grows,
+and no longer says which members agree.
 """
 
 from collections.abc import Iterable
@@ -16,6 +17,7 @@ MISMATCHES_FEATURE_LEVEL: Final = 6
 MISMATCHES_MAX: Final = 32
 MEMBER_NUMBERS_MAX: Final = 128
 """The limit on the member numbers in all entries together, which keeps a commit small."""
+_ALL_SECTORS: Final = 1 << 64
 
 
 def merged(found: Iterable[Mismatch]) -> tuple[Mismatch, ...]:
@@ -41,24 +43,34 @@ def advance(state: ArrayState, position_sectors: int, found: Iterable[Mismatch])
     sync = state.sync
     if sync is None or sync.span or sync.kind not in (SyncKind.CHECK, SyncKind.REPAIR):
         return state
-    if sync.kind is SyncKind.CHECK:
-        return replace(state, mismatches=merged(found))
-    end = geometry.sync_end_sectors(state)
-    lo, hi = geometry.range_to_suspend(state, position_sectors, end)
-    return replace(state, mismatches=_within(state.mismatches, lo, hi))
+    ahead = _within(state.mismatches, _passed_sectors(state, position_sectors), _ALL_SECTORS)
+    found = found if sync.kind is SyncKind.CHECK else ()
+    listed = dict.fromkeys((*found, *ahead, *_of_absent_members(state)))
+    return replace(state, mismatches=merged(listed))
+
+
+def _passed_sectors(state: ArrayState, position_sectors: int) -> int:
+    return geometry.range_to_suspend(state, 0, position_sectors)[1]
+
+
+def _found_by_running_check(state: ArrayState) -> tuple[Mismatch, ...]:
+    if state.sync is None or state.sync.kind is not SyncKind.CHECK:
+        return ()
+    return _within(state.mismatches, 0, _passed_sectors(state, state.sync.position_sectors))
+
+
+def _of_absent_members(state: ArrayState) -> list[Mismatch]:
+    """Return the entries that a member would bring back, since a re-add skips clean chunks."""
+    absent = {m.number for m in (*state.members, *state.removed) if m.bitmap_covered}
+    entries = state.mismatches if absent else ()
+    return [one for one in entries if not one.groups or any(map(absent.intersection, one.groups))]
 
 
 def clip_to_array(state: ArrayState, level: int) -> ArrayState:
-    """Cut the list to the array's size, and forget who agreed where a member has left since."""
     if not state.mismatches:
         return state
     end = geometry.array_size_sectors(state) if level >= MISMATCHES_FEATURE_LEVEL else 0
-    present = {member.number for member in state.in_sync}
-    listed = (
-        one if all(map(present.issuperset, one.groups)) else replace(one, groups=())
-        for one in state.mismatches
-    )
-    return replace(state, mismatches=_within(listed, 0, end))
+    return replace(state, mismatches=_within(state.mismatches, 0, end))
 
 
 def _within(found: Iterable[Mismatch], lo: int, hi: int) -> tuple[Mismatch, ...]:

@@ -75,8 +75,7 @@ def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
         return why
     serial = state.last_sync_serial + 1
     if change.kind in SCRUB_KINDS and not change.background:
-        listed = () if change.kind is SyncKind.CHECK else state.mismatches
-        state = replace(state, mismatched_sectors=0, mismatches=listed)
+        state = replace(state, mismatched_sectors=0)
         state = bad_sectors.retry_unreadable(state)
     sync = ActiveSync(serial, change.kind, start, change.now_s, change.background)
     sync = replace(sync, trusted=change.trusted, listed_only=change.listed_only)

@@ -1,38 +1,23 @@
 """Protection against md's syncs, which write their buffer even if no copy could be read into it."""
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from functools import reduce
 from typing import Final
 
 from mdcluster.core.model import ranges
-from mdcluster.core.model.array import Member, SyncKind
 from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.rules._copies.syncs import REPLACES_NO_DATA
+from mdcluster.md._sector_sync import FOREIGN_PAGES_MIN
 from mdcluster.md.kernel._bad_sectors.locations import array_ranges
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.parts.userspace_copy import BadSectorError, MemberIoError, _read, _write
-from mdcluster.md.salvage import PAGE_SECTORS, SalvageResult, poison
-from mdcluster.md.scrub import Scrub
+from mdcluster.md.salvage import PAGE_SECTORS, poison
 
 SAMPLES: Final = 128
-DIFFERENT_SAMPLES_MIN: Final = 16
-
-
-class BadSectorsOnly(Scrub):
-    """A repair that rewrites bad sectors, but chooses no winner among copies that differ."""
-
-    def merge(
-        self,
-        lo_sectors: int,
-        copies: Sequence[tuple[Member, bytes]],
-        kind: SyncKind,
-        unit_sectors: int,
-        unreadable: Ranges,
-    ) -> SalvageResult:
-        return super().merge(lo_sectors, copies, SyncKind.RECOVER, unit_sectors, unreadable)
 
 
 def may_hold_old_copy(table: MemberTable, target: AttachedMember, from_sectors: int) -> bool:
@@ -46,7 +31,8 @@ def may_hold_old_copy(table: MemberTable, target: AttachedMember, from_sectors: 
                 if data == _read(target, at, PAGE_SECTORS):
                     return True
                 different += 1
-        return different < DIFFERENT_SAMPLES_MIN
+        target._held_other_data = different >= FOREIGN_PAGES_MIN
+        return not target._held_other_data
     return True
 
 
@@ -69,7 +55,7 @@ def poison_garbage(array: KernelArray, check_write_gate: Callable[[], None]) -> 
             # If all can be read, another host has written the page since md listed it.
             for member in readable if readable != members else ():
                 member._poisoned = ranges.union(member._poisoned, (page,))
-                _write(member, page[0], poison(*page), check_write_gate)
+                _write(member, page[0], poison(*page), check_write_gate, REPLACES_NO_DATA)
 
 
 def _can_read(member: AttachedMember, sector: int) -> bool:

@@ -33,6 +33,7 @@ class AttachedMember:
     _own_read_failed_s: float = field(default=0.0, init=False)
     # Array sectors that may hold poison, although no commit lists them yet.
     _poisoned: tuple[tuple[int, int], ...] = field(default=(), init=False)
+    _held_other_data: bool = field(default=False, init=False)  # by samples before its recovery
     # Unreadable array sectors that are left out of md's list for this member.
     _unmarked: tuple[tuple[int, int], ...] = field(default=(), init=False)
     _node: str = field(default="", init=False)  # the disk under its kernel name, such as /dev/dm-3

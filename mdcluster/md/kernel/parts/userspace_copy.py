@@ -9,6 +9,9 @@ from typing import Final
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
 from mdcluster.core.model.ranges import Range, Ranges
+from mdcluster.core.rules._copies.permits import Permit
+from mdcluster.core.rules._copies.syncs import REPLACES_NO_DATA, SyncRules
+from mdcluster.md._sector_sync import SectorPlan, SectorSync
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.device.attached_member import AttachedMember, flush_disk
 from mdcluster.md.kernel.device.member_table import MemberTable
@@ -18,8 +21,6 @@ from mdcluster.md.salvage import (
     MEDIUM_ERRORS,
     PAGE_SECTORS,
     PartialRead,
-    SalvageResult,
-    ranges_for_recovering_member,
 )
 from mdcluster.md.scrub import Scrub
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
@@ -59,7 +60,7 @@ def copy_range(
     Return the number of sectors processed, the number that REPAIR or CHECK found different, and the
     ranges that no member could supply. Raise MemberIoError if a member's I/O fails.
     """
-    written = table.members_with_role
+    written, scrub = table.members_with_role, scrub or Scrub()
     targets = table.recovering_members if kind is SyncKind.RECOVER else written
     poisoned = ranges.union(known_unreadable, *(member._poisoned for member in written))
     copied = different = 0
@@ -77,14 +78,13 @@ def copy_range(
                 f"array {table.name}: no member in sync has sector {piece.lo_sectors}"
             )
         check()
-        is_done = False
-        if not ranges.overlaps(poisoned, piece.lo_sectors, piece.hi_sectors):
+        is_done, sectors = False, (piece.lo_sectors, piece.hi_sectors)
+        if not ranges.overlaps(poisoned, *sectors):
             with suppress(BadSectorError):
-                is_done = _copy_piece(piece, source, others, check, kind)
+                is_done = _copy_piece(piece, source, others, check, scrub._rules(kind))
         if not is_done:
-            result = _salvage_piece(
-                piece, locations, check, kind, known_unreadable, scrub or Scrub()
-            )
+            sync = SectorSync(scrub, kind, sectors, PAGE_SECTORS, known_unreadable)
+            result = _salvage_piece(piece, locations, check, sync)
             different += result.mismatched_sectors
             unreadable = ranges.union(unreadable, result.unreadable)
         copied += piece.length_sectors
@@ -109,45 +109,39 @@ def _copy_piece(
     source: _CopyLocation,
     others: list[_CopyLocation],
     check: Callable[[], None],
-    kind: SyncKind,
+    rules: SyncRules,
 ) -> bool:
-    """Copy the piece, or compare it in a check or repair. Return False if the copies differ."""
-    data = _read(*source, piece.length_sectors)
-    if kind in SCRUB_KINDS:
+    """Copy the piece, or compare it in a check or repair. Return False if copies may differ."""
+    if rules.kind in SCRUB_KINDS:
+        data = _read(*source, piece.length_sectors)
         return all(_read(*place, piece.length_sectors) == data for place in others)
+    if (permit := rules.permit_copy((piece.lo_sectors, piece.hi_sectors))) is None:
+        return False
+    data = _read(*source, piece.length_sectors)
     for member, at in others:
-        _write(member, at, data, check)
+        _write(member, at, data, check, permit)
     return True
 
 
 def _salvage_piece(
-    piece: Piece,
-    locations: list[_CopyLocation],
-    check: Callable[[], None],
-    kind: SyncKind,
-    known_unreadable: Ranges,
-    scrub: Scrub,
-) -> SalvageResult:
-    lo, sources = piece.lo_sectors, [place for place in locations if place[0].committed_in_sync]
-    copies = [(member.entry, _read_pages(member, at, piece, check)) for member, at in sources]
-    poisoned = ranges.union(known_unreadable, *(member._poisoned for member, _ in sources))
-    found = scrub.merge(lo, copies, kind, PAGE_SECTORS, poisoned)
-    recovering = [place for place in locations if not place[0].committed_in_sync]
-    if (
-        recovering
-        and kind not in SCRUB_KINDS
-        and ranges.difference(found.unreadable, known_unreadable)
-    ):
-        return found
-    writes = list(zip(sources, found.rewrites_per_copy, strict=True))
-    writes += [
-        (place, ranges_for_recovering_member(lo, found, kind, PAGE_SECTORS)) for place in recovering
-    ]
-    for (member, at), spans in writes:
-        for first, end in spans:
-            part = found.data[(first - lo) * SECTOR : (end - lo) * SECTOR]
-            _write(member, at + first - lo, part, check)
-    return found
+    piece: Piece, locations: list[_CopyLocation], check: Callable[[], None], sync: SectorSync
+) -> SectorPlan:
+    def old_data(member: AttachedMember, at: int) -> bytes | None:
+        # md may have written garbage to a member that was found to hold none of the array's data.
+        is_wanted = sync.needs_target_data and not member._held_other_data
+        return _read_pages(member, at, piece, check) if is_wanted else None
+
+    sources = [place for place in locations if place[0].committed_in_sync]
+    targets = [place for place in locations if not place[0].committed_in_sync]
+    plan = sync.plan(
+        [(member.entry, _read_pages(member, at, piece, check)) for member, at in sources],
+        [(member.entry, old_data(member, at)) for member, at in targets],
+        ranges.union(*(member._poisoned for member, _ in sources)),
+    )
+    for index, offset_sectors, data, permit in plan.writes:
+        member, at = (*sources, *targets)[index]
+        _write(member, at + offset_sectors, data, check, permit)
+    return plan
 
 
 def _read_pages(member: AttachedMember, at: int, piece: Piece, check: Callable[[], None]) -> bytes:
@@ -197,7 +191,7 @@ def copy_missed_writes(
             shift = offsets[source.entry.role] - at
             for part in ranges.difference([(begin, end)], _ranges_without_data(source, shift)):
                 data = _read(source, part[0] + shift, part[1] - part[0])
-                _write(member, part[0], data, lambda: None)
+                _write(member, part[0], data, lambda: None, REPLACES_NO_DATA)
 
 
 def _ranges_without_data(mirror: AttachedMember, shift: int) -> list[Range]:
@@ -223,7 +217,7 @@ def _copy_from_failed_mirror(
     for lo, hi in ranges.difference([span], refused + member.copied_from_failed_mirror):
         data = _read(mirror, lo + shift, hi - lo)
         try:
-            _write(member, lo, data, lambda: None)
+            _write(member, lo, data, lambda: None, REPLACES_NO_DATA)
         except MemberIoError:
             # The original write may have failed on the mirror too, which newer kernels do not
             # record for a faulty member. This error is then harmless if both copies are equal.
@@ -270,7 +264,7 @@ def _read(member: AttachedMember, offset_sectors: int, length_sectors: int) -> b
 
 
 def _write(
-    member: AttachedMember, offset_sectors: int, data: bytes, check: Callable[[], None]
+    member: AttachedMember, offset_sectors: int, data: bytes, check: Callable[[], None], _: Permit
 ) -> None:
     with _as_member_error(member), DeviceWriter(member._io_path, check, bypass_udev=True) as writer:
         writer.write_sectors((member.entry.data_offset_sectors + offset_sectors) * SECTOR, data)

@@ -1,0 +1,32 @@
+"""The members that applications read from."""
+
+from mdcluster.core.model.array import MemberState
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.rules._copies.records import Copies, Copy
+from mdcluster.core.rules.geometry import mirror_sets
+
+
+def distrusted(copies: Copies) -> frozenset[DeviceId]:
+    """Return the members with a better mirror: a trusted one, or one that no check outvoted."""
+    state, found = copies.state, set[DeviceId]()
+    for roles in mirror_sets(state.level, state.layout, state.raid_disks):
+        mirrors = [one for one in copies if one.member.role in roles]
+        best = max((_rank(one) for one in mirrors if one.is_usable), default=(False, False))
+        found.update(one.device for one in mirrors if _rank(one) < best)
+    return frozenset(found)
+
+
+def _rank(copy: Copy) -> tuple[bool, bool]:
+    return copy.is_trusted, not copy.outvoted
+
+
+def members_to_avoid(copies: Copies, site: str) -> tuple[DeviceId, ...]:
+    """Return the members that reads avoid: distrusted, then write-mostly, then remote ones."""
+    writable, wrong = copies.state.writable, distrusted(copies)
+    sound = (m for m in writable if m.state is MemberState.IN_SYNC and m.device not in wrong)
+    wanted = [m for m in sound if not m.write_mostly]
+    if wrong and not wanted:
+        return tuple(m.device for m in writable if m.device in wrong)
+    at_home = site and any(m.site in ("", site) for m in wanted)
+    far = [m for m in writable if at_home and m.site not in ("", site)]
+    return tuple(m.device for m in writable if m.write_mostly or m in far or m.device in wrong)

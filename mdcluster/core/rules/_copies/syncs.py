@@ -1,0 +1,116 @@
+"""What a sync may overwrite, with which data, and what it must save first.
+
+* Only undisputed sectors are copied blindly from the first member.
+* An outvoted copy is a source only where no other copy can be read.
+* A repair of bad sectors rewrites nothing that it can read.
+* Data is saved before it is overwritten if it is disputed, or if no source can supply the sector.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from mdcluster.core.model import ranges
+from mdcluster.core.model.array import Member, RepairPolicy, SyncKind
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.model.ranges import Range, Ranges
+from mdcluster.core.rules._copies.permits import Permit
+from mdcluster.core.rules._copies.records import Content, Copies
+
+GUARDED_MAX_SECTORS: Final = 64 * 2048
+"""Larger differences, as after `--assume-clean`, must not keep an array from recovering."""
+REPLACES_NO_DATA: Final = Permit("the sectors hold garbage, or a write to them has failed")
+
+Versions = Sequence[tuple[Member, bytes | None]]
+"""One sector's data on each of these members. None means that it cannot be read."""
+
+
+class Loss(NamedTuple):
+    """A member's data, from an array sector on, that a write is about to destroy."""
+
+    device: DeviceId
+    lo_sectors: int
+    data: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class SyncRules:
+    kind: SyncKind
+    policy: RepairPolicy
+    copies: Copies | None  # None if nothing is known about the members
+
+    @property
+    def is_for_bad_sectors(self) -> bool:
+        sync = self.copies.state.sync if self.copies else None
+        return self.kind is SyncKind.REPAIR and sync is not None and bool(sync.span)
+
+    @property
+    def equalizes(self) -> bool:
+        """Whether the sync overwrites readable data of in-sync members."""
+        return self.kind not in (SyncKind.CHECK, SyncKind.RECOVER) and not self.is_for_bad_sectors
+
+    def is_disputed(self, span: Range) -> bool:
+        return self.copies is not None and ranges.overlaps(self.copies.disputed, *span)
+
+    def holds_old_data(self, member: Member) -> bool:
+        copy = self.copies.get(member.device) if self.copies else None
+        return copy is not None and copy.content is Content.OLD
+
+    def permit_copy(self, span: Range) -> Permit | None:
+        """Permit copying the first member over the others, without a look at them."""
+        return None if self.is_disputed(span) else Permit(span)
+
+    def permit_filling_blank_members(self) -> Permit | None:
+        """Permit a blind recovery from the only member, as there is then nothing to choose."""
+        is_alone = self.copies is not None and len(self.copies.state.in_sync) == 1
+        return Permit(self) if is_alone and self.kind is SyncKind.RECOVER else None
+
+    def choose(self, sector: int, sources: Versions) -> bytes | None:
+        """Return the data that in-sync members get, or None if no source can supply the sector."""
+        return self._best(sector, sources, by_majority=self.policy.by_majority)
+
+    def choose_for_target(
+        self, sector: int, sources: Versions, target: Member, old: bytes | None
+    ) -> bytes | None:
+        """Return the data for a recovering member, which has `old` there.
+
+        In a tie it keeps its own side, or that of the member it replaces, so that the recovery
+        gives no side a majority. An old version that no source shares may be outdated.
+        """
+        if self.equalizes or not self.is_disputed((sector, sector + 1)):
+            return self.choose(sector, sources)
+        ordered = sorted(sources, key=lambda one: (one[0].role != target.role, one[1] != old))
+        return self._best(sector, ordered, by_majority=True)
+
+    def _best(self, sector: int, sources: Versions, *, by_majority: bool) -> bytes | None:
+        readable = [(member, data) for member, data in sources if data is not None]
+        every = [data for _, data in readable]
+        if len(set(every)) < 2:
+            return every[0] if every else None
+        trusted = [data for member, data in readable if member.device == self.policy.trusted]
+        sound = [data for member, data in readable if not self._is_outvoted(member, sector)]
+        best = trusted or sound or every
+        # Among equally common versions, `max` returns the first.
+        return max(best, key=lambda x: (best.count(x), every.count(x))) if by_majority else best[0]
+
+    def _is_outvoted(self, member: Member, sector: int) -> bool:
+        copy = self.copies.get(member.device) if self.copies else None
+        return copy is not None and ranges.overlaps(copy.outvoted, sector, sector + 1)
+
+
+def permit_after_saving(
+    losses: Iterable[Loss], save: Callable[[DeviceId, int, bytes], None]
+) -> Permit:
+    """Permit the writes that cause these losses. `save` raises if the writes must wait."""
+    for loss in losses:
+        save(*loss)
+    return Permit(losses)
+
+
+def guarded_ranges(copies: Copies) -> Ranges:
+    """Return the sectors for which a sync waits if there is no room to save their data."""
+    guarded, room_sectors = [*copies.state.unreadable], GUARDED_MAX_SECTORS
+    for lo, hi in sorted(copies.disputed, key=lambda span: span[1] - span[0]):
+        if (room_sectors := room_sectors - (hi - lo)) >= 0:
+            guarded.append((lo, hi))
+    return ranges.union(guarded)
