@@ -1,5 +1,7 @@
 """Exclusive arrays on the kernel's md: ext4 moves to a survivor, and a live migration."""
 
+import signal
+
 import pytest
 
 from mdcluster.control.verbs import Verb
@@ -62,10 +64,14 @@ def test_ext4_moves_to_a_survivor(proof):
     run(proof, survivor, f"umount /tmp/fs && e2fsck -fn {PATH}")
 
     # The target of a migration caches a block, which the source then overwrites.
-    run(proof, owner, f"mdcadm --activate --migrate {PATH} && head -c5 {PATH} >/dev/null")
+    run(proof, owner, f"mdcadm --activate --migrate {PATH}")
+    holder = lab[owner].spawn("holder", f"exec <{PATH}; head -c5 | wc -c; exec sleep 1000")
+    cluster.until(holder.output, "the block is cached")
     run(proof, survivor, f"printf moved | dd of={PATH} conv=fsync")
     run(proof, owner, f"head -c5 {PATH} | grep -q moved", 1)
     run(proof, survivor, f"mdcadm --deactivate {PATH}")
-    run(proof, owner, f"head -c5 {PATH} | grep -q moved && mdcadm --deactivate {PATH}")
+    run(proof, owner, f"head -c5 {PATH} | grep -q moved")
+    holder.signal(signal.SIGKILL)
+    run(proof, owner, f"mdcadm --deactivate {PATH}")
     assert nodes_with_array(proof) == []
     assert_identical([cluster.image("d1"), cluster.image("d2")])

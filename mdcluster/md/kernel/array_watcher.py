@@ -17,6 +17,7 @@ import contextlib
 import os
 import re
 import threading
+import time
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -41,6 +42,9 @@ from mdcluster.md.kernel.poll_thread import POLL_MS, PollThread, Subscribe
 
 FIRST_RETRY_MS: Final = 1
 """The first delay between attempts to end md's write-pending state. It doubles at each attempt."""
+_POLL_AFTER_FAILURE_S: Final = 30
+"""md announces a bad block before it blocks the writes (md.c, rdev_set_badblocks). If the block was
+already acknowledged, a check at that moment finds nothing, and no further notification follows."""
 _HEALTHY_PATTERNS: Final = {
     "state": re.compile(rb"(?!.*(faulty|blocked|write_error))"),
     "unacknowledged_bad_blocks": re.compile(rb"\s*$"),
@@ -74,7 +78,7 @@ class ArrayWatcher:
         self._bad_sector_job = _Job(f"sectors {array.md.dir.name}", self._follow_up_reads)
         self._rewrites = Rewrites(array, lambda found: report_bad_sectors(found, None))
         self._rewrite_probe = RewriteProbe(array)
-        self._last_failed_read_s = 0.0
+        self._last_failed_read_s = self._poll_until_s = 0.0
         self._on_foreign_stop: Callable[[], None] = lambda: None
 
     def start(self) -> None:
@@ -122,6 +126,7 @@ class ArrayWatcher:
                 and self._health_files.is_read_only
             )
         if may_have_failed:
+            self._poll_until_s = time.monotonic() + _POLL_AFTER_FAILURE_S
             self._failure_job.run()
         if pending and array.admission.writes_allowed:
             self._write_pending_job.run()
@@ -129,7 +134,7 @@ class ArrayWatcher:
             self._refreeze_job.run()
         # md sends no notification when it counts a read error of its own sync.
         unannounced = array.freezer.md_is_syncing or not self._health_files.has_notifications
-        return may_have_failed or pending or unfrozen or unannounced
+        return time.monotonic() < self._poll_until_s or pending or unfrozen or unannounced
 
     def close(self) -> None:
         self._health_files.close()

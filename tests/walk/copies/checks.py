@@ -5,6 +5,7 @@ from mdcluster.control.verbs import ArrayArgs, Verb
 from mdcluster.metadata.superblock import FEATURE_RECOVERY, ROLE_MAX
 from tests.walk.copies.cures import Administrator
 from tests.walk.copies.disks import BLOCKS
+from tests.walk.copies.disputes import check_disputes
 from tests.walk.copies.health import check_health
 from tests.walk.copies.model import describe
 from tests.walk.report import Violation
@@ -16,6 +17,7 @@ def check_all(rig, rng):
     if detail and detail.running:
         rig.until("damage is noticed", lambda: _damage_is_noticed(rig), rig.detection_s)
         check_reads(rig, rng.choice(detail.running), rng.sample(range(BLOCKS), 16))
+        check_disputes(rig, rng.choice(detail.running))
     check_health(rig, rng)
     rig.model.check()
 

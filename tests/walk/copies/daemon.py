@@ -9,6 +9,7 @@
 * If the file `stall` is there, it holds a number N. The daemon stops itself (SIGSTOP) just before
   its Nth metadata write from now.
 * The file `late` likewise makes the Nth call of the kernel driver time out, and finish later.
+* While the file `unsaved` holds a 1, nothing can be saved in `overwritten/`.
 * While the file `rejects-IMAGE` is one folder up, writes fail from the offset that is its size.
 """
 
@@ -62,6 +63,18 @@ def install_late_calls(folder):
         return await real_run(self, key, deadline_ms, lambda: time.sleep(LATE_S) or call(), *more)
 
     Workers.run = run
+
+
+def install_failing_saves(folder):
+    real_rename = os.rename
+
+    def rename(old, new, **keywords):
+        with suppress(FileNotFoundError):
+            if "/overwritten/" in str(new) and int((folder / "unsaved").read_text() or 1):
+                raise OSError(errno.ENOSPC, "No space left on device")
+        real_rename(old, new, **keywords)
+
+    os.rename = rename
 
 
 def install(folder):
@@ -150,5 +163,6 @@ if __name__ == "__main__":
         aio.Contexts.take = lambda _: None
     install(marks := Path(sys.argv[sys.argv.index("--config") + 1]).parent)
     install_late_calls(marks)
+    install_failing_saves(marks)
     faulthandler.register(signal.SIGUSR2, 2)
     sys.exit(main.main())

@@ -7,6 +7,8 @@ from tests.walk.copies.daemon import BLOCK_BYTES
 from tests.walk.copies.disks import BLOCKS, offset_of
 from tests.walk.report import Violation
 
+GARBLED = b"garbled " * (BLOCK_BYTES // 8)
+
 
 def sectors_of(block):
     first = offset_of(block) // 512
@@ -30,6 +32,7 @@ class Model:
         self.allowed = [set() for _ in range(BLOCKS)]  # An empty set means an accepted loss.
         self._holders = [set() for _ in range(BLOCKS)]
         self._given_up = [set() for _ in range(BLOCKS)]  # what was allowed before an accepted loss
+        self.garbled = set()  # A member may hold `GARBLED` here, which `disputes.py` judges.
 
     def begin_write(self, block, like_filler=False):
         """Return new data for a block. Until `acknowledged`, the old data is still allowed too."""
@@ -42,6 +45,7 @@ class Model:
     def acknowledged(self, block, data):
         self.allowed[block], self._given_up[block] = {data}, set()
         self._holders[block] = {"the acknowledged write"}
+        self.garbled.discard(block)
 
     def accept_loss(self, blocks=range(BLOCKS)):
         """Stop checking these blocks, because the administrator has confirmed their loss."""
@@ -68,8 +72,10 @@ class Model:
     def check(self):
         """Raise `Violation` if a block has lost its last good copy other than by a fault."""
         before, self._holders = self._holders, self.holders()
+        ruins = {disk.name for disk in self._disks if disk.damaged}  # No command can use these.
         for block in range(BLOCKS):
-            if before[block] and not self._holders[block]:
+            was, now = before[block], self._holders[block]
+            if (was and not now) or (was - ruins and not now - ruins):
                 raise Violation(f"last copy: block {block} was only on {sorted(before[block])}")
 
     def after_fault(self):
@@ -77,6 +83,8 @@ class Model:
 
     def check_read(self, block, data, who):
         """A block whose loss was accepted may hold anything but filler that nobody wrote."""
+        if data == GARBLED and block in self.garbled:
+            return
         allowed = self.allowed[block]
         is_invented = data == poison_block(block) and data not in self._given_up[block]
         if data not in allowed and (allowed or is_invented):

@@ -112,6 +112,7 @@ class Steps:
     # --- creating and healing the array ------------------------------------------------------
 
     def create(self, disks):
+        self.model.accept_loss(self.model.garbled)  # A new array has no list of mismatches.
         args = {"name": self.rig.name, "level": self.level, "raid_disks": len(disks), "run": True}
         return self.rig.succeeds(
             self.rng.choice(self.rig.nodes.awake),
@@ -553,7 +554,7 @@ class Steps:
             raise Violation(
                 f"unannounced: blocks {listed} are lost; the answer is {command.text!r}"
             )
-        self.model.accept_loss(listed)
+        self.model.accept_loss({*listed, *self.model.garbled})  # Plain md keeps neither list.
         if not rig.succeeds(
             self.rng.choice(rig.nodes.awake),
             Verb.ADOPT,

@@ -21,15 +21,15 @@ STATE_DIR = "/var/lib/mdcluster"
 class Host:
     """A thread boots the guest and starts its daemon, also after a fence, and copies its log."""
 
-    def __init__(self, name, base, guest, report, prepare):
-        """`prepare` sets up a host that has just booted."""
+    def __init__(self, name, base, guest, report, prepare, is_kept_off):
+        """`prepare` sets up a host that has just booted. It boots only once not `is_kept_off`."""
         self.name, self.base, self.guest = name, base, guest
         self.state_dir = base / "state"  # It holds copies of the guest's `overwritten/` files.
         self.socket = guest.tunnel(SOCKET_PATH)
         self.command = []
         self.is_listening = False
         self.erases_state = False
-        self._report, self._prepare = report, prepare
+        self._report, self._prepare, self._is_kept_off = report, prepare, is_kept_off
         self._lock = threading.RLock()
         self._wake = threading.Event()
         self._is_wanted = self._is_frozen = self._is_closed = False
@@ -60,6 +60,8 @@ class Host:
             self._observe()
         elif self._is_wanted and not self._is_frozen and self._exit_code is None:
             if not self.guest.alive:
+                if self._is_kept_off(self.guest):
+                    return
                 self._report.log(f"{self.name} boots")
                 self._log_offset = 0
                 self.guest.boot()

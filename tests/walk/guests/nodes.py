@@ -44,7 +44,7 @@ class GuestNodes(Nodes):
         self._python = python or [sys.executable, "-P"]
         self._san, self._devices = San(base / "san"), Devices(report, base.name)
         self._kernel_log = KernelLog(self.lab)
-        self._last_fault_s, self._fences_seen = 0.0, 0
+        self._last_fault_s, self._fences_seen, self._off_since_s = 0.0, 0, {}
         cpus = sorted(os.sched_getaffinity(0))
         for number, guest in enumerate(self.lab.guests):
             if is_uml:  # A system call is much cheaper if the guest stays on one CPU.
@@ -65,10 +65,19 @@ class GuestNodes(Nodes):
             self.lab.close()
 
     def _daemon(self, name, _port):
-        host = Host(name, self.base / name, self._guests[name], self._report, self._prepare)
+        hooks = self._prepare, self._is_kept_off
+        host = Host(name, self.base / name, self._guests[name], self._report, *hooks)
         host.command = [*self._python, daemon.__file__, *daemon.planted_arguments()]
         host.command += ["--name", name, "--log-format", "json", "--config", "/etc/mdcluster.toml"]
         return host
+
+    def _is_kept_off(self, guest):
+        """A fenced host stays off until the fencing node has seen that, or seems to have died."""
+        requests = [one for one in list(self.lab.fence.requests) if one.target == guest.name]
+        if not requests or requests[-1].action != "off":
+            return False
+        since_s = self._off_since_s.setdefault((guest.name, len(requests)), time.monotonic())
+        return time.monotonic() < since_s + FENCE_EXCUSE_S
 
     def _line(self, name):
         role = " spectator" if name in self.topology.spectators else ""

@@ -1,0 +1,5 @@
+"""Syncs ignore the list of mismatches. Step: `lasting_damage`."""
+
+from mdcluster.core.rules._copies.syncs import SyncRules
+
+SyncRules.is_disputed = lambda *_: False
