@@ -33,6 +33,7 @@ from mdcluster.daemon.revocation import Revocations
 from mdcluster.daemon.timings import current_hello, starting_timing, with_live_timing
 from mdcluster.fence.process import ProcessLock, is_only_daemon
 from mdcluster.fence.watchdog import NoWatchdog, Watchdog, configured_watchdog
+from mdcluster.md._kernel_hooks import RaisesBlockSize
 from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.md.error_gate_driver import ERROR_GATES_LEVEL, ErrorGateDriver
 from mdcluster.md.kernel import _helper
@@ -145,6 +146,8 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
         ownership=ownership,
         version_on_members=node.stable_state.version_on_members,
     )
+    if isinstance(driver, RaisesBlockSize):
+        disks._disks.md_raises_block_size = driver._raises_block_size()
     owned.push_async_callback(cleanup.write_leave_records, store, disks)
     owned.push_async_callback(cleanup.close_devices, driver, disks)
     journal = TimedJournal(store, str(store.path))

@@ -21,3 +21,9 @@ class LateCalls(Protocol):
 class CheapRequestCounts(Protocol):
     def _request_counts(self, array: ArrayId) -> tuple[list[int], list[int]]:
         """Return the completed requests and those in flight, without the cost of `activity`."""
+
+
+@runtime_checkable
+class RaisesBlockSize(Protocol):
+    def _raises_block_size(self) -> bool:
+        """Return whether a running array takes a member with larger blocks."""

@@ -27,6 +27,7 @@ from mdcluster.errors import MdclusterError
 from mdcluster.members.adoption import _stand_in_paths
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector
+from mdcluster.members.members import MemberDisks
 from mdcluster.members.ownership import adopted_elsewhere_message, outdated_array_hint
 from mdcluster.requests import build, snapshots
 from mdcluster.requests._import_clone import import_clone
@@ -125,7 +126,11 @@ class RequestBuilder:
             members = await self._devices.look(await self._visible_paths(state.writable))
             array_bytes = max([state.block_bytes, *(x.block_bytes for x in members.values())])
             sizes = new.block_bytes, array_bytes
-            if refusal := block_size_refusal(state, new.path, *sizes, force=args.force):
+            devices = self._devices
+            raises = isinstance(devices, MemberDisks) and devices._disks.md_raises_block_size
+            if refusal := block_size_refusal(
+                state, new.path, *sizes, force=args.force, md_raises=raises
+            ):
                 raise RequestError(refusal)
 
     async def _with_placement(self, requests: Changes, args: _AddMemberArgs) -> Changes:

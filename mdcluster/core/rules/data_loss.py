@@ -1,14 +1,4 @@
-"""The data that a destructive step would lose.
-
-Every step that can destroy data, or the record of its loss, consults this module first:
-
-| step | action |
-|---|---|
-| erasing, forgetting, releasing, shrinking | the reply says what is lost (`loss_warning`) |
-| a recovery | the member's sectors are saved first (`sectors_to_salvage`) |
-| a repair by command | the overwritten data is saved first (`mismatches.repair_policy`) |
-| a sync or forced start with an overwritten member | an intact copy is used (`is_dispensable`) |
-"""
+"""The data that a destructive command would lose. `_copies/` decides what may be overwritten."""
 
 from collections.abc import Container
 from dataclasses import replace
@@ -19,16 +9,15 @@ from mdcluster.core.model.changes import Change, ForgetArray, ReleaseArray, SetS
 from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.core.rules.geometry import array_size_sectors, mirror_sets
+from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
+from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
 
 
 def is_dispensable(state: ArrayState, device: DeviceId, damaged: Container[DeviceId]) -> bool:
     """Return whether all of the member's data is also on undamaged in-sync members."""
-    roles = {m.role for m in state.in_sync if m.device == device}
-    others = {m.role for m in state.in_sync if m.device != device and m.device not in damaged}
-    sets = mirror_sets(state.level, state.layout, state.raid_disks)
-    return all(others & one for one in sets if roles & one)
+    devices = (member.device for member in state.in_sync if member.device in damaged)
+    return Copies(state, dict.fromkeys(devices, Evidence(Finding.OVERWRITTEN, 0))).can_spare(device)
 
 
 def sectors_to_salvage(state: ArrayState, member: Member) -> Ranges:

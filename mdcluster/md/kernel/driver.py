@@ -439,6 +439,9 @@ class KernelDriver:
 
     # --- members -------------------------------------------------------------------------------
 
+    def _raises_block_size(self) -> bool:
+        return kernel_version() < (6, 18)
+
     def postpone_gates(self, until: Callable[[], bool]) -> None:
         self._gates.may_create = until
 

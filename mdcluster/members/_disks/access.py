@@ -59,6 +59,7 @@ class DiskAccess:
     version_on_members: Callable[[ArrayId], CommitVersion]
     is_only_daemon: Callable[[], bool]
     now_s: Callable[[], int]
+    md_raises_block_size: bool = False  # of a running array
     area_caches: dict[DeviceId, area.AreaCache] = field(default_factory=dict)
     writes_in_flight: set[object] = field(default_factory=set)  # metadata writes in worker threads
 
@@ -158,7 +159,14 @@ class DiskAccess:
         paths = [path for m in state.writable if (path := self.registry.path_of(m.device))]
         members = await self.registry.scan_devices(paths, probe=False)
         array_bytes = max([state.block_bytes, *[await self._block_bytes(x) for x in members]])
-        return block_size_refusal(state, seen.path, disk_bytes, array_bytes, force=force)
+        return block_size_refusal(
+            state,
+            seen.path,
+            disk_bytes,
+            array_bytes,
+            force=force,
+            md_raises=self.md_raises_block_size,
+        )
 
     async def _block_bytes(self, seen: DeviceScan) -> int:
         if seen.identity is not None and seen.identity[0] != 0 and not seen.problem:

@@ -1,7 +1,7 @@
 """Whether a disk's block size lets every node attach it to an array.
 
-A running array keeps its block size. NBD clients have negotiated it, newer kernels refuse a member
-with larger blocks, and older ones raise the size under the array's users.
+Only older kernels raise the block size of a running array. Newer ones refuse the member, and NBD
+clients have negotiated the size.
 """
 
 from mdcluster.core.model.array import ArrayState
@@ -10,7 +10,7 @@ from mdcluster.core.model.reasons import Code, Reason
 
 
 def block_size_refusal(
-    state: ArrayState, path: str, disk_bytes: int, array_bytes: int, *, force: bool
+    state: ArrayState, path: str, disk_bytes: int, array_bytes: int, *, force: bool, md_raises: bool
 ) -> Reason | None:
     if disk_bytes <= array_bytes:
         return None
@@ -21,7 +21,7 @@ def block_size_refusal(
         return Reason(Code.INVALID, cause, "choose another disk")
     cause += ": its file systems and partition tables may become unreadable"
     condition = "if they support the larger block size, which the array then keeps"
-    if not state.running:
+    if md_raises or not state.running:
         return None if force else Reason(Code.NEEDS_FORCE, cause, f"use --force {condition}")
     cure = mdcadm(*stop_arguments(state.name), risky=True)
     cure = cure.then(state.name, "--add", "--force", path)

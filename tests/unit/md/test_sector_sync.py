@@ -1,0 +1,134 @@
+"""Syncs and reads of disputed sectors. A letter stands for a sector, and "?" is unreadable."""
+
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+import mdcluster
+from mdcluster.core.local.read_pinning import must_pin
+from mdcluster.core.model.array import ActiveSync, MemberState, Mismatch, SyncKind
+from mdcluster.core.rules._copies.reads import members_to_avoid
+from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules.sync import mismatches
+from mdcluster.md._sector_sync import SectorSync
+from mdcluster.md.driver import DriverError
+from mdcluster.md.salvage import PartialRead
+from mdcluster.md.scrub import Scrub
+from mdcluster.members import sector_backups
+from tests.unit.md.driver_suite import array, device, member
+
+TIE, FIRST_OUTVOTED = ((0,), (1,)), ((1, 2), (0,))
+RETURNING = {"state": MemberState.RECOVERING, "bitmap_covered": True}
+NEW = {"state": MemberState.RECOVERING}
+
+
+def mirror(count, groups=None, last=None, **fields):
+    members = [member(n) for n in range(count)]
+    members[-1] = replace(members[-1], **last or {})
+    listed = () if groups is None else (Mismatch(0, 1, groups),)
+    shape = {"raid_disks": count, "members": tuple(members), "resync_sectors": None}
+    return replace(array(), **shape, mismatches=listed, **fields)
+
+
+def sync(state, kind, *copies):
+    """Return the copies after the sync, with "m" for poison, and the saved data by member."""
+    saved = {}
+    scrub = Scrub(
+        mismatches.repair_policy(state),
+        lambda uuid, _, data: saved.update({state.member(uuid).number: data[::512].decode()}),
+    )
+    read = [
+        PartialRead.joined(
+            [
+                PartialRead.all_poison(n, n + 1) if letter == "?" else letter.encode() * 512
+                for n, letter in enumerate(copy)
+            ]
+        )
+        for copy in copies
+    ]
+    pairs, sources = list(zip(state.members, read, strict=True)), len(state.in_sync)
+    job = SectorSync(scrub._knowing(Copies(state)), kind, (0, len(copies[0])), 1, state.unreadable)
+    after = [bytearray(copy.encode()) for copy in copies]
+    for index, at, data, _ in job.plan(pairs[:sources], pairs[sources:]).writes:
+        after[index][at : at + len(data) // 512] = data[::512]
+    return [one.decode() for one in after], saved
+
+
+@pytest.mark.parametrize(
+    ("state", "before", "target", "saved"),
+    [
+        (mirror(2, TIE, RETURNING), ("xn", "ao"), "xn", {1: "a"}),
+        (mirror(3, FIRST_OUTVOTED, RETURNING), ("xn", "an", "ao"), "an", {}),
+        (mirror(3, FIRST_OUTVOTED, NEW), ("x", "a", "\0"), "a", {}),
+        (mirror(3, (), RETURNING), ("x", "a", "a"), "a", {}),
+        (mirror(3, TIE, NEW | {"role": 1, "replacement": True}), ("x", "a", "\0"), "a", {}),
+        (mirror(3, FIRST_OUTVOTED, RETURNING), ("n", "n", "a"), "n", {2: "a"}),
+    ],
+)
+def test_a_recovery_gives_damage_no_majority(state, before, target, saved):
+    assert sync(state, SyncKind.RECOVER, *before) == ([*before[:-1], target], saved)
+
+
+def test_a_resync_saves_only_disputed_data_and_passes_over_an_outvoted_source():
+    assert sync(mirror(2, TIE), SyncKind.BITMAP, "xn", "ao") == (["xn"] * 2, {1: "a"})
+    state = mirror(3, FIRST_OUTVOTED)
+    assert sync(state, SyncKind.BITMAP, "xn", "ao", "ao") == (["an"] * 3, {0: "x"})
+
+
+@pytest.mark.parametrize(("trusted", "kept"), [(None, "aaa"), (device(0), "xaa")])
+def test_a_repair_keeps_the_trusted_copy_or_the_majority(trusted, kept):
+    state = mirror(3, sync=ActiveSync(1, SyncKind.REPAIR, 0, trusted=trusted))
+    after, saved = sync(state, SyncKind.REPAIR, "x?a", "aay", "aaa")
+    assert (after, saved[1]) == ([kept] * 3, "y")
+
+
+def test_the_repair_of_a_bad_sector_leaves_its_neighbour():
+    state = mirror(2, sync=ActiveSync(1, SyncKind.REPAIR, 0, background=True, span=((0, 2),)))
+    assert sync(state, SyncKind.REPAIR, "?x", "aa") == (["ax", "aa"], {})
+
+
+@pytest.mark.parametrize(("old", "saved"), [("a", {1: "a"}), ("f", {}), ("\0", {})])
+def test_a_new_members_data_is_saved_only_if_it_is_the_arrays(old, saved):
+    state = mirror(2, last=NEW, unreadable=((0, 1),))
+    after, found = sync(state, SyncKind.RECOVER, "?" + "a" * 199, old * 200)
+    assert (after[1], found) == ("m" + "a" * 199, saved)
+
+
+def test_listed_data_is_not_overwritten_while_the_folder_is_full(tmp_path, monkeypatch):
+    monkeypatch.setattr(sector_backups, "REPAIR_BACKUPS_MAX_BYTES", 64 << 10)
+    save = sector_backups.SectorBackups(tmp_path)._saver_for_sync(lambda: mirror(2, TIE))
+    for sector in (8, 9, 0):
+        save("d", sector, b"x" * 512)
+    assert sorted(x.name.split(".")[1] for x in tmp_path.glob("*/*")) == ["0", "8"]
+    with pytest.raises(DriverError, match="move old files"):
+        save("e", 0, b"y" * 512)
+
+
+def test_reads_go_to_the_trusted_member_even_if_it_is_remote_and_write_mostly():
+    repair = ActiveSync(1, SyncKind.REPAIR, 0, trusted=device(1))
+    state = mirror(2, last={"site": "west", "write_mostly": True}, sync=repair)
+    assert members_to_avoid(Copies(state), "east") == (device(0),)
+    assert not must_pin(state, frozenset())
+
+
+def test_reads_avoid_an_outvoted_member_until_a_crash_pins_them():
+    state = mirror(3, FIRST_OUTVOTED)
+    assert members_to_avoid(Copies(state), "") == (device(0),)
+    assert members_to_avoid(Copies(mirror(2, TIE)), "") == ()
+    assert must_pin(replace(state, repair_sectors=0), frozenset())
+
+
+@pytest.mark.parametrize("kind", [SyncKind.CHECK, SyncKind.REPAIR])
+def test_a_mismatch_stays_listed_until_all_its_members_were_compared(kind):
+    state = mirror(3, FIRST_OUTVOTED, sync=ActiveSync(1, kind, 0))
+    assert mismatches.advance(state, 0, ()).mismatches == state.mismatches
+    assert mismatches.advance(state, 8, ()).mismatches == ()
+    absent = replace(member(0), state=MemberState.FAULTY, role=-1, bitmap_covered=True)
+    assert mismatches.advance(state.with_member(absent), 8, ()).mismatches == state.mismatches
+
+
+def test_only_the_records_make_permits():
+    files = Path(mdcluster.__file__).parent.rglob("*.py")
+    assert {x.parent.name for x in files if re.search(r"\bPermit\(", x.read_text())} == {"_copies"}
