@@ -107,7 +107,7 @@ class Administrator:
         """Run a command of a cure on this node, and return its refusal or None."""
         rig = self._rig
         try:
-            ran = rig.nodes.run_tool(node, [*words, "--json"], TIMEOUT_S)
+            ran = rig.run_tool(node, [*words, "--json"])
         except subprocess.TimeoutExpired as late:
             raise Violation(f"bad cure: {' '.join(words)} hangs: {late.stderr}") from None
         rig.report.log(

@@ -4,7 +4,6 @@ from mdcluster.control.verbs import Verb
 from mdcluster.core.model.cures import DEVICE
 from mdcluster.metadata.scan import read_member
 from mdcluster.metadata.superblock import FEATURE_RECOVERY, ROLE_MAX
-from tests.timings import TIMEOUT_S
 from tests.walk.copies.disks import SIZE_BYTES, is_bad
 from tests.walk.copies.model import poison_block
 from tests.walk.report import Violation
@@ -65,6 +64,6 @@ def _advice(rig):
 
 
 def _succeeds(rig, words):
-    ran = rig.nodes.run_tool(rig.nodes.awake[0], words, TIMEOUT_S)
+    ran = rig.run_tool(rig.nodes.awake[0], words)
     rig.report.log(rig.admin.shorten_paths(f"{' '.join(words)} -> {ran.stderr.strip()}"))
     return ran.returncode == 0

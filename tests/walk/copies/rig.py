@@ -151,6 +151,10 @@ class Rig(ExitStack):
             check_result(self, node, command)
         return command
 
+    def run_tool(self, node, words):
+        """Run a command against the node's socket. Python takes seconds to start in a guest."""
+        return Nodes.run_tool(self.nodes, node, words, TIMEOUT_S)
+
     def succeeds(self, node, verb, /, **args):
         return self.run(node, verb, **args).outcome == DONE
 

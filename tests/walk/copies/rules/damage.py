@@ -4,7 +4,7 @@ import time
 
 from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.verbs import Verb
-from tests.walk.copies.disks import BLOCKS, DATA_OFFSET_BYTES, is_bad, offset_of
+from tests.walk.copies.disks import DATA_OFFSET_BYTES, is_bad, offset_of
 from tests.walk.copies.disputes import listed_blocks
 from tests.walk.copies.model import GARBLED
 from tests.walk.copies.rules.clones import sound_members
@@ -17,7 +17,8 @@ def _garble(steps):
     if len(members := sound_members(steps)) < 2 or rig.detail().crash_repair:
         return None
     disk, mirror = steps.rng.sample(members, 2)
-    block = steps.rng.choice([b for b in range(BLOCKS) if b ^ 1 not in steps.poison_like_blocks])
+    sound = (block for block, data in enumerate(disk.blocks()) if data != GARBLED)
+    block = steps.rng.choice([b for b in sound if b ^ 1 not in steps.poison_like_blocks])
     steps.model.garbled.add(block)
     piece = DATA_OFFSET_BYTES + offset_of(block), GARBLED
     steps.fault(f"{disk} garbles block {block}", lambda: disk.write(piece))
