@@ -9,8 +9,9 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.rules._copies.permits import Permit
 from mdcluster.core.rules._copies.syncs import Loss, permit_after_saving
-from mdcluster.md.salvage import PAGE_SECTORS, poison, sector_versions
+from mdcluster.md.salvage import PAGE_SECTORS, failed_ranges, poison, sector_versions
 from mdcluster.md.scrub import Scrub
+from mdcluster.metadata.superblock import SECTOR
 
 FOREIGN_PAGES_MIN: Final = 16
 """A disk holds other data if this many used pages differ from the array's, and none is equal."""
@@ -62,6 +63,35 @@ class SectorSync:
     ) -> SectorPlan:
         """Return the writes, after saving what they destroy. This blocks, or raises DriverError.
         Members may also hold poison in the `poisoned` ranges, which are not listed yet."""
+        read = [data for _, data in (*sources, *targets) if data is not None]
+        doubtful = ranges.union(self._listed, poisoned, *map(failed_ranges, read))
+        if ranges.overlaps(doubtful, *self._span) or any(x != read[0] for _, x in sources):
+            return self._plan_by_sector(sources, targets, poisoned)
+        save, new = self._scrub._save_loss, sources[0][1]
+        writes = [
+            Write(index, 0, new, permit_after_saving(self._disputed_losses(*target, new), save))
+            for index, target in enumerate(targets, len(sources))
+        ]
+        return SectorPlan(writes, (), 0)
+
+    def _disputed_losses(self, member: Member, old: bytes | None, new: bytes) -> Iterator[Loss]:
+        """Yield one loss for each disputed range, since every saved file counts towards a limit."""
+        is_known, first = self._rules.holds_old_data(member), self._span[0]
+        if old is None or old == new or (not is_known and _is_foreign(old, new)):
+            return
+        for lo, hi in ranges.intersection(self._rules.disputed, (self._span,)):
+            starts = range((lo - first) * SECTOR, (hi - first) * SECTOR, SECTOR)
+            if found := [at for at in starts if old[at : at + SECTOR] != new[at : at + SECTOR]]:
+                data = old[found[0] : found[-1] + SECTOR]
+                if is_known or not _is_zero(data):
+                    yield Loss(member.device, first + found[0] // SECTOR, data)
+
+    def _plan_by_sector(
+        self,
+        sources: Sequence[tuple[Member, bytes]],
+        targets: Sequence[tuple[Member, bytes | None]],
+        poisoned: Ranges,
+    ) -> SectorPlan:
         rules, lo = self._rules, self._span[0]
         members = [member for member, _ in sources]
         old = [self._column(data, poisoned) for _, data in (*sources, *targets)]
@@ -129,17 +159,25 @@ class SectorSync:
     ) -> Iterator[Loss]:
         """A former member can return under a new identity, so only its data can tell."""
         is_known = self._rules.holds_old_data(member)
-        if not is_known and _is_foreign(old, new):
+        if not is_known and _is_foreign(*map(_zero_filled, (old, new))):
             return
         old = [
             data if ranges.overlaps(written, n, n + 1) else None
             for n, data in enumerate(old, self._span[0])
         ]
         losses = self._losses(member, old, new, every=False)
-        yield from (loss for loss in losses if is_known or any(loss.data))
+        yield from (loss for loss in losses if is_known or not _is_zero(loss.data))
 
 
-def _is_foreign(old: _Column, new: _Column) -> bool:
-    firsts = zip(old[::PAGE_SECTORS], new[::PAGE_SECTORS], strict=True)
-    equal = [before == after for before, after in firsts if before and after and any(after)]
+def _zero_filled(column: _Column) -> bytes:
+    return b"".join(data or bytes(SECTOR) for data in column)
+
+
+def _is_zero(data: bytes) -> bool:
+    return data == bytes(len(data))
+
+
+def _is_foreign(old: bytes, new: bytes) -> bool:
+    firsts = (slice(at, at + SECTOR) for at in range(0, len(new), PAGE_SECTORS * SECTOR))
+    equal = [old[x] == new[x] for x in firsts if not (_is_zero(old[x]) or _is_zero(new[x]))]
     return len(equal) >= FOREIGN_PAGES_MIN and not any(equal)

@@ -10,7 +10,7 @@ from mdcluster.config.sites import SiteSettings
 from mdcluster.control import verbs
 from mdcluster.control.verbs import Args, MemberArgs, MemberStep, ReplaceArgs, Scope, Verb
 from mdcluster.core.model.array import ArrayState, Member
-from mdcluster.core.model.changes import AddMember, AdoptArray, ReAddMember
+from mdcluster.core.model.changes import AddMember, AdoptArray, ForgetArray, ReAddMember
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import MEMBERS_MAX, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
@@ -18,6 +18,7 @@ from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.core.rules import data_loss
 from mdcluster.core.rules._copies import survivors
 from mdcluster.core.rules._copies.fitting import block_size_refusal
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules._copies.twins import Clone
 from mdcluster.core.rules.hints import forget_command
 from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
@@ -29,6 +30,7 @@ from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.members import MemberDisks
 from mdcluster.members.ownership import adopted_elsewhere_message, outdated_array_hint
+from mdcluster.metadata.superblock import ROLE_MAX
 from mdcluster.requests import build, snapshots
 from mdcluster.requests._import_clone import import_clone
 from mdcluster.requests.change_request import ChangeRequest, Changes
@@ -322,7 +324,14 @@ class RequestBuilder:
             cause = f"other disks have the UUID of {path}, and the writer may know one by that name"
             hint = "run the command on the writer, with the path that the disk has there"
             raise RequestError(Reason(Code.CONFLICT, cause, hint))
-        return requests
+        state = next((one for one in self._array_states() if one.uuid == seen.array), None)
+        had_role = seen.superblock is not None and seen.superblock.role <= ROLE_MAX
+        ends_array = isinstance(requests[0].change, ForgetArray)
+        if state is None or not had_role or seen.twin is not None or ends_array:
+            return requests
+        others = (await self._devices.present()).keys() - {seen.device}
+        warning = survivors.erasure_warning(Copies(state), seen.path, others)
+        return (*requests[:-1], replace(requests[-1], warning=warning))
 
     async def _manage(self, _verb: Verb, args: verbs.ManageArgs) -> Changes:
         """Build the changes for several steps, each against the state that earlier steps leave."""

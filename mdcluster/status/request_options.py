@@ -28,13 +28,15 @@ _OPTION_BY_FIELD: Final = {
     "syncs_max": "max-syncs",
     "speed_max_kib": "sync-speed",
 }
-_UNLISTED_FIELDS: Final = ("proposal", "array", "node")
+_UNLISTED_FIELDS: Final = ("proposal", "array", "node", "clone")
 """The ID means nothing to a reader, and an event has fields of its own for the array and node."""
 
 
 def request_options(verb: Verb, args: ChangeArgs) -> str:
     """Return the verb and each argument that is not at its default, as in "--grow --size=8K"."""
     words = [] if isinstance(args, ManageArgs | ActionArgs | SyncSpeedArgs) else [_option(verb)]
+    if getattr(args, "clone", False):
+        words = ["--import-clone"]
     for field, value in args._asdict().items():
         if field in _UNLISTED_FIELDS or (field == "name" and isinstance(args, CreateArgs)):
             continue

@@ -28,13 +28,13 @@ def test_a_snapshot_does_not_rejoin_without_a_source(mirror):
 
 
 @pytest.mark.soak
-def test_the_best_copy_is_erased_only_by_force(mirror):
+def test_erasing_the_best_copy_warns(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
     mirror.must_succeed(Verb.FAIL, d1)
     mirror.must_succeed(Verb.STOP)
     d0.unplug()
     assert "best surviving copy" in rig.run("a", Verb.ERASE, device=str(d1.path)).text
-    mirror.must_succeed(Verb.ERASE, d1, force=True)
+    assert not d1.superblock
 
 
 @pytest.mark.soak

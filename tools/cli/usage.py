@@ -18,8 +18,7 @@ Create, start and stop:
   mdcadm --exclusive|--activate|--deactivate ARRAY    one node at a time
   mdcadm --adopt DEVICE...      convert a stopped mdadm array; with --force,
                                 data is corrupted if another host still writes
-  mdcadm --release ARRAY        convert it back
-  mdcadm --import-clone --name=NAME DEVICE...    start storage snapshots
+  mdcadm --release ARRAY        convert it back; --import-clone: SAN snapshots
   mdcadm --shared|--forget|--resolve-fork|--wait-ready|--serve ARRAY
 Manage disks:
   mdcadm ARRAY --fail|--remove|--add|--re-add|--replace DEVICE...

@@ -6,6 +6,8 @@
 * A resize is completed once every node has the new size, and before any sync starts.
 """
 
+from collections.abc import Container
+
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.pipeline import Pipeline, Stage
@@ -21,8 +23,10 @@ from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState, BitmapMode
-from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, CLUSTER_KEY, Incarnation
+from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, CLUSTER_KEY, DeviceId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules._copies import returns
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.rules.re_add import may_compact_roles, must_compact_roles
 from mdcluster.core.rules.sync.unowned import is_unowned
@@ -147,6 +151,7 @@ class Reconciler:
         if takeover := self._memory.re_adder._next_takeover(state, unwritten):
             self._commits.propose_internal(takeover)
             return
+        self._transfer_writer_for_spare(state, unwritten)
         self._syncs.resume(state.uuid)
         if not self._syncs.stopping and not self._syncs.end_leftover_suspensions(state):
             level = self._stable_state.cluster.level
@@ -198,6 +203,22 @@ class Reconciler:
             self._commits.propose_internal(changes.BeginSync(state.uuid, kind))
         elif state.sync is not None and state.uuid not in self._syncs.jobs:
             self._syncs.start(state)
+
+    def _transfer_writer_for_spare(self, state: ArrayState, unwritten: Container[DeviceId]) -> None:
+        """Only a node that runs the array can use or fail a spare that this node cannot reach."""
+        now_ms, is_elsewhere = self._env.now_ms, not self._replica.runs(state)
+        if (
+            not (unwritten and is_elsewhere)
+            or state.sync_blocked
+            or now_ms < self._next_transfer_ms
+        ):
+            return
+        copies = Copies(state)
+        if returns.role_holders(copies) and returns.next_spare(copies, unwritten):
+            able = {x.node for x in self._detector.candidates() if x in state.running}
+            if target := self._detector.successor(self._stable_state.cluster, able):
+                self._next_transfer_ms = now_ms + WRITER_TRANSFER_WAIT_MS
+                self._commits.propose_internal(changes.TransferWriter(target))
 
     def _transfer_writer_for_sync(self, state: ArrayState) -> None:
         """Transfer the writer role, if due, since only a node that runs an array can sync it."""

@@ -420,11 +420,6 @@ class Executor:
         return events.SuperblocksWritten(ArrayId(entry.key), entry.version, written, failed)
 
     async def _erase_superblock(self, effect: effects.EraseSuperblock) -> str:
-        target = {effect.device: effect.path}
-        if not effect.force and (
-            refusal := await self._copy_checks.target_refusal(effect.array, target)
-        ):
-            return f"{refusal.cause}; use --force to erase it anyway"
         paths = self._reservations.paths_of([effect.device]) if self._reservations else []
         why = await self._disks.erase(effect.array, effect.device, effect.path, effect.force)
         if self._reservations and not why:

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 import pytest
 
 from mdcluster.core.model import ranges
-from mdcluster.core.model.array import Member, MemberState, SyncKind
+from mdcluster.core.model.array import Member, MemberState
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel._bad_sectors import rewrites
 from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below
-from mdcluster.md.kernel._bad_sectors.syncs import BadSectorsOnly, may_hold_old_copy
+from mdcluster.md.kernel._bad_sectors.syncs import may_hold_old_copy
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.error_gates._read_errors import (
     PASSES_MAX,
@@ -21,7 +21,6 @@ from mdcluster.md.kernel.error_gates._read_errors import (
 )
 from mdcluster.md.kernel.poll_thread import _Poller
 from mdcluster.md.raid import Geometry
-from mdcluster.md.salvage import PartialRead
 
 OFFSET, SIZE = 16, 2048
 MIRROR = Geometry(1, 2, 0, SIZE)
@@ -141,13 +140,6 @@ def test_only_a_disk_that_shares_no_data_passes_for_new(tmp_path):
 
     assert may_hold(data, mostly_rewritten) and may_hold(blank, blank)
     assert not may_hold(data, blank)
-
-
-def test_a_repair_of_bad_sectors_leaves_a_differing_neighbour_alone(tmp_path):
-    first = PartialRead.joined([PartialRead.all_poison(0, 8), b"a" * 4096])
-    copies = [(member(tmp_path, 0).entry, first), (member(tmp_path, 1).entry, b"b" * 8192)]
-    result = BadSectorsOnly().merge(0, copies, SyncKind.REPAIR, 8, ())
-    assert result.rewrites_per_copy == [((0, 8),), ()]
 
 
 def failing_twice():

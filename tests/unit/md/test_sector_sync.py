@@ -96,6 +96,22 @@ def test_a_new_members_data_is_saved_only_if_it_is_the_arrays(old, saved):
     assert (after[1], found) == ("m" + "a" * 199, saved)
 
 
+def test_scattered_old_sectors_of_one_range_are_saved_as_one_file():
+    state = replace(mirror(2, last=RETURNING), mismatches=(Mismatch(0, 5),))
+    assert sync(state, SyncKind.RECOVER, "nnnnnn", "nonono") == (["n" * 6] * 2, {1: "ono"})
+
+
+def test_an_array_that_differs_everywhere_is_left_to_md():
+    wide = replace(mirror(2), mismatches=(Mismatch(0, 1 << 30),))
+    for kind, count, is_blind in (
+        (SyncKind.CHECK, 0, True),
+        (SyncKind.BITMAP, 1 << 30, True),
+        (SyncKind.BITMAP, 400, False),
+    ):
+        rules = Scrub()._knowing(Copies(replace(wide, mismatched_sectors=count)))._rules(kind)
+        assert bool(rules.permit_copy((0, 8))) == is_blind
+
+
 def test_listed_data_is_not_overwritten_while_the_folder_is_full(tmp_path, monkeypatch):
     monkeypatch.setattr(sector_backups, "REPAIR_BACKUPS_MAX_BYTES", 64 << 10)
     save = sector_backups.SectorBackups(tmp_path)._saver_for_sync(lambda: mirror(2, TIE))

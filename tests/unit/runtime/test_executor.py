@@ -104,7 +104,7 @@ class FakeDriver:
             raise self.errors[name]
 
     def __getattr__(self, name: str) -> object:
-        if name == "committed":  # only a driver with error gates has this method
+        if name in ("committed", "_start_sync"):  # Only some drivers have these methods.
             raise AttributeError(name)
 
         async def call(*args: object, **options: object) -> None:

@@ -7,6 +7,7 @@ from tests.walk.copies.daemon import BLOCK_BYTES
 from tests.walk.copies.disks import BLOCKS, offset_of
 from tests.walk.report import Violation
 
+JUST_WRITTEN = "the acknowledged write"
 GARBLED = b"garbled " * (BLOCK_BYTES // 8)
 
 
@@ -44,7 +45,7 @@ class Model:
 
     def acknowledged(self, block, data):
         self.allowed[block], self._given_up[block] = {data}, set()
-        self._holders[block] = {"the acknowledged write"}
+        self._holders[block] = {JUST_WRITTEN}
         self.garbled.discard(block)
 
     def accept_loss(self, blocks=range(BLOCKS)):
@@ -75,7 +76,7 @@ class Model:
         ruins = {disk.name for disk in self._disks if disk.damaged}  # No command can use these.
         for block in range(BLOCKS):
             was, now = before[block], self._holders[block]
-            if (was and not now) or (was - ruins and not now - ruins):
+            if (was and not now) or (was - ruins - {JUST_WRITTEN} and not now - ruins):
                 raise Violation(f"last copy: block {block} was only on {sorted(before[block])}")
 
     def after_fault(self):

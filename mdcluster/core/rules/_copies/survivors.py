@@ -39,6 +39,17 @@ def target_refusal(copies: Copies, target: str, since_ms: int) -> Reason | None:
     )
 
 
+def erasure_warning(copies: Copies, path: str, present: Container[DeviceId]) -> str:
+    """Warn if the `present` disks lack some data. A refusal would break scripts that erase all."""
+    state = copies.state
+    if survives_without(state, *(one.device for one in copies if one.device not in present)):
+        return ""
+    return (
+        f"{path} may be the best surviving copy of {state.name}, whose current members are not "
+        "all found here; its data stays on the disk until that is reused"
+    )
+
+
 def stand_ins(copies: Copies, present: Container[DeviceId]) -> Collection[DeviceId]:
     """Return the half re-added members that have data which no present current member has."""
     state, here = copies.state, [one for one in copies if one.device in present]

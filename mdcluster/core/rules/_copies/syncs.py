@@ -8,6 +8,7 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from mdcluster.core.model import ranges
@@ -33,7 +34,7 @@ class Loss(NamedTuple):
     data: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class SyncRules:
     kind: SyncKind
     policy: RepairPolicy
@@ -49,8 +50,21 @@ class SyncRules:
         """Whether the sync overwrites readable data of in-sync members."""
         return self.kind not in (SyncKind.CHECK, SyncKind.RECOVER) and not self.is_for_bad_sectors
 
+    @cached_property
+    def disputed(self) -> Ranges:
+        """The sectors that need a closer look, which is too slow where much of an array differs."""
+        if (copies := self.copies) is None:
+            return ()
+        if self.kind is SyncKind.CHECK:
+            is_wide = ranges.total_sectors(copies.disputed) > GUARDED_MAX_SECTORS
+            return () if is_wide else copies.disputed
+        if copies.state.mismatched_sectors <= GUARDED_MAX_SECTORS:
+            return copies.disputed
+        known = ranges.union(guarded_ranges(copies), *(copy.outvoted for copy in copies))
+        return ranges.intersection(known, copies.disputed)
+
     def is_disputed(self, span: Range) -> bool:
-        return self.copies is not None and ranges.overlaps(self.copies.disputed, *span)
+        return ranges.overlaps(self.disputed, *span)
 
     def holds_old_data(self, member: Member) -> bool:
         copy = self.copies.get(member.device) if self.copies else None

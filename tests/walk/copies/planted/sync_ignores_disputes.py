@@ -2,4 +2,4 @@
 
 from mdcluster.core.rules._copies.syncs import SyncRules
 
-SyncRules.is_disputed = lambda *_: False
+SyncRules.disputed = ()
