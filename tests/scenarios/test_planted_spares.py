@@ -2,7 +2,7 @@
 
 import pytest
 
-from mdcluster.core.leader import auto_re_add
+from mdcluster.core.leader import auto_re_add, reconciler
 from mdcluster.core.rules._copies import returns
 from tests.scenarios.planted import assert_caught
 
@@ -11,6 +11,7 @@ BUGS = {
     "a role is held for good": (auto_re_add.ReAdder, "_next_takeover", lambda *_: None),
     "a failed spare stays out": (returns, "as_failed_spare", lambda member: member),
     "the member has no head start": (auto_re_add, "_MEMBER_HEAD_START_MS", 0),
+    "a blind writer stays": (reconciler.Reconciler, "_transfer_writer_for_spare", lambda *_: None),
 }
 
 
