@@ -18,7 +18,9 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, start_arguments
 from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.core.model.reasons import Code, Reason, prefixed, reason_of
+from mdcluster.core.rules._copies import returns
 from mdcluster.core.rules._copies.erasing import at_path_only
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules._copies.twins import Clone, Undecided, naming_refusal
 from mdcluster.core.rules.adoption import adoption_problem
 from mdcluster.core.rules.arrays import Refused, apply_change, last_copy_lost_hint
@@ -358,10 +360,14 @@ def re_add(
     if args.device in (*FAULTY_KEYWORDS, MISSING):
         here, gone = paths.present, state.removed if args.device == MISSING else ()
         found = [m for m in (*_faulty_members(state), *gone) if m.device in here]
-        return tuple(
-            ChangeRequest(ReAddMember(state.uuid, m.device, here[m.device]), args.force)
-            for m in found
-        )
+        possible: list[ChangeRequest] = []
+        refused: list[ChangeRequest] = []
+        for m, _ in returns.best_first(Copies(state), found):
+            request = ChangeRequest(ReAddMember(state.uuid, m.device, here[m.device]), args.force)
+            arrays, why = predict_states(arrays, request)
+            (refused if why else possible).append(request)
+        # A refusal ends the request. As in mdadm, `missing` means the disks that can return.
+        return tuple(possible or refused) if args.device == MISSING else (*possible, *refused)
     seen = scans.get(args.device)
     known = replace(state, members=(*state.members, *state.removed))
     member = find_member(known, args.device, paths.known, seen)

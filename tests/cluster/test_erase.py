@@ -67,7 +67,8 @@ def test_erasing_the_last_copy_removes_a_stopped_array(
     cluster.stop_array("r")
     clone = cluster.image("clone", IMAGE_MIB)
     clone.write_bytes(images[0].read_bytes())
-    assert said(follower, ERASE, str(clone))[0] == 0
+    code, _, err = said(follower, ERASE, str(clone))
+    assert code == 0, err
     assert [any(one.read_bytes()[4096:8192]) for one in (clone, images[0])] == [False, True]
     clone.unlink()
 

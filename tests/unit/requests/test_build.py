@@ -278,6 +278,16 @@ def test_fail_and_remove_by_every_name() -> None:
         build.fail(MemberArgs("p", "data", C), arrays, kit.device_scans(C), places)
 
 
+def test_a_disk_that_cannot_return_holds_up_no_other():
+    state = disks.state_after(kit.mirror(), FailMember(kit.ARRAY, disks.device(1), "EIO"))
+    lost = replace(state.members[1], device=disks.device(2), number=2, bitmap_covered=False)
+    state = replace(state, members=(lost, *state.members), next_dev_number=3)
+    here = MemberPaths({}, {disks.device(1): B, lost.device: C})
+    for word, paths in (("missing", [B]), ("faulty", [B, C])):
+        requests = build.re_add(MemberArgs("p", "data", word), (state,), {}, here)
+        assert [one.change.path for one in requests] == paths
+
+
 def test_keywords_select_all_matching_members() -> None:
     state = disks.state_after(kit.mirror(), FailMember(kit.ARRAY, disks.device(1), "EIO"))
     here = MemberPaths({}, {disks.device(0): A})

@@ -8,7 +8,7 @@
   `version_at_failure`. Every other failure by an error clears the former.
 """
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from dataclasses import replace
 from enum import Enum, auto
 
@@ -57,8 +57,11 @@ def is_failed_spare(member: Member) -> bool:
 
 
 def failed_by_errors(copies: Copies) -> list[tuple[Member, Return | NoReturn]]:
-    """Return the members that an error has failed, with their verdicts. The best copy is first."""
-    failed = (member for member in copies.state.members if member.io_error)
+    return best_first(copies, (member for member in copies.state.members if member.io_error))
+
+
+def best_first(copies: Copies, failed: Iterable[Member]) -> list[tuple[Member, Return | NoReturn]]:
+    """Return these members with the verdicts on their re-adds. The best copy is first."""
     newest_first = sorted(failed, key=lambda member: member.version_at_failure, reverse=True)
     judged = ((member, re_add_verdict(copies, member)) for member in newest_first)
     return sorted(judged, key=lambda pair: [*Return, *NoReturn].index(pair[1]))
