@@ -319,7 +319,8 @@ class RequestBuilder:
         requests = build.erase(args, self._array_states(), scans, build.MemberPaths({}, {}))
         seen, view = scans[args.device], self._view()
         path = seen.stable_path or seen.path
-        may_differ = path.startswith("/dev/") and not path.startswith("/dev/disk/by-id/")
+        is_block_device = seen.identity is not None and seen.identity[0] == 0
+        may_differ = is_block_device and not path.startswith("/dev/disk/by-id/")
         if seen.twin is not None and may_differ and view.writer != view.me.node:
             cause = f"other disks have the UUID of {path}, and the writer may know one by that name"
             hint = "run the command on the writer, with the path that the disk has there"

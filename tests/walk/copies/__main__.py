@@ -21,6 +21,7 @@ from tests.walk.copies.steps import Steps
 from tests.walk.report import Report, Violation
 
 WEIGHTS = steps.WEIGHTS | rules.weights()
+UNTAKEN_WEIGHT = 3
 ROUND_STEPS = 60
 LEVELS = (1, 1, 10)
 STEPS_PER_MINUTE = 20
@@ -43,7 +44,15 @@ def arguments():
     return parser.parse_args()
 
 
-def walk_round(folder, report, end_s, steps_max, nodes):
+def weights(earlier):
+    """From the second round on, favour the steps that the `earlier` rounds have not taken."""
+    return [
+        max(weight, UNTAKEN_WEIGHT) if earlier and not earlier[f"step {step.__name__}"] else weight
+        for step, weight in WEIGHTS.items()
+    ]
+
+
+def walk_round(folder, report, end_s, steps_max, nodes, earlier):
     seed = folder.name
     has_sites = random.Random(f"{seed} sites").random() < 1 / 3
     report.log(f"{has_sites=}")
@@ -55,7 +64,7 @@ def walk_round(folder, report, end_s, steps_max, nodes):
                 break
             # Each step has its own generator, so that timing does not shift later choices.
             steps.rng = rng = random.Random(f"{seed} {number}")
-            (step,) = rng.choices(list(WEIGHTS), WEIGHTS.values())
+            (step,) = rng.choices(list(WEIGHTS), weights(earlier))
             report.log(f"--- {step.__name__}")
             if step(steps) is not False:
                 report.count(f"step {step.__name__}")
@@ -77,7 +86,7 @@ def walk(base, seed, end_s, steps_max, nodes):
         with (folder / "walk.log").open("w", buffering=1) as log:
             report = Report(log)
             try:
-                walk_round(folder, report, end_s, steps_left, nodes)
+                walk_round(folder, report, end_s, steps_left, nodes, counts)
             except (Violation, WaitTimeoutError) as error:
                 report.log(f"VIOLATION {error}")
                 violations.append(f"{folder}: {error}")
