@@ -61,10 +61,17 @@ unit-rest: $(READY)
 	$(IN_MEMORY) $(PYTEST) $(QUICK) tests/unit $(addprefix --ignore=tests/unit/,vm $(UNIT_FOLDERS))
 
 # Every seed and length is fixed, so that a commit's verdict does not depend on luck.
-test-extended: SEEDS := 300
-test-extended: WALK_SEED := 1
-test-extended: WALK_STEPS := 60
-test-extended: extended-tools sim planted extended copy-walk kernel-walk-fixed $(or $(VM),vm-fixed) ## what CI runs after `make test` (VM=vm: all guests)
+test-extended: extended-tools uml-tools $(READY) ## what CI runs after `make test` (VM=vm: all guests)
+	@$(MAKE) --no-print-directory --jobs 2 extended-simulated extended-real
+
+# The simulator uses the CPU time that the real daemons and guests spend waiting.
+.PHONY: extended-simulated extended-real
+ALONE := env -u MAKEFLAGS $(MAKE) --no-print-directory JOBS=$(JOBS)
+extended-simulated:
+	nice -n 19 $(ALONE) sim planted SEEDS=300
+
+extended-real:
+	$(ALONE) extended copy-walk kernel-walk-fixed $(or $(VM),vm-fixed) WALK_SEED=1 WALK_STEPS=60
 
 extended: $(READY)
 	$(UNIT) tests/scenarios $(EXTENDED)

@@ -6,13 +6,12 @@ import pytest
 
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.model.changes import FailMember, StartArray, StopArray
-from tests.sim.cores import node_core
+from tests.sim.catching import assert_caught
 from tests.sim.disks import EVERY_HOST
 from tests.sim.faults import SECOND_US
 from tests.sim.mdmodel import MdArray
-from tests.sim.planted import PlantedBug, planted
+from tests.sim.planted import PlantedBug
 from tests.sim.scenes import config_factory
-from tests.sim.swarm import run_seed
 from tests.sim.world import Quirks
 
 
@@ -90,12 +89,4 @@ PLANTED = {
 
 @pytest.mark.parametrize("name", sorted(PLANTED))
 def test_violation_returns_only_without_its_fix(name):
-    bug = PLANTED[name]
-    with planted(bug):
-        seeds = range(1, bug.seeds + 1)
-        seed = next(
-            (s for s in seeds if bug.expected_text in run_seed(s, node_core, bug.make_config())[1]),
-            None,
-        )
-    assert seed is not None
-    assert run_seed(seed, node_core, bug.make_config())[1] == ""
+    assert_caught(name, PLANTED[name])

@@ -7,9 +7,8 @@ from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.model.changes import FailMember
 from tests.sim import scenes
-from tests.sim.cores import node_core
-from tests.sim.planted import PlantedBug, planted
-from tests.sim.swarm import run_seed
+from tests.sim.catching import assert_caught
+from tests.sim.planted import PlantedBug
 from tests.sim.world import Quirks
 
 KERNEL = Quirks(arrays_outlive_daemon=True)
@@ -80,12 +79,4 @@ PLANTED_HEALTH = {
 
 @pytest.mark.parametrize("name", PLANTED_HEALTH)
 def test_is_caught(name):
-    bug = PLANTED_HEALTH[name]
-    with planted(bug):
-        seeds = range(1, bug.seeds + 1)
-        seed = next(
-            (s for s in seeds if bug.expected_text in run_seed(s, node_core, bug.make_config())[1]),
-            None,
-        )
-    assert seed is not None
-    assert run_seed(seed, node_core, bug.make_config())[1] == ""
+    assert_caught(name, PLANTED_HEALTH[name])

@@ -8,18 +8,17 @@ from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.model.changes import FailMember, ReleaseArray, RemoveMember, StopArray
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.upgrade import Upgrade
+from tests.sim.catching import assert_caught
 from tests.sim.checkers import Checkers
-from tests.sim.cores import node_core
 from tests.sim.disks import EVERY_HOST
 from tests.sim.faults import SECOND_US
 from tests.sim.lost_bits import LostBits
 from tests.sim.mdmodel import MdArray, Sync
 from tests.sim.network import NetworkQuality
-from tests.sim.planted import PlantedBug, planted
+from tests.sim.planted import PlantedBug
 from tests.sim.run import run_one as run_as_make_sim
 from tests.sim.scenes import _both_ways, _others, _writer, config_factory
 from tests.sim.shell import ArrayShell
-from tests.sim.swarm import run_seed
 from tests.sim.workload import Workload
 from tests.sim.world import Quirks
 
@@ -297,15 +296,7 @@ REVERTED = {
 
 @pytest.mark.parametrize("name", sorted(REVERTED))
 def test_violation_returns_only_without_its_fix(name):
-    bug = REVERTED[name]
-    with planted(bug):
-        seeds = range(1, bug.seeds + 1)
-        seed = next(
-            (s for s in seeds if bug.expected_text in run_seed(s, node_core, bug.make_config())[1]),
-            None,
-        )
-    assert seed is not None
-    assert run_seed(seed, node_core, bug.make_config())[1] == ""
+    assert_caught(name, REVERTED[name])
 
 
 @pytest.mark.parametrize(

@@ -11,9 +11,10 @@ from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.rules.policy import POLICIES
 from mdcluster.runtime.loop import CODEC
 from mdcluster.wire.codec import Codec
+from tests.sim.catching import assert_caught
 from tests.sim.cores import node_core
 from tests.sim.minimum_counts import COMMAND_MINIMUMS
-from tests.sim.planted import PLANTED, planted
+from tests.sim.planted import PLANTED
 from tests.sim.replay_log import ReplayLog
 from tests.sim.run import nondeterministic_seeds, trace_of
 from tests.sim.swarm import run_seed
@@ -21,16 +22,7 @@ from tests.sim.swarm import run_seed
 
 @pytest.mark.parametrize("name", sorted(PLANTED))
 def test_planted_bug_is_caught(name: str) -> None:
-    """Some seed must show the expected violation, and must pass once the bug is removed."""
-    bug = PLANTED[name]
-    with planted(bug):
-        seeds = range(1, bug.seeds + 1)
-        caught = (
-            s for s in seeds if bug.expected_text in run_seed(s, node_core, bug.make_config())[1]
-        )
-        seed = next(caught, None)
-    assert seed is not None, f"{name} was not caught in {bug.seeds} seeds"
-    assert run_seed(seed, node_core, bug.make_config())[1] == ""
+    assert_caught(name, PLANTED[name])
 
 
 @pytest.mark.parametrize("seed", range(1, 9))
