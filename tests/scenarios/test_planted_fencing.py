@@ -11,7 +11,6 @@ from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.liveness.io_lease import IoLease
 from mdcluster.core.local.replica import Replica
-from mdcluster.core.model.reasons import Code, Reason
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
@@ -35,6 +34,6 @@ def test_is_caught(monkeypatch, owner, method, scenario, line):
 
 
 def test_a_rejected_write_that_is_taken_for_an_outage_is_caught(monkeypatch):
-    monkeypatch.setattr(outages, "reason_of", lambda why: Reason(Code.UNAVAILABLE, why))
+    monkeypatch.setattr(outages.verdicts, "verdict_of", outages.verdicts.Unreachable)
     with pytest.raises(ScenarioError, match="expect not saw StartSync"):
         Runner(Path(__file__).with_name("refusing-source.txt")).run()

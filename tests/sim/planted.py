@@ -946,7 +946,10 @@ PLANTED: dict[str, PlantedBug] = {
         ((hosts, "URGENT", ()),), lambda: hiccups.config_with(hiccups.busy_takeover), "(9)"
     ),
     "never_hands_over_to_a_runner": PlantedBug(
-        ((Reconciler, "_transfer_writer_for_sync", _never_transfers),),
+        (  # Each of these rules moves the role away from a writer without disks.
+            (Reconciler, "_transfer_writer_for_sync", _never_transfers),
+            (views, "unproven_members", lambda *_: ()),
+        ),
         scenes.config_factory(scenes.writer_without_disks, fault_phase_us=15_000_000),
         "(9)",
     ),
