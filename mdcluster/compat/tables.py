@@ -872,6 +872,7 @@ NAMES = {
         erase_problem=why_not_erase member_of=to_member taken=name_conflict
         end_snapshot_hint=core.rules.hints: remove_member_hint=core.rules.hints:
     """,
+    "core.rules.data_loss": "mirror_sets=core.rules.geometry:",
     "core.rules.exclusive": """
         displaced=nodes_to_stop not_exclusive=not_exclusive_refusal
         settle_owners=keep_started_only_on_owners

@@ -847,7 +847,7 @@ def test_the_last_copy_gets_once_what_only_a_failed_mirror_took(md, tmp_path, mo
     start, copied = last.entry.data_offset_sectors, []
     monkeypatch.setattr(kernel_copy, "_read", lambda *source: source)
     monkeypatch.setattr(
-        kernel_copy, "_write", lambda to, at, data, _: copied.append((to, at, data))
+        kernel_copy, "_write", lambda to, at, data, *_: copied.append((to, at, data))
     )
     found.table.mark_failed(mirror)
     md.set_attribute("dev-0/state", "faulty")
