@@ -69,7 +69,7 @@ def namespace_shell() -> Iterator[NamespaceShell]:
         shell.wait(TIMEOUT_S)
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounts take root")
 def test_bound_over_the_kernels_file_as_long_as_it_is_kept_up_to_date(tmp_path: Path) -> None:
     target = tmp_path / "proc-mdstat"
