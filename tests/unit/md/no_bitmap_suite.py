@@ -8,6 +8,7 @@ import pytest
 
 from mdcluster.core.model.array import BitmapMode, MemberState, SyncKind
 from mdcluster.md.driver import DriverError
+from mdcluster.runtime.effects.executor import why_writes_stay_blocked
 from tests.unit.md.driver_suite import (
     ARRAY,
     BLOCK,
@@ -51,19 +52,14 @@ async def assert_failed_write_ends_recovery(lab):
     await lab.driver.limit_sync(ARRAY, HALF)
     await lab.write(BLOCK, os.urandom(BLOCK))  # This sets the chunk's bit while the disk works.
     write = await start_failing_write(lab, last)
-    answered = lab.failures().count(last)
     await lab.driver.unblock(ARRAY, last)
     await lab.driver.activate(ARRAY)
     await lab.wait_for_failure(fresh)
     await lab.driver.fail(ARRAY, fresh)
     await lab.driver.unblock(ARRAY, fresh)
+    for _ in range(2):  # The core takes these samples too, as md may still be retrying the write.
+        await wait_until(lambda: not why_writes_stay_blocked(lab.driver.status(ARRAY)))
     await lab.driver.activate(ARRAY)
-    # md retries the write sector by sector, so it may block again. The core answers each report.
-    while not write.done():
-        await wait_until(lambda n=answered: write.done() or lab.failures().count(last) > n)
-        answered = lab.failures().count(last)
-        await lab.driver.unblock(ARRAY, last)
-        await lab.driver.activate(ARRAY)
     with pytest.raises(OSError):
         await write
 
