@@ -29,7 +29,8 @@ _OPTION_BY_FIELD: Final = {
     "speed_max_kib": "sync-speed",
 }
 _UNLISTED_FIELDS: Final = ("proposal", "array", "node", "clone")
-"""The ID means nothing to a reader, and an event has fields of its own for the array and node."""
+"""The ID means nothing to a reader, and an event has fields of its own for the array and node.
+`clone` changes the verb instead."""
 
 
 def request_options(verb: Verb, args: ChangeArgs) -> str:
