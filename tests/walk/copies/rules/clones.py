@@ -59,7 +59,9 @@ def name_a_clone(steps):
             command = rig.send(rng.choice(rig.nodes.awake), verb, **args)
             if command.outcome == DONE:
                 raise Violation(f"wrong disk: {command.name} has taken {clone} for {member}")
-        rig.until(f"{clone} is erased", lambda: rig.succeeds(node, Verb.ERASE, device=path))
+        erase = lambda on: rig.succeeds(on, Verb.ERASE, device=path)  # noqa: E731
+        # A follower refers a block device without a stable name to the writer.
+        rig.until(f"{clone} is erased", lambda: erase(node) or erase(rig.writer()))
     if _roles(rig) != before or not member.superblock:
         raise Violation(f"wrong disk: commands for {clone} have changed the members")
     return True
