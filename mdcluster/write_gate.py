@@ -3,19 +3,20 @@
 Guarantee: at most one node's write gate is open. The gate is closed by default. The core opens it
 only on the writer and only until its lease ends, and no other node is elected before then. `check`
 reads the clock right before each write, so the gate closes in time even if the event loop stalls.
-That clock is CLOCK_BOOTTIME, which keeps running while the machine sleeps. A write that has already
+No time daemon can slow that clock, and it runs while the machine sleeps. A write that has already
 passed the check can still land late (`core/leader/former_writers.py`).
 
 A node may always write its own bitmap slot and its own commit ring, so those writes skip the gate.
 """
 
-import time
 from collections.abc import Callable
 
+from mdcluster._clock import UnslewedClock
 from mdcluster.errors import MdclusterError
 
 GateCheck = Callable[[], None]
 """A write gate check, called right before a write. It raises WriteGateClosedError to forbid it."""
+_CLOCK = UnslewedClock()
 
 
 class WriteGateClosedError(MdclusterError):
@@ -23,8 +24,8 @@ class WriteGateClosedError(MdclusterError):
 
 
 def boottime_ms() -> int:
-    """Return CLOCK_BOOTTIME in milliseconds. It runs during a suspend, and is never set back."""
-    return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
+    """Return the time since boot. It runs during a suspend, and is neither set back nor slewed."""
+    return _CLOCK.now_ms()
 
 
 class WriteGate:

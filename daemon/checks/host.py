@@ -37,7 +37,8 @@ def findings(
 ) -> Iterator[Finding]:
     fence, metadata = settings.fence, checks.metadata_of(settings.fence.agent)
     yield from errors(Topic.FENCING, *host_fencing_problems(settings))
-    yield from errors(Topic.CLOCKS, *_clock_slew_problems(settings.timing.drift_ppm))
+    if fence.watchdog and (ROOT / "sys/module/softdog").exists():
+        yield from errors(Topic.CLOCKS, *_clock_slew_problems(settings.timing.drift_ppm))
     if fence.agent is not None:
         yield from errors(
             Topic.FENCING, *checks.agent_warnings(fence.agent, metadata, settings_file)
@@ -125,7 +126,7 @@ def _has_volatile_cache(path: str) -> bool:
 
 
 def _clock_slew_problems(drift_ppm: int) -> Iterator[str]:
-    """Warn if chronyd can slew the clock so fast that two writers' leases could overlap."""
+    """Warn if chronyd can slew the clock so much that softdog resets the host too late."""
     if not _is_program_running("chronyd"):
         return
     files = [path for pattern in CHRONY_CONFIG_GLOBS for path in sorted(ROOT.glob(pattern))]
@@ -137,7 +138,7 @@ def _clock_slew_problems(drift_ppm: int) -> Iterator[str]:
     slew_ppm = float(rates[-1]) if rates else CHRONY_DEFAULT_SLEW_PPM
     if slew_ppm > drift_ppm:
         yield (
-            f"chronyd may slew this host's clock by {slew_ppm:.0f} ppm, but the timings are only "
+            f"chronyd may slew this host's clock by {slew_ppm:.0f} ppm, but softdog is only "
             f"safe up to {drift_ppm} (drift_ppm); put 'maxslewrate 500' into chrony.conf and "
             "restart chronyd"
         )

@@ -3,7 +3,7 @@
 Every inequality that the protocol relies on is a row of `RULES`, with its reason. A daemon does not
 start with timings that break a rule. All spans are whole milliseconds.
 
-The only assumption about clocks (a node's CLOCK_BOOTTIME, a watchdog, a device's timer) is that
+The only assumption about clocks (a node's `boottime_ms`, a watchdog, a device's timer) is that
 each runs within `drift_ppm` of the true rate. They share no origin, and messages may be delayed
 without limit. Therefore:
 

@@ -6,7 +6,7 @@
 * Reboot: a host that presents a new boot ID has ended its previous boot. This requires the kernel
   driver, whose incarnations are boots, and that no two hosts have copies of one state directory.
 
-Both methods use the clock of `Fence.last_request_ms`, which is this node's CLOCK_BOOTTIME.
+Both methods use the clock of `Fence.last_request_ms`, which is this node's `boottime_ms`.
 """
 
 from collections.abc import Callable

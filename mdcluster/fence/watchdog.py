@@ -188,7 +188,7 @@ class Watchdog:
         return self._feed_until_ms == ALWAYS
 
     def allow(self, until_ms: int) -> None:
-        """Allow feeding the watchdog until `until_ms` (CLOCK_BOOTTIME).
+        """Allow feeding the watchdog until `until_ms` (`boottime_ms`).
         The first call with a future time opens the device, or raises `WatchdogError`."""
         self._feed_until_ms = until_ms
         if self._device is None and self._clock_ms() < until_ms:

@@ -331,7 +331,7 @@ class MdDriver(Protocol):
         """Read from these members only as a last resort, starting with the next `pin_reads`."""
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
-        """Set the end of a spectator's read lease, on CLOCK_BOOTTIME. The default is no limit.
+        """Set the end of a spectator's read lease, on `boottime_ms`. The default is no limit.
 
         With 0, reads fail with EIO from now on, even if the array starts later. The kernel driver
         cannot check the clock and acts only on 0. It then fails every member and ignores `add`

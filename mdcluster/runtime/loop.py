@@ -1,6 +1,6 @@
 """The event loop, which steps the core with one event at a time and runs its effects.
 
-* The core's clock is CLOCK_BOOTTIME. Events are queued during a step, and also until the core has
+* The core's clock is `boottime_ms`. Events are queued during a step, and also until the core has
   started, because the core might otherwise vote too early.
 * Effects go through `EffectQueue`, which orders them behind journal writes.
 * A peer's message reaches the core only if the whole message is decoded and valid.

@@ -87,22 +87,6 @@ def test_an_address_that_this_host_lacks_is_reported(
     assert "mdclusterd: address 192.0.2.1 of node 'a'" in capsys.readouterr().err
 
 
-def test_a_clock_that_may_run_too_fast_is_reported(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """With fast clock slewing, a writer's lease could last until after the next election."""
-    monkeypatch.setattr(host, "ROOT", tmp_path)
-    conf, comm = tmp_path / "etc/chrony/chrony.conf", tmp_path / "proc/7/comm"
-    for path, text in ((conf, "#maxslewrate 500\nmakestep 1 3\n"), (comm, "chronyd\n")):
-        path.parent.mkdir(parents=True)
-        path.write_text(text)
-    assert check(tmp_path, LOCAL) == 0
-    assert "warning: chronyd may slew" in capsys.readouterr().err
-    conf.write_text("makestep 1 3\nmaxslewrate 500\n")
-    assert check(tmp_path, LOCAL) == 0
-    assert not capsys.readouterr().err
-
-
 def test_an_unexpected_start_failure_lets_systemd_retry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

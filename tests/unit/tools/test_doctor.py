@@ -70,7 +70,6 @@ def test_a_host_with_every_fault(tmp_path, monkeypatch):
     found = configuration_findings(settings, file, None, Path("/nowhere"), assume_stacks=False)
     assert [(one.severity, one.topic, " ".join(one.text.split()[:3])) for one in found] == [
         ("error", "fencing", "no fencing is"),
-        ("error", "clocks", "chronyd may slew"),
         ("error", "timeouts", "/dev/x has a"),
         ("warning", "caches", "volatile write cache"),
         ("warning", "versions", "Linux 99.0 is"),
