@@ -35,6 +35,8 @@ REFRESH_S: Final = 1.0
 MAX_EVENT_LOOP_SHARE: Final = 0.01
 """The largest share of the event loop's time that rewriting the mdstat file may take."""
 REFRESH_TIMEOUT_MS: Final = 15_000
+_KERNEL_WAIT_S: Final = 0.5
+_FIRST_KERNEL_WAIT_S: Final = 5.0  # This includes the start of the child process.
 
 
 class MdstatCopy:
@@ -155,6 +157,7 @@ class _KernelFile:
         self._path = path
         self._bind_mounted_copy = bind_mounted_copy
         self._fd = -1
+        self._text = ""
 
     @property
     def opened(self) -> bool:
@@ -191,8 +194,13 @@ class _KernelFile:
     def _read(self) -> str:
         if self._reads_in_child and self._child is None:
             self._child = ChildReader(self._fd)
-        content = self._child.read() if self._child else read_all(self._fd)
-        return content.decode(errors="replace")
+        if self._child is None:
+            return read_all(self._fd).decode(errors="replace")
+        wait_s = _KERNEL_WAIT_S if self._text else _FIRST_KERNEL_WAIT_S
+        # md blocks the read during an outage. Only the host's own arrays are then out of date.
+        if self._child._has_answer(0 if self._child._is_reading else wait_s):
+            self._text = self._child.read().decode(errors="replace")
+        return self._text
 
     def close(self) -> None:
         self._end_child()
