@@ -25,6 +25,7 @@ from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.timing import digest
+from mdcluster.daemon._fail_fast import failing_fast
 from mdcluster.daemon.fencing import ReloadableFenceChain, start_fencing
 from mdcluster.daemon.leave_record_writer import write_leave_records
 from mdcluster.daemon.live_config import DaemonConfig, LiveConfig
@@ -146,6 +147,8 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
         ownership=ownership,
         version_on_members=node.stable_state.version_on_members,
     )
+    if opened_driver.has_error_gates:
+        await owned.enter_async_context(failing_fast(settings, node.stable_state, disks.registry))
     if isinstance(driver, RaisesBlockSize):
         disks._disks.md_raises_block_size = driver._raises_block_size()
     owned.push_async_callback(cleanup.write_leave_records, store, disks)

@@ -19,7 +19,7 @@ AREAS = {
         "test_kernel_port.py::test_a_sample_of_the_driver_suite[6.12]",
     ),
     "gates": Area(
-        "error_gate multipath nvme_paths sites",
+        "error_gate multipath dead_box nvme_paths sites",
         "test_error_gate.py::test_nothing_is_acknowledged_early[6.12-raid1-600-writes]",
     ),
     "failover": Area(
@@ -27,7 +27,7 @@ AREAS = {
         "test_proofs.py::test_writer_killed_in_resync[6.12-0]",
     ),
     "fencing": Area(
-        "reservations reservations_multipath reservations_nvme lio_abort watchdog",
+        "reservations reservations_multipath reservations_nvme returning_paths lio_abort watchdog",
         "test_reservations.py::test_power_cut_then_freeze_then_release[6.12]",
     ),
     "sites": Area(
@@ -39,7 +39,7 @@ AREAS = {
         "test_medium_errors.py::test_a_repair_and_a_replacement_lose_neither_sector[6.1-1]",
     ),
     "changes": Area(
-        "changes per_node large_disks disk_names split syncs",
+        "changes copies per_node large_disks disk_names split syncs",
         "test_changes.py::test_re_add_copies_what_any_host_has_written_and_no_more[6.1-0]",
     ),
     "exclusive": Area(

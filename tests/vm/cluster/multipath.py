@@ -7,6 +7,7 @@ from tests.vm.cluster.gates import GATE_PREFIX
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.iscsi import CONFIG, IQN
 from tests.vm.lab import Guest, Lab
+from tests.vm.lab.accelerator import uses_uml
 
 PORTALS = {"d1": ("10.77.0.111", "10.77.0.112"), "d2": ("10.77.0.121", "10.77.0.122")}
 EXPORT = f"""
@@ -56,6 +57,8 @@ ALIAS = "multipath {{\n wwid 36001405{0:0<25}\n alias {0}\n}}\n"
 class MultipathCluster(VmCluster):
     """A cluster of all guests but the last, which simulates both boxes with one disk each."""
 
+    iscsid_conf, multipath_conf = ISCSID_CONF, MULTIPATH_CONF
+
     def __init__(self, lab: Lab, settings="") -> None:
         self.target = lab.guests[-1]
         super().__init__(lab.without(self.target.name), settings)
@@ -70,10 +73,13 @@ class MultipathCluster(VmCluster):
 
     def log_in(self, guest: Guest) -> None:
         aliases = "".join(map(ALIAS.format, PORTALS))
-        guest.write_text("/etc/multipath.conf", f"{MULTIPATH_CONF}multipaths {{\n{aliases}}}\n")
-        guest.write_text("/etc/iscsi/iscsid.conf", ISCSID_CONF)
+        guest.write_text(
+            "/etc/multipath.conf", f"{self.multipath_conf}multipaths {{\n{aliases}}}\n"
+        )
+        guest.write_text("/etc/iscsi/iscsid.conf", self.iscsid_conf)
         guest.write_text("/etc/iscsi/initiatorname.iscsi", f"InitiatorName={IQN}:{guest.name}\n")
-        modules = "iscsi_tcp sd_mod scsi_dh_alua dm_multipath dm_service_time"
+        modules = "iscsi_tcp sd_mod dm_multipath dm_service_time"
+        modules += "" if uses_uml() else " scsi_dh_alua"
         guest.run(f"mkdir -p /run/lock/iscsi; modprobe -a {modules}", timeout_s=TIMEOUT_S)
         guest.spawn("iscsid", "exec iscsid --foreground")
         guest.spawn("multipathd", "exec multipathd -d >/run/multipathd.log 2>&1")
