@@ -1,6 +1,7 @@
 """Set-up of the fence providers and the reservation tasks of a running daemon."""
 
 import asyncio
+import os
 from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
@@ -16,8 +17,11 @@ from mdcluster.core.liveness.reservations import (
     users_of,
 )
 from mdcluster.core.model.changes import DeviceClaim
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.node import Node
 from mdcluster.daemon.timings import with_live_timing
+from mdcluster.fence._path_admission import holding_keyless_paths, registering_new_paths
+from mdcluster.fence._unlisted_members import UnlistedMembers
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.agent_metadata import AgentMetadata
 from mdcluster.fence.build import build_providers
@@ -72,6 +76,7 @@ class ReloadableFenceChain(FenceChain):
         if self._reservation_fence and self._registrations:
             self._reservation_fence.abort = fence.preempt_abort
             self._registrations.device_patterns = fence.reservations
+            self._registrations._takes_all_members = fence.reserve_all_members
         if before is not None and (before.agent, before.order) == (fence.agent, fence.order):
             return
         self.close()
@@ -113,7 +118,13 @@ async def start_fencing(
 
         def in_use() -> list[str]:
             assert registrations is not None
-            return _paths_in_use(driver, registrations.device_patterns)
+            listed = _paths_in_use(driver, registrations.device_patterns)
+            return _with_unlisted(driver, listed) if registrations._takes_all_members else listed
+
+        def with_lease() -> set[DeviceId]:
+            # `mdcadm --release` stops md and clears the keys before this node applies the commit,
+            # so only the members that md still uses are refreshed.
+            return driver.in_use.keys() & members_to_reregister(node)
 
         registrations = Registrations(
             node.me,
@@ -123,7 +134,9 @@ async def start_fencing(
             members_in_use=in_use,
             knows_writer=lambda: node.election.is_writer or node.known_writer() is not None,
         )
+        registrations._takes_all_members = settings.fence.reserve_all_members
         reservations = MemberReservations(registrations, registry)
+        reservations._unlisted = UnlistedMembers(registrations, lambda: node.stable_state.cluster)
         reservation = ReservationFence(
             registrations,
             partial(preemption_targets, node),
@@ -136,18 +149,20 @@ async def start_fencing(
         )
         # Register reservation keys for inherited arrays. Other arrays register when they start.
         if driver.in_use:
-            await registry.scan(in_use())
+            await registry.scan(_paths_in_use(driver, settings.fence.reservations))
         claims = [DeviceClaim(device, "", b"") for device in driver.in_use]
         node.reconfigure(uses_reservations=not await reservations.register(claims, running=True))
         keeping = reservations.keep_reserved(
-            partial(members_to_reserve, node),
-            partial(users_of, node),
-            # `mdcadm --release` stops md and clears the keys before this node applies the commit,
-            # so only the members that md still uses are refreshed.
-            lambda: driver.in_use.keys() & members_to_reregister(node),
+            partial(members_to_reserve, node), partial(users_of, node), with_lease
         )
         owned.callback(asyncio.create_task(keeping).cancel)
         owned.callback(asyncio.create_task(_report_preemption(node, reservations, feed)).cancel)
+        run_dir, paths_of = settings.paths.run_dir, reservations.paths_of
+        for admission in (
+            registering_new_paths(run_dir, registrations, lambda: paths_of(with_lease())),
+            holding_keyless_paths(run_dir, registrations, in_use),
+        ):
+            await owned.enter_async_context(admission)
     chain = ReloadableFenceChain(node, observer, reservation, registrations)
     chain.configure(settings)
     owned.callback(chain.close)
@@ -176,3 +191,10 @@ def _paths_in_use(driver: MdDriver, patterns: Iterable[str]) -> list[str]:
             if identity_of(path) in in_use:
                 found.append(path)
     return found
+
+
+def _with_unlisted(driver: MdDriver, listed: list[str]) -> list[str]:
+    """Add the other members in use. A new daemon must find them before it can read any."""
+    numbers = (f"{os.major(number)}:{os.minor(number)}" for _, number in driver.in_use.values())
+    names = (os.path.basename(os.path.realpath(f"/sys/dev/block/{one}")) for one in numbers)
+    return [*listed, *{f"/dev/{name}" for name in names} - {*map(os.path.realpath, listed)}]

@@ -67,6 +67,7 @@ class FenceSettings:
     reservations: tuple[str, ...] = ()  # globs of the disks to fence by persistent reservation
     stall_limit_ms: int | None = None  # the longest pause of writes that applications tolerate
     preempt_abort: bool | None = None  # whether to use SCSI PREEMPT AND ABORT; None: where it works
+    reserve_all_members: bool = False  # whether to reserve members that `reservations` omits
 
     def providers(self, driver_kind: str) -> tuple[str, ...]:
         """Return the names of the fencing methods in the order in which they are tried.
@@ -165,6 +166,12 @@ def find_conflicts(
             "fence",
             "order",
             'set both fence.reservations and "reservation" in fence.order, or neither',
+        )
+    if settings.reserve_all_members and not settings.reservations:
+        yield (
+            "fence",
+            "reserve_all_members",
+            "fence.reserve_all_members needs fence.reservations; list at least one member there",
         )
     if settings.reservations and driver_kind != "kernel":
         yield "fence", "reservations", 'fence.reservations needs [driver] kind = "kernel"'

@@ -329,6 +329,7 @@ _VALIDATORS: dict[str, _Validators] = {
         "watchdog": _path,
         "order": fencing.parse_order,
         "reservations": fencing.parse_devices,
+        "reserve_all_members": _boolean,
         "preempt_abort": _boolean,
         "stall_limit_ms": _integer_validator(1, 86_400_000),
     },

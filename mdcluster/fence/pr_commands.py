@@ -12,19 +12,19 @@ import fcntl
 import hashlib
 import mmap
 import os
-import shutil
 import struct
-import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
-from mdcluster import blockdev
+from mdcluster import _multipathd, blockdev
 from mdcluster.core.model.ids import NodeId
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.pr_status import (
     COMMAND_ATTEMPTS,
+    READ_KEYS,
     ReservationStatus,
+    _pr_in_with_header,
     nvme_lacks_all_registrants,
     nvme_status,
     scsi_lacks_all_registrants,
@@ -57,10 +57,6 @@ def key_of(node: NodeId) -> int:
     The key is the same in every boot, so that no leftover key can give a fenced host access.
     """
     return int.from_bytes(hashlib.sha256(node.encode()).digest()[:8]) | 1
-
-
-def _is_multipath(device: Path) -> bool:
-    return blockdev.read_attribute(device, "dm/uuid").startswith("mpath-")
 
 
 def _hidden_write_back_disks(device: Path) -> list[str]:
@@ -111,7 +107,7 @@ class Lun:
         paths can differ in size after a failed rescan."""
         if disks == [device]:
             return True
-        if _is_multipath(device):
+        if _multipathd.is_map(device):
             return not any(device.glob("slaves/*/partition"))
         size = blockdev.read_attribute(device, "size")
         same_size = all(blockdev.read_attribute(disk, "size") == size for disk in disks)
@@ -125,6 +121,11 @@ class Lun:
     def status(self) -> ReservationStatus:
         with self._open() as fd:
             return (nvme_status if self._is_nvme else scsi_status)(fd)
+
+    def _generation(self) -> int:
+        """Return SCSI's count of changes to the keys. NVMe registers no paths, and needs none."""
+        with self._open() as fd:
+            return 0 if self._is_nvme else int.from_bytes(_pr_in_with_header(fd, READ_KEYS)[:4])
 
     def register(self, old_key: int, key: int) -> bool:
         return self._command(IOC_PR_REGISTER, TWO_KEY_ARGUMENT.pack(old_key, key, 0, 0))
@@ -195,13 +196,9 @@ class Lun:
         device = blockdev.sysfs_dir(self.path)
         if device is None or not _hidden_write_back_disks(device):
             return
-        if _is_multipath(device):
-            program = shutil.which("multipathd") or "/sbin/multipathd"
-            command = [program, "reload", "map", blockdev.read_attribute(device, "dm/name")]
-            with suppress(OSError, subprocess.SubprocessError):
-                subprocess.run(
-                    command, capture_output=True, timeout=_MAP_RELOAD_TIMEOUT_S, check=False
-                )
+        if _multipathd.is_map(device):
+            name = blockdev.read_attribute(device, "dm/name")
+            _multipathd.tell("reload", "map", name, timeout_s=_MAP_RELOAD_TIMEOUT_S)
         if disks := _hidden_write_back_disks(device):
             raise ReservationError(
                 f"{self.path} would not flush the write cache of {', '.join(disks)}; reload its "

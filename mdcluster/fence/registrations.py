@@ -13,14 +13,17 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from glob import iglob
 from pathlib import Path
 from typing import TypeVar
 
+from mdcluster import _multipathd, blockdev
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
+from mdcluster.fence._path_queries import PathQueries
 from mdcluster.fence.pr_commands import Lun, ReservationError, key_of
 from mdcluster.fence.pr_status import ReservationStatus
 from mdcluster.workers import Workers
@@ -69,12 +72,21 @@ class Registrations:
         self._cached_patterns: tuple[str, ...] = ()
         # For each device, the `Lun.instance_id` of each I/O path that has this host's key.
         self._registered_paths: dict[str, set[str]] = {}
+        self._queries = PathQueries()
+        self._wwids: dict[str, str] = {}  # A map that has lost all its paths shows no WWID.
+        self._keyless_paths: dict[str, frozenset[str]] = {}  # names such as sdc, for each map
+        self._takes_all_members = False
+        self._unlisted_members: dict[str, str] = {}  # the `Lun.instance_id` of each device
         self.reserved_since_ms: dict[str, int] = {}
         """For each device path, the time since which its reservation is known to exist."""
 
     def is_listed(self, path: str) -> bool:
         """Return whether `[fence] reservations` lists the device. The costly globbing is cached."""
         device, patterns = os.path.realpath(path), tuple(self.device_patterns)
+        if (found := self._unlisted_members.get(device)) and (
+            found == self._make_lun(path).instance_id
+        ):
+            return True
         name = self._cached_devices.get(device) if patterns == self._cached_patterns else None
         if name is None or os.path.realpath(name) != device:
             self._cached_devices, self._cached_patterns = devices_matching(patterns), patterns
@@ -82,19 +94,24 @@ class Registrations:
 
     async def is_locked_out(self, path: str) -> bool:
         try:
-            return await self._run_on_lun(path, lambda lun: lun.is_locked_out())
+            return await self._try_read(path)
         except MdclusterError:
             return False
 
     async def is_unreachable(self, path: str) -> bool:
         """Return whether a read fails. A reservation conflict or a hanging read does not count."""
         try:
-            await self._run_on_lun(path, lambda lun: lun.is_locked_out())
+            await self._try_read(path)
         except ReservationError:
             return True
         except MdclusterError:
             return False
         return False
+
+    async def _try_read(self, path: str) -> bool:
+        """Return whether the read is locked out. It may hang on one path, so nothing awaits it."""
+        read = self._make_lun(path).is_locked_out
+        return await self._workers.run(f"read of {path}", self._timing.probe_deadline_ms, read)
 
     async def _is_preempted(self, path: str) -> bool:
         """Return whether the device is reserved and lacks this host's key.
@@ -103,7 +120,7 @@ class Registrations:
         """
 
         def preempted(lun: Lun) -> bool:
-            status = _reservation_status(lun)
+            status = self._status(lun)
             return status.reserved and self._key not in status.keys
 
         try:
@@ -144,18 +161,32 @@ class Registrations:
             paths = {one.instance_id for one in lun.paths()}
             if (
                 not paths <= self._registered_paths.get(path, set())
-                or self._key not in _reservation_status(lun).keys
+                or self._key not in self._status(lun).keys
             ):
                 self._register(lun, unlock=False, write_marker=True)
 
         await self._run_on_lun(path, refresh)
 
-    def _register_paths(self, lun: Lun, *, unlock: bool) -> list[Lun]:
+    async def _register_new_path(self, new: str, members: Collection[str]) -> None:
+        """Register on a path that is in no map yet, if it leads to one of the `members`."""
+        wwid, more = blockdev.wwid(new), [self._make_lun(new)]
+        for path in (one for one in members if wwid and self._wwids.get(one) == wwid):
+            register = partial(self._register, unlock=False, write_marker=True, more=more)
+            await self._run_on_lun(path, register)
+            if not self._key_marker(more[0]).exists():
+                raise ReservationError(f"{new} does not answer")
+
+    def _register_paths(self, lun: Lun, *, unlock: bool, more: Iterable[Lun] = ()) -> list[Lun]:
         """Register this host's key on every I/O path, and return the paths that answered."""
         key, fenced = self._key, f"{lun.path}: this host has been fenced; reboot it"
-        known = _on_each_path(lun, lambda one: one.register(key, key))
+        paths = self._queries.answering([*lun.paths(), *more])
+        known = [*_results_by_path(paths, lambda one: one.register(key, key))]
         if new := [one for one, registered in known if not registered]:
-            before = _reservation_status(lun)
+            old = [one for one, registered in known if registered]
+            # The class that a released caller passes as `make_lun` cannot count changes.
+            needs_count = not old and not unlock and hasattr(new[0], "_generation")
+            generation = new[0]._generation() if needs_count else None
+            before = self._queries.status(paths)
             if before.reserved and key not in before.keys and not unlock:
                 raise ReservationError(fenced)
             # Never replace another key, or its node could keep access that no preemption revokes.
@@ -165,18 +196,54 @@ class Registrations:
                     f"{lun.path}: this initiator is registered with another key; give each node "
                     "its own initiator, and remove stale keys with sg_persist"
                 )
-            if not all(one.register(key, key) for one, registered in known if registered):
-                for one in new:
-                    one.register(key, 0)
-                raise ReservationError(fenced)
+            self._confirm_not_preempted(lun, old, new, generation if before.reserved else None)
             if key not in before.keys:
                 self.reserved_since_ms.pop(lun.path, None)
+                for one in _paths_of_map(lun.path) if self._marker_dir else ():
+                    self._key_marker(one).unlink(missing_ok=True)
         self._registered_paths[lun.path] = {one.instance_id for one, _ in known}
+        self._note_keys(lun, [one for one, _ in known])
         return [one for one, _ in known]
 
-    def _register(self, lun: Lun, *, unlock: bool, write_marker: bool) -> None:
+    def _note_keys(self, lun: Lun, registered: list[Lun]) -> None:
+        """Record which paths of a multipath map have never had the key."""
+        if self._marker_dir and ((mapped := _paths_of_map(lun.path)) or lun.path in self._wwids):
+            self._wwids[lun.path] = blockdev.wwid(registered[0].path)
+            for one in registered:
+                _touch(self._key_marker(one))
+            keyless = (Path(one.path).name for one in mapped if not self._key_marker(one).exists())
+            self._keyless_paths[os.path.realpath(lun.path)] = frozenset(keyless)
+
+    def _key_marker(self, path: Lun) -> Path:
+        assert self._marker_dir is not None
+        return self._marker_dir / f"{self._me.boot_id}-{path.instance_id}.key"
+
+    def _confirm_not_preempted(
+        self, lun: Lun, old: list[Lun], new: list[Lun], generation: int | None
+    ) -> None:
+        """Unregister the `new` paths and raise, unless the key has lasted while they got it. An
+        `old` path proves that. So does the device's count of changes, if it was `generation`."""
+        key = self._key
+        try:
+            if not all(one.register(key, key) for one in old):
+                raise ReservationError(f"{lun.path}: this host has been fenced; reboot it")
+            if generation is not None:
+                changes = (new[0]._generation() - generation) % (1 << 32)
+                if changes > len(new):
+                    raise ReservationError(f"{lun.path}: its keys changed during a registration")
+        except ReservationError:
+            for one in new:
+                with suppress(ReservationError):
+                    one.register(key, 0)
+            raise
+
+    def _register(
+        self, lun: Lun, *, unlock: bool, write_marker: bool, more: Iterable[Lun] = ()
+    ) -> None:
         marker = self._marker_path(lun.path)
-        paths = self._register_paths(lun, unlock=unlock and not (marker and marker.exists()))
+        paths = self._register_paths(
+            lun, unlock=unlock and not (marker and marker.exists()), more=more
+        )
         for path in paths:
             # Rescan each I/O path only once: a rescan while its controller is down zeroes its size.
             rescanned = marker and marker.with_name(
@@ -198,20 +265,20 @@ class Registrations:
         self.reserved_since_ms.setdefault(path, boottime_ms())
 
     def _reserve(self, lun: Lun) -> bool:
-        status = _reservation_status(lun)
+        status = self._status(lun)
         if not status.reserved:
             self.reserved_since_ms.pop(lun.path, None)
             self._register_paths(lun, unlock=False)
-            if _on_any_path(lun, lambda one: one.reserve(self._key)):
+            if self._on_any_path(lun, lambda one: one.reserve(self._key)):
                 return True
-            status = _reservation_status(lun)
+            status = self._status(lun)
         # Linux's NVMe target refuses RESERVE from all but the first holder, so go by the status.
         return status.all_registrants and self._key in status.keys
 
     async def keep_reserved(self, path: str, users: Collection[NodeId]) -> None:
         """Keep the device reserved. Create a missing reservation only if all `users` have keys."""
         await self.register(path)
-        status = await self._run_on_lun(path, _reservation_status)
+        status = await self._run_on_lun(path, self._status)
         if status.reserved and path in self.reserved_since_ms:
             return
         self.reserved_since_ms.pop(path, None)
@@ -232,15 +299,16 @@ class Registrations:
     ) -> bool:
         """Remove `victim`'s reservation key. Return False if the key was already gone."""
         await self.reserve(path)
+        paths = await self._run_on_lun(path, lambda lun: self._queries.answering(lun.paths()))
         # Check for a reboot as late as possible. The victim's next boot uses the same key, and
         # would not register again if that key were preempted.
         if rebooted(victim):
             raise ReservationError(f"{path}: the node has rebooted, so its key stays")
         keys = self._key, key_of(victim.node)
-        preempt = partial(_on_any_path, call=lambda one: one.preempt(*keys, abort=abort))
-        removed = await self._run_on_lun(path, preempt)
+        tries = _results_by_path(paths, lambda one: one.preempt(*keys, abort=abort))
+        removed = await self._run_on_lun(path, lambda _: any(answer for _, answer in tries))
         await self.reserve(path)  # Raise if the preemption failed because this host lost its key.
-        if keys[1] in (await self._run_on_lun(path, _reservation_status)).keys:
+        if keys[1] in (await self._run_on_lun(path, self._status)).keys:
             raise ReservationError(f"{path}: the key of the node is still there")
         return removed
 
@@ -249,7 +317,7 @@ class Registrations:
         try:
             await self.register(path, verify=True)
             if not await self._run_on_lun(
-                path, partial(_on_any_path, call=lambda x: x.clear(self._key))
+                path, partial(self._on_any_path, call=lambda x: x.clear(self._key))
             ):
                 raise ReservationError(f"{path}: this host's key is gone")
             self.forget(path)
@@ -257,6 +325,8 @@ class Registrations:
             log.error("cannot clear a reservation: %s; use sg_persist --out --clear", error)
 
     def forget(self, path: str) -> None:
+        self._wwids.pop(path, None)
+        self._unlisted_members.pop(os.path.realpath(path), None)
         self.reserved_since_ms.pop(path, None)
         if marker := self._marker_path(path):
             marker.unlink(missing_ok=True)
@@ -266,6 +336,14 @@ class Registrations:
             self._marker_dir
             and self._marker_dir / f"{self._me.boot_id}-{self._make_lun(path).instance_id}"
         )
+
+    def _status(self, lun: Lun) -> ReservationStatus:
+        return self._queries.status(lun.paths())
+
+    def _on_any_path(self, lun: Lun, call: Callable[[Lun], bool]) -> bool:
+        """Try `call` on each path until it succeeds, because some paths may have no key yet."""
+        paths = self._queries.answering(lun.paths())
+        return any(answer for _, answer in _results_by_path(paths, call))
 
     async def _run_on_lun(self, path: str, call: Callable[[Lun], T]) -> T:
         deadline_ms = self._timing.probe_deadline_ms
@@ -281,22 +359,15 @@ def _touch(marker: Path | None) -> None:
         raise ReservationError(f"cannot create {marker}: {error.strerror}") from None
 
 
-def _on_each_path(lun: Lun, call: Callable[[Lun], T]) -> list[tuple[Lun, T]]:
-    return list(_results_by_path(lun, call))
+def _paths_of_map(path: str) -> list[Lun]:
+    device = blockdev.sysfs_dir(path)
+    names = device.glob("slaves/*") if device and _multipathd.is_map(device) else ()
+    return [Lun(f"/dev/{one.name}") for one in names]
 
 
-def _on_any_path(lun: Lun, call: Callable[[Lun], bool]) -> bool:
-    """Try `call` on each path until it succeeds, because some paths may not be registered yet."""
-    return any(answer for _, answer in _results_by_path(lun, call))
-
-
-def _reservation_status(lun: Lun) -> ReservationStatus:
-    return next(_results_by_path(lun, lambda one: one.status()))[1]
-
-
-def _results_by_path(lun: Lun, call: Callable[[Lun], T]) -> Iterator[tuple[Lun, T]]:
+def _results_by_path(paths: list[Lun], call: Callable[[Lun], T]) -> Iterator[tuple[Lun, T]]:
     """Yield (path, result) for each path that answers. Raise `ReservationError` if none does."""
-    errors, paths = [], lun.paths()
+    errors = []
     for one in paths:
         try:
             answer = call(one)

@@ -1,5 +1,6 @@
 """Fake shared disks with SCSI persistent reservations."""
 
+import threading
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -19,12 +20,17 @@ class Disk:
     keys: dict = field(default_factory=dict)  # initiator (host name plus port) -> registered key
     reserved: bool = False
     broken: bool = False
+    supported: bool = True
     ports: tuple = ("",)  # one port name for each path from a host to the disk
     dead_ports: tuple = ()
+    silent_ports: tuple = ()  # Their commands hang until `timed_out` is set.
+    timed_out: threading.Event = field(default_factory=threading.Event)
+    hung_commands: list = field(default_factory=list)
     one_holder: bool = False  # only one host may reserve, as with Linux's NVMe target
     no_preempt: bool = False
     before_register: object = None
     can_abort: bool = True
+    generation: int = 0
     aborts: int = 0
     refuses_abort: bool = False
     shared_registration: bool = False  # whether all paths of a host share one registration
@@ -42,6 +48,10 @@ class FakeLun:
         return [FakeLun(self.disk, self.host, self.path, port) for port in self.disk.ports]
 
     def _has(self, key):
+        if self.port in self.disk.silent_ports:
+            self.disk.hung_commands.append((self.port, key))
+            self.disk.timed_out.wait()
+            raise ReservationError(f"{self.path}: timed out")
         if self.disk.broken or self.port in self.disk.dead_ports:
             raise ReservationError(f"{self.path}: unreachable")
         return self.disk.keys.get(self.initiator, 0) == key
@@ -52,10 +62,14 @@ class FakeLun:
             frozenset(self.disk.keys.values()), self.disk.reserved, self.disk.reserved
         )
 
+    def _generation(self):
+        return self.disk.generation
+
     def register(self, old_key, key):
         if not old_key and self.disk.before_register:
             self.disk.before_register()
         if allowed := self._has(old_key):
+            self.disk.generation += 1
             self.disk.keys[self.initiator] = key
             self.disk.keys = {i: k for i, k in self.disk.keys.items() if k}
         return allowed
@@ -70,11 +84,17 @@ class FakeLun:
         if self.disk.no_preempt or (abort and self.disk.refuses_abort):
             raise ReservationError(f"{self.path}: unreachable")
         if allowed := self._has(key) and victim in self.disk.keys.values():
+            self.disk.generation += 1
             self.disk.keys = {i: k for i, k in self.disk.keys.items() if k != victim}
         return allowed
 
     def is_locked_out(self):
         return self._has(0) and self.disk.reserved
+
+    def check_support(self):
+        self._has(0)
+        if not self.disk.supported:
+            raise ReservationError(f"{self.path}: unsupported")
 
     def reread_cache_mode(self):
         self.disk.rescans += (self.instance_id,)

@@ -10,6 +10,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import DeviceClaim
 from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.errors import MdclusterError
+from mdcluster.fence._unlisted_members import UnlistedMembers
 from mdcluster.fence.registrations import Registrations
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.discovery.registry import DeviceRegistry
@@ -31,14 +32,15 @@ class MemberReservations:
         self._registry = registry
         self.find_preempted_member = registrations.preempted_member
         self.problems: dict[DeviceId, str] = {}  # why fencing by reservation would fail on a member
+        self._unlisted: UnlistedMembers | None = None
         registry.after_scan = self._after_scan
 
     async def _after_scan(self, scan: DeviceScan) -> DeviceScan | None:
         """Register this host's key on a scanned member. Return None to request another scan,
         since a reserved disk cannot be identified before this host has registered."""
-        if not self._registrations.is_listed(scan.path):
-            return scan
         member = scan.superblock is not None and scan.superblock.has_guard_bit
+        if not await self._may_register(scan):
+            return scan
         locked = scan.superblock is None and await self._registrations.is_locked_out(scan.path)
         try:
             if member or locked:
@@ -47,10 +49,20 @@ class MemberReservations:
             return replace(scan, problem=str(error)) if locked else scan
         return None if locked else scan
 
+    async def _may_register(self, scan: DeviceScan) -> bool:
+        unlisted = self._unlisted
+        if unlisted and scan.problem:
+            return await unlisted.on_unreadable(scan.path)
+        if unlisted and scan.header and scan.superblock and scan.superblock.has_guard_bit:
+            await unlisted.on_header(scan.path, str(scan.header.cluster_uuid))
+        return self._registrations.is_listed(scan.path)
+
     async def register(self, claims: Sequence[DeviceClaim], *, running: bool) -> str:
         """Register this host's reservation key on each device. Return an error message, or ''."""
         try:
             for claim in claims:
+                if self._unlisted and (found := self._registry.path_of(claim.device)):
+                    await self._unlisted.on_member(found)
                 for path in self.paths_of([claim.device]):
                     verify = bool(claim.nonce) or not running
                     await self._registrations.register(path, verify=verify)
@@ -83,6 +95,9 @@ class MemberReservations:
         path = self._registry.path_of(device)
         if path is None:
             return
+        if self._unlisted and self._unlisted.lacks(path):
+            # The path may lead to another disk by now, so only its metadata can list it.
+            await self._registry.scan_device(path, probe=False)
         try:
             if in_use and self._registrations.is_listed(path):
                 await self._registrations.refresh(path)
