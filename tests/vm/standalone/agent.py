@@ -62,7 +62,10 @@ class Output:
                 del self._kept[:-OUTPUT_MAX_BYTES]
 
     def finish(self) -> bytes:
-        self._thread.join(DRAIN_LIMIT_S)
+        # A real-time daemon can starve the thread, so the limit is only for a pipe that stays open.
+        hung_up = select.poll()
+        hung_up.register(self._pipe, 0)
+        self._thread.join(None if hung_up.poll(0) else DRAIN_LIMIT_S)
         if not self._thread.is_alive():
             self._pipe.close()
         return bytes(self._kept[-OUTPUT_MAX_BYTES:])

@@ -46,7 +46,7 @@ class GuestNodes(Nodes):
         self._kernel_log = KernelLog(self.lab)
         self._last_fault_s, self._fences_seen, self._off_since_s = 0.0, 0, {}
         cpus = sorted(os.sched_getaffinity(0))
-        for number, guest in enumerate(self.lab.guests):
+        for number, guest in enumerate(self.lab.guests, os.getpid()):  # Spread the busy writers.
             if is_uml:  # A system call is much cheaper if the guest stays on one CPU.
                 pinned = "taskset", "-c", str(cpus[number % len(cpus)])
                 guest.machine = replace(guest.machine, launcher=pinned)
