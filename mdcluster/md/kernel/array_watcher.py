@@ -11,6 +11,7 @@ time, so each of these jobs has its own thread while it has work:
 * `_refreeze_job` freezes an array that another program has unfrozen. It may wait for a failed
   write, which only `_failure_job` can report.
 * `_bad_sector_job` follows up on failed reads (`_bad_sectors/`). It may wait for md's lock.
+* `_broken_job` follows up on failed bitmap writes (`_broken.py`).
 """
 
 import contextlib
@@ -32,6 +33,7 @@ from mdcluster.md.kernel._bad_sectors.failed_reads import (
     confirmed_on_last_copies,
 )
 from mdcluster.md.kernel._bad_sectors.rewrites import Rewrites
+from mdcluster.md.kernel._broken import BrokenCheck
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.array_device import RECHECK_DELAY_S
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
@@ -78,6 +80,8 @@ class ArrayWatcher:
         self._bad_sector_job = _Job(f"sectors {array.md.dir.name}", self._follow_up_reads)
         self._rewrites = Rewrites(array, lambda found: report_bad_sectors(found, None))
         self._rewrite_probe = RewriteProbe(array)
+        self._broken_check = BrokenCheck(array, self._poll_thread._failed_bitmap_writes)
+        self._broken_job = _Job(f"broken {array.md.dir.name}", self._broken_check.attempt)
         self._last_failed_read_s = self._poll_until_s = 0.0
         self._on_foreign_stop: Callable[[], None] = lambda: None
 
@@ -132,6 +136,9 @@ class ArrayWatcher:
             self._write_pending_job.run()
         if unfrozen:
             self._refreeze_job.run()
+        if self._broken_check.is_needed():
+            self._broken_job.run()
+            return True
         # md sends no notification when it counts a read error of its own sync.
         unannounced = array.freezer.md_is_syncing or not self._health_files.has_notifications
         return time.monotonic() < self._poll_until_s or pending or unfrozen or unannounced
@@ -164,7 +171,8 @@ class ArrayWatcher:
         if not self._array.bad_blocks.unreadable:
             return
         with contextlib.suppress(DriverError):  # A member is being removed.
-            marks = [member.dir.bad_blocks for member in self._array.table.members.values()]
+            # Each report restarts a repair, so the list of a recovering member must cause none.
+            marks = [member.dir.bad_blocks for member in self._array.table.in_sync_members]
             if marks != self._last_bad_blocks and (
                 rewritten := self._array.bad_blocks.rewritten_bad_ranges()
             ):

@@ -31,10 +31,16 @@ _FAILED_READ: Final = re.compile(rb"[0-7],[^;]*;.* error, dev (\S+), sector (\d+
 _FAILED_CHECKSUM: Final = re.compile(
     rb"[0-7],[^;]*;.*: (\S+): Checksum failed at sector (0x[0-9a-f]+)"
 )
+_FAILED_BITMAP_WRITE: Final = re.compile(rb"[0-7],[^;]*;md: super_written gets error=-?(\d+)")
 _FAILED_READS_MAX: Final = 64
 
 Subscribe = Callable[[int], bool]
 """Registers an open sysfs file for change notifications, and returns whether that succeeded."""
+
+
+class _FailedBitmapWrite(NamedTuple):
+    at_s: float
+    errno: int
 
 
 class _FailedRead(NamedTuple):
@@ -62,6 +68,7 @@ class PollThread:
         self._arrays: deque[WatchedArray] = deque()
         self._arrays_to_check: set[WatchedArray] = set()
         self._failed_reads: deque[_FailedRead] = deque(maxlen=_FAILED_READS_MAX)
+        self._failed_bitmap_writes: deque[_FailedBitmapWrite] = deque(maxlen=_FAILED_READS_MAX)
         self._arrays_to_close: list[WatchedArray] = []
         self._wake_fd: int | None = None  # an eventfd; None while the thread is not running
 
@@ -90,7 +97,7 @@ class PollThread:
     def _run(self, wake_fd: int) -> None:
         with ExitStack() as stack:
             stack.callback(os.close, wake_fd)
-            poller = _Poller(stack, wake_fd, self._failed_reads)
+            poller = _Poller(stack, wake_fd, self._failed_reads, self._failed_bitmap_writes)
             notified: set[WatchedArray] = set()
             polled: set[WatchedArray] = set()
             poll_at_ms = round_ms = 0
@@ -130,7 +137,14 @@ class PollThread:
 
 
 class _Poller:
-    def __init__(self, stack: ExitStack, wake_fd: int, failed_reads: deque[_FailedRead]) -> None:
+    def __init__(
+        self,
+        stack: ExitStack,
+        wake_fd: int,
+        failed_reads: deque[_FailedRead],
+        failed_bitmap_writes: deque[_FailedBitmapWrite],
+    ) -> None:
+        self._failed_bitmap_writes = failed_bitmap_writes
         self._failed_reads = failed_reads
         self._epoll = stack.enter_context(select.epoll())
         self._wake_fd = wake_fd
@@ -187,4 +201,6 @@ class _Poller:
             self._failed_reads.append(
                 _FailedRead(time.monotonic(), read[1].decode(), int(read[2], 0))
             )
-        return read is not None or self._event_streams[fd] in event
+        if write := _FAILED_BITMAP_WRITE.match(event):
+            self._failed_bitmap_writes.append(_FailedBitmapWrite(time.monotonic(), int(write[1])))
+        return bool(read or write) or self._event_streams[fd] in event

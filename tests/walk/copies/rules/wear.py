@@ -5,6 +5,7 @@ from mdcluster.control.verbs import Verb
 from mdcluster.metadata.layout import AREA_OFFSET_BYTES
 from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
 from tests.walk.copies.disks import bad_block, is_bad
+from tests.walk.copies.health import check_health
 from tests.walk.copies.rules.clones import sound_members
 
 BAD_OFFSETS = ((SUPER_OFFSET_BYTES,), (AREA_OFFSET_BYTES,), (SUPER_OFFSET_BYTES, AREA_OFFSET_BYTES))
@@ -47,6 +48,7 @@ def _rescue(steps, bad_offsets, *, refuses_writes):
     if refuses_writes:
         steps.succeeds(Verb.FAIL, device=str(worn.path))
         mark.unlink()
+    check_health(rig, steps.rng, writes=True)
     return steps.heal()
 
 
