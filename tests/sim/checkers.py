@@ -428,7 +428,11 @@ class Checkers:
                 self.fail(f"(9) {host.name} stops in order and still runs {array.uuid}")
             if array.sync is not None:
                 self.fail(f"(6) {host.name} stops in order and still copies {array.uuid}")
-        for state in self.newest_committed():
+        for announced in self.newest_committed():
+            # A quorum may have stored a newer entry, which the writer has not announced yet.
+            seen = self.newest_seen[announced.uuid]
+            is_known = seen == host.core.stable_state.entries.get(seen.key)
+            state = seen.state if is_known and self._is_committed(seen) else announced
             if host.incarnation in state.running and state.uuid not in kept:
                 self.fail(f"(9) {host.name} stops in order but runs {state.name} as committed")
 
