@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 from mdcluster.config.settings import SPEED_KIB_MAX
 from mdcluster.control import verbs
+from mdcluster.control._storage_test import StepArgs
 from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.control.member_io import MemberCounters, NodeCounters
 from mdcluster.control.server import ReplySink
@@ -13,6 +14,7 @@ from mdcluster.core.model._level_advice import steps_to_raise_level
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
+from mdcluster.daemon._storage_test.sessions import send_step
 from mdcluster.daemon.checks.bundle import SupportBundle
 from mdcluster.daemon.checks.checkup import CHECK_TIMEOUT_MS, NodeChecker
 from mdcluster.errors import MdclusterError
@@ -73,6 +75,9 @@ class NodeVerbs:
             sink.done(
                 "", await self._remote_calls.call(node, "diagnostics", name, DIAGNOSTICS_TIMEOUT_S)
             )
+        elif isinstance(args, StepArgs):
+            node = self._connected_node(args.node)
+            sink.done("", {"result": await send_step(self._remote_calls, node, args.step)})
         elif isinstance(args, verbs.NoArgs):
             sink.done("", await self._collect_member_io())
         elif isinstance(args, SyncSpeedArgs):

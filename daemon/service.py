@@ -19,8 +19,9 @@ from mdcluster.core.timing import vote_delay_ms
 from mdcluster.core.view import NodeView
 from mdcluster.daemon import startup
 from mdcluster.daemon._cpu_demand import watch_cpu_demand
+from mdcluster.daemon._storage_test.sessions import StorageTests
 from mdcluster.daemon.checks.config import configuration_findings
-from mdcluster.daemon.frontend import Frontend
+from mdcluster.daemon.frontend import CONTROL_SOCKET, Frontend
 from mdcluster.daemon.live_config import DaemonConfig, LiveConfig
 from mdcluster.daemon.reloading import settings_after_reload
 from mdcluster.daemon.resources import lower_priority
@@ -84,6 +85,9 @@ class Service:
         # Record the start only now, so that repeated failed starts cannot flood the event log.
         start, me = core.store.contents.start_record.start_count, core.runtime.me
         observe.notify("daemon_started", {"start": start, "version": VERSION})
+        calls, socket = core.runtime.remote_calls, live.settings.paths.run_dir / CONTROL_SOCKET
+        self._storage_tests = StorageTests(calls, core.node.view, lambda: live.settings, socket)
+        self._storage_tests.start(core.disks.registry)
         core.runtime.start()
         if core.driver.outlives_daemon:
             owned.callback(asyncio.create_task(watch_cpu_demand(self._on_cpu_demand)).cancel)
@@ -224,6 +228,7 @@ class Service:
         requested.cancel()
         for task in self._reload_tasks:
             task.cancel()
+        await self._storage_tests.stop()
         deadline_s = STOP_DEADLINE_S
         if not runtime.ended.is_set():
             clusterips, network = self._live_config.config.clusterips, self._network

@@ -11,6 +11,7 @@ or UUID. A device is given by path, by UUID, or by one of mdadm's keywords: `fai
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from mdcluster.control._storage_test import StepArgs
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_records import from_json, to_json
 from mdcluster.control.protocol import Request
@@ -67,6 +68,7 @@ class Verb(StrEnum):
     FENCE_DRILL = "fence_drill"
     SYNC_SPEED = "sync_speed"
     SYNC_BUDGET = "sync_budget"
+    STORAGE_TEST = "storage_test"  # one step of --test-storage; only for mdcadm
 
 
 class NoArgs(NamedTuple):
@@ -370,7 +372,16 @@ ChangeArgs = (
     | SyncBudgetArgs
 )
 """Arguments of the requests that change something. A retry must repeat the ID in `proposal`."""
-Args = NoArgs | ArrayArgs | EventsArgs | HistoryArgs | CheckupArgs | DiagnosticsArgs | ChangeArgs
+Args = (
+    NoArgs
+    | ArrayArgs
+    | EventsArgs
+    | HistoryArgs
+    | CheckupArgs
+    | DiagnosticsArgs
+    | StepArgs
+    | ChangeArgs
+)
 
 ARGS: dict[Verb, type[Args]] = {
     Verb.STATUS: NoArgs,
@@ -420,6 +431,7 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.FENCE_DRILL: NodeArgs,
     Verb.SYNC_SPEED: SyncSpeedArgs,
     Verb.SYNC_BUDGET: SyncBudgetArgs,
+    Verb.STORAGE_TEST: StepArgs,
 }
 
 

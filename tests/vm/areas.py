@@ -35,7 +35,8 @@ AREAS = {
         "test_site_loss.py::test_a_site_loses_power[6.12-reservations-0-1]",
     ),
     "disks": Area(
-        "bad_disks last_copy medium_errors hanging_disks pulled_disks thin_pool flush plain_md",
+        "bad_disks last_copy medium_errors hanging_disks pulled_disks thin_pool flush plain_md "
+        "storage_test",
         "test_medium_errors.py::test_a_repair_and_a_replacement_lose_neither_sector[6.1-1]",
     ),
     "changes": Area(

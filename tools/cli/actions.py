@@ -74,6 +74,7 @@ ACTIONS: Final = {
     "doctor": Action("commands.doctor:run", CallStyle.CLIENT),
     "report": Action("commands.support_bundle:run", CallStyle.CLIENT),
     "test-fencing": Action("commands.fence_test:run", CallStyle.CLIENT),
+    "test-storage": Action("_storage_test.command:run", CallStyle.CLIENT),
     "scheduled-check": Action("commands.scheduled_check:run", CallStyle.CLIENT),
 
     "create": _runner_action("create:create", "create", plan="create {array}"),

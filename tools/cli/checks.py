@@ -168,6 +168,7 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("keep", ("resolve-fork",)),
         *((name, ("action",)) for name in ("trust", "listed-only")),
         *((name, ("sync-budget",)) for name in ("total-speed", "max-syncs", "same-disk")),
+        ("pull-cables", ("test-storage",)),
         ("listen", ("serve",)),
         ("tls-creds", ("serve",)),
         ("kinds", ("events",)),

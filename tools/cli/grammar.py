@@ -58,7 +58,14 @@ _LAST_VALUE_WINS: Final = (
 )
 _FIRST_VALUE_WINS: Final = ("mail", "program", "delay", "pid-file")
 _VERB_BY_COMMON_WORD: Final = {"status": "cluster", "list": "mdstat", "start": "assemble"}
-_UNCOMBINABLE_ACTIONS: Final = ("examine", "adopt", "import-clone", "split", "setup")
+_UNCOMBINABLE_ACTIONS: Final = (
+    "examine",
+    "adopt",
+    "import-clone",
+    "split",
+    "setup",
+    "test-storage",
+)
 _DROPPABLE_ACTIONS: Final = {"detail", "query", "wait", "wait-clean"}
 """Actions that are dropped if no device follows them. mdadm drops any such action, and Pacemaker's
 Raid1 agent relies on that when it runs `--stop ARRAY --wait-clean -W`."""

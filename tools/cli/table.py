@@ -172,6 +172,11 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
         "NODE"),
     _own_on_node("fence-drill", "make NODE fall silent, and wait until it is fenced", "NODE",
         note="NODE loses its power or its disks, as in a real failure"),
+    _own_action("test-storage", "test blank LUNs from all nodes",
+        note="it writes to their first 16 MiB, which must be zeroes, and erases what it wrote"),
+    _own_modifier("pull-cables", "with --test-storage: also write to a scratch array for this long",
+        "SECONDS", default_mode=Mode.MISC,
+        note="it reports each pause of a second or more, and any lost write"),
     _own_deviceless("sync-speed", "limit each resync or check to SIZE a second; or max, or default",
         "SIZE",
         note="it overrides [resync] speed_max_kib on each voter until its daemon is reloaded or "

@@ -36,7 +36,7 @@ Show status:
 Manage nodes:
   mdcadm --setup HOST...|--add-node HOST|--remove-node NODE    over ssh
   mdcadm --reload|--shutdown    reload the configuration; stop all daemons
-  mdcadm --check-timing|--test-fencing|--fence-drill NODE
+  mdcadm --check-timing|--test-fencing|--fence-drill NODE|--test-storage LUN...
   mdcadm --continue-without NODE    two nodes, no witness: go on alone
   mdcadm --transfer|--admit NODE    move the writer role; restore a vote
   mdcadm --init-quorum-disk DEV format the witness of a two-node cluster

@@ -178,6 +178,15 @@ VERB_HELP: Final = {
     "fence-drill": _change("--fence-drill NODE", "--fence-drill gamma",
         text="It needs a fence agent, reservations or a watchdog. Run it on another voter.",
         codes="1 also if NODE is not fenced in time."),
+    "test-storage": _change("--test-storage [--pull-cables=SECONDS] DEVICE...",
+        "--test-storage /dev/sdb /dev/sdc", "--test-storage --pull-cables=300 /dev/sdb /dev/sdc",
+        options="pull-cables",
+        text="It checks that every path works, that each voter sees the others' writes at once, "
+        "that flush and FUA succeed, and that a preempted node cannot write. It also measures the "
+        "latency of 4 KiB requests. All voters must run; they find each LUN by a mark that this "
+        "node writes. Standby paths are skipped, and NVMe paths are checked only by their state. "
+        "After a crash, this node's daemon cleans up.",
+        codes="1 if a device is refused or a check fails. A skipped check is no failure."),
     "sync-speed": _change("--sync-speed=SIZE|max|default", "--sync-speed=50M"),
     "sync-budget": _change("--sync-budget OPTION...",
         "--sync-budget --total-speed=200M --max-syncs=2",

@@ -59,6 +59,8 @@ complete -c mdcadm -l older-than -d 'a check is due after this many days (defaul
 complete -c mdcadm -l transfer -d 'make NODE the writer' -r
 complete -c mdcadm -l fence-ack -d 'declare NODE fenced; data may be corrupted if it can still write' -r
 complete -c mdcadm -l fence-drill -d 'make NODE fall silent, and wait until it is fenced' -r
+complete -c mdcadm -l test-storage -d 'test blank LUNs from all nodes'
+complete -c mdcadm -l pull-cables -d 'with --test-storage - also write to a scratch array for this long' -r
 complete -c mdcadm -l sync-speed -d 'limit each resync or check to SIZE a second; or max, or default' -r
 complete -c mdcadm -l sync-budget -d 'set the limits that the syncs of all arrays share'
 complete -c mdcadm -l total-speed -d 'with --sync-budget - SIZE a second for all syncs; or max' -r

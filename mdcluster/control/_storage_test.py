@@ -1,0 +1,127 @@
+"""The steps that `mdcadm --test-storage` asks of each node, and their results."""
+
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from mdcluster.errors import MdclusterError
+
+AREA_MIB: Final = 16
+"""The test writes only to this much of a LUN's start, and only if that part is all zeroes."""
+LUNS_MAX: Final = 16
+PAUSE_MIN_MS: Final = 1000
+
+
+class StorageTestError(MdclusterError):
+    """A step of the storage test was refused, or has failed."""
+
+
+class Op(StrEnum):
+    """The daemon answers the first five itself. The others name methods of its `Worker`."""
+
+    BEGIN = "begin"
+    HOLD = "hold"  # stays open, so that the daemon notices the death of the command
+    IS_HELD = "is_held"
+    END = "end"  # ends one node's worker
+    FINISH = "finish"  # ends all workers, and cleans up
+    INSPECT = "inspect"
+    CHECK_UNUSED = "check_unused"
+    MARK = "mark"
+    FIND = "find"
+    CHECK_PATHS = "check_paths"
+    WRITE = "write"
+    STALE_SLOTS = "stale_slots"
+    FLUSH = "flush"
+    MEASURE = "measure"
+    REGISTER = "register"
+    RESERVE = "reserve"
+    PREEMPT = "preempt"
+    WRITE_ON_PATHS = "write_on_paths"
+    CLEAR = "clear"
+    HAND_OVER = "hand_over"
+    CREATE_ARRAY = "create_array"
+    START_LOAD = "start_load"
+    POLL_LOAD = "poll_load"
+    COUNT_LOST = "count_lost"
+    CLEAN_UP = "clean_up"
+
+
+class Target(NamedTuple):
+    """A LUN, as seen by the origin, which is the node on which the command runs."""
+
+    path: str = ""
+    size_bytes: int = 0
+    wwid: str = ""  # empty unless the device is a whole SCSI or NVMe disk
+
+
+class Step(NamedTuple):
+    run: str  # the UUID of the test, and of its scratch array
+    op: Op
+    lun: int = 0  # the LUN's position on the command line
+    slot: int = 0  # a node's position among the voters
+    total: int = 0  # the number of slots; for `COUNT_LOST`, of blocks
+    version: int = 0
+    duration_s: int = 0
+    target: Target = Target()
+
+
+class StepArgs(NamedTuple):
+    node: str
+    step: Step
+
+
+class HostInfo(NamedTuple):
+    kernel: str
+    version: str
+    fences_by_reservations: bool
+
+
+class DiskInfo(NamedTuple):
+    path: str
+    vendor: str
+    model: str
+    firmware: str
+    write_cache: str
+    fua: bool
+    reservable: bool
+
+
+class PathState(StrEnum):
+    WRITTEN = "written"
+    CONFLICT = "conflict"  # A reservation has refused the write.
+    FAILED = "failed"
+    UNTESTED = "untested"  # a standby path, or a live NVMe controller, which only Linux can choose
+
+
+class PathResult(NamedTuple):
+    name: str
+    state: PathState
+    detail: str = ""
+
+
+class PathResults(NamedTuple):
+    paths: tuple[PathResult, ...]
+
+
+class Latency(NamedTuple):
+    read_median_us: int
+    write_median_us: int
+    max_us: int
+
+
+class Pause(NamedTuple):
+    start_ms: int  # since the writes began
+    length_ms: int
+
+
+class LoadStatus(NamedTuple):
+    writes: int = 0
+    kept_blocks: int = 0  # blocks that were written only once
+    lost_writes: int = 0
+    io_errors: int = 0
+    waiting_ms: int = 0  # since the last write was acknowledged
+    pauses: tuple[Pause, ...] = ()
+    done: bool = False
+
+
+def scratch_array_name(run: str) -> str:
+    return f"storage-test-{run[:8]}"
