@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from mdcluster.config.settings import SPEED_KIB_MAX
 from mdcluster.control import verbs
-from mdcluster.control._storage_test import StepArgs
+from mdcluster.control._storage_test import decode_step
 from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.control.member_io import MemberCounters, NodeCounters
 from mdcluster.control.server import ReplySink
@@ -75,9 +75,9 @@ class NodeVerbs:
             sink.done(
                 "", await self._remote_calls.call(node, "diagnostics", name, DIAGNOSTICS_TIMEOUT_S)
             )
-        elif isinstance(args, StepArgs):
-            node = self._connected_node(args.node)
-            sink.done("", {"result": await send_step(self._remote_calls, node, args.step)})
+        elif isinstance(args, verbs.StorageTestArgs):
+            node, step = self._connected_node(args.node), decode_step(args.step)
+            sink.done("", {"result": await send_step(self._remote_calls, node, step)})
         elif isinstance(args, verbs.NoArgs):
             sink.done("", await self._collect_member_io())
         elif isinstance(args, SyncSpeedArgs):

@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mdcluster.control._storage_test import StorageTestError, Target
+from mdcluster.control._storage_test import LUNS_MAX, StorageTestError, Target
 from mdcluster.control.client import Client
 from mdcluster.control.json_records import from_json, to_json
 from mdcluster.files import sync_dir, write_synced
@@ -33,6 +33,10 @@ class Context(NamedTuple):
     def link(self, lun: int) -> Path:
         """Return a name that means this LUN on every host on which the name exists."""
         return Path(self.socket).with_name(f"{FILE_PREFIX}{self.run}-{lun}")
+
+    def remove_links(self) -> None:
+        for lun in range(LUNS_MAX):
+            self.link(lun).unlink(missing_ok=True)
 
     def client(self) -> Client:
         return Client(self.socket, reconnect_timeout_s=0)

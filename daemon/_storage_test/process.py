@@ -7,7 +7,7 @@ import sys
 from contextlib import suppress
 from typing import Any
 
-from mdcluster.control._storage_test import LUNS_MAX, Step, StorageTestError
+from mdcluster.control._storage_test import Step, StorageTestError
 from mdcluster.control.json_records import to_json
 from mdcluster.control.protocol import LINE_MAX_BYTES
 from mdcluster.daemon._storage_test.context import Context
@@ -38,7 +38,7 @@ class WorkerProcess:
             except OSError as error:
                 return {"error": f"cannot start the test's process: {error.strerror}"}
             assert process.stdin and process.stdout
-            process.stdin.write(json.dumps(to_json(step)).encode() + b"\n")
+            process.stdin.write(f"{step.encode()}\n".encode())
             try:
                 return json.loads(await process.stdout.readline())
             except ValueError:
@@ -67,8 +67,6 @@ class WorkerProcess:
         """Wait for the current step and the exit, after which no write of the worker can land."""
         self._is_ending = True
         async with self._lock:
-            for lun in range(LUNS_MAX):
-                self._context.link(lun).unlink(missing_ok=True)
             self.kill()
         if self._process is not None:
             await self._process.wait()

@@ -1,7 +1,6 @@
 """The lifetime of storage tests in a daemon: their workers, their end and their clean-up."""
 
 import asyncio
-import json
 import logging
 import os
 import re
@@ -13,8 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from mdcluster.config.settings import Settings
-from mdcluster.control._storage_test import HostInfo, Op, Step, StorageTestError
-from mdcluster.control.json_records import from_json, to_json
+from mdcluster.control._storage_test import HostInfo, Op, Step, StorageTestError, decode_step
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.view import NodeView
 from mdcluster.daemon._storage_test.context import FILE_PREFIX, Context
@@ -44,7 +42,7 @@ _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 async def send_step(calls: RemoteCalls, node: NodeId, step: Step) -> Any:
-    argument = json.dumps(to_json(step, omit_defaults=True))
+    argument = step.encode()
     if len(argument) > STR_MAX_BYTES:
         raise StorageTestError("the device's path is too long; use a shorter name")
     return await calls.call(node, METHOD, argument, _TIMEOUTS_S.get(step.op, STEP_TIMEOUT_S))
@@ -77,11 +75,7 @@ class StorageTests:
         self._calls.methods[METHOD] = self._on_step
         if registry.after_scan is not None:
             registry.after_scan = partial(self._unless_tested, registry.after_scan)
-        paths = self._settings().paths
-        for link in paths.run_dir.glob(f"{FILE_PREFIX}*"):
-            if link.is_symlink():
-                link.unlink()
-        for record in paths.state_dir.glob(f"{FILE_PREFIX}*.json"):
+        for record in self._settings().paths.state_dir.glob(f"{FILE_PREFIX}*.json"):
             if _UUID.fullmatch(run := record.stem.removeprefix(FILE_PREFIX)):
                 self._start_clean_up(run)
 
@@ -117,7 +111,7 @@ class StorageTests:
         return task
 
     async def _on_step(self, caller: NodeId, argument: str) -> Any:
-        step = from_json(Step, json.loads(argument), "step")
+        step = decode_step(argument)
         if not _UUID.fullmatch(step.run):
             raise StorageTestError("step.run: expected a UUID")
         if step.op in _ORIGIN_OPS and caller != self._view().me.node:
@@ -130,6 +124,8 @@ class StorageTests:
                 return session is not None and session.is_held
             case Op.END:
                 return await self._has_ended(step.run)
+            case Op.UNLINK:
+                return self._context(step.run).remove_links()
             case Op.FINISH:
                 return await self._finish(step.run)
         if session is None or session.origin != caller:
@@ -190,7 +186,7 @@ class StorageTests:
 
     async def _clean_up(self, run: str) -> None:
         context, pause_s = self._context(run), 0.5
-        # This node's worker ends first, since it may be creating the array from the others' links.
+        # This node's worker ends first, since it may be creating the array.
         await self._end(run)
         while True:
             try:
@@ -203,19 +199,23 @@ class StorageTests:
                 self._problems[run] = str(error)
             await asyncio.sleep(pause_s)
             pause_s = min(pause_s * 1.5, RETRY_MAX_S)
+        await self._tell_all(Step(run, Op.UNLINK))
         del self._clean_ups[run]
         self._problems.pop(run, None)
         log.info("storage test %s has been cleaned up", run)
 
+    async def _tell_all(self, step: Step) -> list[Any]:
+        calls = (send_step(self._calls, node, step) for node in connected_nodes(self._view()))
+        return await asyncio.gather(*calls, return_exceptions=True)
+
     async def _try_clean_up(self, context: Context) -> None:
-        view = self._view()
+        # Right after a restart no peer is connected, so none would end its worker.
+        has_writer = self._view().writer is not None
         # The worker of an unreachable node ends by itself, and writes nothing without the mark.
-        end = Step(context.run, Op.END)
-        calls = (send_step(self._calls, node, end) for node in connected_nodes(view))
-        if False in await asyncio.gather(*calls, return_exceptions=True):
+        if False in await self._tell_all(Step(context.run, Op.END)):
             raise StorageTestError("a node's I/O hangs; reconnect all cables")
         if context.record_path.exists():
-            if view.writer is None:  # After a restart, the peers' workers have not been ended yet.
+            if not has_writer:
                 raise StorageTestError("the cluster has no writer")
             worker = WorkerProcess(context)
             try:

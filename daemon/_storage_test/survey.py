@@ -122,6 +122,8 @@ def require_blank(path: str) -> Target:
             f"{path} is not blank: {cause}; if nobody needs its data, run "
             f"dd if=/dev/zero of={shlex.quote(path)} bs=1M count={AREA_MIB} conv=notrunc,fsync"
         )
+    if not candidate_paths((), [path]):  # The clean-up would not find it.
+        raise StorageTestError(f"{path} is one path of a multipath device; name the map")
     return Target(stable_name(path), seen.size_bytes, _whole_wwid(path))
 
 

@@ -209,6 +209,8 @@ class Worker:
         if is_world_wide and identity_of(name) != identity_of(lun.path):
             raise StorageTestError(f"{name} does not lead to {lun.path}; check udev's links")
         self._context.link(step.lun).symlink_to(os.path.realpath(lun.path))
+        while lun.working_paths:  # An open path would return from an outage under a new name.
+            lun.working_paths.popitem()[1].close()
         lun.lock.release()
 
     def create_array(self, _step: Step) -> None:
@@ -276,7 +278,7 @@ def _nvme_controllers(path: str) -> list[PathResult]:
 def main() -> None:
     worker = Worker(from_json(Context, json.loads(sys.argv[1]), "context"))
     for line in sys.stdin:
-        step = from_json(Step, json.loads(line), "step")
+        step = steps.decode_step(line)
         try:
             reply = {"result": to_json(getattr(worker, step.op)(step))}
         except (OSError, MdclusterError) as error:

@@ -17,9 +17,9 @@ __all__ = [
     "NodePlan", "NodeRole", "PowerStatus", "ProtocolError", "QuorumInfo", "RefusalCount",
     "RefusedError", "RejoinArgs", "ReleaseArgs", "ReloadArgs", "ReplaceArgs", "Reply", "ReplyState",
     "ResolveForkArgs", "Scope", "SectorRange", "Setting", "Severity", "ShutdownArgs", "SiteInfo",
-    "SnapshotInfo", "SplitArgs", "StartResult", "StopArgs", "SyncActionName", "SyncBudgetArgs",
-    "SyncBudgetInfo", "SyncInfo", "SyncKindName", "SyncSpeedArgs", "SyncState", "Topic", "Verb",
-    "WaitInfo", "WaitResult", "WhyData", "WitnessInfo", "socket_path",
+    "SnapshotInfo", "SplitArgs", "StartResult", "StopArgs", "StorageTestArgs", "SyncActionName",
+    "SyncBudgetArgs", "SyncBudgetInfo", "SyncInfo", "SyncKindName", "SyncSpeedArgs", "SyncState",
+    "Topic", "Verb", "WaitInfo", "WaitResult", "WhyData", "WitnessInfo", "socket_path",
 ]  # fmt: skip
 
 _MODULES = "client errors verbs protocol arrays status dry_run history checkup member_io"

@@ -1,8 +1,10 @@
 """The steps that `mdcadm --test-storage` asks of each node, and their results."""
 
+import json
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from mdcluster.control.json_records import from_json, to_json
 from mdcluster.errors import MdclusterError
 
 AREA_MIB: Final = 16
@@ -16,12 +18,13 @@ class StorageTestError(MdclusterError):
 
 
 class Op(StrEnum):
-    """The daemon answers the first five itself. The others name methods of its `Worker`."""
+    """The daemon answers the first six itself. The others name methods of its `Worker`."""
 
     BEGIN = "begin"
     HOLD = "hold"  # stays open, so that the daemon notices the death of the command
     IS_HELD = "is_held"
     END = "end"  # ends one node's worker
+    UNLINK = "unlink"  # removes a node's names for the members of the scratch array
     FINISH = "finish"  # ends all workers, and cleans up
     INSPECT = "inspect"
     CHECK_UNUSED = "check_unused"
@@ -63,10 +66,15 @@ class Step(NamedTuple):
     duration_s: int = 0
     target: Target = Target()
 
+    def encode(self) -> str:
+        return json.dumps(to_json(self, omit_defaults=True))
 
-class StepArgs(NamedTuple):
-    node: str
-    step: Step
+
+def decode_step(text: str) -> Step:
+    try:
+        return from_json(Step, json.loads(text), "step")
+    except (ValueError, RecursionError):
+        raise StorageTestError("step: expected JSON") from None
 
 
 class HostInfo(NamedTuple):

@@ -11,7 +11,6 @@ or UUID. A device is given by path, by UUID, or by one of mdadm's keywords: `fai
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from mdcluster.control._storage_test import StepArgs
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_records import from_json, to_json
 from mdcluster.control.protocol import Request
@@ -68,7 +67,7 @@ class Verb(StrEnum):
     FENCE_DRILL = "fence_drill"
     SYNC_SPEED = "sync_speed"
     SYNC_BUDGET = "sync_budget"
-    STORAGE_TEST = "storage_test"  # one step of --test-storage; only for mdcadm
+    STORAGE_TEST = "storage_test"
 
 
 class NoArgs(NamedTuple):
@@ -103,6 +102,11 @@ class CheckupArgs(NamedTuple):
 class DiagnosticsArgs(NamedTuple):
     node: str
     file: str
+
+
+class StorageTestArgs(NamedTuple):
+    node: str
+    step: str  # JSON in a format that is private to `mdcadm --test-storage`
 
 
 class CreateArgs(NamedTuple):
@@ -379,7 +383,7 @@ Args = (
     | HistoryArgs
     | CheckupArgs
     | DiagnosticsArgs
-    | StepArgs
+    | StorageTestArgs
     | ChangeArgs
 )
 
@@ -431,7 +435,7 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.FENCE_DRILL: NodeArgs,
     Verb.SYNC_SPEED: SyncSpeedArgs,
     Verb.SYNC_BUDGET: SyncBudgetArgs,
-    Verb.STORAGE_TEST: StepArgs,
+    Verb.STORAGE_TEST: StorageTestArgs,
 }
 
 

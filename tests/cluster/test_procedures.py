@@ -61,6 +61,15 @@ def assert_mirrored(shell, value, images="ab", name="data"):
     shell.run(f"io read {value} {name}; cmp -i 5M -n 8M disks/{images[0]} disks/{images[1]}")
 
 
+@pytest.mark.soak
+def test_new_storage_is_tested_beside_a_running_array(shell):
+    assert "disks/a is in use" in shell.attempt("mdcadm --test-storage disks/a disks/c").stdout
+    print(report := shell.run("mdcadm --test-storage --pull-cables=1 disks/c disks/d"))
+    assert "Verdict: passed" in report
+    shell.run("cmp -n 256M disks/c /dev/zero")
+    assert_mirrored(shell, 1)
+
+
 @either_kind
 @pytest.mark.soak
 def test_move_to_new_storage(shell):

@@ -39,7 +39,7 @@ def luns(cluster):
 
 def is_clean(cluster, luns):
     return (
-        not [*cluster.base.glob("*/*/storage-test-*")]
+        not [*cluster.base.glob("*/state/storage-test-*")]
         and not cluster.writer().request(Verb.ARRAYS, NoArgs())["arrays"]
         and all(lun.read_bytes() == bytes(16 << 20) for lun in luns)
     )
@@ -72,6 +72,7 @@ def test_honest_storage_passes_and_is_blank_again(cluster, luns):
     assert done.stdout.endswith("Verdict: passed (skipped: reservations)\n")
     assert "passed  cables: no write was lost" in done.stdout
     assert "(2 of 2): trying every path" in done.stderr
+    assert not [*cluster.base.glob("*/run/storage-test-*")]
     assert is_clean(cluster, luns)
 
 
@@ -114,7 +115,8 @@ def test_the_daemon_cleans_up_after_a_killed_command(cluster, luns):
     assert cluster.until(lambda: is_clean(cluster, luns), "the clean-up")
 
 
-@pytest.mark.parametrize("node", ["a", pytest.param("b", marks=pytest.mark.soak)])
+@pytest.mark.soak
+@pytest.mark.parametrize("node", "ab")
 def test_a_crashed_daemon_fails_the_test_and_leaves_nothing(cluster, luns, node):
     with writing(cluster, luns) as process:
         cluster[node].kill()

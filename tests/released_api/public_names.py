@@ -14,6 +14,7 @@ INTENDED = {
     "mdcluster.control.status:ClusterStatus.level_held_by",
     "mdcluster.control.status:NodeInfo.state",
     "mdcluster.control.verbs:AdoptArgs.clone",
+    *(f"mdcluster.control.verbs:StorageTestArgs{field}" for field in ("", ".node", ".step")),
     "mdcluster.control.verbs:Verb.STORAGE_TEST",
     "mdcluster.core.model.waits:WaitCause.CLONE",
     "mdcluster.members.discovery.device_scan:DeviceScan.twin",

@@ -133,7 +133,6 @@ def test_pulled_cables_ignored_reservations_and_a_crash_while_preempted(lab):
     print(lying.out, lying.err)
     assert lying.rc == 1 and "FAILED  reservations: node1 can write on /dev/sd" in lying.out
     assert cluster.keys() == []
-    cluster.lab.each(lambda guest: guest.run(f"multipathd del map {LIAR}"))
 
     crash_while_preempted(cluster)
     assert_cleaned_up(lab, cluster)
@@ -152,7 +151,7 @@ def test_pulled_cables_ignored_reservations_and_a_crash_while_preempted(lab):
     assert cluster.keys() == []
 
     cluster.unplug(PORTALS["d1"][0])
-    cluster.until_paths(d1=1, d2=2)
+    cluster.until_paths(d1=1, d2=2, **{LIAR: 3})
     assert "FAILED  paths: node2: /dev/sd" in run(node1, "/dev/mapper/d1").out
 
 

@@ -11,13 +11,12 @@ from mdcluster.control._storage_test import (
     HostInfo,
     Op,
     Step,
-    StepArgs,
     StorageTestError,
     Target,
 )
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.status import NodeRole
-from mdcluster.control.verbs import Verb
+from mdcluster.control.verbs import StorageTestArgs, Verb
 from mdcluster.core.model.reasons import Code
 from mdcluster.errors import MdclusterError
 from mdcluster.tools import queries
@@ -70,7 +69,8 @@ def _duration_s(command: Command) -> int:
 def _send(socket: str, node: str, step: Step) -> Any:
     try:
         with Client(socket, reconnect_timeout_s=0) as client:
-            return client.call(Verb.STORAGE_TEST, StepArgs(node, step)).data["result"]
+            args = StorageTestArgs(node, step.encode())
+            return client.call(Verb.STORAGE_TEST, args).data["result"]
     except RefusedError as error:
         if error.code == Code.BAD_REQUEST and step.op is Op.BEGIN:
             raise StorageTestError("the daemon is too old; upgrade and restart it") from None
