@@ -109,6 +109,18 @@ def test_a_write_that_one_lun_loses_is_reported(cluster, luns):
 
 
 @pytest.mark.soak
+def test_a_failed_lun_is_re_added_and_then_has_every_write(cluster, luns):
+    with writing(cluster, luns, 3) as process:
+        process.send_signal(signal.SIGSTOP)
+        (array,) = cluster["a"].request(Verb.ARRAYS, NoArgs())["arrays"]
+        assert mdcadm(cluster, "a", array["name"], "--fail", luns[1]).returncode == 0
+        process.send_signal(signal.SIGCONT)
+        first, *_, last = report_of(process, 0)["member_changes"]
+    assert (first["device"], first["state"], last["state"]) == (str(luns[1]), "faulty", "in_sync")
+    assert is_clean(cluster, luns)
+
+
+@pytest.mark.soak
 def test_the_daemon_cleans_up_after_a_killed_command(cluster, luns):
     with writing(cluster, luns) as process:
         process.kill()

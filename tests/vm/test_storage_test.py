@@ -60,6 +60,12 @@ class San(MultipathCluster):
         return re.findall(r"Key: 0x(\w+)", listed)
 
 
+@pytest.fixture
+def plain(lab):
+    yield (cluster := VmCluster(lab.without("node3"), ""))
+    cluster.lab.each(lambda guest: cluster.stop(guest.name))
+
+
 def run(guest, words):
     return guest.run(f"mdcadm --test-storage {words}", timeout_s=TIMEOUT_S, check=False)
 
@@ -84,17 +90,17 @@ def report_of(cluster, process, code):
     return report
 
 
-def assert_cleaned_up(lab, cluster):
+def assert_cleaned_up(lab, cluster, disks=PORTALS):
     records = "ls /var/lib/mdcluster/storage-test-*"
     for guest in cluster.lab.guests:
         cluster.until(lambda x=guest: not x.run(records, check=False).ok, "the clean-up")
         assert not cluster.events(guest.name, "node_fenced")
     assert not cluster.client(cluster.writer()).call(Verb.ARRAYS, NoArgs()).data["arrays"]
-    assert [x.name for x in LAB["disks"] if lab.image(x.name).read_bytes().strip(b"\0")] == []
+    assert [name for name in disks if lab.image(name).read_bytes().strip(b"\0")] == []
 
 
-def test_swapped_names_a_used_disk_a_stopped_daemon_and_a_cache_per_host(lab):
-    cluster = VmCluster(lab.without("node3"), "")
+def test_swapped_names_a_used_disk_a_stopped_daemon_and_a_cache_per_host(lab, plain):
+    cluster = plain
     writer = lab[cluster.start_all()]
     (origin,) = (guest for guest in cluster.lab.guests if guest is not writer)
     bystander = lab.image("e3" if origin.name == "node1" else "e1")  # the writer's /dev/mapper/e1
@@ -110,7 +116,7 @@ def test_swapped_names_a_used_disk_a_stopped_daemon_and_a_cache_per_host(lab):
     assert "left running" not in cluster.daemons[origin.name].output()
     assert report_of(cluster, process, 1)["checks"][-1]["verdict"] == "failed"
     cluster.start(origin.name)
-    assert_cleaned_up(lab, cluster)
+    assert_cleaned_up(lab, cluster, ("e1", "e2", "e3"))
     assert bystander.stat().st_mtime_ns == before
 
     # A loop device has its host's page cache. Its other size hides the disk below from the test.
