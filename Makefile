@@ -171,7 +171,7 @@ sim-soak: $(READY) ## SEEDS=10000 from a random, printed seed (FIRST=n repeats a
 
 vm: vm-tools deb-tools deb-libraries $(READY) ## the guest tests that have not passed on this code (AREA=gates, KERNEL=6.12, UML=1, AGAIN=1)
 	@tests/need-tools.sh corosync:corosync dlm_controld:dlm-controld multipathd:multipath-tools lvm:lvm2 \
-		lvmlockd:lvm2-lockd mkfs.gfs2:gfs2-utils \
+		lvmlockd:lvm2-lockd mkfs.gfs2:gfs2-utils cryptsetup:cryptsetup-bin \
 		pacemakerd:pacemaker crm_resource:pacemaker-cli-utils pcs:pcs \
 		/lib/systemd/system/libvirtd.service:libvirt-daemon-system virsh:libvirt-clients \
 		sshd:openssh-server lintian:lintian sg_persist:sg3-utils

@@ -273,7 +273,7 @@ def _sandbox(directory: str, *, sites: bool) -> int:
 
 
 def _guard_shutdown(args: argparse.Namespace) -> int:
-    from mdcluster.daemon._shutdown_guard import guard_shutdown  # noqa: PLC0415
+    from mdcluster.daemon._shutdown_guard.guard import guard_shutdown  # noqa: PLC0415
 
     watchdog = None
     with suppress(ConfigError):  # A broken settings file must not block the shutdown.

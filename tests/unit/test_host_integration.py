@@ -1,39 +1,10 @@
 """The parts of the host integration that can be tested without a virtual machine."""
 
 import subprocess
-from types import SimpleNamespace
-
-import pytest
 
 from mdcluster import hostfiles
-from mdcluster.daemon import _shutdown_guard as guard
-from mdcluster.daemon._shutdown_guard import PresenceTimer
 from mdcluster.daemon.provision.system import watchdog_users
 from mdcluster.members.discovery.disks import list_partitions
-
-
-def test_a_wait_duration_resets_when_a_poll_misses_it():
-    durations = PresenceTimer()
-    looks = [("a", 0), ("ab", 10), ("b", 20), ("ab", 30), ("", 40), ("a", 50)]
-    assert [durations.longest_duration_s(*look) for look in looks] == [0, 10, 10, 20, 0, 0]
-
-
-@pytest.mark.parametrize(
-    ("ready_s", "blocked_from_s", "gives_up_s"),
-    [(0, 0, 30), (15, 0, 30), (40, 0, 51), (15, 20, 50)],
-)
-def test_the_guards_own_start_counts_towards_its_timeout(
-    monkeypatch, ready_s, blocked_from_s, gives_up_s
-):
-    waits = [ready_s]
-    monkeypatch.setattr(guard, "time", SimpleNamespace(monotonic=lambda: sum(waits)))
-    monkeypatch.setattr(guard, "_started_at_s", lambda: 0)
-    monkeypatch.setattr(guard, "external_arrays", lambda _: [SimpleNamespace(name="md_a")])
-    monkeypatch.setattr(guard, "_is_running", lambda _: True)
-    monkeypatch.setattr(guard, "_blocks_io", lambda _: sum(waits) >= blocked_from_s)
-    monkeypatch.setattr(guard, "_uninterruptible_tasks", lambda: ["umount"])
-    assert guard._is_shutdown_stuck(SimpleNamespace(wait=waits.append))
-    assert sum(waits) == gives_up_s
 
 
 def test_mdadms_monitor_keeps_its_arguments_and_gets_no_sharing(tmp_path):

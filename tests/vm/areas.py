@@ -57,7 +57,7 @@ AREAS = {
     ),
     "host": Area(
         "boot setup package systemd hosts hosts_reservations hosts_watchdog unit_templates udev "
-        "cures",
+        "cures shutdown",
         "test_boot.py::test_recipe[6.12]",
     ),
     "upgrade": Area(

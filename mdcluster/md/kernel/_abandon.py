@@ -1,8 +1,8 @@
 """Failing all I/O of this host's arrays without a daemon, so that the host can shut down.
 
-md acknowledges a write that has reached only one member. The caller must therefore first end the
-daemon, and every program that could pass an acknowledgement on. The bitmaps stay as they are, and
-the other nodes resync as they would after a crash.
+The caller must first end the daemon. md acknowledges a write that has reached only one member, so
+every program that could pass an acknowledgement on must be killed before `fail_gates`. The bitmaps
+stay as they are, and the other nodes resync as they would after a crash.
 """
 
 import threading
@@ -52,15 +52,22 @@ class ForcedIoFailure:
     def __init__(self, arrays: tuple[ArrayDir, ...]) -> None:
         self._arrays = arrays
         self._write_threads: dict[tuple[Path, str], threading.Thread] = {}
-        gates = []
+        self._gates: list[GateDevice] = []
         for array in arrays:
             with suppress(DriverError):  # The array has just been stopped.
-                gates += gates_of(array)
+                self._gates += gates_of(array)
         # Close all error gates before failing any I/O, so that no unblocked write reaches a disk.
-        for step in (GateDevice.close, GateDevice.fail_io, GateDevice.fail_parked_io):
-            for gate in gates:
-                with suppress(DriverError):
-                    step(gate)
+        self._on_each_gate(GateDevice.close)
+
+    def fail_gates(self) -> None:
+        """Complete the requests that the error gates hold. Call this before `advance`."""
+        self._on_each_gate(GateDevice.fail_io)
+        self._on_each_gate(GateDevice.fail_parked_io)
+
+    def _on_each_gate(self, step: Callable[[GateDevice], None]) -> None:
+        for gate in self._gates:
+            with suppress(DriverError):
+                step(gate)
 
     def advance(self) -> bool:
         """Start the sysfs writes still needed. Return True once no write can reach a member."""

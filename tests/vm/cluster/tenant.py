@@ -16,7 +16,7 @@ ISCSI_LAB = LAB | {
     "disks": (*(Disk(name, 48) for name in LUNS), Disk("quorum", 256)),
     "attach": {"node1": ("quorum",), "node2": ("quorum",), "node3": LUNS},
 }
-GAVE_UP = "ending all programs"
+GAVE_UP = "giving up on the I/O"
 MEMBERS = ("d1", "d2")
 RAW_MEMBERS = ("d3", "d4")
 SHUTDOWN_S = 90

@@ -1,0 +1,144 @@
+"""The devices, file systems, programs and kernel servers on top of some arrays.
+
+A stat(2) of a file can wait for its file system, so open files are identified by their mounts.
+"""
+
+import os
+import re
+import stat
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from mdcluster.blockdev import partitions_and_holders, read_attribute
+from mdcluster.daemon._shutdown_guard.host import Host
+from mdcluster.daemon._shutdown_guard.processes import Process, Role, entries, processes
+from mdcluster.md.kernel.linux.sysfs import ArrayDir
+
+_TARGET_ATTRIBUTES: Final = (
+    "target/core/*/*/udev_path",
+    "target/core/*/*/info",
+    "nvmet/subsystems/*/namespaces/*/device_path",
+)
+"""The files in configfs that name what the kernel's SCSI and NVMe targets export."""
+
+
+class Mount(NamedTuple):
+    number: str  # MAJOR:MINOR, which is not a block device's for btrfs and overlays
+    point: Path
+    source: str  # a device, or an overlay's upper directory
+
+
+class Stack:
+    """Everything that stores its data on `arrays`, at the time of construction."""
+
+    def __init__(self, host: Host, arrays: Iterable[ArrayDir]) -> None:
+        self._host = host
+        self._mounts = _mounts_of(host.proc / "self")
+        self._names = {array.name for array in arrays}
+        self._numbers: set[str] = set()
+        while self._add_layer():
+            pass
+
+    def _add_layer(self) -> bool:
+        before = len(self._names), len(self._numbers)
+        block = self._host.sys / "class/block"
+        for name in [*self._names]:
+            self._names |= partitions_and_holders(block / name)
+            self._numbers.add(read_attribute(block / name, "dev"))
+        self._numbers |= {one.number for one in self._mounts.values() if self._holds(one.source)}
+        for loop in block.glob("loop*"):
+            if self._holds(read_attribute(loop, "loop/backing_file")):
+                self._names.add(loop.name)
+        return before != (len(self._names), len(self._numbers))
+
+    def _holds(self, path: str, mounts: dict[str, Mount] | None = None) -> bool:
+        if path.startswith("/dev/"):
+            return os.path.basename(os.path.realpath(self._host.root / path[1:])) in self._names
+        if not path.startswith("/"):
+            return False
+        numbers = {mount.point: mount.number for mount in (mounts or self._mounts).values()}
+        places = Path(path), *Path(path).parents
+        return next((numbers[one] in self._numbers for one in places if one in numbers), False)
+
+    @property
+    def mount_points(self) -> list[Path]:
+        return [mount.point for mount in self._mounts.values() if mount.number in self._numbers]
+
+    def is_used_by(self, process: Process) -> bool:
+        mounts = _mounts_of(process.path)
+        if self._holds(_link_target(process.path / "cwd"), mounts):
+            return True
+        return not self._numbers.isdisjoint(self._open_numbers(process, self._mounts | mounts))
+
+    def _open_numbers(self, process: Process, mounts: dict[str, Mount]) -> Iterator[str]:
+        """Yield the number of each device and file system that a process has open or mapped."""
+        for link in entries(process.path / "fd"):
+            if not (target := _link_target(link)).startswith("/"):
+                continue
+            info = read_attribute(process.path, f"fdinfo/{link.name}")
+            mount = mounts.get(info.partition("mnt_id:")[2].partition("\n")[0].strip())
+            if mount:
+                yield mount.number
+            # No table lists a mount that was detached lazily.
+            if ("/dev/" in target or not mount) and (file := self._host.try_read(link, os.stat)):
+                number = file.st_rdev if stat.S_ISBLK(file.st_mode) else file.st_dev
+                yield f"{os.major(number)}:{os.minor(number)}"
+        maps = self._host.try_read(process.path / "maps", Path.read_bytes) or b""
+        for major, minor in set(re.findall(rb"(?m)^\S+ \S+ \S+ (\w+):(\w+) ", maps)):
+            yield f"{int(major, 16)}:{int(minor, 16)}"
+
+    def is_exported(self) -> bool:
+        """Whether the kernel itself may serve this data to clients on the network."""
+        return self._backs_a_target() or any(map(self._serves, processes(self._host, Role.KERNEL)))
+
+    def _backs_a_target(self) -> bool:
+        configfs = self._host.sys / "kernel/config"
+        for file in (file for pattern in _TARGET_ATTRIBUTES for file in configfs.glob(pattern)):
+            text = os.fsdecode(self._host.try_read(file, Path.read_bytes) or b"")
+            for path in re.findall(r"(?m)(?:^| )/(.*?)(?:  |$)", text):
+                real = self._host.try_read(self._host.root / path, Path.resolve)
+                if real is None or self._holds(f"/{os.path.relpath(real, self._host.root)}"):
+                    return True
+        return False
+
+    def _serves(self, thread: Process) -> bool:
+        if thread.name.startswith("ksmbd:"):  # A client is connected; the kernel lists no shares.
+            return bool(self.mount_points)
+        if thread.name != "nfsd":
+            return False
+        table = self._host.try_read(self._host.root / "var/lib/nfs/etab", Path.read_bytes)
+        if table is None or thread.is_waiting:  # A request can outlast its export.
+            return True
+        return any(
+            self._holds(path) or any(point.is_relative_to(path) for point in self.mount_points)
+            for path in map(_unescape, re.findall(r"(?m)^/\S*", os.fsdecode(table)))
+        )
+
+
+def _mounts_of(process: Path) -> dict[str, Mount]:
+    return _parse_mounts(read_attribute(process, "mountinfo"))
+
+
+@lru_cache
+def _parse_mounts(table: str) -> dict[str, Mount]:
+    """Parse proc_pid_mountinfo(5) into mounts by their IDs."""
+    mounts = {}
+    for line in filter(None, table.split("\n")):
+        mount_id, _, number, _, point, *rest = line.split(" ")
+        upper = re.search(r"\bupperdir=([^,]+)", rest[-1])
+        source = upper[1] if upper else rest[rest.index("-") + 2]
+        mounts[mount_id] = Mount(number, Path(_unescape(point)), _unescape(source))
+    return mounts
+
+
+def _unescape(text: str) -> str:
+    return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), text)
+
+
+def _link_target(link: Path) -> str:
+    try:
+        return os.readlink(link)
+    except OSError:
+        return ""
