@@ -1,6 +1,7 @@
 """The shutdown guard and the daemon's unit, on one host with systemd and a watchdog."""
 
 import re
+from contextlib import suppress
 
 import pytest
 
@@ -8,11 +9,13 @@ from tests.vm.cluster import host_files
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.cluster.recipes import LIMIT_S, shell
 from tests.vm.cluster.tenant import GAVE_UP
-from tests.vm.lab import Disk
+from tests.vm.lab import Disk, LabError
 
+SLOW_UNITS = "ldconfig", "systemd-hwdb-update", "systemd-journal-catalog-update", "systemd-sysusers"
 LAB = host_files.LAB | {
     "disks": tuple(Disk(f"d{n}", 256 if n < 3 else 32) for n in range(1, 7)),
-    "append": "systemd.journald.forward_to_console=1 loglevel=7",
+    "append": "systemd.journald.forward_to_console=1 loglevel=7 systemd.show_status=0"
+    + "".join(f" systemd.mask={unit}.service" for unit in SLOW_UNITS),
 }
 pytestmark = pytest.mark.kernel("6.12")
 
@@ -21,7 +24,7 @@ LUKS = """
 head -c32 /dev/urandom >/etc/key
 cryptsetup -q luksFormat --type luks1 --pbkdf-force-iterations 1000 /dev/md/vault /etc/key
 echo plain /dev/md/vault /etc/key luks,_netdev >/etc/crypttab
-systemctl daemon-reload; systemctl start systemd-cryptsetup@plain remote-fs-pre.target
+systemctl daemon-reload; systemctl start systemd-cryptsetup@plain
 """
 LVM = """
 vgcreate --setautoactivation n pool /dev/md/pool; lvcreate -n volume -L16M pool
@@ -29,10 +32,20 @@ systemctl start blk-availability
 systemd-run -u pool -r -p After=mdclusterd.service -p 'ExecStop=/sbin/vgchange -an pool' true
 """
 WRITE = "dd if=/dev/zero bs=4k count=4 oflag=direct conv=notrunc,fsync status=none"
-SHORT_DEADLINE = """
+START = """
+modprobe softdog nowayout=0; ln -sf $(ls /dev/watchdog? | tail -1) /dev/softdog
+systemctl start mdclusterd
+"""
+HASTY_GUARD = """
+import os, time
 from mdcluster.daemon import main
 from mdcluster.daemon._shutdown_guard import deadline, stalls
-deadline.DEADLINE_S, stalls.HELD_IO_TIMEOUT_S, stalls.STUCK_TASK_TIMEOUT_S = 25, 4, 2
+def once_it_hangs(*args, count_down=deadline.count_down, **options):
+    while not os.path.exists("/dev/hanging"):
+        time.sleep(1)
+    count_down(*args, **options)
+deadline.count_down, deadline.DEADLINE_S = once_it_hangs, 0
+stalls.HELD_IO_TIMEOUT_S, stalls.STUCK_TASK_TIMEOUT_S = 4, 2
 main.main(["--guard-shutdown"])
 """
 
@@ -43,7 +56,11 @@ class Host(VmCluster):
         self.node, self.daemons = lab["node1"], {"node1": None}
         self.configure(self.node)
         host_files.install(self.node)
-        shell(self.node, "modprobe softdog; systemctl start mdclusterd")
+        shell(self.node, START)
+        self.writer()
+
+    def _fencing(self):
+        return '[fence]\nwatchdog = "/dev/softdog"\n'  # User-Mode Linux has its own /dev/watchdog.
 
     def logs(self, lines_max=60):
         return self.node.tail(lines_max)
@@ -90,10 +107,18 @@ class Host(VmCluster):
         return console
 
 
+@pytest.fixture(autouse=True)
+def _empty_disks(booted_lab):
+    """Reset a used guest before the fixture `lab` boots it, which saves one boot."""
+    node = booted_lab["node1"]
+    with suppress(LabError):  # The guest is off, or hangs in its shutdown.
+        if "md_" not in node.run("ls /sys/block").out:
+            return
+    booted_lab.reset()
+
+
 @pytest.fixture
 def host(lab):
-    if lab["node1"].run("test -e /etc/mdcluster.toml", check=False).ok:
-        lab.reset()
     return Host(lab)
 
 
@@ -145,10 +170,10 @@ def test_a_service_takes_a_minute_to_stop_during_a_resync(host):
 def test_the_deadline_ends_a_shutdown_that_hangs_after_systemds_last_kill(host):
     node, hook = host.node, "/lib/systemd/system-shutdown/hang"
     host.create("data", "d3", "d4", options="--assume-clean")
-    node.write_text("/run/guard.py", SHORT_DEADLINE)
+    node.write_text("/run/guard.py", HASTY_GUARD)
     shell(
         node,
-        rf"""printf '#!/bin/sh\nsleep 999\n' | install -D /dev/stdin {hook}
+        rf"""printf '#!/bin/sh\n: >/dev/hanging; sleep 999\n' | install -D /dev/stdin {hook}
         sed -i "s|^ExecStart=.*|ExecStart=$(command -v python) /run/guard.py|" \
             /etc/systemd/system/mdcluster-shutdown.service; systemctl daemon-reload""",
     )
