@@ -12,7 +12,7 @@ from typing import Final, Generic, TypeVar
 
 from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._shutdown_guard.host import Host
-from mdcluster.daemon._shutdown_guard.processes import entries, uninterruptible_tasks
+from mdcluster.daemon._shutdown_guard.processes import entries, stat_fields, uninterruptible_tasks
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel._abandon import blocks_io
 from mdcluster.md.kernel.linux.sysfs import ArrayDir
@@ -48,6 +48,7 @@ class StallWatch:
     def __init__(self, host: Host, start_up_s: float) -> None:
         self._host = host
         self._arrays, self._tasks = _Standstills[ArrayDir](), _Standstills[Path]()
+        self._waiters, self._waited_s = _Standstills[Path](), dict[Path, float]()
         # The guard starts slowly on a busy host, and that time must not add to the timeout.
         self._head_start_s = min(start_up_s, HELD_IO_TIMEOUT_S - STUCK_TASK_TIMEOUT_S)
 
@@ -66,20 +67,28 @@ class StallWatch:
                     positions[array] = reads, writes
         durations_s = self._arrays.durations_s(positions, self._host.now_s() - self._head_start_s)
         self._head_start_s = 0
-        pids = self._stuck_pids(entries(self._host.proc) if positions else [])
+        processes = entries(self._host.proc) if positions else []
+        tasks = [task for one in processes for task in uninterruptible_tasks(one)]
+        has_waiter = self._has_waiter(tasks)
         # md does not count a write as in flight while it waits for a suspended range.
         stuck = (
             array
             for array, still_s in durations_s.items()
-            if (still_s >= HELD_IO_TIMEOUT_S and array in held and (pids or array in busy))
-            or (still_s >= HANGING_IO_TIMEOUT_S and pids)
+            if (still_s >= HELD_IO_TIMEOUT_S and array in held and (has_waiter or array in busy))
+            or (still_s >= HANGING_IO_TIMEOUT_S and has_waiter)
         )
-        return Stalls(frozenset(held), frozenset(stuck), pids)
+        return Stalls(frozenset(held), frozenset(stuck), self._stuck_pids(tasks))
 
-    def _stuck_pids(self, processes: list[Path]) -> frozenset[int]:
-        positions = {
-            task: _task_position(task) for one in processes for task in uninterruptible_tasks(one)
-        }
+    def _has_waiter(self, tasks: list[Path]) -> bool:
+        """Whether a task keeps waiting without doing I/O, even if it is woken in vain. A slow
+        fsync on another disk looks the same, so this is no reason to kill that task."""
+        woken = [task for task in self._waited_s if stat_fields(task)[:1] == ["R"]]
+        positions = {task: read_attribute(task, "io") for task in (*tasks, *woken)}
+        self._waited_s = self._waiters.durations_s(positions, self._host.now_s())
+        return max(self._waited_s.values(), default=0) >= STUCK_TASK_TIMEOUT_S
+
+    def _stuck_pids(self, tasks: list[Path]) -> frozenset[int]:
+        positions = {task: _task_position(task) for task in tasks}
         return frozenset(
             int(task.parent.parent.name)
             for task, still_s in self._tasks.durations_s(positions, self._host.now_s()).items()

@@ -79,9 +79,9 @@ class FakeHost:
         stat = f"{reads} 0 0 0 {writes} 0 0 0 {writing}"
         self.write("sys/block/md_a", stat=stat, inflight=f"0 {writing}")
 
-    def wake_user(self, **files):
+    def wake(self, pid=USER, **files):
         status = f"voluntary_ctxt_switches:\t{self.now_s}"
-        self.write(f"proc/{USER}/task/{USER}", status=status, **files)
+        self.write(f"proc/{pid}/task/{pid}", status=status, **files)
 
     def shut_down(self, each_poll=lambda: None, end_s=70, start_up_s=0):
         """Run the guard until the arrays stop at `end_s`. Return when it first sent a signal."""
@@ -128,12 +128,13 @@ def fake(tmp_path, monkeypatch):
     [
         pytest.param(lambda f: None, 30, id="nothing moves"),
         pytest.param(lambda f: f.count(reads=f.now_s), 30, id="only reads complete"),
-        pytest.param(lambda f: f.wake_user(wchan="md_handle_request"), 30, id="md wakes the task"),
+        pytest.param(lambda f: f.wake(), 30, id="md wakes the task in vain"),
+        pytest.param(lambda f: f.now_s == 20 and f.wake(stat="(x) R"), 30, id="seen while awake"),
         pytest.param(lambda f: (f.end(USER), f.count(writing=1)), 30, id="asynchronous write"),
         pytest.param(lambda f: f.suspend(0 if f.now_s == 20 else 8), 60, id="a second outage"),
         pytest.param(lambda f: f.suspend(8 + f.now_s), None, id="the window moves"),
         pytest.param(lambda f: f.count(writes=f.now_s, writing=1), None, id="writes complete"),
-        pytest.param(lambda f: f.wake_user(), None, id="the task is busy"),
+        pytest.param(lambda f: f.wake(io=f.now_s), None, id="the task is busy"),
         pytest.param(lambda f: f.end(USER), None, id="nobody waits"),
         pytest.param(lambda f: f.suspend(0), None, id="the task waits for something else"),
     ],
@@ -187,6 +188,15 @@ def test_it_ends_the_users_and_nobody_else(fake):
     assert {pid for _, pid, _ in fake.signals} == {DAEMON, USER, *users}
     assert all(fake.got(pid) == [SIGTERM, SIGKILL] for pid in users)
     assert ("sync", "--file-system", "/srv/other") in fake.commands
+
+
+@pytest.mark.parametrize(
+    ("wchan", "signals"), [("md_handle_request", [SIGTERM, SIGKILL]), ("folio_wait_bit", [])]
+)
+def test_a_program_that_keeps_waking_is_stuck_only_inside_md(fake, wchan, signals):
+    fake.process(OTHER, "sync", state="D")
+    assert fake.shut_down(lambda: fake.wake(OTHER, wchan=wchan)) == 30
+    assert fake.got(OTHER) == signals
 
 
 def test_a_user_that_starts_while_the_gates_close_dies_before_io_completes(fake, monkeypatch):

@@ -158,7 +158,8 @@ def test_a_service_takes_a_minute_to_stop_during_a_resync(host):
     for disk in ("d1", "d2"):
         host.node.disks[disk].delay(reads_ms=0, writes_ms=100)
     host.create("data", "d1", "d2")
-    work = f"""cd /sys/block/md_data/md; echo $((SECONDS * 8)) >suspend_hi
+    host.node.run("echo 8 >/sys/block/md_data/md/suspend_lo")  # Sector 0 would hold all flushes.
+    work = f"""cd /sys/block/md_data/md; echo $((16 + SECONDS)) >suspend_hi
         {WRITE} count=120 seek=60000 of=/dev/md/data; echo window $(<suspend_hi) $(<resync_start)"""
     host.slow_service("database", work, 60, last="echo 0 >suspend_hi")
     console = host.power_off()
