@@ -22,8 +22,11 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from mdcluster.blockdev import read_attribute
+from mdcluster.core.local.read_pinning import must_pin
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.rules._copies.reads import distrusted
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel import _helper, _syscalls
@@ -437,6 +440,7 @@ class KernelArray:
 
     def inherit(self, notes: TakeoverFile) -> None:
         """Rebuild the driver's state of an array that is already running. Call `quiesce` next."""
+        committed = self.md.state
         self._read_geometry()
         for member_dir in self.md.dir.members():
             if member_dir.name not in notes.members:
@@ -469,6 +473,8 @@ class KernelArray:
         self.md.rejects_writes = not self.md.read_only and self.md.dir.state == "readonly"
         self.ranges.requested_sectors = (0, self.md.geometry.array_sectors)
         self.quiesced = False
+        if wrong := distrusted(Copies(committed)):  # Pinned reads could move to the damaged copy.
+            self.reads.pinned, self.reads.avoided_members = must_pin(committed, frozenset()), wrong
         if self.md.visible_sectors:
             self.link.create()
         self.md._should_run = True
