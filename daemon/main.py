@@ -26,6 +26,7 @@ from mdcluster.config.settings import SETTINGS_FILE, Settings, load_settings
 from mdcluster.control import checkup
 from mdcluster.control.checkup import Topic
 from mdcluster.control.json_records import to_json
+from mdcluster.daemon.checks._advice import advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
 from mdcluster.daemon.exit_codes import exit_code
 from mdcluster.daemon.keys import print_key
@@ -151,7 +152,7 @@ def _run_node(args: argparse.Namespace) -> int:
         load_key_pair(settings.paths.state_dir, line, args.clusterips)  # Report a bad key early.
     except MdclusterError as error:
         if args.check and args.json:
-            _print_verdict(_WOULD_NOT_START, [], checkup.errors(Topic.SETTINGS, str(error)))
+            _print_verdict(_WOULD_NOT_START, [], checkup.errors(Topic.SETTINGS, str(error)), [])
         return _report_error(error)
     if args.check:
         return _check(settings, file, line, args)
@@ -194,19 +195,27 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine, args: argparse.N
         verdict += f"; {len(found)} warning{'s' * (len(found) > 1)} to act on"
     if args.json:
         found += checkup.errors(Topic.HOST, *map(str, errors))
-        _print_verdict(verdict, [me.name], found)
+        _print_verdict(verdict, [me.name], found, [*advice(settings)])
         return exit_code(errors[0]) if errors else 0
     rows = [f"this node: {me.name}", "nodes:", *_node_rows(file), *describe_fencing(settings)]
     print("\n".join(rows), flush=True)
     for finding in found:
         print(f"mdclusterd: warning: {finding.text}", file=sys.stderr)
+    for finding in advice(settings):
+        print(f"mdclusterd: advice: {finding.text}", file=sys.stderr)
     codes = [_report_error(error) for error in errors]
     print(f"Verdict: {verdict}.")
     return codes[0] if codes else 0
 
 
-def _print_verdict(verdict: str, examined: list[str], findings: list[checkup.Finding]) -> None:
-    print(json.dumps(to_json({"verdict": verdict, "examined": examined, "findings": findings})))
+def _print_verdict(
+    verdict: str,
+    examined: list[str],
+    findings: list[checkup.Finding],
+    advised: list[checkup.Finding],
+) -> None:
+    document = {"verdict": verdict, "examined": examined, "findings": findings, "advice": advised}
+    print(json.dumps(to_json(document)))
 
 
 def _node_rows(file: ClusterFile) -> list[str]:

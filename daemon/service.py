@@ -19,6 +19,7 @@ from mdcluster.core.timing import vote_delay_ms
 from mdcluster.core.view import NodeView
 from mdcluster.daemon import startup
 from mdcluster.daemon._cpu_demand import watch_cpu_demand
+from mdcluster.daemon.checks._advice import daemon_advice
 from mdcluster.daemon.checks.config import configuration_findings
 from mdcluster.daemon.frontend import Frontend
 from mdcluster.daemon.live_config import DaemonConfig, LiveConfig
@@ -116,7 +117,8 @@ class Service:
         found = configuration_findings(
             settings, config.cluster_file, config.settings_file, config.clusterips
         )
-        for finding in await asyncio.to_thread(lower_priority()(lambda: [*found])):
+        advice = daemon_advice(settings)
+        for finding in await asyncio.to_thread(lower_priority()(lambda: [*found, *advice])):
             log.warning("%s", finding.text)
 
     async def _feed_systemd_watchdog(self, runtime: Runtime) -> None:

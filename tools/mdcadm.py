@@ -89,6 +89,8 @@ def _run_action(command: Command, output: Output) -> int:
     action = ACTIONS[command.action]
     if command.action == "activate" and command.has("timeout") and not command.has("dry-run"):
         action = ACTIVATE_WITH_TIMEOUT
+    if command.has("fix"):
+        action = ACTIONS["setup"]
     if action.call_style is CallStyle.NOTHING:
         return int(action.load_function()(command, output))
     from mdcluster.control.client import Client, socket_path  # noqa: PLC0415

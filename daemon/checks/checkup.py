@@ -22,6 +22,7 @@ from mdcluster.control.checkup import Finding, MemberPaths, PowerStatus, Topic, 
 from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
 from mdcluster.core.model.cures import DEVICE, mdcadm
 from mdcluster.core.view import NodeView
+from mdcluster.daemon.checks._advice import daemon_advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
 from mdcluster.daemon.reloading import settings_after_reload
 from mdcluster.fence.agent import AgentFence
@@ -68,10 +69,10 @@ class NodeChecker:
         async with self._lock:
             config = self._configuration()
             witness = partial(witness_findings, config.running, config.cluster_file)
-            of_host, of_witness, (members, of_members), power = await asyncio.gather(
+            of_host, of_witness, (members, of_members, advice), power = await asyncio.gather(
                 self._check_in_thread(Topic.HOST, partial(_host_findings, config)),
                 self._check_in_thread(Topic.WITNESS, witness),
-                self._check_members(),
+                self._check_members(config.running),
                 self._check_power(config.running),
             )
         of_agent = (f"the fence agent fails for {x.node}: {x.problem}" for x in power if x.problem)
@@ -90,6 +91,7 @@ class NodeChecker:
             tuple(dict.fromkeys(found)),
             members,
             power,
+            tuple(advice),
         )
 
     async def _check_in_thread(
@@ -100,11 +102,14 @@ class NodeChecker:
         except IoTimeoutError:
             return errors(topic, "the check hangs on a file or device; see the kernel log")
 
-    async def _check_members(self) -> tuple[tuple[MemberPaths, ...], list[Finding]]:
-        """Check the paths to each member. A dead path can look healthy, so each member is read."""
+    async def _check_members(
+        self, settings: Settings
+    ) -> tuple[tuple[MemberPaths, ...], list[Finding], list[Finding]]:
+        """Return the members' paths, findings and advice. A dead path can look healthy, so each
+        member is read."""
         states = array_states(self._view())
         scans = await self._registry.scan() if states else ()
-        readable = {scan.device: scan.path for scan in scans if scan.device}
+        readable = {str(scan.device): scan.path for scan in scans if scan.device}
         members, found = [], []
         for state in states:
             for member in (m for m in state.members if m.state is not MemberState.FAULTY):
@@ -112,7 +117,8 @@ class NodeChecker:
                 paths = path_states(path) if path else {}
                 members.append(MemberPaths(state.name, member.device, sum(paths.values())))
                 found += _path_findings(state, path or f"number {member.number}", paths)
-        return tuple(members), found
+        advice = daemon_advice(settings, [readable[x.uuid] for x in members if x.uuid in readable])
+        return tuple(members), found, await self._check_in_thread(Topic.PATHS, lambda: [*advice])
 
     async def _check_power(self, settings: Settings) -> tuple[PowerStatus, ...]:
         """Each node starts with a different peer, because power switches accept few sessions."""

@@ -6,9 +6,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import read_attribute, sysfs_dir, write_cache_mode
+from mdcluster.blockdev import disks_below, read_attribute, sysfs_dir, write_cache_mode
 from mdcluster.config.settings import PARTITIONS, Settings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
+from mdcluster.core.model.cures import mdcadm
 from mdcluster.fence import checks
 from mdcluster.fence.build import host_fencing_problems
 from mdcluster.fence.stall import longest_stall_ms, stall_warnings
@@ -30,6 +31,7 @@ CHRONY_CONFIG_GLOBS: Final = (
 CHRONY_DEFAULT_SLEW_PPM: Final = 83333.333
 """chronyd's default `maxslewrate`: how far it may change the clock's rate (chrony.conf(5))."""
 FIRST_KERNEL_WITH_FLUSH_BUG: Final = (6, 12)
+_FIX: Final = mdcadm("--doctor", "--fix")
 
 
 def findings(
@@ -45,7 +47,8 @@ def findings(
     stall_ms = longest_stall_ms(settings, metadata)
     stalls = stall_warnings(stall_ms, fence.stall_limit_ms, ROOT, assume_stacks=assume_stacks)
     yield from warnings(Topic.TIMEOUTS, *stalls)
-    yield from errors(Topic.TIMEOUTS, *checks.timeout_warnings(settings, _likely_members(settings)))
+    late_writes = checks.timeout_warnings(settings, _likely_members(settings))
+    yield from errors(Topic.TIMEOUTS, *(f"{text}, or run {_FIX}" for text in late_writes))
     unfenced = checks.reservation_warnings(fence.reservations, _known_members(settings))
     yield from errors(Topic.FENCING, *unfenced)
     if settings.driver.kind == "kernel":
@@ -68,7 +71,7 @@ def _error_gate_problems(settings: Settings) -> Iterator[str]:
     risk = "a failing path to a member can lose acknowledged writes"
     timeout = ROOT / "sys/module/dm_multipath/parameters"
     if not settings.driver.error_gate:
-        yield f"[driver] error_gate is off, so {risk}; remove that setting"
+        yield f"[driver] error_gate is off, so {risk}; remove that setting, or run {_FIX}"
     elif not has_multipath():
         yield (
             f"this kernel has no dm-multipath, so members get no error gates and {risk}; install "
@@ -77,7 +80,7 @@ def _error_gate_problems(settings: Settings) -> Iterator[str]:
     elif read_attribute(timeout, "queue_if_no_path_timeout_secs") not in ("", "0"):
         yield (
             f"dm_multipath.queue_if_no_path_timeout_secs is set, so while the daemon is down {risk}"
-            "; set it to 0"
+            f"; set it to 0, or run {_FIX}"
         )
 
 
@@ -87,7 +90,7 @@ def _kernel_panic_warnings(settings: Settings) -> Iterator[str]:
     if panics and settings.driver.error_gate:
         yield (
             "kernel.panic_on_warn is set, and read-ahead through an error gate can cause a "
-            "harmless kernel warning, which would crash this host; set it to 0"
+            f"harmless kernel warning, which would crash this host; set it to 0, or run {_FIX}"
         )
 
 
@@ -105,22 +108,29 @@ def _likely_members(settings: Settings) -> list[str]:
 def _write_cache_warnings(settings: Settings) -> Iterator[str]:
     """Warn about write-back caches. The kernel's `md_flush_request` can issue a write without
     waiting for the flush that must precede the write."""
-    # Only this kernel series is known to be safe. Vendors may have backported the flaw to others.
-    if kernel_version() == OLDEST_KERNEL_SERIES:
-        return
     since = ".".join(map(str, FIRST_KERNEL_WITH_FLUSH_BUG))
-    if paths := [path for path in _likely_members(settings) if _has_volatile_cache(path)]:
+    if paths := _with_unsafe_cache(_likely_members(settings)):
         yield (
             f"volatile write cache on {', '.join(paths)}: since Linux {since}, and in older vendor "
             "kernels, md does not wait for "
             "the flush that precedes a journal commit, so a power cut of the storage can corrupt "
-            "a file system; switch the cache off (for SCSI: sdparm --clear=WCE --save DISK), or "
+            f"a file system; switch the cache off (for SCSI members: {_FIX}), or "
             "see RISKS.md for other cures"
         )
 
 
+def _with_unsafe_cache(paths: list[str]) -> list[str]:
+    # Only this kernel series is known to be safe. Vendors may have backported the flaw to others.
+    is_safe = kernel_version() == OLDEST_KERNEL_SERIES
+    return [] if is_safe else [path for path in paths if _has_volatile_cache(path)]
+
+
 def _has_volatile_cache(path: str) -> bool:
     device = sysfs_dir(path)
+    # A multipath map and its partitions show the paths' former mode until they are reloaded.
+    paths = disks_below(device) if device and "mpath-" in read_attribute(device, "dm/uuid") else []
+    if {write_cache_mode(one) for one in paths} == {"write through"}:
+        return False
     return device is not None and write_cache_mode(device) == "write back"
 
 

@@ -5,6 +5,7 @@ from pathlib import Path
 from mdcluster import blockdev
 from mdcluster.control.provision import DiskInfo
 from mdcluster.errors import MdclusterError
+from mdcluster.fence._power_loss import KeyPersistence, key_persistence
 from mdcluster.fence.pr_commands import Lun, ReservationError
 from mdcluster.members.discovery.device_scan import DeviceScan, lock_exclusive, scan_device
 from mdcluster.members.discovery.disks import stable_name
@@ -20,6 +21,7 @@ def describe(path: str) -> DiskInfo:
             lun.check_support()
             reservable = not lun.paths()[0].status().keys
             contents = "" if reservable else "another cluster's reservation keys"
+            reservable &= key_persistence(path) is not KeyPersistence.REFUSED
         except ReservationError:
             pass
     device = blockdev.sysfs_dir(path)

@@ -13,7 +13,8 @@ from mdcluster.config.errors import ConfigError
 from mdcluster.config.identity import IDENTITY_FILE
 from mdcluster.config.keystore import keygen, newest_public_key
 from mdcluster.config.localhost import local_addresses, local_hosts
-from mdcluster.config.settings import FILE_BYTES_MAX, Settings, load_settings
+from mdcluster.config.settings import FILE_BYTES_MAX, Settings, load_settings, parse_settings
+from mdcluster.control._remedies import Offers
 from mdcluster.control.arrays import ArrayDetail, ArrayList
 from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
@@ -22,7 +23,7 @@ from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
 from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.reasons import Code
-from mdcluster.daemon.provision import disks, system
+from mdcluster.daemon.provision import _remedies, disks, system
 from mdcluster.files import read_bounded
 from mdcluster.md.kernel.selftest import passed, self_test
 from mdcluster.members.discovery.device_scan import candidate_paths
@@ -126,6 +127,12 @@ class LocalHost:
 
     def prepare_watchdog(self, device: str) -> None:
         system.prepare_watchdog(Path(device))
+
+    def offers(self, settings: str, wwids: list[str]) -> Offers:
+        return _remedies.offers(parse_settings(settings), wwids)
+
+    def accept(self, wwids: list[str], files: list[str]) -> None:
+        _remedies.accept(self.settings, wwids, files)
 
     def init_witness(self, path: str) -> None:
         try:

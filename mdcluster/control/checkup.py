@@ -60,6 +60,7 @@ class Checkup(NamedTuple):
     findings: tuple[Finding, ...] = ()
     members: tuple[MemberPaths, ...] = ()
     power: tuple[PowerStatus, ...] = ()
+    advice: tuple[Finding, ...] = ()  # findings that do not affect the doctor's exit code
 
 
 class Diagnostics(NamedTuple):

@@ -36,6 +36,8 @@ class Op(StrEnum):
     STATUS = "status"
     ARRAYS_OF = "arrays_of"
     MDCADM = "mdcadm"
+    OFFERS = "offers"
+    ACCEPT = "accept"
 
 
 class ConfigFile(StrEnum):

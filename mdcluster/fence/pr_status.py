@@ -55,10 +55,15 @@ def scsi_lacks_all_registrants(fd: int) -> bool:
 
 def nvme_lacks_all_registrants(fd: int) -> bool:
     """Return whether the namespace's RESCAP field rules out Exclusive Access, All Registrants."""
+    capabilities = _nvme_capabilities(fd)
+    return capabilities is not None and not capabilities >> NVME_ALL_REGISTRANTS & 1
+
+
+def _nvme_capabilities(fd: int) -> int | None:
     data, namespace = ctypes.create_string_buffer(4096), fcntl.ioctl(fd, NVME_IOCTL_ID)
     head = _NVME_IDENTIFY, 0, 0, namespace, 0, 0, 0, ctypes.addressof(data), 0, len(data)
     status = fcntl.ioctl(fd, _NVME_IOCTL_ADMIN_CMD, bytearray(NVME_COMMAND.pack(*head, *[0] * 8)))
-    return status == 0 and not data.raw[31] >> NVME_ALL_REGISTRANTS & 1
+    return data.raw[31] if status == 0 else None
 
 
 def _pr_in(fd: int, action: int) -> bytes:

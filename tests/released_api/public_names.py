@@ -11,6 +11,13 @@ LATEST_RELEASE = Path(__file__).parents[1] / "fixtures" / list(RELEASES)[-1]
 INTENDED = {
     *(f"mdcluster.control:{name}" for name in control.__all__),
     "mdcluster.config.settings:PolicySettings.feature_level_max",
+    "mdcluster.control.checkup:Checkup.advice",
+    "mdcluster.control.provision:Op.ACCEPT",
+    "mdcluster.control.provision:Op.OFFERS",
+    "mdcluster.daemon.provision.host:LocalHost.accept",
+    "mdcluster.daemon.provision.host:LocalHost.offers",
+    "mdcluster.tools.commands.doctor:Diagnosis.advice",
+    "mdcluster.tools.setup.steps:SetupPlan.cures",
     "mdcluster.control.status:ClusterStatus.level_held_by",
     "mdcluster.control.status:NodeInfo.state",
     "mdcluster.control.verbs:AdoptArgs.clone",

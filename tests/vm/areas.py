@@ -56,7 +56,7 @@ AREAS = {
     ),
     "host": Area(
         "boot setup package systemd hosts hosts_reservations hosts_watchdog unit_templates udev "
-        "cures",
+        "cures doctor_fix",
         "test_boot.py::test_recipe[6.12]",
     ),
     "upgrade": Area(

@@ -43,6 +43,7 @@ def check(command: Command) -> None:
     """Normalize the command's array names. Raise UsageError if it is invalid or unsupported."""
     _check_supported(command)
     _check_option_conflicts(command)
+    _check_fix(command)
     _check_node_scope(command)
     if command.array:
         command.array = values.array_name(command.array)
@@ -58,11 +59,24 @@ def _check_supported(command: Command) -> None:
             raise UsageError(f"--{name} is not supported for cluster arrays: {why}", REFUSED_EXIT)
 
 
+def _check_fix(command: Command) -> None:
+    if not command.has("fix"):
+        return
+    if {step.action for step in command.steps} not in ({"doctor"}, {"setup"}, {"add-node"}):
+        raise UsageError("--fix is only meaningful with --doctor, --setup or --add-node")
+    if command.has("socket"):
+        raise UsageError("--fix acts on the cluster of /etc/clusterips: leave out --socket")
+
+
+def _is_doctor_fix(command: Command) -> bool:
+    return command.has("fix") and command.action == "doctor"
+
+
 def _check_node_scope(command: Command) -> None:
     given = [name for name in ("local", "all-nodes") if command.has(name)]
     if len(given) > 1:
         raise UsageError("--local and --all-nodes contradict each other: give one of them")
-    if not given or command.mode is Mode.ASSEMBLE:
+    if not given or command.mode is Mode.ASSEMBLE or _is_doctor_fix(command):
         return
     actions = {step.action for step in command.steps}
     actions |= {"stop", "run", "readonly", "readwrite"} & set(command.options)
@@ -91,7 +105,7 @@ def _check_option_conflicts(command: Command) -> None:
 
 def _is_change(command: Command, actions: set[str]) -> bool:
     if command.mode is Mode.MISC:
-        return not actions & _READ_ONLY_ACTIONS
+        return not actions & _READ_ONLY_ACTIONS or _is_doctor_fix(command)
     return command.mode is not Mode.MONITOR
 
 
@@ -174,6 +188,8 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("scan", _SCAN_ACTIONS),
     ):
         if name in _TOLERATED_OPTIONS and OPTIONS[action].support is not OptionSupport.MDCADM_ONLY:
+            continue
+        if name == "yes" and _is_doctor_fix(command):
             continue
         if command.has(name) and action not in actions:
             fitting = " or ".join(f"--{one}" for one in actions)

@@ -113,6 +113,8 @@ _CLUSTER_REPORT_OPTIONS: Final = (
         note="with a limit, --activate also waits for the daemon, a quorum and the members; "
         "after a timeout it may still succeed, until --deactivate cancels it"),
     _own_deviceless("doctor", "check the configuration of all nodes, and give a verdict"),
+    _own_modifier("fix", "with --doctor, --setup or --add-node: cure unsafe host settings",
+        default_mode=Mode.MISC),
     _own_action("report", "write a support bundle from all nodes to a .tar.gz file",
         note="it has no secret keys or passwords"),
     _own_deviceless("test-fencing", "check that the fence agent sees every running node",
@@ -218,7 +220,7 @@ _ARRAY_CHANGE_OPTIONS: Final = (
     _misc_by_default("stop", "stop an array, by default on all nodes", letter="S",
         modes=(*_MISC, *_MANAGE), support=_CLUSTER,
         note="with --scan it stops all arrays of the cluster"),
-    _any_mode_option("local", "stop or assemble on this node only", support=_OWN),
+    _any_mode_option("local", "stop, assemble or fix on this node only", support=_OWN),
     _any_mode_option("all-nodes",
         "stop or assemble on all nodes (the default unless the policy says node)", support=_OWN),
     _misc_by_default("run", "start even if degraded; create without confirmation", letter="R",

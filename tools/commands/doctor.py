@@ -38,6 +38,7 @@ class Diagnosis(NamedTuple):
     verdict: str
     examined: tuple[str, ...]  # the nodes that returned a self-check
     findings: tuple[Finding, ...]
+    advice: tuple[Finding, ...] = ()  # findings that do not affect the exit code
 
     @property
     def exit_code(self) -> int:
@@ -58,7 +59,7 @@ def run(command: Command, client: Client, output: Output) -> int:
 def diagnosis_text(found: Diagnosis) -> str:
     lines = [
         f"{x.severity}: {x.topic}: {', '.join(x.nodes) + ': ' if x.nodes else ''}{x.text}"
-        for x in found.findings
+        for x in (*found.findings, *(one._replace(severity="advice") for one in found.advice))
     ]
     lines.append(f"Verdict: {found.verdict} (examined: {', '.join(found.examined) or 'no node'})")
     return "".join(f"{one_line(line)}\n" for line in lines)
@@ -98,7 +99,7 @@ def diagnose_checkups(
     found = [
         *_unexamined_node_findings(status, results),
         *_health_findings(status),
-        *_merge_findings(checkups),
+        *_merge_findings({name: one.findings for name, one in checkups.items()}),
     ]
     found += [
         *_different_settings(checkups),
@@ -107,7 +108,9 @@ def diagnose_checkups(
     ]
     found += _different_versions(status)
     findings = tuple(sorted(found, key=lambda one: one.severity != Severity.ERROR))
-    return Diagnosis(summarize_findings(findings), tuple(examined), findings)
+    advice = tuple(_merge_findings({name: one.advice for name, one in checkups.items()}))
+    verdict = summarize_findings(findings) + (", apart from the advice" if advice else "")
+    return Diagnosis(verdict, tuple(examined), findings, advice)
 
 
 def _unexamined_node_findings(
@@ -132,10 +135,10 @@ def _health_findings(status: ClusterStatus) -> list[Finding]:
     return [*rate(Topic.HEALTH, *texts), *warnings(Topic.PATHS, *slow)]
 
 
-def _merge_findings(checkups: Mapping[str, Checkup]) -> Iterator[Finding]:
+def _merge_findings(by_node: Mapping[str, Iterable[Finding]]) -> Iterator[Finding]:
     where: defaultdict[Finding, list[str]] = defaultdict(list)
-    for name, checkup in checkups.items():
-        for finding in checkup.findings:
+    for name, findings in by_node.items():
+        for finding in findings:
             where[finding].append(name)
     return (finding._replace(nodes=tuple(names)) for finding, names in where.items())
 

@@ -22,11 +22,12 @@ complete -c mdcadm -l kinds -d 'only these kinds of events' -r
 complete -c mdcadm -l wait-ready -d 'wait until arrays are usable on this node'
 complete -c mdcadm -l timeout -d 'limit for --wait-ready (default 90) or --activate; or infinity' -r
 complete -c mdcadm -l doctor -d 'check the configuration of all nodes, and give a verdict'
+complete -c mdcadm -l fix -d 'with --doctor, --setup or --add-node - cure unsafe host settings'
 complete -c mdcadm -l report -d 'write a support bundle from all nodes to a .tar.gz file'
 complete -c mdcadm -l test-fencing -d 'check that the fence agent sees every running node'
 complete -c mdcadm -l check-timing -d 'print the proof that the timings are safe'
 complete -c mdcadm -l stop -d 'stop an array, by default on all nodes'
-complete -c mdcadm -l local -d 'stop or assemble on this node only'
+complete -c mdcadm -l local -d 'stop, assemble or fix on this node only'
 complete -c mdcadm -l all-nodes -d 'stop or assemble on all nodes (the default unless the policy says node)'
 complete -c mdcadm -l run -d 'start even if degraded; create without confirmation'
 complete -c mdcadm -l readonly -d 'make an array read-only'

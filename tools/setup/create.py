@@ -11,6 +11,7 @@ from mdcluster.config.clusterips import NodeLine, render_line
 from mdcluster.config.settings import Settings
 from mdcluster.control.provision import ConfigFile, DiskInfo, Op, SetupError
 from mdcluster.tools.setup import choices, files, steps
+from mdcluster.tools.setup._cures import add_cures
 from mdcluster.tools.setup.choices import SharedDisk
 from mdcluster.tools.setup.hosts import HostSession, Sessions, run_on_all
 from mdcluster.tools.setup.request import HostSpec, TomlTable
@@ -44,7 +45,8 @@ def plan(
     text = files.with_settings(text, requested)
     text = files.with_settings(text, steps.fence_options(specs, hosts))
     settings = files.parse_planned_settings(text)
-    disks = _shared_disks(hosts, settings, witness) if is_new else []
+    seen = _disks_by_host(hosts, settings) if is_new else [[]]
+    disks = _shared_disks(seen, witness)
     if is_new:
         text = files.with_settings(text, choices.pick_fencing(settings, disks))
         settings = files.parse_planned_settings(text)
@@ -63,6 +65,8 @@ def plan(
         *steps.configuration_warnings(settings, lines, hosts),
         *choices.fencing_and_quorum_risks(settings, len(voters), virtual),
     ]
+    blank = {disk.path for disk in disks if not disk.unusable_reason}
+    add_cures(made, dict.fromkeys(hosts, text), [x.serial for x in seen[0] if x.path in blank])
     return made
 
 
@@ -173,10 +177,11 @@ def _format_witness(hosts: Sequence[HostSession], path: str) -> None:
     _check_witness_disk(hosts, path, is_new=False)  # Every host must see the formatted disk.
 
 
-def _shared_disks(
-    hosts: list[HostSession], settings: Settings, witness: DiskInfo | None
-) -> list[SharedDisk]:
-    seen = run_on_all(hosts, lambda host: host.disks(*settings.driver.members))
+def _disks_by_host(hosts: list[HostSession], settings: Settings) -> list[list[DiskInfo]]:
+    return run_on_all(hosts, lambda host: host.disks(*settings.driver.members))
+
+
+def _shared_disks(seen: list[list[DiskInfo]], witness: DiskInfo | None) -> list[SharedDisk]:
     return [x for x in choices.shared_disks(seen) if witness is None or x.path != witness.path]
 
 

@@ -11,6 +11,7 @@ from mdcluster.config.clusterips import NodeLine, did_you_mean, render_line
 from mdcluster.control.provision import ConfigFile, Op, SetupError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.tools.setup import choices, files, steps
+from mdcluster.tools.setup._cures import add_cures, offers_of
 from mdcluster.tools.setup.hosts import (
     HostSession,
     Sessions,
@@ -82,6 +83,7 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
         *steps.configuration_warnings(settings, [*others.values(), line], [new]),
         *choices.fencing_and_quorum_risks(settings, len(voters), virtual),
     ]
+    add_cures(made, texts | {new: text}, offers_of(local, text).wwids)
     return made
 
 

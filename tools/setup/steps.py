@@ -32,6 +32,7 @@ class SetupPlan:
     doctor_host: HostSession  # the host that runs `mdcadm --doctor` at the end
     steps: list[SetupStep] = field(default_factory=list)
     sections: dict[str, list[str]] = field(default_factory=dict)  # summary lines, by title
+    cures: list[SetupStep] = field(default_factory=list)  # last steps, each only with consent
 
 
 def step_on_all(text: str, hosts: Sequence[HostSession], op: Op, **args: object) -> SetupStep:

@@ -8,7 +8,7 @@ from mdcluster import blockdev
 from mdcluster.config.clusterips import parse_cluster_file
 from mdcluster.config.flat_settings import changed_keys
 from mdcluster.config.settings import parse_settings
-from mdcluster.control.checkup import Checkup, MemberPaths, PowerStatus
+from mdcluster.control.checkup import Checkup, MemberPaths, PowerStatus, Topic, warnings
 from mdcluster.control.client import RefusedError
 from mdcluster.control.member_io import MemberCounters, MemberIoData, NodeCounters
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole, QuorumInfo
@@ -37,10 +37,14 @@ def examined(name, paths=2, offset_ms=0):
     return NodeCheckup(Checkup(name, 0, "0.5", members=(MemberPaths("r", "u", paths),)), offset_ms)
 
 
+ADVISED = NodeCheckup(Checkup("b", 0, "0.5", advice=(*warnings(Topic.HOST, "slow"),)))
+
+
 @pytest.mark.parametrize(
     ("b", "result", "code", "line"),
     [
         (node("b"), examined("b", offset_ms=900), 0, "Verdict: no problems found"),
+        (node("b"), ADVISED, 0, "advice: host: b: slow"),
         (node("b"), examined("b", paths=1), 1, "warning: paths: b: r: other nodes have more"),
         (node("b"), examined("b", offset_ms=-9000), 1, "warning: clocks: the clock of a is 9 s"),
         (node("b", "0.6"), examined("b"), 1, "warning: versions: mdcluster differs: 0.5 on a and"),

@@ -1,0 +1,47 @@
+"""The application of fixes. Only `mdclusterd --provision` does that, never a running daemon."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from mdcluster.blockdev import read_attribute
+from mdcluster.control.provision import SetupError
+from mdcluster.daemon._tuning.fix import Fix
+from mdcluster.daemon.provision import system
+
+_HEADER = "# Written by mdcadm --fix.\n"
+
+
+def apply_fixes(fixes: Sequence[tuple[str, Fix]], root: Path) -> None:
+    """Apply each member's fixes, and raise SetupError for those that had no effect.
+
+    The files come first, or the doctor could pass a setting that ends with the next boot.
+    """
+    unused = {fix.file for _, fix in fixes if not (root / fix.file).exists()}
+    refused = []
+    try:
+        for _, fix in fixes:
+            system.replace_file(root / fix.file, _HEADER + fix.text)
+        for command in {fix.reload for _, fix in fixes if fix.reload}:
+            system.run_checked(*command)
+        for member, fix in fixes:
+            if fix.attribute is None or _set_and_verify(fix.attribute, fix.value):
+                unused.discard(fix.file)
+            else:
+                refused.append(f"{member or 'the kernel'} refuses {fix.attribute.name}={fix.value}")
+    finally:
+        for file in unused:
+            (root / file).unlink(missing_ok=True)
+    if refused:
+        raise SetupError(
+            f"{', '.join(dict.fromkeys(refused))}; see the kernel log, then repair the path or "
+            "change the setting at the storage"
+        )
+
+
+def _set_and_verify(attribute: Path, value: str) -> bool:
+    """Read the value back, because some disks accept a change of mode and ignore it."""
+    try:
+        attribute.write_text(f"{value}\n")
+    except OSError:
+        return False
+    return read_attribute(attribute.parent, attribute.name) == value

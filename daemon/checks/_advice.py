@@ -1,0 +1,135 @@
+"""Findings that leave the doctor's exit code alone, because earlier releases passed such hosts.
+
+The calls block.
+"""
+
+import math
+import os
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Sequence
+
+from mdcluster import blockdev
+from mdcluster.config.settings import PolicySettings, Settings
+from mdcluster.control.checkup import Finding, Topic, warnings
+from mdcluster.daemon._tuning.stalls import long_stalls
+from mdcluster.daemon.checks import host
+from mdcluster.daemon.checks._fence_targets import nodes_with_one_target
+from mdcluster.daemon.checks.host import _FIX, _known_members
+from mdcluster.daemon.provision import system
+from mdcluster.fence._power_loss import KeyPersistence, key_persistence
+from mdcluster.fence.registrations import devices_matching
+from mdcluster.md.kernel.device.array_device import OLDEST_KERNEL_SERIES, kernel_version
+
+_NAMES_MAX = 8
+
+
+def advice(settings: Settings, members: Sequence[str] | None = None) -> Iterator[Finding]:
+    """Yield all advice on this host. Without `members`, examine the remembered ones."""
+    members = _known_members(settings) if members is None else members
+    yield from warnings(Topic.TIMEOUTS, *_stalls(members))
+    yield from warnings(Topic.FENCING, *_virtual_watchdog(settings))
+    yield from manual_advice(settings, members)
+
+
+def daemon_advice(settings: Settings, members: Sequence[str] | None = None) -> Iterator[Finding]:
+    """Like `advice`, but also examine the calling process, which must be the daemon."""
+    yield from advice(settings, members)
+    if settings.driver.kind == "kernel":  # The embedded driver is meant to run without root.
+        yield from warnings(Topic.HOST, *_refused_resources())
+
+
+def manual_advice(settings: Settings, members: Sequence[str]) -> Iterator[Finding]:
+    """Yield the advice that a plan of `--setup` or `--fix` adds to its warnings."""
+    yield from warnings(Topic.FENCING, *_shared_fence_targets(settings), *_volatile_keys(settings))
+    if settings.driver.kind == "kernel":
+        yield from warnings(Topic.PATHS, *_nvme_failover(settings, members))
+        yield from warnings(Topic.VERSIONS, *_vendor_kernel())
+
+
+def _stalls(members: Sequence[str]) -> Iterator[str]:
+    groups = defaultdict(set)
+    for member, stall in long_stalls(members):
+        groups[stall.setting, stall.wait_s, bool(stall.fix)].add(member)
+    for (setting, wait_s, has_fix), names in groups.items():
+        wait = "for ever" if math.isinf(wait_s) else f"for {wait_s} s"
+        yield (
+            f"{setting} lets I/O to {_listed(names)} wait {wait}, so a dead storage box can stall "
+            f"the array; {f'run {_FIX}' if has_fix else 'lower that timeout'}"
+        )
+
+
+def _virtual_watchdog(settings: Settings) -> Iterator[str]:
+    fence = settings.fence
+    is_used = fence.watchdog and "watchdog" in fence.providers(settings.driver.kind)
+    if is_used and not system.run(["systemd-detect-virt", "--vm"]).code:
+        yield (
+            "this host is a virtual machine, whose watchdog stops while it is paused, so it could "
+            "write after it counts as fenced; replace [fence] watchdog by reservations or an agent"
+        )
+
+
+def _shared_fence_targets(settings: Settings) -> Iterator[str]:
+    agent = settings.fence.agent
+    for names in nodes_with_one_target(agent) if agent else ():
+        yield (
+            f"the fence options of {' and '.join(names)} select the same machine, so fencing one "
+            "could switch off the other; correct [fence.agent.nodes] and run mdcadm --reload"
+        )
+
+
+def _volatile_keys(settings: Settings) -> Iterator[str]:
+    disks = devices_matching(settings.fence.reservations).values()
+    volatile = KeyPersistence.REFUSED, KeyPersistence.FORGOTTEN
+    if names := [path for path in disks if key_persistence(path) in volatile]:
+        yield (
+            f"{_listed(names)} cannot keep reservation keys through a power loss, so the storage "
+            "may refuse the keys, or let a fenced host write after a restart; enable persistence "
+            "(APTPL) at the storage, or fence by an agent instead"
+        )
+
+
+def _nvme_failover(settings: Settings, members: Sequence[str]) -> Iterator[str]:
+    retry_ms = settings.policy.path_retry_ms
+    if not settings.driver.error_gate or retry_ms > PolicySettings().path_retry_ms:
+        return
+    if names := [path for path in members if _has_native_multipath(path)]:
+        yield (
+            f"error gates turn off NVMe's own retries and path failover for {_listed(names)}, and "
+            f"retry for only {retry_ms} ms, so a slower failover fails the member; "
+            "raise [policy] path_retry_ms above your storage's failover time"
+        )
+
+
+def _has_native_multipath(path: str) -> bool:
+    device = blockdev.sysfs_dir(path)
+    disks = blockdev.disks_below(device) if device else ()
+    return any(len(list(disk.glob("device/nvme*/state"))) > 1 for disk in disks)
+
+
+def _vendor_kernel() -> Iterator[str]:
+    if kernel_version() < OLDEST_KERNEL_SERIES:
+        yield (
+            "this kernel gets the work-arounds for old md by its version number, whatever its "
+            "vendor has backported, so syncs can be slower and a raid1 without error gates reads "
+            "from one member; keep the gates on, or use Linux 6.12"
+        )
+
+
+def _refused_resources() -> Iterator[str]:
+    if os.sched_getscheduler(os.getpid()) != os.SCHED_RR:
+        yield (
+            "mdclusterd was refused real-time priority, so a busy host can be fenced; give its "
+            "service CAP_SYS_NICE and its cgroup real-time CPU time (cpu.rt_runtime_us), and "
+            "restart it"
+        )
+    if re.search(r"(?m)^VmLck:\s+0 ", blockdev.read_attribute(host.ROOT, "proc/self/status")):
+        yield (
+            "mdclusterd could not lock its memory, so a host that is short of memory can hang; "
+            "give its service LimitMEMLOCK=infinity, and restart it"
+        )
+
+
+def _listed(names: Collection[str]) -> str:
+    shown = ", ".join(sorted(names)[:_NAMES_MAX])
+    return f"{shown} and {len(names) - _NAMES_MAX} more" if len(names) > _NAMES_MAX else shown

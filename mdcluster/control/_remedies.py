@@ -1,0 +1,33 @@
+"""The changes that `mdclusterd --provision` offers to `mdcadm --doctor --fix` and `--setup`."""
+
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+TRANSPORT_TIMEOUT_S: Final = 15
+MULTIPATH_TIMEOUT_S: Final = 5  # multipathd's own default
+
+
+class Remedy(StrEnum):
+    """A kind of change to a host. The administrator consents to each kind separately."""
+
+    CACHE = "cache"
+    TRANSPORT = "transport"
+    PATH_TIMEOUT = "path-timeout"
+    QUEUEING = "queueing"
+    GATE_TIMEOUT = "gate-timeout"
+    PANIC = "panic"
+
+
+class Offer(NamedTuple):
+    remedy: Remedy
+    member: str  # '' for a setting of the whole host
+    file: str  # the file that makes the change last; it also identifies the offer
+
+
+class Offers(NamedTuple):
+    """One host's offers."""
+
+    offers: tuple[Offer, ...]
+    wwids: tuple[str, ...]  # of the disks that were examined
+    command_timeout_ms: int  # the longest of those disks
+    advice: tuple[str, ...]  # risks that only the administrator can cure

@@ -1,0 +1,249 @@
+"""The doctor's advice, and `--fix` on a directory that stands for a host."""
+
+import io
+import json
+import os
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from mdcluster import blockdev
+from mdcluster.config.settings import parse_settings
+from mdcluster.control.json_records import to_json
+from mdcluster.control.provision import CommandResult, ConfigFile, HostSurvey
+from mdcluster.daemon.checks import _advice
+from mdcluster.daemon.checks import host as host_checks
+from mdcluster.daemon.provision import _remedies, system
+from mdcluster.daemon.provision.host import LocalHost
+from mdcluster.fence import _power_loss
+from mdcluster.fence._power_loss import KeyPersistence
+from mdcluster.tools import mdcadm
+from mdcluster.tools.setup import _fix, create
+from mdcluster.tools.setup.hosts import HostSession, Sessions
+from tests.unit.tools import schemas
+
+LUN = "sys/port/target/lun"
+CACHE = f"{LUN}/scsi_disk/0/cache_type"
+ISCSI = "sys/port/iscsi_session/1/recovery_tmo"
+FC = "sys/port/fc_remote_ports/1"
+NVME = f"{LUN}/nvme0"
+PANIC = "proc/sys/kernel/panic_on_warn"
+MULTIPATH = {"sys/disk/dm/uuid": "mpath-36001", f"{LUN}/vendor": "NETAPP", f"{LUN}/model": "LUN C"}
+UNSAFE = {CACHE: "write back", "sys/disk/queue/write_cache": "write back", ISCSI: "120"}
+
+
+class Host(HostSession):
+    """A session that calls `LocalHost` directly. Commands are recorded instead of being run."""
+
+    def __init__(self, root):
+        self.root, self.name, self.commands, self.results = root, "a", [], {}
+        self.survey = HostSurvey("a", node="a", has_state=True, running=True)
+        self.local = LocalHost(root / "mdcluster.toml", root / "clusterips", "a")
+        self.toml = f"[paths]\nstate_dir='{root}'\nrun_dir='{root}'\n"
+        self.toml += "[driver]\nkind='kernel'\nmembers=[]\n"
+        self.put({"mdcluster.toml": self.toml, "clusterips": "127.0.0.1 a", "disk": "member"})
+        self.put({"members.json": json.dumps({"uuid": f"{root}/disk"}), f"{LUN}/wwid": "naa.6001"})
+        (root / "sys/disk").mkdir()
+        (root / "sys/disk/device").symlink_to(root / LUN)
+
+    def put(self, files):
+        for name, text in files.items():
+            (self.root / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.root / name).write_text(text)
+        self.config_texts = {file: self.local.read(file) for file in ConfigFile}
+
+    def values(self, *names):
+        return [blockdev.read_attribute(self.root, name) for name in names]
+
+    def written(self):
+        return {x.name: x.read_text() for x in self.root.glob("etc/**/*") if x.is_file()}
+
+    def call(self, op, **args):
+        return to_json(getattr(self.local, op)(**args))
+
+    def run(self, command):
+        self.commands.append(command[-1])
+        doctor = '{"verdict": "", "examined": [], "findings": []}'
+        return self.results.get(command[-1], CommandResult(0, doctor, ""))
+
+    def advice(self, settings=""):
+        return "\n".join(x.text for x in _advice.advice(parse_settings(self.toml + settings)))
+
+
+@pytest.fixture
+def host(tmp_path, monkeypatch):
+    made = Host(tmp_path)
+    for module in (blockdev, host_checks):
+        monkeypatch.setattr(module, "sysfs_dir", lambda _: tmp_path / "sys/disk")
+    for module in (_advice, host_checks):
+        monkeypatch.setattr(module, "kernel_version", lambda: (6, 12))
+    monkeypatch.setattr(host_checks, "ROOT", tmp_path)
+    monkeypatch.setattr(system, "run", made.run)
+    monkeypatch.setattr(Sessions, "open", lambda *_: made)
+    monkeypatch.setattr(_remedies, "scan_device", lambda _: SimpleNamespace(member_ids=(1, 2)))
+    return made
+
+
+def fix(*words):
+    return mdcadm.main(["--doctor", "--fix", *words])
+
+
+@pytest.mark.parametrize(
+    ("files", "wait"),
+    [
+        ({ISCSI: "120"}, "for 120 s"),
+        ({ISCSI: "off"}, "for ever"),
+        ({ISCSI: "5"}, ""),
+        ({f"{FC}/fast_io_fail_tmo": "off", f"{FC}/dev_loss_tmo": "60"}, "for 60 s"),
+        ({f"{FC}/fast_io_fail_tmo": "off", f"{FC}/dev_loss_tmo": "30"}, ""),
+        ({f"{NVME}/fast_io_fail_tmo": "off", f"{NVME}/ctrl_loss_tmo": "600"}, "for 600 s"),
+        ({f"{NVME}/fast_io_fail_tmo": "5", f"{NVME}/ctrl_loss_tmo": "off"}, ""),
+    ],
+)
+def test_a_long_transport_timeout_is_found_and_cured(host, files, wait):
+    host.put(files | {f"{NVME}/subsysnqn": "nqn.box"})
+    assert (wait in host.advice()) if wait else not host.advice()
+    assert fix("--yes") == 0
+    assert not host.advice() and len(host.written()) == bool(wait)
+
+
+def device(vendor, option):
+    return f'devices {{;device {{;vendor "{vendor}";product "^LUN";{option};}};}};'
+
+
+QUEUES = device("NETAPP", 'no_path_retry "queue"')
+
+
+@pytest.mark.parametrize(
+    ("config", "wait"),
+    [
+        (QUEUES, "for ever"),
+        (device("NETAPP", 'features "1 queue_if_no_path"'), "for ever"),
+        (QUEUES + device("NET", "no_path_retry 30"), "for 150 s"),
+        ("defaults {;polling_interval 1;no_path_retry 30;}", ""),
+        (device("IBM", 'no_path_retry "queue"'), ""),
+        (QUEUES + 'overrides {;no_path_retry "fail";}', ""),
+    ],
+)
+def test_a_map_that_is_configured_to_queue(host, config, wait):
+    host.put(MULTIPATH)
+    dump = config.replace(";", "\n")
+    host.results["-t"] = CommandResult(0, dump, "")
+    assert (wait in host.advice()) if wait else not host.advice()
+    assert fix("--yes") == 0 and ("reconfigure" in host.commands) == bool(wait)
+    host.results["-t"] = CommandResult(0, dump + "".join(host.written().values()), "")
+    assert not host.advice()
+
+
+def test_multipathd_sets_the_timeouts_of_its_paths(host):
+    host.put(MULTIPATH | {ISCSI: "120"})
+    assert fix("--yes") == 0 and list(host.written()) == ["zz-mdcluster-path-timeout.conf"]
+
+
+def test_nothing_changes_without_consent(host, monkeypatch, capsys):
+    host.put(UNSAFE)
+    monkeypatch.setattr(create, "plan", lambda x, *_, **__: _fix.plan_fix(x, local_only=True))
+    assert (fix(), fix("--dry-run", "--yes"), mdcadm.main(["--setup", "a", "--yes"])) == (1, 0, 0)
+    assert capsys.readouterr().out.count("90-mdcluster-cache-naa.6001.rules") == 3
+    assert host.values(CACHE, ISCSI) == ["write back", "120"] and not host.written()
+    assert mdcadm.main(["--setup", "a", "--yes", "--fix"]) == 0
+    assert host.values(CACHE, ISCSI) == ["write through", "15"]
+
+
+def test_a_terminal_is_asked_for_each_cure(host, monkeypatch):
+    host.put(UNSAFE | {PANIC: "1"})
+    monkeypatch.setattr(sys, "stdin", io.StringIO("n\ny\n"))
+    sys.stdin.isatty = lambda: True
+    assert fix() == 0 and host.values(CACHE, ISCSI, PANIC) == ["write back", "15", "1"]
+
+
+def test_a_former_member_is_left_alone(host, monkeypatch):
+    host.put(UNSAFE)
+    monkeypatch.setattr(_remedies, "scan_device", lambda _: SimpleNamespace(member_ids=None))
+    assert fix("--yes") == 0 and not host.written()
+
+
+def test_a_failed_cure_leaves_no_file_and_stops_no_other(host, capsys):
+    host.put(UNSAFE | {PANIC: "1"})
+    host.results["--reload"] = CommandResult(1, "", "no udev")
+    assert fix("--yes", "--local", "--json") == 1
+    report = json.loads(capsys.readouterr().out)
+    schemas.check("setup", report)
+    assert "no udev" in report["text"] and (report["done"], len(report["steps"])) == (1, 3)
+    assert host.values(CACHE, PANIC) == ["write back", "0"]
+    assert list(host.written()) == ["zz-mdcluster.conf"]
+
+
+def test_the_settings_file_is_cured(host):
+    toml = f"{host.toml}# mine\nerror_gate = false\n"
+    host.put({"mdcluster.toml": toml, "sys/disk/queue/io_timeout": "180000"})
+    assert fix("--yes") == 0 and "--reload" in host.commands
+    settings = host.local.settings
+    assert (settings.driver.error_gate, settings.timing.device_timeout_ms) == (True, 180_000)
+    assert "# mine" in host.local.read(ConfigFile.SETTINGS)
+
+
+def test_an_odd_wwid_makes_a_valid_rule(host):
+    host.put({ISCSI: "120", f"{LUN}/wwid": 't10.ATA  3.5"/x\\0'})
+    assert fix("--yes") == 0
+    (rule,) = host.written().values()
+    assert '=="t10.ATA  3.5??x?0"' in rule
+
+
+@pytest.mark.parametrize(
+    "words", ["--fix", "--why --fix", "--doctor --yes", "--doctor --fix --socket=x"]
+)
+def test_usage_errors(host, words):
+    assert mdcadm.main(words.split()) == 2 and not host.commands
+
+
+@pytest.mark.parametrize(
+    ("a", "b", "is_named"),
+    [
+        ("ip='x', password_script='/a'", "ipaddr='x', password_script='/b'", True),
+        ("plug=3", "port='3'", True),
+        ("plug=3", "plug=3", False),  # This is an error instead.
+        ("ip='x', ipport=1", "ip='x', ipport=2", False),
+        ("password='a'", "password='b'", False),
+    ],
+)
+def test_two_nodes_with_one_fence_target(host, a, b, is_named):
+    agent = f"[fence.agent]\ncommand='/bin/true'\nnodes = {{a={{{a}}}, b={{{b}}}}}"
+    assert ("a and b select the same" in host.advice(agent)) == is_named
+
+
+def test_a_watchdog_in_a_virtual_machine(host):
+    watchdog = f"[fence]\nwatchdog='{host.root}/w'\n[timing]\nwatchdog_ms=10000"
+    assert "virtual machine" in host.advice(watchdog) and not host.advice()
+    host.results["--vm"] = CommandResult(1, "none", "")
+    assert not host.advice(watchdog)
+
+
+def test_keys_that_a_power_loss_erases(host, monkeypatch):
+    reserved = f"[fence]\nreservations=['{host.root}/disk']"
+    assert not host.advice(reserved)
+    for answer, is_named in ((b"\0\x08\x1c", True), (b"\0\x08\x1d", False)):
+        monkeypatch.setattr(_power_loss, "_pr_in_with_header", lambda *_, answer=answer: answer)
+        assert ("power loss" in host.advice(reserved)) == is_named
+    monkeypatch.setattr(_power_loss, "_nvme_capabilities", {1: 0xFE, 2: 0xFF}.get)
+    assert [*map(_power_loss._of_nvme, (1, 2))] == [KeyPersistence.FORGOTTEN, KeyPersistence.KEPT]
+
+
+def test_nvme_with_two_paths(host):
+    host.put({f"{NVME}/state": "live"})
+    assert not host.advice()
+    host.put({f"{LUN}/nvme1/state": "live"})
+    assert "path_retry_ms" in host.advice() and not host.advice("[policy]\npath_retry_ms = 12000")
+
+
+def test_a_vendor_kernel(host, monkeypatch):
+    monkeypatch.setattr(_advice, "kernel_version", lambda: (5, 14))
+    assert "by its version number" in host.advice()
+
+
+@pytest.mark.parametrize(("policy", "kib", "count"), [(os.SCHED_OTHER, 0, 2), (os.SCHED_RR, 90, 0)])
+def test_a_refused_priority_and_memory_lock(host, monkeypatch, policy, kib, count):
+    monkeypatch.setattr(os, "sched_getscheduler", lambda _: policy)
+    host.put({"proc/self/status": f"Name:\tx\nVmLck:\t   {kib} kB\n"})
+    assert [x.topic for x in _advice.daemon_advice(host.local.settings)] == ["host"] * count
