@@ -1,20 +1,20 @@
 """The driver for the kernel's md. Most synchronous functions in this package can block.
 
-Each module explains the behaviour of md that it works around. These faults remain, under their
-numbers in docs/reference/RISKS.md. `tests/vm/guest/test_open_questions.py` and `test_gates.py`
+Each module explains the behaviour of md that it works around. These faults remain; see RISKS.md
+and LIMITS.md in docs/reference. `tests/vm/guest/test_open_questions.py` and `test_gates.py`
 measure them.
 
-1. dm-multipath passes on errors that are no path errors, and turns off NVMe's own retries. md then
-   fails the member by itself for a bitmap write (md.c, super_written), for a 513th bad extent, and
-   for more read errors than `max_read_errors` allows (`read_policy.py`). It does not block the
-   writes in flight. Two rules make their loss rare: a member that rejects the writer's superblock
-   is failed before a resync, and reservations preempt a host last on the members that the resync
-   reads. A raid10 whose disks are no multiple of its copies has no such order.
-2. A write does not wait for a bitmap page that is already being written (md_bitmap_unplug).
-3. Since Linux 6.12, md sends a write without waiting for its preflush (md_flush_request).
-4. `--fail`, sync windows and, since Linux 6.7, `--add` wait for unanswered requests. md then
-   retries a failed write sector by sector (narrow_write_error).
-5. md checks the suspended range before it takes its reference (md_handle_request).
+* dm-multipath passes on errors that are no path errors, and turns off NVMe's own retries. md then
+  fails the member by itself for a bitmap write (md.c, super_written), for a 513th bad extent, and
+  for more read errors than `max_read_errors` allows (`read_policy.py`). It does not block the
+  writes in flight. Two rules make their loss rare: a member that rejects the writer's superblock
+  is failed before a resync, and reservations preempt a host last on the members that the resync
+  reads. A raid10 whose disks are no multiple of its copies has no such order.
+* A write does not wait for a bitmap page that is already being written (md_bitmap_unplug).
+* Since Linux 6.12, md sends a write without waiting for its preflush (md_flush_request).
+* `--fail`, sync windows and, since Linux 6.7, `--add` wait for unanswered requests. md then
+  retries a failed write sector by sector (narrow_write_error).
+* md checks the suspended range before it takes its reference (md_handle_request).
 
 Four work-arounds rest on the kernel's source, and their faults have not been reproduced: the full
 sync after an aborted recovery, the resync of new space on every host, the read of a recovering

@@ -1,4 +1,4 @@
-"""Measurements of stock kernels at the limits that `docs/reference/RISKS.md` describes.
+"""Measurements of stock kernels at the limits that `RISKS.md` and `LIMITS.md` describe.
 
 Each test prints its figures and asserts the behaviour observed on Linux 6.1 and 6.12, good or bad,
 so that a different kernel is noticed. `MEASURE_ROUNDS=25` repeats the races more often.

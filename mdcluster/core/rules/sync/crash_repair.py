@@ -1,6 +1,6 @@
 """The repair that follows the crash of a host with the kernel driver.
 
-md can send a write to the members before its bitmap bit is on disk (RISKS.md, 2). After a crash:
+md can send a write to the members before its bitmap bit is on disk (LIMITS.md). After a crash:
 
 * In-sync members may differ anywhere, in unacknowledged writes. A whole-array repair becomes due
   (`ArrayState.repair_sectors`). It runs when no other sync is due; a manual repair also counts.
