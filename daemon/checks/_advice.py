@@ -41,7 +41,9 @@ def daemon_advice(settings: Settings, members: Sequence[str] | None = None) -> I
 
 def manual_advice(settings: Settings, members: Sequence[str]) -> Iterator[Finding]:
     """Yield the advice that a plan of `--setup` or `--fix` adds to its warnings."""
-    yield from warnings(Topic.FENCING, *_shared_fence_targets(settings), *_volatile_keys(settings))
+    yield from warnings(Topic.FENCING, *_shared_fence_targets(settings))
+    if listed := settings.fence.reservations:
+        yield from warnings(Topic.FENCING, *_volatile_keys([*listed, *members]))
     if settings.driver.kind == "kernel":
         yield from warnings(Topic.PATHS, *_nvme_failover(settings, members))
         yield from warnings(Topic.VERSIONS, *_vendor_kernel())
@@ -78,8 +80,8 @@ def _shared_fence_targets(settings: Settings) -> Iterator[str]:
         )
 
 
-def _volatile_keys(settings: Settings) -> Iterator[str]:
-    disks = devices_matching(settings.fence.reservations).values()
+def _volatile_keys(patterns: Sequence[str]) -> Iterator[str]:
+    disks = devices_matching(patterns).values()
     volatile = KeyPersistence.REFUSED, KeyPersistence.FORGOTTEN
     if names := [path for path in disks if key_persistence(path) in volatile]:
         yield (

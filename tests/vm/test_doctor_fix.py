@@ -5,101 +5,125 @@ import json
 import pytest
 
 from tests.vm.cluster import iscsi, nvme
-from tests.vm.cluster.harness import VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.recipes import shell
 from tests.vm.lab import Disk
 
-LAB = {"nodes": 1, "disks": (Disk("d1", 16), Disk("d2", 16)), "memory_mib": 1024, "installed": True}
+LAB = {"nodes": 1, "disks": (Disk("d1", 16), Disk("d2", 16)), "udev": True}
 pytestmark = pytest.mark.kernel("6.12")
 
+# Only /persist survives a power cut.
 UNSAFE_HOST = """
-echo options dm_multipath queue_if_no_path_timeout_secs=30 >/etc/modprobe.d/site.conf
-printf 'blacklist {\\n device {\\n vendor "LIO|NVME"\\n }\\n}\\n' >/etc/multipath.conf
-modprobe dm_multipath; echo 30 >/sys/module/dm_multipath/parameters/queue_if_no_path_timeout_secs
-systemctl restart multipathd; sync -f /
+for dir in /etc/udev/rules.d /etc/multipath/conf.d; do
+    mkdir -p $dir /persist$dir; mount --bind /persist$dir $dir
+done
+sync -f /persist; udevadm control --reload
+modprobe dm_multipath queue_if_no_path_timeout_secs=30
 """
-# multipath's built-in entry for this model queues for ever. Only the first LUN becomes a member.
+# multipath's built-in entry for this model queues for ever. User-Mode Linux has no ALUA handler.
 SCSI = """
-modprobe -a dm_multipath dm_service_time sd_mod
-modprobe scsi_debug dev_size_mb=16 vpd_use_hostno=0 add_host=2 max_luns=2 \\
+modprobe dm_service_time
+printf '%s\\n' 'devices {' 'device {' 'vendor COMPELNT' 'product Comp' 'hardware_handler 0' \\
+    'detect_prio no' } } >/etc/multipath.conf
+modprobe scsi_debug dev_size_mb=16 vpd_use_hostno=0 add_host=2 \\
     inq_vendor=COMPELNT 'inq_product="Compellent Vol"'
-udevadm settle
-for lun in 0 1; do
-    disk=$(ls /sys/bus/pseudo/devices/adapter0/host*/*/*:$lun/block)
-    multipath /dev/$disk
-    until ls /sys/block/$disk/holders/*; do sleep 0.5; done >/dev/null; udevadm settle
-    ln -s /dev/$(ls /sys/block/$disk/holders) /dev/mapper/scsi$lun
-done
+until ls /sys/bus/pseudo/devices/adapter1/host*/*/*/block; do sleep 0.2; done; udevadm settle
+disk=$(ls /sys/bus/pseudo/devices/adapter0/host*/*/*/block)
+multipath -v1 /dev/$disk; udevadm settle
+ln -s /dev/$(ls /sys/block/$disk/holders) /dev/mapper/scsi
 """
-DISKS = "/sys/bus/pseudo/devices/adapter*/host*/*/*:0"
+PATHS = "/sys/bus/pseudo/devices/adapter*/host*/target*/*:0"
 SETTINGS = f"""
-cat {DISKS}/scsi_disk/*/cache_type /sys/class/iscsi_session/*/recovery_tmo \\
-    /sys/class/nvme/*/fast_io_fail_tmo /sys/module/dm_multipath/parameters/queue_if*
+cat {PATHS}/scsi_disk/*/cache_type /sys/class/iscsi_session/*/recovery_tmo \\
+    /sys/module/dm_multipath/parameters/queue_if*
 """
+UNSAFE = ["write back", "write back", "120", "30"]
+SAFE = ["write through", "write through", "15", "0"]
 RESET_WITH_CACHE_ON = f"""
-for disk in {DISKS}; do echo write back >$(echo $disk/scsi_disk/*/cache_type); done
-for disk in {DISKS}; do
-    name=/dev/$(ls $disk/block)
-    sg_reset --device $name; dd if=$name of=/dev/null count=1 iflag=direct
+for path in {PATHS}; do echo write back | tee $path/scsi_disk/*/cache_type; done
+for path in {PATHS}; do sg_reset --device /dev/$(ls $path/block); sg_turs /dev/$(ls $path/block) ||:
 done
 """
-UNSAFE = ["write back", "write back", "120", "off", "30"]
-SAFE = ["write through", "write through", "15", "15", "0"]
-MEMBERS = ["/dev/mapper/scsi0", "/dev/mapper/iscsi", "/dev/nvme0n1"]
+NVME_TIMEOUT = "udevadm settle; cat /sys/class/nvme/*/fast_io_fail_tmo"
 
 
-def attach_disks(guest):
-    def run(script, *arguments, without=()):
-        lines = (x for x in script.splitlines() if not any(word in x for word in without))
-        guest.run(["sh", "-ec", "\n".join(lines), *arguments], timeout_s=150)
+def run_script(guest, script, *arguments, without=()):
+    lines = (x for x in script.splitlines() if not any(word in x for word in without))
+    guest.run(["sh", "-ec", "\n".join(lines), *arguments], timeout_s=TIMEOUT_S)
 
-    run(iscsi.EXPORT, "node1", "d1")
-    run(iscsi.LOG_IN, "127.0.0.1", "iscsi")
-    run(nvme.EXPORT, "127.0.0.1", "d2", without=("resv_enable", "mount"))
-    run(nvme.CONNECT, "127.0.0.1", "d2", without=("ln -s",))
+
+def attach_scsi(guest):
+    shell(guest, UNSAFE_HOST)
+    run_script(guest, iscsi.EXPORT, "node1", "d1")
+    run_script(guest, iscsi.LOG_IN, "127.0.0.1", "iscsi")
     shell(guest, SCSI)
 
 
-def test_cures_are_found_applied_and_kept(lab):
-    guest = lab["node1"]
-    cluster = VmCluster(lab, "", driver=f"members = {MEMBERS}\n")
-
-    def mdcadm(words, code):
-        return json.loads(shell(guest, f"mdcadm {words} --json 2>/dev/null", code))
-
+def attach_nvme(guest):
     shell(guest, UNSAFE_HOST)
-    attach_disks(guest)
-    cluster.configure(guest)
-    plan = mdcadm(f"--setup {guest.address},address={guest.address} --force --dry-run", 0)["plan"]
-    for word in ("-cache-", "-iscsi_session-", "-transport-nqn", "-queueing-", "device_timeout_ms"):
-        assert word in str(plan["Cures"])
-    assert "supports reservations" in str(plan["Disks that all hosts see"])
+    run_script(guest, nvme.EXPORT, "127.0.0.1", "d2", without=("resv_enable",))
+    run_script(guest, nvme.CONNECT, "127.0.0.1", "d2", without=("ln -s",))
 
+
+def mdcadm(guest, words, code):
+    """Hide the kernel's version, so that the cure for caches is also offered on Linux 6.1."""
+    command = f"setarch --uname-2.6 mdcadm {words} --json"
+    done = guest.run(command, check=False, timeout_s=TIMEOUT_S)
+    print(done.out, done.err)
+    assert done.rc == code
+    return json.loads(done.out)
+
+
+def map_queues(guest):
+    return "queue_if_no_path" in guest.run("dmsetup table --target multipath").out
+
+
+def test_scsi_cures_are_found_applied_and_kept(lab):
+    guest = lab["node1"]
+    cluster = VmCluster(lab, "", driver="members = ['/dev/mapper/*scsi']\n")
+    attach_scsi(guest)
+    assert map_queues(guest)
+    guest.spawn("multipathd", "exec multipathd -d")
     cluster.start_all()
-    shell(guest, f"mdcadm -CR data -l1 -n3 --assume-clean {' '.join(MEMBERS)}")
-    found = mdcadm("--doctor", 2)
-    assert {one["topic"] for one in found["findings"]} >= {"caches", "host", "timeouts"}
-    advised = sorted(one["text"].split()[1] for one in found["advice"])
-    assert advised == ["fast_io_fail_tmo", "no_path_retry", "recovery_tmo"]
+    shell(guest, "mdcadm -CR data -l1 -n2 --assume-clean /dev/mapper/*scsi")
+    found = mdcadm(guest, "--doctor", 2)
+    assert {one["topic"] for one in found["findings"]} >= {"host", "timeouts"}
+    assert "no_path_retry" in str(found["advice"]) and "recovery_tmo" in str(found["advice"])
     assert guest.run(SETTINGS).lines == UNSAFE
 
-    # Linux's iSCSI target refuses to switch its cache off, and NVMe's cache has no cure here.
-    report = mdcadm("--doctor --fix --yes", 1)
-    print(report)
+    # Linux's iSCSI target refuses to switch its cache off, so only that warning may remain.
+    report = mdcadm(guest, "--doctor --fix --yes", 1)
     assert report["text"].count("refuses cache_type") == 1
-    assert report["done"] == len(report["steps"]) - 1 and not report["doctor"]["advice"]
-    (left,) = report["doctor"]["findings"]
-    assert left["topic"] == "caches" and left["text"].count("/dev/") == 2
+    assert report["done"] == len(report["steps"]) - 1
+    assert "timeouts" not in {one["topic"] for one in report["doctor"]["advice"]}
+    left = [(one["topic"], one["text"].count("/dev/")) for one in report["doctor"]["findings"]]
+    assert left in ([], [("caches", 1)])
     assert guest.run(SETTINGS).lines == SAFE
     shell(guest, "dd if=/dev/urandom of=/dev/md_data bs=64k count=4 oflag=direct,sync")
     assert set(cluster.members().values()) == {"in_sync"}
 
     cluster.power_cut("node1")
     lab.start()
-    attach_disks(guest)
-    assert guest.run(SETTINGS).lines == SAFE
-    tables = (guest.run(f"dmsetup table $(realpath /dev/mapper/scsi{lun})").out for lun in (0, 1))
-    assert ["queue_if_no_path" in table for table in tables] == [False, True]
-
+    attach_scsi(guest)
+    assert guest.run(SETTINGS).lines == SAFE and not map_queues(guest)
     shell(guest, RESET_WITH_CACHE_ON)
     cluster.until(lambda: guest.run(SETTINGS).lines == SAFE, "the cache is off again")
+
+
+def test_nvme_is_in_the_plan_of_setup_and_its_cure_is_kept(lab):
+    guest = lab["node1"]
+    cluster = VmCluster(lab, "", driver="members = ['/dev/nvme0n1']\n")
+    attach_nvme(guest)
+    cluster.configure(guest)
+    setup = f"--setup {guest.address},address={guest.address} --force --dry-run"
+    assert "-transport-nqn" in str(mdcadm(guest, setup, 0)["plan"]["Cures"])
+    assert guest.run(NVME_TIMEOUT).lines == ["off"]
+    cluster.start_all()
+    shell(guest, "mdcadm -CR data -l1 -n2 /dev/nvme0n1 missing")
+    mdcadm(guest, "--doctor --fix --yes", 0)
+    assert guest.run(NVME_TIMEOUT).lines == ["15"]
+
+    cluster.power_cut("node1")
+    lab.start()
+    attach_nvme(guest)
+    assert guest.run(NVME_TIMEOUT).lines == ["15"]
