@@ -29,7 +29,7 @@ modprobe scsi_debug dev_size_mb=16 vpd_use_hostno=0 add_host=2 \\
     inq_vendor=COMPELNT 'inq_product="Compellent Vol"'
 until ls /sys/bus/pseudo/devices/adapter1/host*/*/*/block; do sleep 0.2; done; udevadm settle
 disk=$(ls /sys/bus/pseudo/devices/adapter0/host*/*/*/block)
-multipath -v1 /dev/$disk; udevadm settle
+multipath -q -v1 /dev/$disk; udevadm settle  # -q allows queueing without multipathd.
 ln -s /dev/$(ls /sys/block/$disk/holders) /dev/mapper/scsi
 """
 PATHS = "/sys/bus/pseudo/devices/adapter*/host*/target*/*:0"
