@@ -50,7 +50,8 @@ def findings(
     yield from warnings(Topic.TIMEOUTS, *stalls)
     late_writes = checks.timeout_warnings(settings, _likely_members(settings))
     yield from errors(Topic.TIMEOUTS, *(f"{text}, or run {_FIX}" for text in late_writes))
-    unfenced = checks.reservation_warnings(fence.reservations, _known_members(settings))
+    must_be_listed = () if fence.reserve_all_members else _known_members(settings)
+    unfenced = checks.reservation_warnings(fence.reservations, must_be_listed)
     yield from errors(Topic.FENCING, *unfenced)
     if settings.driver.kind == "kernel":
         yield from errors(Topic.HOST, *_error_gate_problems(settings))

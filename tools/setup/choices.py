@@ -83,7 +83,8 @@ def pick_fencing(settings: Settings, disks: Sequence[SharedDisk]) -> TomlTable:
         return {}
     free = [disk for disk in disks if not disk.unusable_reason]
     if len(free) > 1 and all(disk.reservable for disk in free):
-        return {"fence": {"reservations": sorted(disk.path for disk in free)}}
+        paths = sorted(disk.path for disk in free)
+        return {"fence": {"reservations": paths, "reserve_all_members": True}}
     if fence.agent is not None and not settings.sites.devices:
         return {}
     return {"fence": {"watchdog": WATCHDOG}, "timing": {"watchdog_ms": WATCHDOG_MS}}

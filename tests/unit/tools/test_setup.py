@@ -99,8 +99,8 @@ def test_shared_disks():
 @pytest.mark.parametrize(
     ("text", "reservable", "expected"),
     [
-        (KERNEL, [True, True], ["reservations"]),
-        (KERNEL + AGENT, [True, True], ["reservations"]),
+        (KERNEL, [True, True], ["reservations", "reserve_all_members"]),
+        (KERNEL + AGENT, [True, True], ["reservations", "reserve_all_members"]),
         (KERNEL, [True, True, False], ["watchdog"]),
         (KERNEL, [], ["watchdog"]),
         (KERNEL + AGENT, [False, False], []),
