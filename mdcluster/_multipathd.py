@@ -11,7 +11,7 @@ def is_map(device: Path) -> bool:
     return read_attribute(device, "dm/uuid").startswith("mpath-")
 
 
-def tell(*words: str, timeout_s: float = 10) -> bool:
+def run(*words: str, timeout_s: float = 10) -> bool:
     """Return whether multipathd has carried out the command."""
     command = [shutil.which("multipathd") or "/sbin/multipathd", *words]
     try:

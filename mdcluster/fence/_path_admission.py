@@ -98,7 +98,7 @@ async def holding_keyless_paths(
         wanted = {name: one for name, one in held.items() if one in maps and one not in keyless}
         wanted |= {name: one for one in maps for name in keyless.get(one, ())}
         for name in held.keys() - wanted:
-            if _multipathd.tell("reinstate", "path", name) or not _is_in_map(name):
+            if _multipathd.run("reinstate", "path", name) or not _is_in_map(name):
                 (folder / name).unlink(missing_ok=True)
                 del held[name]
                 repeat_at_s.pop(name, None)
@@ -108,7 +108,7 @@ async def holding_keyless_paths(
             held[name] = wanted[name]
         for name in wanted:
             if time.monotonic() >= repeat_at_s.get(name, 0):
-                _multipathd.tell("fail", "path", name)
+                _multipathd.run("fail", "path", name)
                 repeat_at_s[name] = time.monotonic() + REPEAT_S
 
     async def poll() -> None:

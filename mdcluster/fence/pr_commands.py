@@ -198,7 +198,7 @@ class Lun:
             return
         if _multipathd.is_map(device):
             name = blockdev.read_attribute(device, "dm/name")
-            _multipathd.tell("reload", "map", name, timeout_s=_MAP_RELOAD_TIMEOUT_S)
+            _multipathd.run("reload", "map", name, timeout_s=_MAP_RELOAD_TIMEOUT_S)
         if disks := _hidden_write_back_disks(device):
             raise ReservationError(
                 f"{self.path} would not flush the write cache of {', '.join(disks)}; reload its "

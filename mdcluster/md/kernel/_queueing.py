@@ -56,14 +56,14 @@ def _update_map(device: Path, records: Path, own: Collection[str]) -> None:
     has_path = any(":" in one and state == "A" for one, state in pairwise(mapped.status().fields))
     if has_path or not _only_serves_cluster(device, own):
         if record.exists():
-            _multipathd.tell("restorequeueing", "map", name)
+            _multipathd.run("restorequeueing", "map", name)
             mapped.message("queue_if_no_path")  # multipathd may have missed the change.
             record.unlink()
     elif "queue_if_no_path" in mapped.status(table=True).fields:
         log.warning("multipath map %s has no path; it fails I/O until one returns", name)
         _write_record(record, "")
         mapped.message("fail_if_no_path")  # multipathd may be slow, or not running.
-        _multipathd.tell("disablequeueing", "map", name)
+        _multipathd.run("disablequeueing", "map", name)
 
 
 def _transports() -> Iterator[tuple[Path, list[Path]]]:
