@@ -10,6 +10,7 @@ from tests.released_api import api
 LATEST_RELEASE = Path(__file__).parents[1] / "fixtures" / list(RELEASES)[-1]
 INTENDED = {
     *(f"mdcluster.control:{name}" for name in control.__all__),
+    "mdcluster.config.fencing:FenceSettings.reserve_all_members",
     "mdcluster.config.settings:PolicySettings.feature_level_max",
     "mdcluster.control.checkup:Checkup.advice",
     "mdcluster.control.provision:Op.ACCEPT",
