@@ -44,6 +44,10 @@ for path in {PATHS}; do echo write back | tee $path/scsi_disk/*/cache_type; done
 for path in {PATHS}; do sg_reset --device /dev/$(ls $path/block); sg_turs /dev/$(ls $path/block) ||:
 done
 """
+NEW_NAMESPACE = """
+cd /sys/kernel/config/nvmet/subsystems/*/namespaces; mkdir 2
+printf /dev/mapper/d1 >2/device_path; echo 1 >2/enable
+"""
 NVME_TIMEOUT = "udevadm settle; cat /sys/class/nvme/*/fast_io_fail_tmo"
 
 
@@ -54,8 +58,8 @@ def run_script(guest, script, *arguments, without=()):
 
 def attach_scsi(guest):
     shell(guest, UNSAFE_HOST)
-    run_script(guest, iscsi.EXPORT, "node1", "d1")
-    run_script(guest, iscsi.LOG_IN, "127.0.0.1", "iscsi")
+    run_script(guest, iscsi.EXPORT, "node1", "d1", "d2")  # Beside d2, the daemon changes nothing.
+    run_script(guest, iscsi.LOG_IN, "127.0.0.1", "iscsi", "other")
     shell(guest, SCSI)
 
 
@@ -120,6 +124,9 @@ def test_nvme_is_in_the_plan_of_setup_and_its_cure_is_kept(lab):
     assert guest.run(NVME_TIMEOUT).lines == ["off"]
     cluster.start_all()
     shell(guest, "mdcadm -CR data -l1 -n2 /dev/nvme0n1 missing")
+    cluster.until(lambda: guest.run(NVME_TIMEOUT).lines == ["20"], "the daemon limits the wait")
+    shell(guest, NEW_NAMESPACE)
+    cluster.until(lambda: guest.run(NVME_TIMEOUT).lines == ["off"], "it spares another's disk")
     mdcadm(guest, "--doctor --fix --yes", 0)
     assert guest.run(NVME_TIMEOUT).lines == ["15"]
 
