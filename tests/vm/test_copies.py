@@ -131,5 +131,7 @@ def test_a_last_copy_that_once_refused_a_bitmap_write_is_reported_and_cured(clus
     cluster.until(lambda: "md has given up" in cluster.why(), "it is reported", 40)
     assert cluster.why().count("md has given up") == 1
     node.run(write("data", 0))
-    node.run("mdcadm --stop worn && mdcadm --assemble --run worn", timeout_s=TIMEOUT_S)
+    (problem,) = (one for one in cluster.status("node1").problems if one.cause == "requests")
+    for command in problem.cures[0].commands:
+        node.run([*command], timeout_s=TIMEOUT_S)
     node.run(write("worn", 0))

@@ -68,7 +68,7 @@ MODULES: Final = ("md_mod", "raid1", "raid10")
 _WRITE_REFUSED_MESSAGE: Final = "the last copy has refused a write"
 _READ_FAILED_MESSAGE: Final = "the last copy has a bad sector"
 _STALE_BAD_BLOCKS_MESSAGE: Final = _NeedsRestart("md hides sectors that another node has rewritten")
-_ARRAY_BROKEN_MESSAGE: Final = "md has given up on the last copy; restart the array on this node"
+_ARRAY_BROKEN_MESSAGE: Final = _NeedsRestart("md has given up on the last copy")
 
 
 @dataclass(eq=False, slots=True)
@@ -863,6 +863,8 @@ class KernelDriver:
         counts, refusal = RequestCounts(*array_dir.request_counts, writes + reads, error), ""
         if not target.md.read_only and array_dir.state == "broken":
             refusal = _ARRAY_BROKEN_MESSAGE
+            if target.keeps_broken_flag_until_reboot:
+                refusal = f"{_ARRAY_BROKEN_MESSAGE}; reboot that host"
         elif not target.md.read_only and target.bad_blocks._hides_rewritten_sectors:
             refusal = _STALE_BAD_BLOCKS_MESSAGE
         counters = {m.device: disk_counters(m.disk_number, 0) for m in members if not m.failed}
