@@ -61,6 +61,7 @@ def test_a_repair_with_trust_hides_the_damage_and_survives_a_kill_in_its_save(cl
     cluster.until_in_sync()
     assert all(GOOD.encode() in cluster.image(disk).read_bytes() for disk in ("d1", "d2"))
     assert node.run(f"cd {SAVED}; cat $(ls -A)").out == BAD
+    cluster.until(lambda: "(W)" not in cluster.mdstat("node1"), "both members are read again")
 
 
 def test_a_disk_with_4_kib_sectors_joins_and_becomes_the_last_copy(cluster):

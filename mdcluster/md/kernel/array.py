@@ -474,7 +474,8 @@ class KernelArray:
         self.ranges.requested_sectors = (0, self.md.geometry.array_sectors)
         self.quiesced = False
         if wrong := distrusted(Copies(committed)):  # Pinned reads could move to the damaged copy.
-            self.reads.pinned, self.reads.avoided_members = must_pin(committed, frozenset()), wrong
+            self.reads.pinned = must_pin(committed, frozenset())
+            self.reads._distrusted_at_takeover = wrong
         if self.md.visible_sectors:
             self.link.create()
         self.md._should_run = True

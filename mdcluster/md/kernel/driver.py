@@ -676,7 +676,7 @@ class KernelDriver:
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
         target = self._running_array(array).array
-        target.reads.pinned = on
+        target.reads.pinned, target.reads._distrusted_at_takeover = on, frozenset()
         if target.md.dir.state != "inactive":
             await self._run_in_worker(target, target.reads.apply)
 

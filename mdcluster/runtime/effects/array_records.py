@@ -117,7 +117,7 @@ class ArrayRecords:
         one = self._records.get(array) or _ArrayRecord()
         avoided_before, one.reads_pinned, one.avoid_reads_from = one.avoid_reads_from, on, avoid
         if self.is_running(array):
-            if avoid or avoided_before or self._driver.outlives_daemon:  # It may inherit some.
+            if avoid or avoided_before:
                 self._driver.avoid_reads(array, avoid)
             await self._driver.pin_reads(array, on)
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
@@ -26,6 +26,8 @@ class ReadPolicy:
     pinned: bool = True  # All reads go to one copy.
     avoided_members: frozenset[DeviceId] = frozenset()  # A raid1 reads these only as a last resort.
     blocked: bool = False  # A spectator's read lease has ended, so reads fail (`read_only.py`).
+    # A restarted daemon also avoids these members, until the core has chosen where to read.
+    _distrusted_at_takeover: frozenset[DeviceId] = field(default=frozenset(), init=False)
 
     def apply(self) -> None:
         """Pin reads to the first in-sync member, or balance them over all members. A raid10 is
@@ -46,7 +48,8 @@ class ReadPolicy:
             good = [m for m in members if m.committed_in_sync and "in_sync" in m.dir.flags]
             first = min(good, key=lambda m: m.entry.role, default=None)
         all_write_mostly = self.uses_failfast
-        avoided = self.avoided_members if self.md.state.level == 1 and not self.pinned else ()
+        unwanted = self.avoided_members | self._distrusted_at_takeover
+        avoided = unwanted if self.md.state.level == 1 and not self.pinned else ()
         wanted = {
             member: all_write_mostly
             or member.device in avoided
