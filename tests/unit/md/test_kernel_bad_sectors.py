@@ -4,6 +4,7 @@ import random
 import socket
 from contextlib import ExitStack
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +14,7 @@ from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel._bad_sectors import rewrites
 from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below
 from mdcluster.md.kernel._bad_sectors.syncs import may_hold_old_copy
+from mdcluster.md.kernel.array_watcher import ArrayWatcher
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.error_gates._read_errors import (
     PASSES_MAX,
@@ -184,3 +186,15 @@ def test_failed_reads_are_taken_from_the_kernel_s_own_records():
             kernel.send(record)
             poller._has_matching_event(log.fileno())
     assert [one[1:] for one in found] == [("sdb", 18432), ("dm-1", 18432)]
+
+
+def test_only_an_in_sync_members_list_of_bad_blocks_causes_another_report():
+    """Each report restarts the repair of the rewritten sectors."""
+    array, source, target, report = Mock(), Mock(), Mock(), Mock()
+    array.table.members, array.table.in_sync_members = {"0": source, "1": target}, [source]
+    array.md.state = state()
+    watcher = ArrayWatcher(array, Mock(), report)
+    for changed, left, reports in ((source, ((8, 8),), 1), (target, (), 1), (source, (), 2)):
+        changed.dir.bad_blocks = left
+        watcher._report_rewritten_sectors()
+        assert report.call_count == reports
