@@ -448,6 +448,7 @@ class KernelDriver:
     def committed(self, state: ArrayState) -> None:
         if running := self._arrays.get(state.uuid):
             running.watcher._rewrites.committed(state)
+            running.watcher._rewrite_probe.committed(state)
             if running.watcher._rewrites.is_due:
                 running.watcher.wake()
             running.is_crash_repair = is_repairing(state) and not range_in_repair(state)

@@ -3,6 +3,7 @@
 import random
 import socket
 from contextlib import ExitStack
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -11,7 +12,7 @@ import pytest
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import Member, MemberState
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel._bad_sectors import rewrites
+from mdcluster.md.kernel._bad_sectors import failed_reads, rewrites
 from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below
 from mdcluster.md.kernel._bad_sectors.syncs import may_hold_old_copy
 from mdcluster.md.kernel.array_watcher import ArrayWatcher
@@ -22,7 +23,8 @@ from mdcluster.md.kernel.error_gates._read_errors import (
     ReadErrorPasses,
 )
 from mdcluster.md.kernel.poll_thread import _Poller
-from mdcluster.md.raid import Geometry
+from mdcluster.md.raid import Geometry, geometry_of
+from tests.unit.md import driver_suite
 
 OFFSET, SIZE = 16, 2048
 MIRROR = Geometry(1, 2, 0, SIZE)
@@ -198,3 +200,24 @@ def test_only_an_in_sync_members_list_of_bad_blocks_causes_another_report():
         changed.dir.bad_blocks = left
         watcher._report_rewritten_sectors()
         assert report.call_count == reports
+
+
+@pytest.mark.parametrize("repair_misses_it", [False, True])
+def test_a_busy_array_does_not_restart_the_repair_of_a_rewritten_sector(
+    monkeypatch, repair_misses_it
+):
+    monkeypatch.setattr(failed_reads, "_read", lambda *_: bytes(4096))
+    array, source, span = Mock(), Mock(), ((8, 16),)
+    array.md.state = listed = replace(driver_suite.array(), unreadable=span)
+    array.table.in_sync_members, array.table.geometry = [source], geometry_of(listed)
+    source._unmarked, source.entry.role = span, 0
+    probe = failed_reads.RewriteProbe(array)
+    assert probe.readable_again() == span
+
+    probe.committed(replace(listed, suspect_ranges=span))
+    array.md.dir.write_count = 1
+    assert not probe.readable_again()
+
+    probe.committed(listed if repair_misses_it else driver_suite.array())
+    assert probe.readable_again() == (span if repair_misses_it else ())
+    assert not probe.readable_again()

@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from mdcluster.core.model import ranges
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below, pages
 from mdcluster.md.kernel.array import KernelArray
@@ -86,6 +87,11 @@ class RewriteProbe:
         self._inputs: tuple[int | None, list[Ranges]] = (None, [])
         self._pages: deque[tuple[AttachedMember, Piece]] = deque()
         self._due_s = 0.0
+        self._state = array.md.state
+        self._unreported: Ranges = ()
+
+    def committed(self, state: ArrayState) -> None:
+        self._state = state
 
     @property
     def is_due(self) -> bool:
@@ -107,7 +113,11 @@ class RewriteProbe:
                     else:
                         found.append(span)
         self._due_s += (time.monotonic() - began_s) * PROBE_PAUSE_FACTOR
-        return ranges.intersection(ranges.union(found), self._array.bad_blocks.unreadable)
+        # A report would restart the repair of its range, and a busy array is probed without end.
+        state = self._state
+        listed = ranges.intersection(ranges.union(found, self._unreported), state.unreadable)
+        self._unreported = ranges.intersection(listed, state.suspect_ranges)
+        return ranges.difference(listed, self._unreported)
 
     def _pages_to_probe(self) -> Iterator[tuple[AttachedMember, Piece]]:
         table, before = self._array.table, self._inputs
