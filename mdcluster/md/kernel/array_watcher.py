@@ -23,12 +23,14 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from mdcluster.core._backoff import doubled
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel._bad_sectors.failed_reads import (
     RewriteProbe,
+    RewriteReports,
     acknowledge_unrepaired,
     confirmed_on_last_copies,
 )
@@ -80,6 +82,7 @@ class ArrayWatcher:
         self._bad_sector_job = _Job(f"sectors {array.md.dir.name}", self._follow_up_reads)
         self._rewrites = Rewrites(array, lambda found: report_bad_sectors(found, None))
         self._rewrite_probe = RewriteProbe(array)
+        self._rewrite_reports = RewriteReports(array.md.state)
         self._broken_check = BrokenCheck(array, self._poll_thread._failed_bitmap_writes)
         self._broken_job = _Job(f"broken {array.md.dir.name}", self._broken_check.attempt)
         self._last_failed_read_s = self._poll_until_s = 0.0
@@ -171,13 +174,18 @@ class ArrayWatcher:
         if not self._array.bad_blocks.unreadable:
             return
         with contextlib.suppress(DriverError):  # A member is being removed.
-            # Each report restarts a repair, so the list of a recovering member must cause none.
             marks = [member.dir.bad_blocks for member in self._array.table.in_sync_members]
-            if marks != self._last_bad_blocks and (
-                rewritten := self._array.bad_blocks.rewritten_bad_ranges()
-            ):
-                self._report_bad_sectors(rewritten, None)
+            has_changed = marks != self._last_bad_blocks
+            rewritten = self._array.bad_blocks.rewritten_bad_ranges() if has_changed else ()
             self._last_bad_blocks = marks
+            if due := self._rewrite_reports.take_due(rewritten):
+                self._report_bad_sectors(due, None)
+
+    def _committed(self, state: ArrayState) -> None:
+        self._rewrites.committed(state)
+        self._rewrite_reports.committed = self._rewrite_probe.reports.committed = state
+        if self._rewrites.is_due:
+            self.wake()
 
     def _refreeze(self) -> None:
         with contextlib.suppress(DriverError):  # The next `check` restarts this job.

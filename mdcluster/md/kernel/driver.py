@@ -447,10 +447,7 @@ class KernelDriver:
 
     def committed(self, state: ArrayState) -> None:
         if running := self._arrays.get(state.uuid):
-            running.watcher._rewrites.committed(state)
-            running.watcher._rewrite_probe.committed(state)
-            if running.watcher._rewrites.is_due:
-                running.watcher.wake()
+            running.watcher._committed(state)
             running.is_crash_repair = is_repairing(state) and not range_in_repair(state)
             running.array.bad_blocks._is_exclusive = state.exclusive
             running.array.bad_blocks.repair_pending = bool(state.suspect_ranges)

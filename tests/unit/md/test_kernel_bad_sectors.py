@@ -194,10 +194,16 @@ def test_only_an_in_sync_members_list_of_bad_blocks_causes_another_report():
     """Each report restarts the repair of the rewritten sectors."""
     array, source, target, report = Mock(), Mock(), Mock(), Mock()
     array.table.members, array.table.in_sync_members = {"0": source, "1": target}, [source]
-    array.md.state = state()
+    array.md.state = listed = replace(driver_suite.array(), unreadable=((8, 16),))
+    array.bad_blocks.rewritten_bad_ranges.return_value = listed.unreadable
     watcher = ArrayWatcher(array, Mock(), report)
     for changed, left, reports in ((source, ((8, 8),), 1), (target, (), 1), (source, (), 2)):
         changed.dir.bad_blocks = left
+        watcher._report_rewritten_sectors()
+        assert report.call_count == reports
+    source.dir.bad_blocks = ((64, 8),)
+    for pending, reports in ((listed.unreadable, 2), ((), 3), ((), 3)):
+        watcher._committed(replace(listed, suspect_ranges=pending))
         watcher._report_rewritten_sectors()
         assert report.call_count == reports
 
@@ -214,10 +220,10 @@ def test_a_busy_array_does_not_restart_the_repair_of_a_rewritten_sector(
     probe = failed_reads.RewriteProbe(array)
     assert probe.readable_again() == span
 
-    probe.committed(replace(listed, suspect_ranges=span))
+    probe.reports.committed = replace(listed, suspect_ranges=span)
     array.md.dir.write_count = 1
     assert not probe.readable_again()
 
-    probe.committed(listed if repair_misses_it else driver_suite.array())
+    probe.reports.committed = listed if repair_misses_it else driver_suite.array()
     assert probe.readable_again() == (span if repair_misses_it else ())
     assert not probe.readable_again()

@@ -78,6 +78,21 @@ def _unreadable_pieces(
                 yield piece.lo_sectors, piece.hi_sectors
 
 
+class RewriteReports:
+    """Holds back reports of rewritten sectors while their repair is pending. Each report would
+    restart that repair, which would then never end on a busy array."""
+
+    def __init__(self, committed: ArrayState) -> None:
+        self.committed = committed
+        self._held: Ranges = ()
+
+    def take_due(self, found: Ranges) -> Ranges:
+        state = self.committed
+        listed = ranges.intersection(ranges.union(found, self._held), state.unreadable)
+        self._held = ranges.intersection(listed, state.suspect_ranges)
+        return ranges.difference(listed, self._held)
+
+
 class RewriteProbe:
     """A test for this host's writes to unreadable sectors that md does not list, and so cannot
     take off its lists."""
@@ -87,11 +102,7 @@ class RewriteProbe:
         self._inputs: tuple[int | None, list[Ranges]] = (None, [])
         self._pages: deque[tuple[AttachedMember, Piece]] = deque()
         self._due_s = 0.0
-        self._state = array.md.state
-        self._unreported: Ranges = ()
-
-    def committed(self, state: ArrayState) -> None:
-        self._state = state
+        self.reports = RewriteReports(array.md.state)
 
     @property
     def is_due(self) -> bool:
@@ -113,11 +124,7 @@ class RewriteProbe:
                     else:
                         found.append(span)
         self._due_s += (time.monotonic() - began_s) * PROBE_PAUSE_FACTOR
-        # A report would restart the repair of its range, and a busy array is probed without end.
-        state = self._state
-        listed = ranges.intersection(ranges.union(found, self._unreported), state.unreadable)
-        self._unreported = ranges.intersection(listed, state.suspect_ranges)
-        return ranges.difference(listed, self._unreported)
+        return self.reports.take_due(ranges.union(found))
 
     def _pages_to_probe(self) -> Iterator[tuple[AttachedMember, Piece]]:
         table, before = self._array.table, self._inputs
