@@ -174,7 +174,7 @@ vm: vm-tools deb-tools deb-libraries $(READY) ## the guest tests that have not p
 		lvmlockd:lvm2-lockd mkfs.gfs2:gfs2-utils cryptsetup:cryptsetup-bin \
 		pacemakerd:pacemaker crm_resource:pacemaker-cli-utils pcs:pcs \
 		/lib/systemd/system/libvirtd.service:libvirt-daemon-system virsh:libvirt-clients \
-		sshd:openssh-server lintian:lintian sg_persist:sg3-utils
+		sshd:openssh-server lintian:lintian sg_persist:sg3-utils debootstrap:debootstrap
 	$(call resume,vm)
 
 vm-core: vm-tools $(READY) ## the most telling guest test of each area (45 min)

@@ -23,7 +23,7 @@ AREAS = {
         "test_error_gate.py::test_nothing_is_acknowledged_early[6.12-raid1-600-writes]",
     ),
     "failover": Area(
-        "proofs two_guests stay_up policy_leave",
+        "proofs two_guests stay_up policy_leave clock",
         "test_proofs.py::test_writer_killed_in_resync[6.12-0]",
     ),
     "fencing": Area(
@@ -57,7 +57,7 @@ AREAS = {
     ),
     "host": Area(
         "boot setup package systemd hosts hosts_reservations hosts_watchdog unit_templates udev "
-        "cures shutdown doctor_fix",
+        "cures shutdown doctor_fix debian13",
         "test_boot.py::test_recipe[6.12]",
     ),
     "upgrade": Area(

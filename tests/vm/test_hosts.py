@@ -19,25 +19,8 @@ def cluster(lab, request, round_):
 
 
 def test_a_daemon_is_replaced_while_sync_waits_at_a_gate(cluster):
-    """`sync` holds the lock that every open and close of the array needs."""
-    host = cluster.host
-    cluster.make_writer(cluster.peer)
     cluster.lab.fence.mode = FenceMode.FAILS  # an emulated daemon may start too slowly
-    cluster.ensure_array("raw", "d3", "d4")
-    cluster.lose_storage(("d3", "d4"))
-    syncing = host.spawn("sync", "head -c4096 /bin/sh >/dev/md/raw; exec sync")
-    waits = f"grep -q sync_bdevs /proc/{syncing.pid}/stack"
-    cluster.until(lambda: host.run(waits, check=False).ok, "sync waits for the array", 30)
-    before = cluster.daemon_property("MainPID")
-    host.run(f"kill -KILL {before}")
-    cluster.until(lambda: cluster.daemon_property("MainPID") not in ("0", before), "it starts", 30)
-    cluster.until_all_vote()
-    assert syncing.poll() is None
-    cluster.restore_storage(("d3", "d4"))
-    assert syncing.wait(tenant.SHUTDOWN_S) == 0
-    cluster.peer.run("dd if=/dev/md/raw bs=4096 count=1 iflag=direct | cmp -n4096 /bin/sh")
-    shell(host, "mdcadm --stop /dev/md/raw")
-    cluster.verify()
+    cluster.replace_daemon_while_sync_waits()
 
 
 @pytest.mark.parametrize("role", ["writer", "follower"])

@@ -22,7 +22,7 @@ def install(node: Guest) -> None:
     if node.run(f"test -e {DROP_IN}", check=False).ok:
         return
     node.run(f"for one in {COMMANDS}; do ln -s $(command -v $one) /usr/local/bin/; done")
-    node.run(f"mkdir {Path(DROP_IN).parent}")
+    node.run(f"mkdir -p {Path(DROP_IN).parent}")
     # The checkout may be in /tmp, which the unit's sandbox hides.
     node.write_text(DROP_IN, f"[Service]\nBindReadOnlyPaths={CHECKOUT}\n")
     node.run("make install-host; systemctl daemon-reload; udevadm control --reload")

@@ -65,8 +65,11 @@ WantedBy=mdclusterd.service
 
 
 class Tenant(InstalledCluster):
-    def install(self):
+    def _install_cluster(self):
         super().install()
+
+    def install(self):
+        self._install_cluster()
         self.peer, self.host = self.lab.guests
         self._created = set()
         self.host.write_text("/usr/local/bin/write-files", WRITER)
@@ -153,6 +156,28 @@ class Tenant(InstalledCluster):
         self.until_all_vote()
         self.verify()
         assert self.fence_count() == fences
+
+    def replace_daemon_while_sync_waits(self):
+        """`sync` holds the lock that every open and close of the array needs."""
+        host = self.host
+        self.make_writer(self.peer)
+        self.ensure_array("raw", "d3", "d4")
+        self.lose_storage(RAW_MEMBERS)
+        syncing = host.spawn("sync", "exec 3>/dev/md/raw; head -c4096 /bin/sh >&3; exec sync")
+        waits = f"grep -q sync_bdevs /proc/{syncing.pid}/stack"
+        self.until(lambda: host.run(waits, check=False).ok, "sync waits for the array", 30)
+        # The sleeping process cannot be killed, so the daemon's cgroup outlives the daemon.
+        host.run(f"echo {syncing.pid} >/sys/fs/cgroup/system.slice/mdclusterd.service/cgroup.procs")
+        before = self.daemon_property("MainPID")
+        host.run(f"kill -KILL {before}")
+        self.until(lambda: self.daemon_property("MainPID") not in ("0", before), "it starts", 30)
+        self.until_all_vote()
+        assert syncing.poll() is None
+        self.restore_storage(RAW_MEMBERS)
+        assert syncing.wait(SHUTDOWN_S) == -9
+        self.peer.run("dd if=/dev/md/raw bs=4096 count=1 iflag=direct | cmp -n4096 /bin/sh")
+        shell(host, "mdcadm --stop --all-nodes /dev/md/raw")
+        self.verify()
 
     def seconds_to_ready(self, since):
         """Return the time from one of the unit's timestamps until the daemon was ready."""

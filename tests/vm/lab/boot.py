@@ -44,9 +44,10 @@ def boot_env(
     folder: Path,
     disk_names: Mapping[str, str],
     userland: str,
+    root: Path | None = None,
 ) -> str:
     """Return quoted shell assignments. `userland` is "bare", "udev", "systemd" or "installed"."""
-    python = Path(sys.executable)
+    python = Path("/usr/bin/python3" if root else sys.executable)
     hosts = ["127.0.0.1 localhost"]
     hosts += [f"{address_of(one)} node{one}" for one in range(1, nodes + 1)]
     needed = (CHECKOUT, python.parent, python.resolve().parent, folder)
@@ -57,6 +58,7 @@ def boot_env(
         "lab_paths": " ".join(str(path) for path in needed),
         "lab_modules": str(kernel.modules),
         "lab_disks": " ".join(f"{disk}:{name}" for disk, name in disk_names.items()),
+        "lab_root": str(root or ""),
         "lab_userland": userland,
         "lab_checkout": str(CHECKOUT),
         "lab_path": f"{python.parent}:/usr/sbin:/usr/bin:/sbin:/bin:/run/lab/bin",

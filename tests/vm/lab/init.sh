@@ -36,7 +36,7 @@ else
     mount -t tmpfs -o size=75% rw /rw
 fi
 mkdir -p /rw/upper /rw/work
-mount -t overlay -o lowerdir=/host,upperdir=/rw/upper,workdir=/rw/work overlay /new
+mount -t overlay -o "lowerdir=/host$lab_root,upperdir=/rw/upper,workdir=/rw/work" overlay /new
 if [ "$lab_userland" = installed ] && [ ! -e /rw/booted ]; then
     # A new machine, without the services that happen to be enabled on the host.
     cd /new/etc

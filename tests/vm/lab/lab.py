@@ -10,6 +10,7 @@ from typing import Self, TypeVar
 
 from tests.vm.lab.accelerator import accelerator, uses_uml
 from tests.vm.lab.boot import address_of, boot_env, compile_checkout, mac_of
+from tests.vm.lab.debian13 import obtain_root
 from tests.vm.lab.disks import Disk, can_bypass_cache, make_image, make_persist_image
 from tests.vm.lab.errors import LabError
 from tests.vm.lab.faulty import FaultyDisk
@@ -35,7 +36,7 @@ class Lab:
     `kernel` is a series, or several that are assigned to the guests in rotation ("6.12+7").
     `udev` runs systemd's udevd with Debian's rules. `systemd` runs systemd as PID 1, which starts
     udevd itself. `installed` also runs systemd, and keeps the root file system across reboots, so
-    that enabled services start at boot.
+    that enabled services start at boot. `debian13` takes that system's programs, not the host's.
     """
 
     def __init__(
@@ -51,11 +52,13 @@ class Lab:
         udev: bool = False,
         systemd: bool = False,
         installed: bool = False,
+        debian13: bool = False,
     ) -> None:
         if not 1 <= nodes <= NODES_MAX:
             raise LabError(f"1 to {NODES_MAX} guests, not {nodes}")
         self.kernels = [(obtain_uml if uses_uml() else obtain)(x) for x in kernel.split("+")]
         self.accelerator = accelerator(self.kernels[0])
+        self._root = obtain_root() if debian13 else None
         compile_checkout()
         self._disks = {disk.name: disk for disk in disks}
         self._attach = dict(attach or {})
@@ -114,7 +117,7 @@ class Lab:
         make_persist_image(folder / PERSIST)
         names = self._disk_names_of(name)
         kernel = self.kernels[(number - 1) % len(self.kernels)]
-        settings = boot_env(number, nodes, kernel, folder, names, self._userland)
+        settings = boot_env(number, nodes, kernel, folder, names, self._userland, self._root)
         (folder / "boot.env").write_text(settings)
         memory_mib, cpus, append = self._machine_options
         machine = Machine(
