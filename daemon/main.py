@@ -111,6 +111,11 @@ def parser() -> argparse.ArgumentParser:
         action="store_true",
         help="for mdcluster-shutdown.service: fail held I/O that keeps the host from going down",
     )
+    made.add_argument(
+        "--park-io",
+        action="store_true",
+        help="for mdcluster-park.service: keep held I/O off the CPU until a daemon runs",
+    )
     made.add_argument("--json", action="store_true", help="with --check, --keygen or --self-test")
     made.add_argument("--version", action="version", version=f"mdclusterd {VERSION}")
     return made
@@ -130,8 +135,8 @@ def main(argv: list[str] | None = None) -> int:
     if (machine := os.uname().machine).startswith(_UNSUPPORTED_ARCHITECTURES):
         text = f"{machine} is not supported; use an x86_64 or aarch64 host"
         return _report_error(ConfigError(text))
-    if args.guard_shutdown:
-        return _guard_shutdown(args)
+    if args.guard_shutdown or args.park_io:
+        return _guard_shutdown(args) if args.guard_shutdown else _park_io(args)
     if args.self_test:
         return _self_test(in_json=args.json)
     return _provision(args) if args.provision else _run_node(args)
@@ -289,6 +294,17 @@ def _guard_shutdown(args: argparse.Namespace) -> int:
         watchdog = load_settings(args.config or SETTINGS_FILE, required=False).fence.watchdog
     try:
         guard_shutdown(watchdog)
+    except MdclusterError as error:
+        return _report_error(error)
+    return 0
+
+
+def _park_io(args: argparse.Namespace) -> int:
+    from mdcluster.daemon._parking import park_until_daemon_runs  # noqa: PLC0415
+
+    try:  # The default state directory could be the wrong one to lock, so bad settings end this.
+        settings = load_settings(args.config or SETTINGS_FILE, required=True)
+        park_until_daemon_runs(settings.paths.state_dir)
     except MdclusterError as error:
         return _report_error(error)
     return 0

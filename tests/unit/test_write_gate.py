@@ -156,6 +156,7 @@ MODULES_THAT_WRITE = {
     "daemon/_storage_test/marked.py": "blank LUNs that show the test's mark, never a member",
     "daemon/_tuning/apply.py": "settings in sysfs, with the administrator's consent",
     "mdcluster/fence/_path_admission.py": "udev's pipe and the held paths, in the run directory",
+    "mdcluster/md/kernel/_deletion.py": "its marker in the run directory",
     "mdcluster/md/kernel/_queueing.py": "transport timeouts in sysfs, and their old values",
     "daemon/mdstat/publisher.py": "the copy of /proc/mdstat in the run directory",
     "daemon/provision/server.py": "its replies, and its lock in the run directory",

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.vm.cluster import host_files
+from tests.vm.cluster import gates, host_files
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.cluster.recipes import LIMIT_S, shell
 from tests.vm.cluster.tenant import GAVE_UP
@@ -51,8 +51,12 @@ main.main(["--guard-shutdown"])
 
 
 class Host(VmCluster):
+    watchdog_ms = 30_000
+
     def __init__(self, lab):
-        super().__init__(lab, SETTINGS, watchdog_ms=30_000, driver='members = ["/dev/mapper/d?"]\n')
+        super().__init__(
+            lab, SETTINGS, watchdog_ms=self.watchdog_ms, driver='members = ["/dev/mapper/d?"]\n'
+        )
         self.node, self.daemons = lab["node1"], {"node1": None}
         self.configure(self.node)
         host_files.install(self.node)
@@ -107,12 +111,19 @@ class Host(VmCluster):
         return console
 
 
+class UnfencedHost(Host):
+    watchdog_ms = 0
+
+    def _fencing(self):
+        return ""
+
+
 @pytest.fixture(autouse=True)
 def _empty_disks(booted_lab):
     """Reset a used guest before the fixture `lab` boots it, which saves one boot."""
     node = booted_lab["node1"]
     with suppress(LabError):  # The guest is off, or hangs in its shutdown.
-        if "md_" not in node.run("ls /sys/block").out:
+        if not node.run(f"test -e {host_files.DROP_IN}", check=False).ok:
             return
     booted_lab.reset()
 
@@ -131,6 +142,40 @@ def test_a_dead_daemons_leftovers_are_killed_and_its_successor_runs(host):
     assert host.writer() == "node1"
     assert node.run("systemctl show --value -p NRestarts mdclusterd").out == "1\n"
     assert other.poll() is None
+
+
+@pytest.mark.parametrize("signal", ["TERM", "KILL"])
+def test_held_io_leaves_the_cpu_idle_while_the_daemon_is_down(lab, signal):
+    node = lab["node1"]
+    drop_in = "/run/systemd/system/mdclusterd.service.d/stay-down.conf"
+    node.run(rf"printf '[Service]\nRestart=no\n' | install -D /dev/stdin {drop_in}")
+    host = UnfencedHost(lab)
+    host.create("data", "d3", "d4", options="--assume-clean")
+    node.spawn("user", "exec sleep 999 </dev/md/data")
+    shell(node, "head -c4096 /bin/sh | dd of=/dev/md/data conv=fsync; udevadm settle")
+    pid = "$(systemctl show --value -p MainPID mdclusterd)"
+    shell(node, f"kill -{signal} {pid}; until [ {pid} = 0 ]; do sleep 1; done")
+    shell(node, "blockdev --flushbufs /dev/md/data")
+    host.lose("d3", "d4")
+    reading = node.spawn("read", "exec cmp -n4096 /bin/sh /dev/md/data")
+    writing = node.spawn("write", f"exec {WRITE} seek=2000 of=/dev/md/data")
+    host.until(lambda: gates.is_closed(node, "d3"), "the gate holds the I/O")
+    shell(node, "until systemctl is-active mdcluster-park; do sleep 1; done")
+
+    def idles():
+        ticks = "awk '/^cpu / {print $5 + $6}' /proc/stat"
+        before, after = map(int, node.run(f"{ticks}; sleep 2; {ticks}").lines)
+        return after > before + 20
+
+    host.until(idles, "the CPU idles")
+    for disk in ("d3", "d4"):
+        node.disks[disk].heal()
+    assert reading.poll() is writing.poll() is None
+    shell(node, "systemctl start mdclusterd")
+    assert reading.wait(LIMIT_S) == writing.wait(LIMIT_S) == 0
+    shell(node, "while systemctl is-active mdcluster-park; do sleep 1; done")
+    shell(node, "! systemctl is-failed mdcluster-park")
+    assert set(host.members().values()) == {"in_sync"}
 
 
 def test_luks_and_lvm_without_storage_power_off_and_other_services_finish(host):

@@ -29,7 +29,7 @@ from mdcluster.core.rules._copies.reads import distrusted
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import ArrayBusyError, DriverError
-from mdcluster.md.kernel import _helper, _syscalls
+from mdcluster.md.kernel import _deletion, _helper, _syscalls
 from mdcluster.md.kernel.device.array_device import DEV, WRITE_BLOCKING_STATES, ArrayDevice
 from mdcluster.md.kernel.device.attached_member import AttachedMember, flush_disk
 from mdcluster.md.kernel.device.block_size import start_readonly
@@ -180,7 +180,7 @@ class KernelArray:
 
     @property
     def _module_parameters(self) -> Path:
-        return self.md.root / "module/md_mod/parameters"
+        return self.md.root / _deletion.PARAMETERS
 
     def _configure(self) -> None:
         state, put = self.md.state, self.md.dir.write
@@ -229,7 +229,7 @@ class KernelArray:
         if not self.md.read_only and self.md.dir.state == "broken":
             log.error(
                 "array %s: md still refuses writes because of an earlier failure of its last "
-                "member; reboot this host",
+                "member; stop and assemble it on this node",
                 self.md.name,
             )
         if self.md.visible_sectors:
@@ -339,9 +339,8 @@ class KernelArray:
 
     @property
     def keeps_broken_flag_until_reboot(self) -> bool:
-        """Whether md would refuse writes until a reboot after losing its last member. Newer kernels
-        reuse a stopped array together with its MD_BROKEN flag (md.c, md_clean)."""
-        return read_attribute(self._module_parameters, "legacy_async_del_gendisk") == "Y"
+        """Whether md keeps MD_BROKEN over a stop that is not made by `_deletion.py`."""
+        return read_attribute(self._module_parameters, _deletion.LEGACY) == "Y"
 
     def fail_all_io(self) -> bool:
         """Make all further I/O fail, so that programs can close the array. Return False until all
@@ -434,9 +433,12 @@ class KernelArray:
         state only if it was made inactive first (md.c, md_clean and mddev_unlock)."""
         if not self.md.dir.exists():
             return
-        if (self._module_parameters / "legacy_async_del_gendisk").exists():
-            self.md.dir.write("array_state", "inactive")
-        self.md.dir.write("array_state", "clear")
+        if not (self._module_parameters / _deletion.LEGACY).exists():
+            self.md.dir.write("array_state", "clear")
+            return
+        delete = _deletion.may_be_broken(self.md.dir)
+        self.md.dir.write("array_state", "inactive")
+        _deletion.clear(self.md.dir, self.md.root, self.takeover.path.parent, delete=delete)
 
     def inherit(self, notes: TakeoverFile) -> None:
         """Rebuild the driver's state of an array that is already running. Call `quiesce` next."""

@@ -30,6 +30,7 @@ from mdcluster.md import driver as md
 from mdcluster.md._kernel_hooks import ForeignStopEvents
 from mdcluster.md.activity import ActivitySample, RequestCounts, _NeedsRestart
 from mdcluster.md.io_counters import IoCounters, disk_counters
+from mdcluster.md.kernel._deletion import restore_parameter
 from mdcluster.md.kernel.array import CLOSE_RETRY_S, CLOSE_WAIT_S, METADATA_TYPE, KernelArray
 from mdcluster.md.kernel.array_watcher import ArrayWatcher, FailureCallback
 from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S, kernel_version, poll_delays_s
@@ -157,6 +158,7 @@ class KernelDriver:
         """Take over the running arrays in `states`, and only log the others. Raise DriverError if
         an array has no takeover file in /run, as its UUID is unknown and it would seem stopped."""
         known = {state.uuid: state for state in states}
+        await asyncio.to_thread(restore_parameter, self._sysfs_root, self._takeover_dir)
         for array_dir in external_arrays(METADATA_TYPE, self._sysfs_root):
             if array_dir.state in ("clear", "inactive"):
                 continue
@@ -367,9 +369,7 @@ class KernelDriver:
             await self._suspend_for_stop(running)
         retry_s = STOP_RETRY_S
         stop = partial(self._stop, running, 0 if force else self._close_wait_s)
-        io_fails = (
-            target.md.read_only or target.md.rejects_writes or target.keeps_broken_flag_until_reboot
-        )
+        io_fails = target.md.read_only or target.md.rejects_writes
         while True:
             try:
                 clean = await self._run_to_end(target, stop)
@@ -861,8 +861,6 @@ class KernelDriver:
         counts, refusal = RequestCounts(*array_dir.request_counts, writes + reads, error), ""
         if not target.md.read_only and array_dir.state == "broken":
             refusal = _ARRAY_BROKEN_MESSAGE
-            if target.keeps_broken_flag_until_reboot:
-                refusal = f"{_ARRAY_BROKEN_MESSAGE}; reboot that host"
         elif not target.md.read_only and target.bad_blocks._hides_rewritten_sectors:
             refusal = _STALE_BAD_BLOCKS_MESSAGE
         counters = {m.device: disk_counters(m.disk_number, 0) for m in members if not m.failed}

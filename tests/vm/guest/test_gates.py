@@ -6,16 +6,20 @@ import os
 import threading
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
+from mdcluster.blockdev import read_attribute
 from mdcluster.core.model.array import MemberState, SyncKind
 from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel import _deletion
 from mdcluster.md.kernel.error_gates.device import GateDevice
 from mdcluster.md.kernel.error_gates.state import GatePolicy
 from mdcluster.md.kernel.linux.dm import DmDevice
+from mdcluster.md.kernel.linux.sysfs import SYS
 from mdcluster.md.kernel.selftest_fixtures import BLOCK, write
 from mdcluster.members.discovery.device_scan import candidate_paths
 from tests.unit.md.driver_suite import (
@@ -483,14 +487,30 @@ async def test_an_array_that_is_left_in_an_outage_needs_no_reboot(lab, level):
     assert not half_done.done()
     lab.disks.heal()
     await half_done
-    if not lab.driver._arrays[ARRAY].array.keeps_broken_flag_until_reboot:
-        with pytest.raises(OSError):
-            while True:  # Writes that succeed before I/O is cut off must reach both members.
-                await asyncio.to_thread(write, "/dev/md_data", BLOCK, DATA)
+    with pytest.raises(OSError):
+        while True:  # Writes that succeed before I/O is cut off must reach both members.
+            await asyncio.to_thread(write, "/dev/md_data", BLOCK, DATA)
     os.close(user)
     await stopping
     first, second = (lab.data_of(member(n).device) for n in (0, 1))
     assert first == second and first.startswith(DATA)
+    await started(lab, array(level))
+    assert await lab.read(0, BLOCK) == OLD
+    assert read_attribute(SYS / _deletion.PARAMETERS, _deletion.LEGACY) != "N"
+
+
+async def test_the_next_daemon_restores_the_parameter_that_a_stop_has_changed(lab, monkeypatch):
+    await started(lab, array())
+    await fail_and_remove(lab, member(0).device)
+    parameter = partial(read_attribute, SYS / _deletion.PARAMETERS, _deletion.LEGACY)
+    before = parameter()  # Older kernels have none.
+    with monkeypatch.context() as killed:
+        killed.setattr(_deletion, "restore_parameter", Mock())
+        await lab.driver.stop(ARRAY)
+    assert parameter() == before.replace("Y", "N")
+    await lab.driver.inherit([])
+    assert parameter() == before
+    await started(lab, array())
 
 
 async def test_an_unused_array_stops_over_a_dead_member(lab):
