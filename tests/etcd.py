@@ -76,8 +76,8 @@ class Etcd:
         command = ["etcdctl", f"--endpoints={self.url}", "--dial-timeout=20s", *self._client]
         subprocess.run([*command, *words], check=True, capture_output=True, env=_environment())
 
-    def save(self):
-        self.ctl("snapshot", "save", str(self.base / "backup"))
+    def save(self, *options):
+        self.ctl(*options, "snapshot", "save", str(self.base / "backup"))
 
     def restore(self, *options):
         self.kill()

@@ -2,6 +2,11 @@
 
 A login needs etcd's leader and a slow password hash, so it could outlast the writer's lease. The
 client therefore keeps its token until etcd rejects it, and adapts the login timeout to past logins.
+
+etcd does not reject every invalid token. A simple token contains a raft index, which etcd waits for
+(auth/simple_token.go, isValidSimpleToken), and a restore resets the index. So an endpoint that has
+failed is next asked without the token. If it answers that and then fails again, the token is
+dropped. An endpoint that is frozen or has no leader answers neither request, and costs no login.
 """
 
 import re
@@ -32,6 +37,7 @@ class EtcdGateway:
         self._settings = settings
         self._endpoint_index = 0
         self._token = ""
+        self._failed_endpoints: set[int] = set()  # since the last success
         self._login_timeout_s = LOGIN_TIMEOUT_S
         self._timeout_s = settings.etcd_timeout_ms / 1000
         self._session = session = requests.Session()
@@ -45,20 +51,29 @@ class EtcdGateway:
 
     def post(self, path: str, request: Json) -> Json:
         """Send a request, which etcd executes at most once. Raise `WitnessError` on failure."""
+        doubted_token = ""
         try:
+            if self._token and self._endpoint_index in self._failed_endpoints:
+                doubted_token = self._token if self._answers_without_token() else ""
             response = self._send(path, request, self._timeout_s) if self._is_logged_in else None
             if response is None or (
                 self._token and response.status_code in _TOKEN_REJECTED_STATUSES
             ):
                 self._log_in()
                 response = self._send(path, request, self._timeout_s)
-            return _parse_reply(response)
+            reply = _parse_reply(response)
         except requests.Timeout:
             why = "no answer in time"
         except (OSError, ValueError) as error:
             why = str(error)
         except (KeyError, TypeError, AttributeError):
             why = "the answer is not etcd's"
+        else:
+            self._failed_endpoints.clear()
+            return reply
+        if self._token == doubted_token:
+            self._token = ""
+        self._failed_endpoints.add(self._endpoint_index)
         url = self._settings.etcd[self._endpoint_index]
         self._next_endpoint()
         raise WitnessError(f"etcd at {url}: {' '.join(why.split())[:400]}")
@@ -74,6 +89,14 @@ class EtcdGateway:
                 self._next_endpoint()
         found = dict(re.findall(r"^(\w+) (\d+(?:\.\d+)?(?:e\+\d+)?)$", text, re.MULTILINE))
         return [float(found.get(name, 0)) for name in names]
+
+    def _answers_without_token(self) -> bool:
+        """Try a linearizable read. etcd confirms its leader before it refuses an anonymous one."""
+        url, request = self._url("v3/kv/range"), {"key": "AA=="}
+        reply = self._session.post(
+            url, json=request, timeout=self._timeout_s, allow_redirects=False
+        )
+        return reply.ok or reply.status_code in _TOKEN_REJECTED_STATUSES
 
     def _next_endpoint(self) -> None:
         self.close()

@@ -1,5 +1,7 @@
 """etcd as a witness, tested against real etcd servers."""
 
+import os
+import signal
 import socket
 from dataclasses import replace
 from types import SimpleNamespace
@@ -146,6 +148,42 @@ def test_a_frozen_endpoint_is_passed_over_with_the_same_token(etcd, tmp_path, mo
         gateway._token = "expired.1"
         gateway.post("kv/range", request)  # the gateway logs in again at the same endpoint
         assert len(logins) == 2
+
+
+def test_a_restore_costs_a_login_and_a_freeze_does_not(tmp_path):
+    (tmp_path / "password").write_text("r")
+    with Etcd(tmp_path / "etcd", options=["--bcrypt-cost=4"]) as etcd:
+        gateway = EtcdGateway(
+            QuorumSettings(
+                etcd=(etcd.url,), etcd_user="root", etcd_password_file=tmp_path / "password"
+            )
+        )
+
+        def get(timeout_s):
+            gateway._timeout_s = timeout_s
+            return gateway.post("kv/range", {"key": "aw=="})["kvs"][0]["value"]
+
+        anonymous = EtcdGateway(QuorumSettings(etcd=(etcd.url,), etcd_timeout_ms=20_000))
+        for _ in range(20):  # The token gets a raft index that the restored etcd has not reached.
+            anonymous.post("kv/put", {"key": "aw==", "value": "dg=="})
+        for line in ("user add root:r", "user grant-role root root", "auth enable"):
+            etcd.ctl(*line.split())
+        value, token = get(TIMEOUT_S), gateway._token
+
+        etcd.process.send_signal(signal.SIGSTOP)
+        os.waitpid(etcd.process.pid, os.WUNTRACED)
+        for _ in range(4):
+            with pytest.raises(WitnessError, match="no answer in time"):
+                get(0.02)
+        etcd.process.send_signal(signal.SIGCONT)
+        assert (get(TIMEOUT_S), gateway._token) == (value, token)
+
+        etcd.save("--user=root:r")
+        etcd.restore("--initial-cluster-token=restored")
+        with pytest.raises(WitnessError, match="no answer in time"):  # not a rejection
+            get(0.3)
+        assert retry(stop=stop_after_delay(TIMEOUT_S), reraise=True)(get)(0.3) == value
+        assert gateway._token != token
 
 
 def test_a_change_of_etcds_leader_needs_no_login(tmp_path, monkeypatch):
