@@ -1,6 +1,7 @@
 """The last stage of start-up: the control socket, the mdstat copy, metrics and periodic checks."""
 
 import asyncio
+from collections.abc import Iterable, Iterator
 from contextlib import AsyncExitStack, suppress
 from datetime import datetime
 from functools import partial
@@ -9,6 +10,7 @@ from typing import Protocol
 from mdcluster.control.access import group_id
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
+from mdcluster.control.history import HistoryEntry
 from mdcluster.control.server import ControlServer
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Scope
@@ -23,6 +25,7 @@ from mdcluster.daemon.shared_disks import report_shared_disks
 from mdcluster.daemon.sites import report_member_sites
 from mdcluster.daemon.startup import Core, EffectHandlers, Network
 from mdcluster.handlers._clone_monitor import clone_waits, clone_warnings, log_clones
+from mdcluster.handlers._member_failures import MemberFailures
 from mdcluster.handlers.dispatcher import Dispatcher, Reloader
 from mdcluster.handlers.fence_drill import FenceDrill
 from mdcluster.handlers.fork_monitor import ForkMonitor
@@ -76,12 +79,20 @@ class Frontend:
         def disk_waits(name: str) -> tuple[WaitInfo, ...]:
             return (*journal.waiting(name), *space.waiting(name), *clone_waits(disks, name))
 
-        states, changed_s = NodeStates(), _change_times_s(history)
+        states, changed_s = NodeStates(), _change_times_s(_all_entries(history))
+        failures = MemberFailures(runtime.remote_calls, view, _all_entries(history))
         monitor = HealthMonitor(access, peers.mesh.links, disk_waits, sampler, forks, states)
         runtime.wait_exchange.local_waits = monitor.local_waits
         mesh = PeerInfoSources(peers.mesh.links, live.spectators, self._add_mesh_status)
         queries = Queries(
-            access, monitor, mesh, snapshots, forks, node_states=states, changed_s=changed_s
+            access,
+            monitor,
+            mesh,
+            snapshots,
+            forks,
+            node_states=states,
+            changed_s=changed_s,
+            failures=failures.of_array,
         )
         mdstat: MdstatCopy = MdstatCopy(
             paths.run_dir,
@@ -107,7 +118,7 @@ class Frontend:
         entries = node.stable_state.entries.values()
         names = partial(naming.display_names, node, disks.registry)
         proposers = partial(naming.names_by_boot_id, node, runtime)
-        runtime.on_commit = ChangeReporter(entries, names, proposers).on_commit
+        runtime.on_commit = ChangeReporter(entries, names, proposers, failures.on_change).on_commit
         read_gid = group_id(live.settings.control.read_group)
         server = ControlServer(paths.run_dir / CONTROL_SOCKET, handler.handle, read_gid=read_gid)
         name = live.config.own_node.name
@@ -157,12 +168,17 @@ class Frontend:
         )
 
 
-def _change_times_s(history: History) -> dict[str, int]:
-    """Return the Unix time of each array's last recorded change. The journal stores no times."""
-    times_s, number = {}, 0
+def _all_entries(history: History) -> Iterator[HistoryEntry]:
+    number = 0
     while entries := history.entries_after(number).entries:
         number = entries[-1].number
-        for entry in (one for one in entries if one.event == "changed"):
-            with suppress(ValueError):
-                times_s[entry.array_uuid] = int(datetime.fromisoformat(entry.time).timestamp())
+        yield from entries
+
+
+def _change_times_s(entries: Iterable[HistoryEntry]) -> dict[str, int]:
+    """Return the Unix time of each array's last recorded change. The journal stores no times."""
+    times_s = {}
+    for entry in (one for one in entries if one.event == "changed"):
+        with suppress(ValueError):
+            times_s[entry.array_uuid] = int(datetime.fromisoformat(entry.time).timestamp())
     return times_s

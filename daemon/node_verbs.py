@@ -18,6 +18,7 @@ from mdcluster.daemon._storage_test.sessions import send_step
 from mdcluster.daemon.checks.bundle import SupportBundle
 from mdcluster.daemon.checks.checkup import CHECK_TIMEOUT_MS, NodeChecker
 from mdcluster.errors import MdclusterError
+from mdcluster.handlers._monitor_reports import MonitorReports
 from mdcluster.handlers.fence_drill import FenceDrill
 from mdcluster.md.driver import MdDriver
 from mdcluster.md.io_counters import CountingDriver
@@ -59,6 +60,7 @@ class NodeVerbs:
         self._fence_drill = fence_drill
         self._driver = driver
         self._set_speed = set_speed
+        self._monitor_reports = MonitorReports(remote_calls, view)
         remote_calls.methods |= {
             "checkup": lambda _caller, _argument: checker.check(),
             "diagnostics": lambda _caller, name: bundle.file(name),
@@ -78,6 +80,8 @@ class NodeVerbs:
         elif isinstance(args, verbs.StorageTestArgs):
             node, step = self._connected_node(args.node), decode_step(args.step)
             sink.done("", {"result": await send_step(self._remote_calls, node, step)})
+        elif isinstance(args, verbs.MonitorsArgs):
+            await self._monitor_reports.answer(args, sink)
         elif isinstance(args, verbs.NoArgs):
             sink.done("", await self._collect_member_io())
         elif isinstance(args, SyncSpeedArgs):

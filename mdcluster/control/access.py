@@ -20,6 +20,7 @@ READ_ONLY_VERBS: Final = frozenset(
         Verb.EVENTS,
         Verb.HISTORY,
         Verb.MEMBER_IO,
+        Verb.MONITORS,
     }
 )
 READ_ONLY_CLIENTS_MAX: Final = 16

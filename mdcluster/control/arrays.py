@@ -158,6 +158,15 @@ class MismatchInfo(NamedTuple):
     groups: tuple[tuple[int, ...], ...]
 
 
+class FailureInfo(NamedTuple):
+    """The failures of one member, as far as this node has recorded them."""
+
+    number: int
+    cause: str  # of the last failure, for people
+    last_s: int  # seconds since the epoch, or 0 if unknown
+    recent: int  # the number of failures in the last 30 days
+
+
 class ArrayDetail(NamedTuple):
     """The data that `mdcadm --detail` prints. Times are in seconds since the epoch."""
 
@@ -198,6 +207,7 @@ class ArrayDetail(NamedTuple):
     serving: tuple[str, ...] = ()  # the nodes that run the array and are responding
     unreadable: tuple[SectorRange, ...] = ()  # ranges that no member can read
     mismatches: tuple[MismatchInfo, ...] = ()  # found by the last check, and not yet repaired
+    failures: tuple[FailureInfo, ...] = ()  # of the members that are faulty or have failed lately
 
 
 class MdstatArray(NamedTuple):

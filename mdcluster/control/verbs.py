@@ -68,6 +68,7 @@ class Verb(StrEnum):
     SYNC_SPEED = "sync_speed"
     SYNC_BUDGET = "sync_budget"
     STORAGE_TEST = "storage_test"
+    MONITORS = "monitors"
 
 
 class NoArgs(NamedTuple):
@@ -107,6 +108,11 @@ class DiagnosticsArgs(NamedTuple):
 class StorageTestArgs(NamedTuple):
     node: str
     step: str  # JSON in a format that is private to `mdcadm --test-storage`
+
+
+class MonitorsArgs(NamedTuple):
+    report: str = ""  # JSON in a format that is private to `mdcadm --monitor`
+    collect: bool = False  # True returns the reports of all nodes.
 
 
 class CreateArgs(NamedTuple):
@@ -384,6 +390,7 @@ Args = (
     | CheckupArgs
     | DiagnosticsArgs
     | StorageTestArgs
+    | MonitorsArgs
     | ChangeArgs
 )
 
@@ -436,6 +443,7 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.SYNC_SPEED: SyncSpeedArgs,
     Verb.SYNC_BUDGET: SyncBudgetArgs,
     Verb.STORAGE_TEST: StorageTestArgs,
+    Verb.MONITORS: MonitorsArgs,
 }
 
 

@@ -79,6 +79,7 @@ class Dispatcher:
             Verb.CHECKUP: VerbHandlers(per_node_handler.answer),
             Verb.DIAGNOSTICS: VerbHandlers(per_node_handler.answer),
             Verb.STORAGE_TEST: VerbHandlers(per_node_handler.answer),
+            Verb.MONITORS: VerbHandlers(per_node_handler.answer),
             Verb.FENCE_DRILL: VerbHandlers(per_node_handler.answer, self._plan_per_node_request),
             Verb.SYNC_SPEED: VerbHandlers(per_node_handler.answer, self._plan_per_node_request),
             Verb.FENCE_ACK: VerbHandlers(self._fence_ack, self._plan_fence_ack),

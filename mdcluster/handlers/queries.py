@@ -11,6 +11,7 @@ from uuid import uuid4
 
 from mdcluster.control.arrays import (
     ArrayDetail,
+    FailureInfo,
     MdstatData,
     SyncInfo,
     WaitResult,
@@ -75,11 +76,13 @@ class Queries:
         *,
         node_states: NodeStates | None = None,
         changed_s: Mapping[str, int] | None = None,
+        failures: Callable[[ArrayState], tuple[FailureInfo, ...]] = lambda _: (),
     ) -> None:
         """`changed_s` has the Unix time of each array's last change before this daemon started."""
         self._node_states = node_states or NodeStates()
         self._node, self._health, self._peer_info = node, monitor, peer_info
         self._snapshots, self._forks, self._program_version = snapshots, forks, program_version
+        self._failures = failures
         self._speeds = SyncSpeeds()
         self._mdstat_cache = MdstatRows(self._speeds)
         self._idle_at_disconnect: set[NodeId] = set()
@@ -173,7 +176,9 @@ class Queries:
         waiting = assessment.with_slow_members(own, (state,))
         detail = views.detail(view, local_state, state, self._speeds)
         detail = health.detail_with_health(detail, assessment.rate_array(state))
-        detail = detail._replace(stopped_here=self._node.stopped_here(state))
+        detail = detail._replace(
+            stopped_here=self._node.stopped_here(state), failures=self._failures(state)
+        )
         if self._forks:
             detail = self._forks.with_forks(detail)
         sink.done("", await with_write_caches(detail._replace(waiting=waiting)))

@@ -24,7 +24,10 @@ class ChangeReporter:
         known: Iterable[Entry],
         names: Callable[[], DisplayNames],
         names_by_boot_id: Callable[[], Mapping[str, str]],
+        on_array_change: Callable[[ArrayState, ArrayState, str], None] = lambda *_: None,
     ) -> None:
+        """`on_array_change` gets the old state, the new state and the requesters."""
+        self._on_array_change = on_array_change
         self._last_entries = {entry.key: entry for entry in known}
         self._names = names
         self._names_by_boot_id = names_by_boot_id
@@ -57,6 +60,8 @@ class ChangeReporter:
         if by := ", ".join(dict.fromkeys(filter(None, proposers))):
             facts["by"] = by[:NAME_MAX_CHARS]
         observe.notify("changed", {**facts, "what": what[:DESCRIPTION_MAX_CHARS]})
+        if isinstance(state, ArrayState) and isinstance(entry.state, ArrayState):
+            self._on_array_change(state, entry.state, by)
 
 
 def _new_proposal_ids(before: Entry | None, entry: Entry) -> list[str]:

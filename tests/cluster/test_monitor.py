@@ -13,9 +13,11 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.verbs import Verb
-from tests.cluster.command_results import create, mdcadm_command
+from tests.blocks import Block
+from tests.cluster.command_results import create, mdcadm, mdcadm_command
 from tests.cluster.harness import TIMEOUT_S, Daemon
 from tests.cluster.traced import FULL_SPEED, TracedCluster
+from tests.cluster.workload import write_now
 
 pytestmark = pytest.mark.cluster
 
@@ -56,15 +58,18 @@ def test_one_alert_per_event_even_when_a_daemon_restarts(tmp_path: Path) -> None
         assert create(cluster["a"], "r", *images).code == 0
         cluster.until_running("r", cluster.daemons)
         monitors = {d.name: Monitor(d, tmp_path) for d in cluster.live_daemons}
-        for monitor in monitors.values():
-            running.enter_context(monitor.running())
+        writer = cluster.writer()
+        # A follower repeats an alert if the writer's monitor may have started too late for it.
+        running.enter_context(monitors[writer.name].running())
+        cluster.until(monitors[writer.name].sent, "the writer's monitor runs")
+        for name in monitors.keys() - {writer.name}:
+            running.enter_context(monitors[name].running())
 
         def all_show(event: str, *names: str) -> None:
             seen = [monitors[name] for name in names or monitors]
             cluster.until(lambda: all(m.shown(event) for m in seen), f"{event} is shown")
 
         all_show("TestMessage")
-        writer = cluster.writer()
         follower = next(d for d in cluster.live_daemons if d is not writer)
         cluster.change_member(Verb.FAIL, "r", str(images[1]))
         all_show("Fail")
@@ -92,6 +97,42 @@ def test_one_alert_per_event_even_when_a_daemon_restarts(tmp_path: Path) -> None
         }
         assert all(count == 1 for line, count in sent.items() if line not in told)
         assert {m for m in monitors if len(monitors[m].sent()) > 1} == {writer.name}
+
+
+def test_a_follower_alerts_for_a_writer_without_a_monitor_and_knows_the_cause(
+    tmp_path: Path,
+) -> None:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
+        cluster.start_all()
+        images = [cluster.image(f"m{leg}", 13) for leg in range(2)]
+        cluster.create("r", images, assume_clean=True)
+        writer = cluster.writer()
+        follower = next(d for d in cluster.live_daemons if d is not writer)
+        monitor = Monitor(follower, tmp_path)
+        with monitor.running():
+            cluster.until(monitor.sent, "the test message is sent")
+            assert mdcadm(writer, "/dev/md/r", "--fail", str(images[1])).code == 0
+            cluster.until(lambda: f"Fail /dev/md/r {images[1]}" in monitor.sent(), "Fail is sent")
+
+        def until_cause(daemon: Daemon, count: int, start: str) -> None:
+            def shown() -> bool:
+                found = cluster.detail("r", daemon).failures
+                return any(x.recent == count and x.cause.startswith(start) for x in found)
+
+            cluster.until(shown, f"{daemon.name} shows failure {count}")
+
+        until_cause(follower, 1, "requested by ")
+        cluster.change_member(Verb.READD, "r", str(images[1]))
+        cluster.until_in_sync("r")
+        (cluster.traced(writer.name).faults / f"eio-{images[1].name}").touch()
+        images[1].unlink()  # so that the other nodes confirm the error
+        write_now(cluster.sockets("r")[writer.name], Block(0, 0))
+        for daemon in cluster.live_daemons:
+            until_cause(daemon, 2, "seen by ")
+        assert follower.stop() == 0
+        follower.start()
+        cluster.until_running("r", cluster.daemons)
+        until_cause(follower, 2, "seen by ")
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounts take root")

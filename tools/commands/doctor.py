@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
+from mdcluster.control._monitors import MonitorsData
 from mdcluster.control.arrays import Health
 from mdcluster.control.checkup import (
     Checkup,
@@ -19,10 +20,11 @@ from mdcluster.control.checkup import (
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
-from mdcluster.control.verbs import CheckupArgs, Verb
+from mdcluster.control.verbs import CheckupArgs, MonitorsArgs, Verb
 from mdcluster.core.model.reasons import Code
 from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command
+from mdcluster.tools.live._alerting.advice import alert_advice
 from mdcluster.tools.output import Output, one_line
 from mdcluster.tools.render.health import describe_wait
 
@@ -70,7 +72,16 @@ def diagnose(client: Client) -> Diagnosis:
     for result in results.values():
         if isinstance(result, RefusedError) and result.code == Code.PERMISSION_DENIED:
             raise result
-    return diagnose_checkups(queries.status(client), results)
+    found = diagnose_checkups(queries.status(client), results)
+    return found._replace(advice=found.advice + _alert_advice(client))
+
+
+def _alert_advice(client: Client) -> tuple[Finding, ...]:
+    try:
+        found = client.query(Verb.MONITORS, MonitorsArgs(collect=True), MonitorsData)
+    except ControlError:  # An older daemon does not know its monitors.
+        return ()
+    return alert_advice(found.nodes)
 
 
 def collect_checkups(

@@ -348,7 +348,7 @@ def _sync_percent(array: MdstatArray) -> int | None:
 
 
 class Outbox:
-    """Decides which alerts this node sends. Normally only the writer's monitor sends them.
+    """Chooses the sending node without asking other monitors. Normally that is the writer.
 
     The other monitors keep each alert for `keep_ms`, so that it is not lost if the writer dies.
     An alert may therefore be sent twice. Kept alerts do not expire while there is no writer, and

@@ -4,13 +4,16 @@ A delivery that fails or hangs must not stop the monitor.
 """
 
 import os
+import shutil
 import subprocess
 import syslog
 import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from mdcluster.control._monitors import Channel
 from mdcluster.formatting import format_utc
+from mdcluster.tools.live._alerting.retries import Failure, exit_failure
 from mdcluster.tools.live.alerts import MAILED_EVENTS, Alert
 from mdcluster.tools.output import PROGRAM_NAME, Output, one_line
 
@@ -49,15 +52,25 @@ class AlertSender:
             syslog.openlog(PROGRAM_NAME, syslog.LOG_PID, syslog.LOG_DAEMON)
 
     def send(self, alert: Alert) -> None:
-        if self._channels.program:
-            words = [alert.event, alert.device, *filter(None, [alert.program_detail_argument])]
-            self._run_program([self._channels.program, *words], None)
-        if self._channels.mail and alert.event in MAILED_EVENTS:
-            self._run_program(
-                list(self._channels.sendmail), self.mail_text(alert).encode(errors="replace")
-            )
-        if self._channels.syslog:
-            syslog.syslog(_SYSLOG_PRIORITY[alert.severity], alert_text(alert))
+        """Make one attempt on each channel, and print its failure."""
+        for channel in self._enabled_channels(alert):
+            if failure := self._deliver(channel, alert):
+                self._output.error(failure.text)
+
+    def _enabled_channels(self, alert: Alert | None = None) -> list[Channel]:
+        enabled = {
+            Channel.SYSLOG: self._channels.syslog,
+            Channel.MAIL: self._channels.mail and (alert is None or alert.event in MAILED_EVENTS),
+            Channel.PROGRAM: self._channels.program,
+        }
+        return [channel for channel in Channel if enabled[channel]]
+
+    def _setup_problem(self, channel: Channel) -> str:
+        """Say why a delivery would fail, as far as that is known without an attempt."""
+        program = self._channels.sendmail[0] if channel is Channel.MAIL else self._channels.program
+        if channel is Channel.SYSLOG or shutil.which(program):
+            return ""
+        return f"{program} is missing or not executable"
 
     def show(self, alert: Alert, *, json: bool) -> None:
         if json:
@@ -78,7 +91,15 @@ class AlertSender:
             f"The arrays of the cluster at this time:\n\n{self._get_mdstat_text()}"
         )
 
-    def _run_program(self, words: list[str], data: bytes | None) -> None:
+    def _deliver(self, channel: Channel, alert: Alert) -> Failure | None:
+        if channel is Channel.SYSLOG:
+            syslog.syslog(_SYSLOG_PRIORITY[alert.severity], alert_text(alert))
+            return None
+        if channel is Channel.MAIL:
+            words, data = self._channels.sendmail, self.mail_text(alert).encode(errors="replace")
+        else:
+            detail = filter(None, [alert.program_detail_argument])
+            words, data = (self._channels.program, alert.event, alert.device, *detail), None
         try:
             done = subprocess.run(
                 words,
@@ -90,15 +111,11 @@ class AlertSender:
                 start_new_session=True,
             )
         except subprocess.TimeoutExpired:
-            self._output.error(
-                f"{words[0]} was killed: it took longer than {PROGRAM_TIMEOUT_S:g} s"
-            )
+            return Failure(f"{words[0]} was killed: it took longer than {PROGRAM_TIMEOUT_S:g} s")
         except (OSError, ValueError) as error:  # A NUL byte from mdadm.conf raises ValueError.
             why = error.strerror if isinstance(error, OSError) else error
-            self._output.error(f"cannot run {words[0]}: {why}")
-        else:
-            if done.returncode and data is not None:
-                self._output.error(f"{words[0]} failed with exit code {done.returncode}")
+            return Failure(f"cannot run {words[0]}: {why}")
+        return exit_failure(channel, alert.event, words[0], done.returncode)
 
 
 def alert_text(alert: Alert) -> str:

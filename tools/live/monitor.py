@@ -1,7 +1,8 @@
 """`mdcadm --monitor`: polling of the cluster, periodically and after events, to raise alerts.
 
-A monitor runs on every node, but only the writer's monitor sends cluster-wide alerts (see
-`Outbox`). With `--everywhere`, every monitor sends all of its alerts.
+A monitor runs on every node, but only one sends each cluster-wide alert (`_alerting/turns.py`).
+`--oneshot` cannot wait for its turn, so it sends them only on the writer. With `--everywhere`,
+every monitor sends all of its alerts.
 """
 
 import os
@@ -17,6 +18,8 @@ from mdcluster.control.mdstat_text import mdstat
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.tools.cli.command import Command
+from mdcluster.tools.live._alerting.reminders import Reminders
+from mdcluster.tools.live._courier import REPORT_INTERVAL_S, Courier
 from mdcluster.tools.live.alerts import Alert, AlertDetector, ClusterPoll, MonitorOptions, Outbox
 from mdcluster.tools.live.delivery import AlertChannels, AlertSender, host_name
 from mdcluster.tools.live.stream import EventSubscription
@@ -74,48 +77,62 @@ class _Monitor:
         self._json = command.has("json")
         self._print_alerts = not channels.any_enabled or self._json
         self._poll_interval_s = int(given.get("delay", conf.delay_s or DEFAULT_POLL_S))
-        self._detector = AlertDetector(
-            MonitorOptions(
-                frozenset(command.named_devices),
-                command.has("scan"),
-                int(given.get("increment", REBUILD_STEP_PERCENT)),
-                conf.spares,
-                command.has("test"),
-            )
+        self._options = MonitorOptions(
+            frozenset(command.named_devices),
+            command.has("scan"),
+            int(given.get("increment", REBUILD_STEP_PERCENT)),
+            conf.spares,
+            command.has("test"),
         )
-        keep_ms = 1000 * (max(self._poll_interval_s, 30) + 30)
-        self._outbox = Outbox(keep_ms, every_node_sends=command.has("everywhere"))
+        self._detector, self._reminders = AlertDetector(self._options), Reminders(self._options)
+        self._everywhere = command.has("everywhere")
         self._sender = AlertSender(channels, host_name(), self._mdstat_text, output)
         self._client = Client(socket_path, reconnect_timeout_s=0)
         self._last_poll: ClusterPoll | None = None
 
     def run_once(self) -> int:
         """Poll once and send the alerts. Raise ControlError if the daemon cannot be queried."""
-        self._deliver(self._detector.on_poll(self._poll(), boottime_ms()))
+        poll, now_ms = self._poll(), boottime_ms()
+        alerts = self._detector.on_poll(poll, now_ms)
+        self._show(alerts)
+        outbox = Outbox(0, every_node_sends=self._everywhere)
+        for alert in outbox.take_alerts_to_send(alerts, poll.status, now_ms):
+            self._sender.send(alert)
         self._client.close()
         return 0
 
     def run(self) -> int:
         subscription = EventSubscription(self._socket_path, _EVENT_KINDS, retry_forever=True)
+        courier = Courier(
+            self._sender,
+            self._client,
+            self._options,
+            self._output.error,
+            everywhere=self._everywhere,
+        )
+        idle_s = min(self._poll_interval_s, REPORT_INTERVAL_S)
         while True:
-            self._poll_and_alert()
-            quiet = (
-                self._last_poll is not None and self._last_poll.status.writer and not self._outbox
-            )
-            quiet = quiet and not self._detector.has_pending_alert
-            lines, _ = subscription.wait_for_events(self._poll_interval_s if quiet else FAST_POLL_S)
+            self._poll_and_alert(courier)
+            quiet = self._last_poll is not None and bool(self._last_poll.status.writer)
+            quiet = quiet and not courier.is_busy and not self._detector.has_pending_alert
+            lines, _ = subscription.wait_for_events(idle_s if quiet else min(idle_s, FAST_POLL_S))
             time.sleep(MIN_POLL_S)  # Let related events arrive, so that one poll covers them all.
             while lines:
                 lines, _ = subscription.wait_for_events(0)
 
-    def _poll_and_alert(self) -> None:
+    def _poll_and_alert(self, courier: Courier) -> None:
         try:
-            alerts = self._detector.on_poll(self._poll(), boottime_ms())
+            poll = self._poll()
         except ControlError as error:
             self._client.close()
             self._last_poll = None
             alerts = self._detector.on_poll_failed(str(error), boottime_ms())
-        self._deliver(alerts)
+            reminders = self._reminders.on_poll_failed(str(error), boottime_ms())
+        else:
+            alerts = self._detector.on_poll(poll, boottime_ms())
+            reminders = self._reminders.on_poll(poll, boottime_ms())
+        self._show(alerts + reminders)
+        courier.on_poll(self._last_poll.status if self._last_poll else None, alerts, reminders)
 
     def _poll(self) -> ClusterPoll:
         status = self._client.query(Verb.STATUS, NoArgs(), ClusterStatus)
@@ -123,13 +140,10 @@ class _Monitor:
         self._last_poll = ClusterPoll(status, arrays)
         return self._last_poll
 
-    def _deliver(self, alerts: list[Alert]) -> None:
+    def _show(self, alerts: list[Alert]) -> None:
         if self._print_alerts:
             for alert in alerts:
                 self._sender.show(alert, json=self._json)
-        status = self._last_poll.status if self._last_poll is not None else None
-        for alert in self._outbox.take_alerts_to_send(alerts, status, boottime_ms()):
-            self._sender.send(alert)
 
     def _mdstat_text(self) -> str:
         if self._last_poll is None:

@@ -5,6 +5,7 @@ human_size) and lib.c (print_quoted). mdcadm adds rows such as "Running On" and 
 """
 
 import os
+import re
 from collections.abc import Iterator
 from typing import Final
 
@@ -105,6 +106,7 @@ def detail_text(array: ArrayDetail, typed_path: str = "", width: int = 0) -> str
         _device_count_rows(array),
         _layout_rows(array),
         _identity_rows(array),
+        _failure_rows(array, width),
         _problem_rows(array, width),
         ("",),
         _member_table(array),
@@ -231,6 +233,16 @@ def _node_rows(array: ArrayDetail) -> Iterator[str]:
         yield _row("Running On", printable(", ".join(serving)))
     if silent:
         yield _row("Not Fenced Yet", printable(", ".join(silent)))
+
+
+def _failure_rows(array: ArrayDetail, width: int) -> Iterator[str]:
+    for number, cause, last_s, recent in array.failures:
+        # This row has no path, as scripts grep for paths in the device table.
+        text = re.sub(r"(?<![^\s'(])/\S*[^\s:,;')]", "the disk", cause)
+        if last_s:
+            text = f"{format_local(last_s)} ({plural(recent, 'time')} in 30 days), {text}"
+        label = _row(f"Member {number} Failure", "")
+        yield from wrap(printable(text), width, label, " " * len(label))
 
 
 def _problem_rows(array: ArrayDetail, width: int) -> Iterator[str]:

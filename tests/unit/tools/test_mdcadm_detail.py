@@ -11,6 +11,7 @@ from mdcluster.control import mdstat_text
 from mdcluster.control.arrays import (
     ArrayDetail,
     ArrayStateName,
+    FailureInfo,
     MemberInfo,
     MemberStateName,
     SyncInfo,
@@ -380,3 +381,11 @@ def test_durations(ms: int, text: str) -> None:
 def test_messages_are_one_line() -> None:
     assert one_line("a\n  b\n\n") == "a; b"
     assert one_line("x\x1b[2J") == "x\\x1b[2J"
+
+
+def test_failure_rows_have_no_path() -> None:
+    failures = (FailureInfo(1, "/dev/sdb: I/O error", 60, 2), FailureInfo(2, "an I/O error", 0, 0))
+    assert (
+        "  Member 1 Failure : Thu Jan  1 00:01:00 1970 (2 times in 30 days), the disk: I/O error\n"
+        "  Member 2 Failure : an I/O error\n"
+    ) in detail.detail_text(DETAIL._replace(failures=failures))

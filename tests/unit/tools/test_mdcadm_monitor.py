@@ -117,6 +117,14 @@ def test_a_program_that_is_not_there_or_hangs(
     assert "was killed: it took longer than" in capsys.readouterr().err
 
 
+@pytest.mark.usefixtures("daemon")
+def test_oneshot_reports_a_failed_program_and_still_succeeds(
+    path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert call(path, "-F", "-1", "data", "-p", "false") == 0
+    assert capsys.readouterr().err == "mdcadm: false failed with exit code 1\n"
+
+
 def test_refusals(path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for line, code, text in (
         ("-F", 1, "need --scan or at least one device"),

@@ -1,0 +1,1 @@
+"""Decisions that make alerts arrive: the sending node, retries, reminders and advice. No I/O."""

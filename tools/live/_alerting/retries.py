@@ -1,0 +1,37 @@
+"""Which deliveries have failed, and when to repeat them."""
+
+import os
+from typing import Final, NamedTuple
+
+from mdcluster.control._monitors import Channel
+from mdcluster.core._backoff import doubled
+from mdcluster.tools.live.alerts import MAILED_EVENTS
+
+FIRST_DELAY_MS: Final = 10_000
+DELAY_MAX_MS: Final = 3_600_000
+ATTEMPTS_MAX: Final = 12
+ATTEMPTS_IN_DOUBT_MAX: Final = 3
+_CANNOT_EXECUTE_CODES: Final = (126, 127)  # as a shell reports it
+
+
+class Failure(NamedTuple):
+    text: str
+    attempts_max: int = ATTEMPTS_MAX
+
+    def retry_delay_ms(self, attempts: int) -> int | None:
+        if attempts >= self.attempts_max:
+            return None
+        return doubled(FIRST_DELAY_MS, DELAY_MAX_MS, attempts - 1)
+
+
+def exit_failure(channel: Channel, event: str, program: str, code: int) -> Failure | None:
+    """Interpret an exit code. mdadm ignores that of a PROGRAM, so many return an error for events
+    that they skip. Such a code counts only for a fault, and earns few retries."""
+    if code == 0:
+        return None
+    if code < 0:
+        return Failure(f"{program} was killed by signal {-code}")
+    text = f"{program} failed with exit code {code}"
+    if channel is Channel.MAIL or code in (os.EX_TEMPFAIL, *_CANNOT_EXECUTE_CODES):
+        return Failure(text)
+    return Failure(text, ATTEMPTS_IN_DOUBT_MAX) if event in MAILED_EVENTS else None
