@@ -62,7 +62,7 @@ chroot /new /run/lab/bin/busybox --install -s /run/lab/bin
 
 # What these fresh file systems now hide, although the guest needs it, is put back.
 for path in $lab_paths; do
-    if [ ! -e "/new$path" ]; then
+    if [ ! -e "/new$path" ] || [ ! -e "/host$lab_root$path" ]; then
         mkdir -p "/new$path"
         mount -o bind "/host$path" "/new$path"
     fi
