@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import os
+import shutil
 import threading
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -226,6 +227,26 @@ def test_a_name_that_leads_to_another_array_is_left_to_it(
     found.link.create()
     found.link.remove()
     assert os.readlink(link) == "../md127" and "on this host; use" in caplog.text
+
+
+def test_udev_may_delete_the_link_at_any_moment(named, monkeypatch):
+    folder, found = named.root / "dev/md", named.array()
+    folder.mkdir(parents=True)
+    found.link.create()
+
+    def after_udev(call):
+        def racing(*args):
+            shutil.rmtree(folder)
+            return call(*args)
+
+        return racing
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "readlink", after_udev(os.readlink))
+        patch.setattr(os, "symlink", after_udev(os.symlink))
+        found.link.remove()
+        found.link.create()
+    assert not folder.exists() and not found.link.is_name_taken
 
 
 def test_nothing_is_suspended_before_an_array_runs(tmp_path: Path) -> None:

@@ -23,7 +23,8 @@ class NameLink:
     def create(self) -> None:
         """Create the link unless udev has done so. Warn if it points to another array."""
         device = self._md.dev / self._md.dir.name
-        with self._lock:
+        # For an earlier stop, udev may delete the link or /dev/md now. It then makes them anew.
+        with self._lock, suppress(FileNotFoundError):
             if not self._try_create() and self._path.resolve() != device.resolve():
                 self._is_name_taken = True
                 log.warning(
@@ -43,7 +44,7 @@ class NameLink:
                 self._md.dir.write("../uevent", "change")  # systemd learns the name from udev.
 
     def remove(self) -> None:
-        with self._lock:
+        with self._lock, suppress(FileNotFoundError):  # udev deletes the link at the same time.
             self._is_name_taken = False
             if self._path.is_symlink() and os.readlink(self._path) == self._target:
                 self._path.unlink(missing_ok=True)
