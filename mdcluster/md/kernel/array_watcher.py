@@ -127,11 +127,9 @@ class ArrayWatcher:
             self._bad_sector_job.run()
         pending = unfrozen = False
         with contextlib.suppress(OSError, DriverError):  # The array is being stopped.
-            pending, unfrozen = self._health_files.is_write_pending, array.freezer.was_unfrozen
-            unfrozen |= (
-                not (array.md.read_only or array.md.rejects_writes)
-                and self._health_files.is_read_only
-            )
+            state = self._health_files.read_state()
+            pending, unfrozen = state == "write-pending", array.freezer.was_unfrozen
+            unfrozen |= state == "readonly" and not (array.md.read_only or array.md.rejects_writes)
         if may_have_failed:
             self._poll_until_s = time.monotonic() + _POLL_AFTER_FAILURE_S
             self._failure_job.run()
@@ -349,15 +347,11 @@ class _HealthFiles:
             m.failed or os.access(_disk_sysfs_path(m), os.F_OK) for m in members.values()
         )
 
-    @property
-    def is_write_pending(self) -> bool:
+    def read_state(self) -> str:
+        """Call this once per check, because each read consumes md's pending notification."""
         if not self._fds:
-            return self._array.md.dir.state == "write-pending"
-        return os.pread(self._fds[0], READ_BYTES_MAX, 0).startswith(b"write-pending")
-
-    @property
-    def is_read_only(self) -> bool:
-        return bool(self._fds) and os.pread(self._fds[0], READ_BYTES_MAX, 0).startswith(b"readonly")
+            return self._array.md.dir.state
+        return os.pread(self._fds[0], READ_BYTES_MAX, 0).decode().strip()
 
     def _open(self, members: Mapping[DeviceId, AttachedMember], subscribe: Subscribe) -> None:
         self.close()

@@ -3,10 +3,13 @@
 import os
 import queue
 import threading
+from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
 from mdcluster.md.kernel import poll_thread
+from mdcluster.md.kernel.array_watcher import ArrayWatcher
 from tests.unit.md.driver_suite import TIMEOUT_S
 
 
@@ -79,3 +82,18 @@ def test_the_slow_round_reaches_every_array(watched, monkeypatch):
     monkeypatch.setattr(poll_thread, "ROUND_ROBIN_INTERVAL_MS", 1)
     one.wake(arrays[0])
     assert {checks.get(timeout=TIMEOUT_S)[0] for _ in range(20)} == set(arrays)
+
+
+def test_a_check_reads_array_state_once(tmp_path, monkeypatch):
+    """A second read would consume the notification of a first write that came in between."""
+    (tmp_path / "array_state").write_text("clean\n")
+    (tmp_path / "sync_action").write_text("frozen\n")
+    array = Mock()
+    array.md.configure_mock(state=Mock(running="ab"), read_only=False, rejects_writes=False)
+    array.md.dir.path, array.table.members, array.table.in_sync_members = tmp_path, {}, []
+    array.bad_blocks.unreadable, array.link.is_name_taken = (), False
+    array.freezer.configure_mock(was_unfrozen=False, md_is_syncing=False)
+    monkeypatch.setattr("os.pread", pread := Mock(return_value=b"clean\n"))
+    with closing(ArrayWatcher(array, Mock())) as watcher:
+        assert not watcher.check(lambda _: True)
+    assert pread.call_count == 1
