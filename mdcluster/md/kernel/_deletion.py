@@ -30,7 +30,8 @@ _lock = threading.Lock()
 
 
 def may_be_broken(array: ArrayDir) -> bool:
-    """Only a last copy breaks an array. `array_state` shows the flag only in place of "clean"."""
+    """Return whether the array may have MD_BROKEN, which `array_state` shows only when clean.
+    md sets the flag when a last copy fails, so every array that lacks a mirror counts."""
     if not array.name.startswith("md_") or array.state == "clear":
         return False
     has_mirrors = read_attribute(array.path, "degraded") == "0" and len([*array.members()]) > 1

@@ -23,7 +23,8 @@ class NameLink:
     def create(self) -> None:
         """Create the link unless udev has done so. Warn if it points to another array."""
         device = self._md.dev / self._md.dir.name
-        # For an earlier stop, udev may delete the link or /dev/md now. It then makes them anew.
+        # udev may still be handling an earlier stop, and delete the link or /dev/md at any moment.
+        # It creates both again when it handles this start.
         with self._lock, suppress(FileNotFoundError):
             if not self._try_create() and self._path.resolve() != device.resolve():
                 self._is_name_taken = True
