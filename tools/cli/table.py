@@ -405,7 +405,8 @@ _MONITOR_OPTIONS: Final = (
     Option("increment", "percentage between RebuildNN events", "N", modes=_MONITOR, letter="r"),
     Option("delay", "polling interval in seconds", "SECONDS", letter="d",
         modes=(*_MONITOR, *_GEOMETRY_MODES), support=_DIFFERS,
-        note="only --monitor uses it; the daemon decides when bitmap bits are cleared"),
+        note="only --monitor uses it, and takes more than 5 as 5; "
+        "the daemon decides when bitmap bits are cleared"),
     Option("oneshot", "check once and exit", modes=_MONITOR, letter="1"),
     Option("pid-file", "file for the process id", "FILE", modes=_MONITOR, letter="i"),
     Option("syslog", "also report events to syslog", modes=_MONITOR, letter="y", support=_DIFFERS,
