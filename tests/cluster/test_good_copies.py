@@ -165,10 +165,14 @@ def test_restored_state_directories_do_not_overwrite_the_newer_member(mirror):
         rig.nodes.kill(daemon.name)
         shutil.rmtree(daemon.state_dir)
         (daemon.base / "backup").rename(daemon.state_dir)
+    newer = d1.path.read_bytes()
     for daemon in daemons:
         rig.nodes.start(daemon.name)
     rig.until("a fork is reported", lambda: rig.detail().forked == (str(d1.path),))
-    assert not rig.detail().running
+    assert not rig.detail().serving
+    # The restored journals list the killed daemons as running, until those are fenced.
+    rig.until("no node runs the array", lambda: not rig.detail().running)
+    assert d1.path.read_bytes() == newer
 
 
 @extended

@@ -175,4 +175,4 @@ class Process:
 
     def error_output(self) -> str:
         """Return QEMU's own output, which is usually an error message."""
-        return self._log.read_text(errors="replace").strip()
+        return self._log.read_text(errors="replace").strip() if self._log.exists() else ""
