@@ -13,6 +13,7 @@
 from dataclasses import dataclass, field
 
 from mdcluster.core.messages import Message
+from mdcluster.core.model import _failover
 from mdcluster.core.model.array import LeaveRecord, RepairPolicy, SyncKind
 from mdcluster.core.model.changes import AdoptArray, DeviceClaim, DryRunPlan, NewMember
 from mdcluster.core.model.cluster import Entry, HardState
@@ -437,4 +438,7 @@ Effect = (
     | ClientReply
     | ShutdownComplete
     | Notify
+    | _failover.ControlServices
+    | _failover.AllowServices
+    | _failover.RebootHost
 )

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from mdcluster.core.messages import Message
+from mdcluster.core.model import _failover
 from mdcluster.core.model.array import LeaveRecord, Mismatch, SyncLimits
 from mdcluster.core.model.changes import Change, FailureKind
 from mdcluster.core.model.cluster import Witness
@@ -442,4 +443,5 @@ Event = (
     | MembersOverwritten
     | WritesCounted
     | Preempted
+    | _failover.ServicesObserved
 )

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar, get_args
 
+from mdcluster.core.model import _failover
 from mdcluster.core.model.changes import Change, DeviceClaim, DryRunPlan
 from mdcluster.core.model.cluster import Entry, Witness
 from mdcluster.core.model.cures import WireCures
@@ -375,5 +376,7 @@ Message = (
     | SuspendRangeAck
     | ConfirmFence
     | NodeProfile
+    | _failover.ServiceReport
+    | _failover.HostFenced
 )
 MESSAGES: tuple[type, ...] = get_args(Message)

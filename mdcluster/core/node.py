@@ -24,6 +24,7 @@ from mdcluster.core.local import departures, proposer, read_lease, replica, resp
 from mdcluster.core.local._old_copy_guard import OldCopyGuard
 from mdcluster.core.local._refresh_requests import RefreshRequests
 from mdcluster.core.local._restarts import RestartAnnouncer
+from mdcluster.core.local._services import LocalServices
 from mdcluster.core.local.block_sizes import BlockSizes
 from mdcluster.core.local.departures import DAEMON_STOPPING, NO_VOTER, Departures
 from mdcluster.core.local.proposer import PROPOSALS_MAX, Proposer
@@ -33,6 +34,7 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.responder import RoundResponder
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
+from mdcluster.core.model import _failover
 from mdcluster.core.model.array import ArrayState, LeaveRecord
 from mdcluster.core.model.changes import Change, FailureKind, NoteBadSectors, StartArray, StopArray
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone
@@ -170,6 +172,14 @@ class Node:
             arrays_outlive_daemon=self.config.arrays_outlive_daemon,
             may_lack_commits=self._start_number > 1,
         )
+        self._services = LocalServices(
+            env,
+            self.stable_state,
+            (self.io_lease, self.replica, self.departures),
+            self.known_writer,
+            self._start_number,
+        )
+        self.departures._has_services = self._services.holds
         self.watchdog_deadline = WatchdogDeadline(env, self.stable_state, self.replica)
         self.restarts = RestartAnnouncer(
             env,
@@ -260,6 +270,8 @@ class Node:
             messages.Probe: self.responder.on_probe,
             messages.SuspendRange: self.on_suspend_range,
             messages.NodeProfile: self.upgrade.on_profile,
+            _failover.ServicesObserved: self._services.on_observed,
+            _failover.HostFenced: self._services.on_fenced,
             election.TIMER: lambda _: self.election.on_timer(),
             "lease": lambda _: self.election.on_lease_timer(),
             witness.TIMER: lambda _: self.witness.on_timer(),
@@ -330,6 +342,7 @@ class Node:
     def _finish_step(self) -> list[effects.Effect]:
         self.waiver.answer_for_peer()
         self.io_lease.check()
+        self._services.update()
         self.read_pinning.update(
             self.replica.states,
             self.liveness.possibly_dead,
@@ -491,6 +504,7 @@ class Node:
 
     def on_heartbeat(self, sender: Incarnation, msg: messages.Heartbeat) -> None:
         self.witness_setup.report_to(sender.node)
+        self._services.on_heartbeat()
         self.departures.may_lack_commits &= msg.behind
         if msg.granted_request:
             self.read_leases.on_io_lease_granted(msg.term)

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from mdcluster.core import events, messages
 from mdcluster.core.env import Env, TimerKey
+from mdcluster.core.leader._failover.reconciler import FailoverReconciler
 from mdcluster.core.leader.commit import _superblock_pacer
 from mdcluster.core.leader.commit.commits import SUPERBLOCK_TIMER, Commits
 from mdcluster.core.leader.commit.dry_run import DryRunner
@@ -36,7 +37,7 @@ from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
-from mdcluster.core.model import changes
+from mdcluster.core.model import _failover, changes
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import (
@@ -118,6 +119,7 @@ class WriterTerm:
         self.syncs = SyncRunner(*base, replica, suspensions)
         self.joins = Joins(env, detector, commits, self.syncs)
         self.reconciler = Reconciler(*base, replica, self.joins, self.syncs, memory)
+        self._failovers = FailoverReconciler(*base, rounds)
         self._waits = WriterWaits(*base, rounds, self.reconciler, self.joins, self.syncs)
         self.handlers = self._handlers()
 
@@ -148,6 +150,7 @@ class WriterTerm:
             messages.PrepareReply: rounds.on_prepare_reply,
             messages.ProbeReply: rounds.on_probe_reply,
             messages.SuspendRangeAck: syncs.on_suspend_ack,
+            _failover.ServiceReport: self._on_service_report,
             "beat": self.on_heartbeat_timer,
             "fence": lambda k: detector.on_fence_timer(Incarnation(NodeId(k[1]), k[2])),
             "commit": lambda k: commits.on_timer(k[1]),
@@ -206,6 +209,7 @@ class WriterTerm:
         self.leave_records.reconcile()
         self.deferred_fences.reconcile()
         self.sites.reconcile()
+        self._failovers.reconcile(key)
         if change := self.upgrade.next_step():
             self.commits.propose_internal(change)
         self._witness_setup.reconcile(self.commits)
@@ -254,6 +258,10 @@ class WriterTerm:
         self.detector.on_heartbeat_ack(sender, msg)
         if not was_open and self._election.has_lease:
             self.commits.on_gate_opened()
+
+    def _on_service_report(self, sender: Incarnation, msg: _failover.ServiceReport) -> None:
+        if self._failovers.on_report(sender, msg) and self._election.ready:
+            self._failovers.reconcile(CLUSTER_KEY)
 
     def check_behind(self, node: NodeId) -> None:
         """Resend commits and `UnblockWrites` to `node` if its heartbeat shows that it lacks any."""

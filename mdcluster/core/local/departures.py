@@ -19,6 +19,7 @@ Leaving an array:
 * The node stays out until --assemble or a daemon restart. `Rejoin` lists the exceptions.
 * If the node prepares a cluster-wide stop and its writes did not end cleanly, it refuses and leaves
   instead. A committed stop would drop the resync that the members need.
+* The departure waits until the services of a failover are down (`_services.py`).
 * An array that lists this incarnation, but is not running when the daemon starts, has crashed.
 * A departure that is uncommitted at exit is saved as a `LeaveRecord`. Other nodes may act on that
   record at any later time, so this node never runs the array again without a new join.
@@ -135,6 +136,8 @@ class Departures:
         self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # for a member's `FailMember`
         self.may_save_leave_records: Callable[[], bool] = lambda: False
         self.shutting_down = False
+        self._has_services: Callable[[ArrayId], bool] = lambda _: False
+        self._held_departures: dict[ArrayId, tuple[int, bool]] = {}  # `join_epoch` and `clean`
 
     # --- local member failures --------------------------------------------------------------
 
@@ -315,8 +318,16 @@ class Departures:
                 self._refused_departures[array] = _RefusedDeparture(self._term(), join_epoch, clean)
 
         self._refused_departures.pop(array, None)
+        if self._has_services(array):
+            self._held_departures[array] = join_epoch, clean
+            return
         change = RemoveRunningNode if clean else EndIncarnation
         self._proposer.propose_internal(change(array, self._env.me, join_epoch), outcome)
+
+    def _propose_held_departures(self) -> None:
+        held, self._held_departures = self._held_departures, {}
+        for array, (join_epoch, clean) in held.items():
+            self.propose_departure(array, join_epoch, clean=clean)
 
     def state_applied(self, state: ArrayState) -> None:
         if self._env.me not in state.running:
@@ -426,6 +437,7 @@ class Departures:
 
     def on_shutdown_timer(self) -> None:
         left = tuple(self._uncommitted_leaves.values()) if self.may_save_leave_records() else ()
+        left = tuple(record for record in left if not self._has_services(record.array))
         self._env.emit(ShutdownComplete(self._arrays_left_running(), left))
 
     def _arrays_left_running(self) -> tuple[ArrayId, ...]:
@@ -445,6 +457,9 @@ class Departures:
         """Continue a shutdown. Call this only while the writer role is not being transferred."""
         if not self.shutting_down or self._env.timers.at_ms((SHUTDOWN_TIMER,)) is None:
             return
+        if self._arrays_outlive_daemon:
+            for array in filter(self._has_services, self._replica.running):
+                self.kept_running.setdefault(array, "the services of its failover are running")
         to_leave = [
             state.uuid
             for key, state in self._replica.states.items()
@@ -458,6 +473,7 @@ class Departures:
         if (
             to_leave
             or self._leaving
+            or self._held_departures
             or self._proposer.pending
             or (self.kept_running and not self._quiesce())
         ):

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar
 
+from mdcluster.core.model import _failover
 from mdcluster.core.model.array import ArrayState, Mismatch, SyncKind
 from mdcluster.core.model.cluster import ClusterState, Restart, Witness
 from mdcluster.core.model.features import added
@@ -589,6 +590,7 @@ ClusterChange = (
     | ForgetWriter
     | SetRestart
     | SetSyncBudget
+    | _failover.FailoverChange
 )
 Change = ArrayChange | ClusterChange
 

@@ -53,6 +53,11 @@ _CHANGE_LABELS: Final = {
     "ForgetWriter": "drop a former writer",
     "SetRestart": "announce the restart of a daemon",
     "SetSyncBudget": "set the sync budget",
+    "SetFailover": "set up a failover",
+    "SetFailoverMode": "resume, suspend, stop or remove a failover",
+    "MoveFailover": "move a failover",
+    "SetDrained": "drain a node, or end that",
+    "AdvanceFailover": "record the progress of a failover",
 }
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from enum import Flag, auto
 from typing import Any, Final
 
-from mdcluster.core.model import changes
+from mdcluster.core.model import _failover, changes
 
 
 class Policy(Flag):
@@ -111,6 +111,11 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.SetRestart: Policy.SAFE_TO_REPEAT,
     changes.SetSyncBudget: Policy.COMMIT_EVEN_IF_NOOP,
     changes.TransferWriter: Policy.NONE,
+    _failover.SetFailover: Policy.COMMIT_EVEN_IF_NOOP,
+    _failover.SetFailoverMode: Policy.COMMIT_EVEN_IF_NOOP,
+    _failover.MoveFailover: Policy.COMMIT_EVEN_IF_NOOP,
+    _failover.SetDrained: Policy.COMMIT_EVEN_IF_NOOP,
+    _failover.AdvanceFailover: Policy.SAFE_TO_REPEAT,
 }
 
 

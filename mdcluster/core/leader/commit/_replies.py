@@ -31,3 +31,5 @@ class Replies(Part):
             self._env.send(proposal.origin, reply)
         elif state == "refused":
             self._env.notify("refused", change=tag_of(type(proposal.change)), why=text)
+        if proposal._on_answer is not None:
+            proposal._on_answer(state, text)

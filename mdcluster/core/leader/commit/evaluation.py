@@ -12,6 +12,7 @@ from mdcluster.core.leader.commit.activation import activation_wait
 from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal, Stage, UnappliedCommit
 from mdcluster.core.leader.upgrade_reconciler import UpgradeReconciler
 from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.model._failover import FailoverChange
 from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.changes import (
     AddRunningNode,
@@ -48,6 +49,7 @@ from mdcluster.core.quorum.stable_state import (
     last_sync_serial_of_released,
     tombstone_version,
 )
+from mdcluster.core.rules import _failover
 from mdcluster.core.rules.adoption import EVENT_COUNT_MAX
 from mdcluster.core.rules.arrays import Refused, apply_change, is_resyncing_dead_nodes
 from mdcluster.core.rules.cluster import capacity
@@ -111,11 +113,36 @@ class ProposalEvaluator:
     ) -> ArrayState | ClusterState | Refused:
         """Return the proposal's new state or its refusal, assuming the changes in `preceding`."""
         preceding = tuple(preceding)
+        if refusal := self._failover_refusal(proposal):
+            return Refused(refusal)
         after = self._new_state(pipeline, proposal, prepared, preceding)
         if isinstance(after, Refused):
             return after
         why = self._why_over_capacity(pipeline, after, preceding)
         return Refused(why) if why else after
+
+    def _failover_refusal(self, proposal: Proposal) -> Reason | None:
+        """Apply the rules of both the committed groups and any that are being committed."""
+        about = self._pipelines().get(getattr(proposal.change, "array", ""))
+        state = committed_state(about) if about else None
+        if proposal._on_answer is not None or not isinstance(state, ArrayState):
+            return None
+        committed = committed_state(self._pipelines()[CLUSTER_KEY])
+        assert isinstance(committed, ClusterState)
+        refusal = _failover.command_refusal(committed, state, proposal.change)
+        return refusal or _failover.command_refusal(
+            self._stable_state.cluster, state, proposal.change
+        )
+
+    def _with_setting(
+        self, cluster: ClusterState, change: SetSyncBudget | FailoverChange
+    ) -> ClusterState | Refused:
+        if isinstance(change, SetSyncBudget):
+            given = {name: value for name, value in asdict(change).items() if value is not None}
+            return replace(cluster, sync_budget=replace(cluster.sync_budget, **given))
+        arrays = {state.uuid: state for state in self.other_arrays(CLUSTER_KEY)}
+        result = _failover.change_failover(cluster, change, arrays)
+        return Refused(result) if isinstance(result, Reason) else result
 
     def _why_over_capacity(
         self, pipeline: Pipeline, after: ArrayState | ClusterState, first: tuple[Change, ...]
@@ -165,9 +192,8 @@ class ProposalEvaluator:
             )
         if isinstance(change, SetRestart):
             return with_restart(cluster, change)
-        if isinstance(change, SetSyncBudget):
-            given = {name: value for name, value in asdict(change).items() if value is not None}
-            return replace(cluster, sync_budget=replace(cluster.sync_budget, **given))
+        if isinstance(change, SetSyncBudget | FailoverChange):
+            return self._with_setting(cluster, change)
         if isinstance(change, FailMember) and cluster.level < 4:
             change = replace(change, io_error=False)  # older nodes cannot store this flag
         if isinstance(change, AdoptArray):

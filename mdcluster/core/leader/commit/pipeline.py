@@ -1,6 +1,7 @@
 """Data of a commit pipeline: queued proposals, the current stage and each node's progress."""
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -21,6 +22,8 @@ class Proposal:
     force: bool
     origin: NodeId | None  # the node that gets the reply; None for the writer's own proposals
     outdated_members: AcceptedOldCopies = ()  # the outdated members that a forced start accepts
+    # A failover's own start or stop gets its answers here.
+    _on_answer: Callable[[str, str], None] | None = field(default=None, init=False, repr=False)
 
 
 class Stage(StrEnum):

@@ -1,0 +1,1 @@
+"""The writer's part of failover. See `reconciler.py`."""

@@ -1,0 +1,119 @@
+"""The activation of a group's arrays on one node, and their deactivation.
+
+A node that cannot activate them is passed over for a while. The others are tried first, so a slow
+refusal never starves a node that would succeed.
+"""
+
+from collections import Counter
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+from mdcluster.core._backoff import doubled
+from mdcluster.core.env import Env
+from mdcluster.core.leader.commit.commits import Commits
+from mdcluster.core.leader.commit.pipeline import Proposal
+from mdcluster.core.model._failover import Cause, Group
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import StartArray, StopArray
+from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.rules._failover import best_node, join_epoch_of
+
+_RETRY_MAX_MS: Final = 8000
+
+
+class Placement:
+    """The attempts to place or release one group. It makes one proposal at a time."""
+
+    def __init__(self, env: Env, commits: Commits, id_prefix: str) -> None:
+        self._env = env
+        self._commits = commits
+        self._id_prefix = id_prefix
+        self._serial = 0
+        self._last_change: StartArray | StopArray | None = None  # None once it is done or refused
+        self._resume_ms = 0
+        self._node = ""  # the node that is being tried
+        self._activated: set[ArrayId] = set()  # on that node
+        self._refusals: Counter[str] = Counter()
+        self._retry_ms: dict[str, int] = {}
+        self._problems: dict[str, str] = {}
+
+    @property
+    def problem(self) -> str:
+        return "; ".join(why for _, why in sorted(self._problems.items()))
+
+    def place(
+        self, group: Group, nodes: Mapping[str, Incarnation], states: list[ArrayState]
+    ) -> Incarnation | None:
+        """Take the next step. Return the node once all arrays are active on it."""
+        if self._node not in nodes:
+            self._node, self._activated = self._choose(group, nodes, states), set()
+        if not self._node:
+            return None
+        node = nodes[self._node]
+        missing = [state for state in states if not join_epoch_of(state, node)]
+        if not missing:
+            return node
+        if missing[0].uuid in self._activated:
+            self._pass_over(self._node, f"{self._node} has dropped {missing[0].name}; see its log")
+        elif self.release(missing):
+            array = missing[0].uuid
+            self._propose(StartArray(array, node=node.node, exclusive=True, run_after_wait=True))
+        return None
+
+    def release(self, states: list[ArrayState]) -> bool:
+        """Take the next step. Return whether no node has any of these arrays active."""
+        for state in states:
+            if state.running and not state.sync_only:
+                self._propose(StopArray(state.uuid, state.running[0].node))
+                return False
+        return True
+
+    def _choose(
+        self, group: Group, nodes: Mapping[str, Incarnation], states: list[ArrayState]
+    ) -> str:
+        suspect = group.former_owner if group.cause is Cause.STORAGE_LOST else ""
+        counts = {
+            name: self._refusals[name] + (name == suspect != group.target)
+            for name in nodes
+            if self._env.now_ms >= self._retry_ms.get(name, 0)
+        }
+        least = {name: nodes[name] for name in counts if counts[name] == min(counts.values())}
+        return best_node(group, least, states, self._env.sites) if least else ""
+
+    def _propose(self, change: StartArray | StopArray) -> None:
+        if self._env.now_ms < self._resume_ms:
+            return
+        # A repeated start keeps its ID, by which the wait for missing members is timed.
+        self._serial += change != self._last_change
+        self._last_change = change
+        proposal = Proposal(f"{self._id_prefix}.{self._serial}", change, False, None)
+        proposal._on_answer = partial(self._on_answer, change)
+        self._commits.propose(proposal)
+
+    def _on_answer(self, change: StartArray | StopArray, state: str, text: str) -> None:
+        assert change.node is not None
+        name, timing = self._env.name_of(change.node), self._env.timing
+        if state == "waiting":
+            self._resume_ms = self._env.now_ms + timing.retry_min_ms
+            return
+        self._last_change = None
+        if state == "done":
+            self._problems.pop(name, None)
+            if isinstance(change, StartArray) and name == self._node:
+                self._activated.add(change.array)
+        elif isinstance(change, StartArray):
+            self._pass_over(name, text)
+        else:
+            # udev may have the device open for a moment, so the first retries come quickly.
+            self._refusals[name] += 1
+            delay_ms = doubled(timing.retry_min_ms, timing.retry_max_ms, self._refusals[name])
+            self._resume_ms = self._env.now_ms + delay_ms
+            if delay_ms == timing.retry_max_ms:
+                self._problems[name] = text
+
+    def _pass_over(self, name: str, why: str) -> None:
+        delay_ms = doubled(self._env.timing.retry_max_ms, _RETRY_MAX_MS, self._refusals[name])
+        self._refusals[name] += 1
+        self._retry_ms[name], self._problems[name] = self._env.now_ms + delay_ms, why
+        self._node = ""

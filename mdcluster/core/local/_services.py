@@ -1,0 +1,203 @@
+"""This node's part of failover: orders to its agent, and reports to the writer.
+
+Two hosts never run a group's services at once, because they never both have its arrays:
+
+* The node starts services only for a committed `Ownership`, while it runs all of its arrays.
+* Until the agent reports them down, the node does not give up an array (`holds`), not even one that
+  md has already stopped. So a stop that fails keeps every other node out until this one is fenced.
+* A fenced host may keep running. Its agent pauses the services when the service lease ends, and the
+  writer waits for that. A later writer grants I/O leases again, so the node renews the service
+  lease only while entries of the current term still show it as the owner.
+"""
+
+from collections.abc import Callable
+
+from mdcluster.core.env import Env
+from mdcluster.core.liveness.io_lease import IoLease
+from mdcluster.core.local.departures import Departures
+from mdcluster.core.local.replica import Replica
+from mdcluster.core.model import _failover as model
+from mdcluster.core.model._failover import (
+    Action,
+    Cause,
+    Group,
+    Mode,
+    Order,
+    Ownership,
+    Readiness,
+    ServiceState,
+    ServiceStatus,
+    Stage,
+)
+from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation, NodeId
+from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules import _failover as rules
+
+_URGENCY = {Action.RUN: 0, Action.STOP: 1, Action.ABORT: 2}
+
+
+class LocalServices:
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        parts: tuple[IoLease, Replica, Departures],
+        known_writer: Callable[[], NodeId | None],
+        start_number: int,
+    ) -> None:
+        self._env = env
+        self._stable_state = stable_state
+        self._io_lease, self._replica, self._departures = parts
+        self._known_writer = known_writer
+        self._start_number = start_number
+        self._readiness: Readiness | None = None  # None until the agent's state is known
+        self._statuses: dict[ArrayId, ServiceStatus] = {}
+        self._orders: dict[ArrayId, Order] = {}
+        self._lease_until_ms = 0
+        self._last_report: model.ServiceReport | None = None
+        self._fenced_in_term = -1
+        self._is_rebooting = False
+
+    def on_observed(self, ev: model.ServicesObserved) -> None:
+        self._readiness = ev.readiness
+        self._statuses = {status.group: status for status in ev.statuses}
+
+    def on_heartbeat(self) -> None:
+        self._last_report = None
+
+    def on_fenced(self, _: Incarnation, msg: model.HostFenced) -> None:
+        if msg.incarnation == self._env.me:
+            self._fenced_in_term = msg.term
+
+    def holds(self, array: ArrayId) -> bool:
+        """Return whether services on this host may depend on the array."""
+        group = rules.group_of(self._stable_state.cluster, array)
+        return group is not None and self._unfinished_ownership(group) is not None
+
+    def update(self) -> None:
+        """Emit the orders, the lease and the report that are due. Call this after every event."""
+        groups = self._stable_state.cluster.failovers
+        if not (groups or self._statuses):
+            return
+        owned = [(one, mine) for one in groups if (mine := self._unfinished_ownership(one))]
+        strays = self._strays(owned)
+        for status in strays:
+            self._give(Order(status.group, status.epoch, Action.ABORT))
+        if owned and not strays:
+            self._renew_lease(owned)
+        for group, ownership in owned:
+            if not any(status.group == group.key for status in strays):
+                self._direct(group, ownership)
+        for group in groups:
+            self._reboot_if_due(group, strays)
+            if group.ownership is None and group.mode is Mode.AUTOMATIC:
+                for array in group.arrays:
+                    self._departures.on_assemble_requested(array)
+        self._report(groups, is_fit=not (strays or self._is_fenced))
+        self._departures._propose_held_departures()
+
+    @property
+    def _is_fenced(self) -> bool:
+        return bool(self._io_lease.reboot_reason) or self._fenced_in_term == self._stable_state.term
+
+    def _unfinished_ownership(self, group: Group) -> Ownership | None:
+        """Return the group's ownership if it is this node's, and its services are not down yet."""
+        ownership, status = group.ownership, self._statuses.get(group.key)
+        if not ownership or ownership.owner != self._env.me or ownership.stage is Stage.RELEASING:
+            return None
+        is_down = status and (status.epoch, status.state) == (ownership.epoch, ServiceState.DOWN)
+        return None if is_down else ownership
+
+    def _strays(self, owned: list[tuple[Group, Ownership]]) -> list[ServiceStatus]:
+        """Return the services on this host whose arrays the cluster has taken from it."""
+        epochs = {group.key: mine.epoch for group, mine in owned if self._is_listed(group, mine)}
+        return [
+            status
+            for status in self._statuses.values()
+            if status.state is not ServiceState.DOWN and status.epoch != epochs.get(status.group)
+        ]
+
+    def _is_listed(self, group: Group, ownership: Ownership) -> bool:
+        return rules.has_all_arrays(ownership, map(self._stable_state.array, group.arrays))
+
+    def _direct(self, group: Group, ownership: Ownership) -> None:
+        departures, is_stopping = self._departures, ownership.stage is Stage.STOPPING
+        if is_stopping and group.cause is Cause.STORAGE_LOST:
+            self._give(Order(group.key, ownership.epoch, Action.ABORT))
+            # Leaving fails the held I/O, without which nothing could be unmounted.
+            for array in group.arrays:
+                if array not in departures.left and departures.still_runs(array):
+                    departures.leave(array, "only this node has lost the storage of its failover")
+        elif self._is_fenced or any(array in departures.left for array in group.arrays):
+            self._give(Order(group.key, ownership.epoch, Action.ABORT))
+        elif is_stopping or self._readiness is Readiness.LEAVING:
+            self._give(Order(group.key, ownership.epoch, Action.STOP))
+        elif self._may_start(group, ownership):
+            names = tuple(self._replica.states[array].name for array in group.arrays)
+            self._give(Order(group.key, ownership.epoch, Action.RUN, group.config.services, names))
+
+    def _may_start(self, group: Group, ownership: Ownership) -> bool:
+        applied = map(self._replica.states.get, group.arrays)
+        return (
+            self._readiness is not None
+            and self._is_cluster_committed
+            and self._is_listed(group, ownership)
+            and rules.has_all_arrays(ownership, applied)
+        )
+
+    @property
+    def _is_cluster_committed(self) -> bool:
+        return self._replica.applied.get(CLUSTER_KEY) == self._stable_state.version(CLUSTER_KEY)
+
+    def _give(self, order: Order) -> None:
+        last = self._orders.get(order.group)
+        if not last or last.epoch != order.epoch or _URGENCY[last.action] < _URGENCY[order.action]:
+            self._orders[order.group] = order
+            self._env.emit(model.ControlServices(order))
+
+    def _renew_lease(self, owned: list[tuple[Group, Ownership]]) -> None:
+        if self._io_lease.all_suspended or self._is_fenced or self._readiness is None:
+            return
+        if not all(self._is_confirmed_owner(*one) for one in owned):
+            return
+        restart = self._stable_state.cluster.restart_of(self._env.me)
+        is_mine = restart is not None and restart.start_number == self._start_number
+        window_ms = restart.window_ms if restart and is_mine else 0
+        if window_ms and not self._is_cluster_committed:
+            return
+        extra_ms = rules.service_lease_extra_ms(self._env.timing, window_ms)
+        if (until_ms := self._io_lease.until_ms + extra_ms) != self._lease_until_ms:
+            self._lease_until_ms = until_ms
+            self._env.emit(model.AllowServices(until_ms))
+
+    def _is_confirmed_owner(self, group: Group, ownership: Ownership) -> bool:
+        terms = {self._stable_state.version(key).term for key in (CLUSTER_KEY, *group.arrays)}
+        return terms == {self._stable_state.term} and self._is_listed(group, ownership)
+
+    def _reboot_if_due(self, group: Group, strays: list[ServiceStatus]) -> None:
+        config, status = self._env.config, self._statuses.get(group.key)
+        if self._is_rebooting or not (group.config.reboots and config.arrays_outlive_daemon):
+            return
+        is_listed = not group.config.nodes or self._env.name in group.config.nodes
+        if status in strays or (self._is_fenced and is_listed and not config.spectator):
+            why = self._io_lease.reboot_reason or "the cluster has fenced this host"
+        elif status and status.state is ServiceState.STUCK and group.mode is Mode.AUTOMATIC:
+            why = f"the services of a failover do not stop: {status.detail}"
+        else:
+            return
+        self._is_rebooting = True
+        self._env.emit(model.RebootHost(why))
+
+    def _report(self, groups: tuple[Group, ...], *, is_fit: bool) -> None:
+        writer = self._known_writer()
+        if writer is None or not groups or self._env.config.spectator:
+            return
+        readiness = self._readiness or Readiness.ABSENT
+        if readiness is Readiness.READY and (self._departures.shutting_down or not is_fit):
+            readiness = Readiness.ABSENT
+        mine = (one for one in groups if one.ownership and one.ownership.owner == self._env.me)
+        statuses = tuple(self._statuses[one.key] for one in mine if one.key in self._statuses)
+        report = model.ServiceReport(self._stable_state.term, readiness, statuses)
+        if report != self._last_report:
+            self._last_report = report
+            self._env.send(writer, report)

@@ -1,0 +1,259 @@
+"""Failover groups: exclusive arrays that move between nodes with their mounts, address and units.
+
+The cluster entry holds the groups. Field order is part of the protocol.
+"""
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import ClassVar, Final
+
+from mdcluster.core.model.ids import U32, ArrayId, Incarnation, Text
+
+GROUPS_MAX: Final = 32
+GROUP_ARRAYS_MAX: Final = 8
+CONFIG_BYTES_MAX: Final = 1024
+"""The limit on all paths and names of one group, so that the cluster entry fits onto a witness."""
+DETAIL_BYTES_MAX: Final = 240
+FAILURES_MAX: Final = 4
+"""After this many failures in a row, a group stays stopped."""
+
+
+@dataclass(frozen=True, slots=True)
+class Volume:
+    array: ArrayId
+    mount_point: str = ""  # '' if the units use the device themselves
+    mount_options: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Services:
+    """Everything that the owner starts, in this order, and stops in reverse."""
+
+    volumes: tuple[Volume, ...]  # the first array identifies the group, and gives it its name
+    address: str = ""  # with its prefix length, as in 192.0.2.10/24
+    interface: str = ""  # '' means the interface that is already in the address's network
+    units: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class FailoverConfig:
+    services: Services
+    nodes: tuple[str, ...] = ()  # the candidates; () means every voter
+    preferred: tuple[str, ...] = ()  # best first
+    reboots: bool = False  # a host reboots itself if it is fenced or cannot stop the services
+
+
+class Mode(StrEnum):
+    AUTOMATIC = "automatic"
+    SUSPENDED = "suspended"  # the writer neither starts, stops nor moves the group
+    STOPPED = "stopped"
+    FAILED = "failed"  # stopped after `FAILURES_MAX` failures
+    REMOVED = "removed"  # the group is dropped once it has stopped
+
+
+class Stage(StrEnum):
+    STARTING = "starting"
+    RUNNING = "running"
+    STOPPING = "stopping"
+    RELEASING = "releasing"  # the services are down, and the writer deactivates the arrays
+
+
+class Cause(StrEnum):
+    """Why a group last left its owner, or is leaving it."""
+
+    CONFIGURED = "configured"  # it has not left one yet
+    COMMAND = "command"
+    DRAINED = "drained"
+    SHUTDOWN = "shutdown"
+    HOST_LOST = "host_lost"
+    STORAGE_LOST = "storage_lost"
+    SERVICE_FAILED = "service_failed"
+
+
+@dataclass(frozen=True, slots=True)
+class Ownership:
+    owner: Incarnation
+    join_epochs: tuple[int, ...]  # the owner's `BitmapSlot.join_epoch` in each array
+    stage: Stage
+
+    @property
+    def epoch(self) -> int:
+        """A number that tells this run of the services from all others."""
+        return self.join_epochs[0]
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    node: str
+    detail: str
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    SINCE: ClassVar[int] = 7
+
+    config: FailoverConfig
+    mode: Mode = Mode.AUTOMATIC
+    ownership: Ownership | None = None
+    cause: Cause = Cause.CONFIGURED
+    former_owner: str = ""  # the node to which `cause` refers
+    target: str = ""  # the node that a pending move names
+    failures: tuple[Failure, ...] = ()
+    problem: str = ""  # why the group cannot start, stop or move
+
+    @property
+    def key(self) -> ArrayId:
+        return self.config.services.volumes[0].array
+
+    @property
+    def arrays(self) -> tuple[ArrayId, ...]:
+        return tuple(volume.array for volume in self.config.services.volumes)
+
+
+# --- changes ---------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class SetFailover:
+    """Create a group, or replace its settings. `services` can change only while it is stopped."""
+
+    SINCE: ClassVar[int] = 7
+    config: FailoverConfig
+
+
+@dataclass(frozen=True, slots=True)
+class SetFailoverMode:
+    """Resume, suspend, stop or remove a group. `Mode.AUTOMATIC` also forgets its failures."""
+
+    SINCE: ClassVar[int] = 7
+    group: ArrayId  # any of its arrays
+    mode: Mode
+
+
+@dataclass(frozen=True, slots=True)
+class MoveFailover:
+    SINCE: ClassVar[int] = 7
+    group: ArrayId  # any of its arrays
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
+class SetDrained:
+    """Move all groups off a node and keep them off, or make the node a candidate again."""
+
+    SINCE: ClassVar[int] = 7
+    node: str
+    on: bool
+
+
+@dataclass(frozen=True, slots=True)
+class AdvanceFailover:
+    """The writer's next step. It has no effect if a command has changed the group meanwhile."""
+
+    SINCE: ClassVar[int] = 7
+    before: Group
+    after: Group
+
+
+FailoverChange = SetFailover | SetFailoverMode | MoveFailover | SetDrained | AdvanceFailover
+
+
+# --- between the core and the agent that runs the services on each host ------------------------
+
+
+class Action(StrEnum):
+    RUN = "run"
+    STOP = "stop"
+    ABORT = "abort"  # drop the address and kill the units at once, since their I/O is held
+
+
+@dataclass(frozen=True, slots=True)
+class Order:
+    """An order holds until the group's next one. After `STOP` or `ABORT`, an epoch never runs."""
+
+    group: ArrayId
+    epoch: int
+    action: Action
+    services: Services | None = None  # only for `RUN`; the agent remembers what it has started
+    array_names: tuple[str, ...] = ()  # for each of `services.volumes`
+
+
+class ServiceState(StrEnum):
+    STARTING = "starting"
+    UP = "up"
+    FAILED = "failed"  # a part did not start, or systemd has given up on it; others may still run
+    STOPPING = "stopping"
+    STUCK = "stuck"  # a stop has failed or timed out; the agent keeps trying
+    DOWN = "down"  # nothing is left, and this epoch will never start
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceStatus:
+    group: ArrayId
+    epoch: int
+    state: ServiceState
+    detail: Text = ""
+
+
+class Readiness(StrEnum):
+    READY = "ready"
+    ABSENT = "absent"  # the node takes no group, but keeps those that it has
+    LEAVING = "leaving"  # the host or its daemon is going down, so its groups must stop
+
+
+@dataclass(frozen=True, slots=True)
+class ServicesObserved:
+    """Event: the agent's state has changed. It lists each group's latest epoch on this host."""
+
+    readiness: Readiness
+    statuses: tuple[ServiceStatus, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ControlServices:
+    """Effect: pass an order to the agent, even if the agent is restarting. It is emitted once.
+
+    The agent must answer `STOP` and `ABORT` with `DOWN`, even for an epoch that it never started.
+    """
+
+    order: Order
+
+
+@dataclass(frozen=True, slots=True)
+class AllowServices:
+    """Effect: set the service lease, which may also shorten it. It must not wait for the journal.
+
+    From `until_ms`, even without a daemon, the agent starts nothing, drops the addresses and
+    freezes the units. It undoes that when the lease is renewed.
+    """
+
+    until_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class RebootHost:
+    """Effect: reboot this host, whatever hangs."""
+
+    why: str
+
+
+# --- messages --------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceReport:
+    """A node's answer to each heartbeat while there are groups. It is also sent on any change."""
+
+    SINCE: ClassVar[int] = 7
+    term: U32
+    readiness: Readiness
+    statuses: tuple[ServiceStatus, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class HostFenced:
+    """The writer's answer to the `ServiceReport` of a host that it has fenced."""
+
+    SINCE: ClassVar[int] = 7
+    term: U32
+    incarnation: Incarnation

@@ -1,0 +1,231 @@
+"""Changes of failover groups, the commands that a group forbids, and the choice of its owner."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import assert_never
+
+from mdcluster.core.model import _failover as model
+from mdcluster.core.model import changes
+from mdcluster.core.model._failover import FailoverConfig, Group, Mode, Ownership, Services
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.cures import Hint, mdcadm, run_first
+from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules.exclusive import not_exclusive_refusal
+from mdcluster.core.timing import Timing
+
+Arrays = Mapping[ArrayId, ArrayState]
+
+
+def group_of(cluster: ClusterState, array: str) -> Group | None:
+    return next((group for group in cluster.failovers if array in group.arrays), None)
+
+
+def join_epoch_of(state: ArrayState | None, node: Incarnation) -> int:
+    """Return the number of the node's activation of the array, or 0 if it is not active there."""
+    if state is None or state.sync_only or state.running != (node,):
+        return 0
+    slot = state.slot_of(node)
+    return slot.join_epoch if slot else 0
+
+
+def has_all_arrays(ownership: Ownership, states: Iterable[ArrayState | None]) -> bool:
+    return tuple(join_epoch_of(one, ownership.owner) for one in states) == ownership.join_epochs
+
+
+def takeover_delay_ms(timing: Timing) -> int:
+    """Return how long after a node's last lease request its services have certainly paused."""
+    return max(timing.fence_delay_ms, timing.io_lease_ms + 2 * timing.grace_ms)
+
+
+def service_lease_extra_ms(timing: Timing, restart_window_ms: int) -> int:
+    """Return how much longer than the I/O lease the services may run, to ride out an election."""
+    span_ms = max(takeover_delay_ms(timing), timing.min_true_ms(restart_window_ms))
+    return timing.shorten_for_drift(span_ms - timing.io_lease_ms - 2 * timing.grace_ms)
+
+
+def clipped(detail: str) -> str:
+    return detail.encode(errors="replace")[: model.DETAIL_BYTES_MAX].decode(errors="ignore")
+
+
+# --- the choice of the owner -----------------------------------------------------------------
+
+
+def is_candidate(cluster: ClusterState, group: Group, node: str) -> bool:
+    is_listed = not group.config.nodes or node in group.config.nodes
+    return is_listed and node not in cluster.drained and cluster.voter_named(node) is not None
+
+
+def best_node(
+    group: Group,
+    nodes: Mapping[str, Incarnation],
+    states: Sequence[ArrayState],
+    sites: Mapping[str, str],
+) -> str:
+    """Choose among `nodes`, which must not be empty."""
+    preferred = group.config.preferred
+
+    def rank(name: str) -> tuple[bool, int, bool, int, bool, bool, str]:
+        site = sites.get(name, "")
+        return (
+            name != group.target,
+            sum(failure.node == name for failure in group.failures),
+            not join_epoch_of(states[0], nodes[name]),
+            preferred.index(name) if name in preferred else len(preferred),
+            not all(any(member.site == site for member in state.in_sync) for state in states),
+            site != sites.get(group.former_owner, ""),
+            name,
+        )
+
+    return min(nodes, key=rank)
+
+
+# --- changes ---------------------------------------------------------------------------------
+
+
+def change_failover(
+    cluster: ClusterState, change: model.FailoverChange, arrays: Arrays
+) -> ClusterState | Reason:
+    match change:
+        case model.AdvanceFailover(before, after):
+            return _with_group(cluster, after) if before in cluster.failovers else cluster
+        case model.SetDrained(node, on):
+            if on and cluster.voter_named(node) is None:
+                return _unknown_node(cluster, node)
+            kept = (x for x in cluster.drained if x != node and cluster.voter_named(x))
+            return replace(cluster, drained=(*kept, node) if on else tuple(kept))
+        case model.SetFailover(config):
+            result = _configure(cluster, config, arrays)
+        case model.SetFailoverMode() | model.MoveFailover():
+            result = _command(cluster, change, arrays)
+        case _:
+            assert_never(change)
+    return result if isinstance(result, Reason) else _with_group(cluster, result)
+
+
+def _with_group(cluster: ClusterState, group: Group) -> ClusterState:
+    groups = {one.key: one for one in (*cluster.failovers, group)}
+    if group.mode is Mode.REMOVED and group.ownership is None:
+        del groups[group.key]
+    return replace(cluster, failovers=tuple(groups.values()))
+
+
+def _name_of(array: ArrayId, arrays: Arrays) -> str:
+    return arrays[array].name if array in arrays else array
+
+
+def _unknown_node(cluster: ClusterState, node: str) -> Reason:
+    voters = ", ".join(voter.name for voter in cluster.voters)
+    return Reason(Code.NOT_FOUND, f"{node} is not a voter", f"choose from {voters}")
+
+
+def _command(
+    cluster: ClusterState, change: model.SetFailoverMode | model.MoveFailover, arrays: Arrays
+) -> Group | Reason:
+    group, name = group_of(cluster, change.group), _name_of(change.group, arrays)
+    if group is None:
+        return Reason(Code.NOT_FOUND, f"{name} has no failover", "set it up with --failover")
+    if isinstance(change, model.SetFailoverMode):
+        failures = () if change.mode is Mode.AUTOMATIC else group.failures
+        return replace(group, mode=change.mode, failures=failures, target="", problem="")
+    if cluster.voter_named(change.node) is None:
+        return _unknown_node(cluster, change.node)
+    if change.node in cluster.drained:
+        hint = run_first("--undrain", change.node)
+        return Reason(Code.CONFLICT, f"{change.node} is drained", hint)
+    if not is_candidate(cluster, group, change.node):
+        return Reason(Code.CONFLICT, f"{name} may run only on {', '.join(group.config.nodes)}")
+    if group.mode is Mode.SUSPENDED:
+        hint = run_first("--failover-resume", name)
+        return Reason(Code.CONFLICT, f"the failover of {name} is suspended", hint)
+    return replace(group, mode=Mode.AUTOMATIC, target=change.node, failures=(), problem="")
+
+
+def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) -> Group | Reason:
+    if refusal := _config_refusal(cluster, config):
+        return refusal
+    new = Group(config)
+    others = [group for group in cluster.failovers if group.key != new.key]
+    if len(others) >= model.GROUPS_MAX:
+        return Reason(Code.LIMIT, f"a cluster can have at most {model.GROUPS_MAX} failovers")
+    for array in new.arrays:
+        if refusal := unfit_array_refusal(array, arrays.get(array)):
+            return refusal
+    for other in others:
+        for shared in _resources(other.config.services, arrays):
+            if shared in _resources(config.services, arrays):
+                name = _name_of(other.key, arrays)
+                return Reason(Code.CONFLICT, f"{shared} belongs to the failover of {name}")
+    old, name = group_of(cluster, new.key), _name_of(new.key, arrays)
+    if old and old.ownership and old.config.services != config.services:
+        cause = f"the arrays, mounts, address and units of {name} cannot change while it runs"
+        return Reason(Code.CONFLICT, cause, run_first("--failover-stop", name))
+    if old and old.mode is Mode.REMOVED:
+        return replace(old, config=config, mode=Mode.AUTOMATIC)
+    return replace(old, config=config) if old else new
+
+
+def unfit_array_refusal(array: ArrayId, state: ArrayState | None) -> Reason | None:
+    if state is None or state.released:
+        return Reason(Code.NOT_FOUND, f"there is no array with UUID {array} in this cluster")
+    if not state.exclusive:
+        return not_exclusive_refusal(state.name)
+    if len(state.running) > 1:
+        return Reason(Code.BUSY, f"{state.name} is being migrated", "try again afterwards")
+    return None
+
+
+def _config_refusal(cluster: ClusterState, config: FailoverConfig) -> Reason | None:
+    services, nodes = config.services, (*config.nodes, *config.preferred)
+    if not 0 < len(services.volumes) <= model.GROUP_ARRAYS_MAX:
+        return Reason(Code.LIMIT, f"a failover has 1 to {model.GROUP_ARRAYS_MAX} arrays")
+    mounts = (volume.mount_point + volume.mount_options for volume in services.volumes)
+    words = " ".join((*mounts, services.address, services.interface, *services.units, *nodes))
+    if len(words.encode()) > model.CONFIG_BYTES_MAX:
+        cause = f"the paths and names of a failover exceed {model.CONFIG_BYTES_MAX} bytes"
+        return Reason(Code.LIMIT, cause, "name fewer units or nodes")
+    resources = _resources(services, {})
+    if twice := [one for one in resources if resources.count(one) > 1]:
+        return Reason(Code.INVALID, f"{twice[0]} is named twice")
+    if unknown := [node for node in nodes if cluster.voter_named(node) is None]:
+        return _unknown_node(cluster, unknown[0])
+    if config.nodes and (outside := [x for x in config.preferred if x not in config.nodes]):
+        return Reason(Code.INVALID, f"{outside[0]} is preferred, but is not among the candidates")
+    return None
+
+
+def _resources(services: Services, arrays: Arrays) -> list[str]:
+    """Return everything that only one group can have, since any two may meet on one host."""
+    return [
+        *(f"the array {_name_of(volume.array, arrays)}" for volume in services.volumes),
+        *(f"the mount point {one.mount_point}" for one in services.volumes if one.mount_point),
+        *(f"the unit {unit}" for unit in services.units),
+        *([f"the address {services.address.partition('/')[0]}"] if services.address else []),
+    ]
+
+
+def command_refusal(
+    cluster: ClusterState, state: ArrayState, change: changes.Change
+) -> Reason | None:
+    """Refuse an administrator's change that would take an array away from its group."""
+    if (group := group_of(cluster, state.uuid)) is None:
+        return None
+    cause = f"{state.name} is managed by its failover"
+    is_managed = group.ownership is not None or group.mode is Mode.AUTOMATIC
+    match change:
+        case changes.StartArray(sync_only=True):
+            return None
+        case changes.StopArray(node=str()) if state.sync_only:
+            return None
+        case (
+            changes.SetExclusive(on=False)
+            | changes.StartArray(migrate=True)
+            | changes.ReleaseArray()
+            | changes.ForgetArray()
+        ):
+            return Reason(Code.CONFLICT, cause, run_first("--failover-remove", state.name))
+        case changes.StartArray() | changes.StopArray() | changes.AdoptArray() if is_managed:
+            hint = Hint("to stop its services, run ", mdcadm("--failover-stop", state.name))
+            return Reason(Code.CONFLICT, cause, hint)
+    return None
