@@ -26,6 +26,7 @@ from tests.scenarios.md import EFFECT_HANDLERS, Md
 from tests.scenarios.script import ScenarioError
 from tests.scenarios.watchdog import Watchdog
 from tests.scenarios.world import STEP_MS, Envelope, World
+from tests.support.service_agent import AGENT_EFFECTS, ServiceAgent
 
 IMMEDIATE_EFFECTS = (
     fx.SetTimer,
@@ -70,6 +71,7 @@ class Host(Md):
         self.feature_level_max = MAX_FEATURE_LEVEL
         self.arrays_outlive_daemon = False
         self.starts = 0
+        self.agent = ServiceAgent(lambda: world.now_ms)
         self.wipe()
         self.reset_md()
         self.watchdog = Watchdog(self)
@@ -158,6 +160,7 @@ class Host(Md):
         if self.core is not None:
             self.kill()
         self.reset_md()
+        self.agent = ServiceAgent(self.agent.clock_ms)
 
     def thaw(self) -> None:
         self.frozen = False
@@ -305,6 +308,9 @@ class Host(Md):
                 self.prepared_readonly.pop(effect.op, None)
             if isinstance(effect, fx.DropNonces):
                 self.drop_nonces(effect.op)
+        elif isinstance(effect, AGENT_EFFECTS):
+            self.agent.carry_out(effect)
+            self._note(effect)
         elif isinstance(effect, fx.ReadLeaveRecords):
             found = tuple(
                 one for one in self.world.leave_records if one.incarnation == effect.incarnation

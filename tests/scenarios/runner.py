@@ -22,6 +22,7 @@ from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, NodeId
 from mdcluster.core.rules.geometry import needs_sync
 from tests.scenarios import formatting
 from tests.scenarios.changes import CREATE_OPTIONS, Changes
+from tests.scenarios.failover import FailoverCommands
 from tests.scenarios.fault_commands import FaultCommands
 from tests.scenarios.formatting import SECTORS_PER_MIB
 from tests.scenarios.hosts import Host
@@ -36,7 +37,7 @@ ALWAYS_WATCHED = frozenset(
 )
 
 
-class Runner(FaultCommands, Changes, SiteCommands):
+class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands):
     """The state of one run of a scenario. `out` collects the output of the current block."""
 
     def __init__(self, path: Path) -> None:

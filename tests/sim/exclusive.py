@@ -34,7 +34,7 @@ def check_start(world, host, state):
     world.event_counts["starts without an owner"] += state.sync_only
     changes = [request.change for request in world.workload.commands.values()]
     starts = [c for c in changes if isinstance(c, StartArray) and c.array == state.uuid]
-    users = [host, *(h for h in world.hosts if h is not host and _can_use(h, state.uuid))]
+    users = [host, *(h for h in world.hosts if h is not host and _can_use(h, state))]
     migrates = any(c.migrate and c.node == user.node for c in starts for user in users)
     newest = world.check.committed_newest[state.uuid].state  # `state` may be outdated
     listed = any(all(user.incarnation in s.running for user in users) for s in (state, newest))
@@ -43,8 +43,11 @@ def check_start(world, host, state):
         world.check.fail(f"(4) exclusive {state.name} runs on {names}")
 
 
-def _can_use(host, uuid):
-    return host.md_up and uuid in host.md.arrays
+def _can_use(host, state):
+    """A preempted host keeps its md device. It counts until it is locked out of every member."""
+    disks = [host.world.disk_of(member.device) for member in state.writable]
+    has_device = host.md_up and state.uuid in host.md.arrays
+    return has_device and not host.world.is_preempted(host.incarnation, disks)
 
 
 def second_activation(run):

@@ -52,6 +52,7 @@ from mdcluster.core.events import (
 )
 from mdcluster.core.local.departures import SHUTDOWN_TIMEOUT_MS
 from mdcluster.core.messages import ApplyAck, ApplyEntry, Replicate, ReplicateAck
+from mdcluster.core.model._failover import AllowServices
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
 from mdcluster.core.model.ids import CommitVersion, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import without_released
@@ -63,6 +64,7 @@ from tests.sim import leave_records
 from tests.sim.mdmodel import Md
 from tests.sim.spectating import DroppedMembers, SpectatorReads
 from tests.sim.watchdog import Watchdog
+from tests.support.service_agent import AGENT_EFFECTS
 
 if TYPE_CHECKING:
     from tests.sim.workload import Workload
@@ -225,6 +227,8 @@ class Host:
 
     def crash(self, *, power: bool = False) -> None:
         """Kill the daemon. `power` cuts the host's power, which peers notice only by a timeout."""
+        if power and self.world.failovers:
+            self.world.failovers.on_power_loss(self)
         if power and self.md_up and not self.up:
             self.powered_off = True
             self._end_incarnation()
@@ -388,9 +392,7 @@ class Host:
     def run_effects(self, effects: list[Effect]) -> None:
         for effect in effects:
             kind = type(effect)
-            if kind is Send and effect.urgent:  # type: ignore[union-attr]
-                self._send(effect)  # type: ignore[arg-type]
-            elif kind is ClientReply and effect.urgent:
+            if (kind is Send or kind is ClientReply) and effect.urgent:
                 self._run_effect(effect)
             elif kind is SetTimer:
                 self._set_timer(effect.at_ms)  # type: ignore[union-attr]
@@ -405,6 +407,8 @@ class Host:
                 self.watchdog.extend(effect.timeout_ms)
             elif kind is AllowReads:
                 self.reads.allow(effect)
+            elif kind is AllowServices:
+                self.world.failovers.carry_out(self, effect)
             elif kind is AccessWitness:
                 self.world.witnesses.access(self, effect)
             elif kind is Notify:
@@ -500,6 +504,8 @@ class Host:
             self.world.on_effect(self, effect)
             delay_us = self.world.rng.randrange(2_000, 30_000) + self.world.fence_slow_us
             self.later(delay_us, self._fence, effect)
+        elif isinstance(effect, AGENT_EFFECTS):
+            self.world.failovers.carry_out(self, effect)
         elif isinstance(effect, ReadLeaveRecords):
             self.later(1000, leave_records.read_records, self, effect.incarnation)
         elif isinstance(effect, SuspendAllWrites):

@@ -1,6 +1,7 @@
 """Run the simulator on many seeds, or replay one seed with a log of its events.
 
-    python -m tests.sim.run --seeds 1000 [--first 1|random] [--jobs 2] [--witness|--sites]
+    python -m tests.sim.run --seeds 1000 [--first 1|random] [--jobs 2]
+                            [--witness|--sites|--failover]
     python -m tests.sim.run --replay SEED [--everything]
 
 The report shows the simulated time, the speed and the counts of faults and commands. The run fails
@@ -23,7 +24,7 @@ from collections.abc import Iterable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass, field
 
-from tests.sim import gate_worlds, hiccups, site_worlds, witness_worlds
+from tests.sim import failover, gate_worlds, hiccups, site_worlds, witness_worlds
 from tests.sim.cores import node_core
 from tests.sim.minimum_counts import MINIMUM_COUNTS
 from tests.sim.replay_log import ReplayLog
@@ -56,7 +57,14 @@ def config_for_seed(seed):
         return hiccups.hiccup_config(seed)
     if seed % site_worlds.SEED_MODULUS == 0:
         return site_worlds.site_config(seed)
-    return None if seed % gate_worlds.SEED_MODULUS else gate_worlds.error_gate_config(seed)
+    if seed % gate_worlds.SEED_MODULUS == 0:
+        return gate_worlds.error_gate_config(seed)
+    return failover.failover_config(seed) if has_failovers(seed) else None
+
+
+def has_failovers(seed):
+    earlier = (witness_worlds, hiccups, site_worlds, gate_worlds)
+    return seed % failover.SEED_MODULUS == 0 and all(seed % one.SEED_MODULUS for one in earlier)
 
 
 def run_one(seed: int) -> Result:
@@ -66,6 +74,7 @@ def run_one(seed: int) -> Result:
         return Result(seed, f"the simulator raised {error!r}", 0)
     load = Counter(world.event_counts)
     load["witness worlds"] = int(seed % SEED_MODULUS == 0)
+    load["failover worlds"] = int(has_failovers(seed))
     load["events"] = world.events
     load["messages"] = world.network.sent
     load["messages lost"] = world.network.lost
@@ -117,6 +126,8 @@ def counts_below_minimum(load: Counter[str], seeds: int) -> list[str]:
     wanted = witness_worlds.MINIMUM_COUNTS if load["witness worlds"] == seeds else MINIMUM_COUNTS
     if load["site worlds"] == seeds:
         wanted = site_worlds.MINIMUM_COUNTS
+    elif load["failover worlds"] == seeds:
+        wanted = failover.MINIMUM_COUNTS
     else:
         seeds -= load["site worlds"]  # runs with two sites issue no random commands
     return [
@@ -149,6 +160,7 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--jobs", type=int, default=min(2, os.cpu_count() or 1))
     parser.add_argument("--witness", action="store_true", help="only worlds with a witness")
     parser.add_argument("--sites", action="store_true", help="only worlds with two sites")
+    parser.add_argument("--failover", action="store_true", help="only worlds with failovers")
     parser.add_argument("--no-floors", action="store_true", help="too few seeds to judge the load")
     parser.add_argument("--replay", type=int)
     parser.add_argument("--everything", action="store_true", help="heartbeats and ticks, too")
@@ -167,6 +179,8 @@ def main(argv: list[str] | None = None) -> int:
     seeds = (step * n for n in itertools.count(args.first))
     if args.sites:
         seeds = (seed for seed in seeds if seed % SEED_MODULUS and seed % hiccups.SEED_MODULUS)
+    if args.failover:
+        seeds = filter(has_failovers, seeds)
     return run_batch(
         list(itertools.islice(seeds, args.seeds)), args.jobs, floors=not args.no_floors
     )

@@ -1,0 +1,72 @@
+"""Scenario commands for failover groups. Every script checks that no group is served twice."""
+
+from mdcluster.core.model import _failover as model
+from tests.scenarios.script import ScenarioError
+
+POLL_MS = 50
+
+
+class FailoverCommands:
+    def do_failover(self, *words):
+        """`failover r0 [r1] [prefer=b,c] [reboot]` stops these arrays and makes them a group."""
+        first = next(iter(self.hosts))
+        arrays = [word for word in words if "=" not in word and word != "reboot"]
+        before = len(self.out)
+        for array in arrays:
+            for verb in ("exclusive", "stop-on"):
+                self.do_propose(first, f"{verb}-{array}", verb, array, first)
+                self.do_until("done", f"{verb}-{array}")
+        self._poll_agents({})
+        self.do_propose(first, "failover", "failover", *words)
+        self.do_until("done", "failover")
+        del self.out[before:]
+
+    def _poll_agents(self, told):
+        self.world.later(POLL_MS, lambda: self._poll_agents(told))
+        for host in self.hosts.values():
+            host.agent.work()
+            if told.get(host) != (host.starts, host.agent.observed):
+                told[host] = host.starts, host.agent.observed
+                host.event(host.agent.observed)
+        served = [x for h in self.hosts.values() for x in h.agent.started if h.agent.has_lease]
+        if len(served) > len(set(served)):
+            raise ScenarioError("two hosts serve one group")
+
+    def do_services(self, name, how):
+        """`services b fail|hang|work`: whether they fail, or cannot be stopped, on that host."""
+        agent = self._host(name).agent
+        agent.fails, agent.cannot_stop = how == "fail", how == "hang"
+
+    def do_readiness(self, name, readiness):
+        self._host(name).agent.readiness = model.Readiness(readiness)
+
+    def do_groups(self):
+        for group in self.world.newest("cluster").state.failovers:
+            owned = group.ownership
+            facts = (
+                group.mode,
+                f"{owned.stage} on {owned.owner.node}" if owned else "no owner",
+                f"{group.cause} {group.former_owner}".strip(),
+                " ".join(f"failed on {failure.node}" for failure in group.failures),
+                group.problem,
+            )
+            self._print(f"{group.key}: {'; '.join(filter(None, facts))}")
+
+    def is_serves(self, array, name):
+        return self._host(name).agent.serves(array)
+
+    def change_failover(self, *words):
+        options = dict(word.split("=") for word in words if "=" in word)
+        volumes = tuple(model.Volume(x) for x in words if "=" not in x and x != "reboot")
+        preferred = tuple(options["prefer"].split(",")) if options else ()
+        config = model.FailoverConfig(model.Services(volumes), (), preferred, "reboot" in words)
+        return model.SetFailover(config)
+
+    def change_failover_mode(self, array, mode):
+        return model.SetFailoverMode(array, model.Mode(mode))
+
+    def change_move(self, array, name):
+        return model.MoveFailover(array, name)
+
+    def change_drain(self, name, word="on"):
+        return model.SetDrained(name, word == "on")

@@ -1,0 +1,225 @@
+"""Failover groups in the simulator: agents, commands, faults, and the checks of invariant 13.
+
+The agents neither keep an array open nor notice a daemon's death. Only the core keeps them apart.
+"""
+
+from functools import partial
+from random import Random
+
+from mdcluster.core.model import _failover as model
+from mdcluster.core.model._failover import Mode, Readiness, Stage
+from mdcluster.core.model.changes import SetExclusive
+from mdcluster.core.model.ids import CLUSTER_KEY
+from tests.sim import site_worlds
+from tests.sim.faults import SECOND_US
+from tests.sim.swarm import random_config
+from tests.support.service_agent import ServiceAgent
+
+SEED_MODULUS = 7
+"""Seeds divisible by this number have failovers, unless another kind of run takes them first."""
+POLL_US = 20_000
+COMMANDS = ("configure", "move", "move", "drain", "set_mode")
+FAULTS = ("fail_units", "block_stops", "reboot_cleanly", "lose_agent", "lose_storage")
+MINIMUM_COUNTS = {f"failovers, {cause}": 0.02 for cause in model.Cause} | {"RebootHost": 0.01}
+
+
+class Failovers:
+    """Keeps the first arrays in a group, and runs `actions` at random in the fault phase."""
+
+    def __init__(self, actions, run):
+        self.run, self.world, self.rng, self.actions = run, run.world, run.rng, actions
+        self.agents = {host: ServiceAgent(host.clock_ms) for host in self.world.hosts}
+        self._told = {}  # by host: its daemon's start, and the last event that this daemon got
+        self._seen = {}
+        self.world.failovers = self
+        others = run.extra_unsettled_reasons
+        run.extra_unsettled_reasons = lambda: others() + self._unsettled_reasons()
+        self._poll()
+        self._administer()
+
+    @property
+    def cluster(self):
+        entry = self.world.check.committed_newest.get(CLUSTER_KEY)
+        return entry and entry.state
+
+    @property
+    def groups(self):
+        return self.cluster.failovers if self.cluster else ()
+
+    def on_power_loss(self, host):
+        self.agents[host] = ServiceAgent(host.clock_ms)
+
+    def carry_out(self, host, effect):
+        if type(effect) is not model.AllowServices:
+            self.world.on_effect(host, effect)
+        self.agents[host].carry_out(effect)
+        self._check_never_two()
+
+    def _poll(self):
+        self.world.after_us(POLL_US, self._poll)
+        for host, agent in self.agents.items():
+            if host.frozen or self.rng.random() < 0.5:
+                continue
+            if agent.readiness is not Readiness.ABSENT:
+                agent.work()
+            if host.up and self._told.get(host) != (host.starts, agent.observed):
+                self._told[host] = host.starts, agent.observed
+                host.deliver(agent.observed)
+            if agent.wants_reboot:
+                self._power_cycle(host)
+        self._check_never_two()
+        self._count_moves()
+
+    def _power_cycle(self, host):
+        host.crash(power=True)
+        self.world.after_us(self.rng.randrange(SECOND_US // 3, 2 * SECOND_US), host.start_again)
+
+    def _servers(self, key):
+        return [host for host, agent in self.agents.items() if agent.serves(key)]
+
+    def _check_never_two(self):
+        for key in self.world.workload.arrays:
+            if len(servers := self._servers(key)) > 1:
+                self.world.check.fail(f"(13) {key} is served twice: {[x.name for x in servers]}")
+
+    def _count_moves(self):
+        for group in self.groups:
+            if group.ownership and self._seen.get(group.key) != group.ownership.epoch:
+                self._seen[group.key] = group.ownership.epoch
+                self.world.event_counts[f"failovers, {group.cause}"] += 1
+
+    def _unsettled_reasons(self):
+        reasons = []
+        for group in self.groups:
+            started = [host for host, agent in self.agents.items() if group.key in agent.started]
+            ownership = group.ownership
+            runs = ownership and ownership.stage is Stage.RUNNING and not group.target
+            owners = [self.world.incarnations[ownership.owner]] if runs else None
+            if not started == self._servers(group.key) == owners:
+                reasons.append(f"(13) {group.key} is not served by one owner: {group}")
+        return reasons
+
+    # --- the administrator ----------------------------------------------------------------
+
+    def _administer(self):
+        pause_us = self.rng.randrange(SECOND_US // 5, 2 * SECOND_US) if self.groups else 150_000
+        self.world.after_us(pause_us, self._administer)
+        if not self.run.in_fault_phase:
+            self._end_maintenance()
+        elif not self.groups:
+            self.configure()
+        elif self.actions:
+            getattr(self, self.rng.choice(self.actions))()
+
+    def _submit(self, change):
+        commands = self.world.workload.commands.values()
+        if not any(type(one.change) is type(change) for one in commands if not one.is_finished):
+            self.world.workload.submit_command(change)
+
+    def _end_maintenance(self):
+        for group in self.groups:
+            if group.mode not in (Mode.AUTOMATIC, Mode.REMOVED):
+                self._submit(model.SetFailoverMode(group.key, Mode.AUTOMATIC))
+        for name in self.cluster.drained if self.cluster else ():
+            self._submit(model.SetDrained(name, on=False))
+
+    def _any_host(self):
+        """Pick a host, with a bias towards the owners."""
+        owners = [self.world.incarnations[x.ownership.owner] for x in self.groups if x.ownership]
+        return self.rng.choice(self.world.hosts + 3 * owners)
+
+    def configure(self):
+        states = [x for x in map(self.world.array, self.world.workload.arrays[:2]) if x]
+        for state in states:
+            if not state.exclusive:
+                self._submit(SetExclusive(state.uuid, True, self._any_host().node))
+        if volumes := [model.Volume(state.uuid) for state in states if state.exclusive]:
+            chosen = self.rng.sample(volumes, self.rng.randint(1, len(volumes)))
+            preferred = (self._any_host().name,) * self.rng.randrange(2)
+            services, reboots = model.Services(tuple(chosen)), self.rng.random() < 0.5
+            self._submit(model.SetFailover(model.FailoverConfig(services, (), preferred, reboots)))
+
+    def move(self):
+        target = self.rng.choice(self.world.hosts).name
+        self._submit(model.MoveFailover(self.rng.choice(self.groups).key, target))
+
+    def drain(self):
+        name = self._any_host().name
+        self._submit(model.SetDrained(name, name not in self.cluster.drained))
+
+    def set_mode(self):
+        group = self.rng.choice(self.groups)
+        other = self.rng.choice((Mode.SUSPENDED, Mode.STOPPED, Mode.REMOVED))
+        mode = other if group.mode is Mode.AUTOMATIC else Mode.AUTOMATIC
+        self._submit(model.SetFailoverMode(group.key, mode))
+
+    # --- faults ---------------------------------------------------------------------------
+
+    def _for_a_while(self, name, value, usual):
+        host = self._any_host()
+        self.world.log(host, "has an agent with", name, value)
+        setattr(self.agents[host], name, value)
+        for_us = self.rng.randrange(SECOND_US // 10, 4 * SECOND_US)
+        self.world.after_us(for_us, setattr, self.agents[host], name, usual)
+
+    def fail_units(self):
+        self._for_a_while("fails", True, False)
+
+    def block_stops(self):
+        self._for_a_while("cannot_stop", True, False)
+
+    def lose_agent(self):
+        self._for_a_while("readiness", Readiness.ABSENT, Readiness.READY)
+
+    def reboot_cleanly(self):
+        host = self._any_host()
+        self.agents[host].readiness = Readiness.LEAVING
+        self.world.after_us(self.rng.randrange(SECOND_US // 4), host.shut_down)
+        self.world.after_us(SECOND_US // 2, self._power_cycle, host)
+
+    def lose_storage(self):
+        host, for_us = self._any_host(), self.rng.randrange(SECOND_US, 6 * SECOND_US)
+        self.world.log(host, "loses all storage")
+        for disk in self.world.disks.values():
+            disk.bad_reads.add(host.index)
+            disk.bad_writes.add(host.index)
+            self.world.after_us(for_us, disk.clear_faults)
+
+
+class _SiteFaults(site_worlds.SiteFaults):
+    """Site faults, after which the surviving site must serve the group."""
+
+    def __init__(self, kinds, run):
+        self._failovers = None
+        super().__init__(kinds, run)
+        self._failovers = Failovers((), run)
+
+    def _inject_fault(self):
+        if self._failovers and self._failovers.groups:
+            super()._inject_fault()
+
+    def _bound_us(self, kind):
+        """A takeover also waits for the lost host's writes, and then for the missing members."""
+        fence_us = 1000 * (self.world.timing.watchdog_fence_ms or 0) or site_worlds.WRITE_SETTLE_US
+        return 10 * SECOND_US + fence_us
+
+    def _expect_writes(self, site, workload):
+        if self.run.in_fault_phase and not self._failovers._servers(self.uuid):
+            self.world.check.fail(f"(13) no site serves {self._failovers.groups}")
+
+
+def with_sites(config, *kinds):
+    config.script = partial(_SiteFaults, kinds)
+    return config
+
+
+def failover_config(seed):
+    rng = Random(f"failover {seed}")
+    if rng.random() < 0.2:
+        return with_sites(site_worlds.site_config(seed), "power", "cut", "cut", "storage_cut")
+    config = random_config(seed)
+    actions = (*rng.sample(COMMANDS, rng.randrange(1, 5)), *rng.sample(FAULTS, rng.randrange(4)))
+    config.script, config.arrays = partial(Failovers, actions), rng.choice((1, 2))
+    config.fault_pause_us *= 2
+    config.settle_limit_us += 60 * SECOND_US
+    return config

@@ -1,0 +1,36 @@
+"""Planted bugs that show that both checks of failovers can fire: never two, and in the end one."""
+
+from functools import partial
+
+import pytest
+
+from mdcluster.core.leader._failover.reconciler import FailoverReconciler
+from mdcluster.core.rules import _failover as rules
+from tests.sim import failover, site_worlds
+from tests.sim.catching import assert_caught
+from tests.sim.planted import PlantedBug
+from tests.sim.swarm import RunConfig
+
+
+def crashes():
+    return RunConfig(script=partial(failover.Failovers, ()), faults=("crash",), assume_clean=True)
+
+
+PLANTED_FAILOVER = {
+    "services_start_within_the_old_lease": PlantedBug(
+        ((FailoverReconciler, "_has_lease_ended", lambda *_: True),), crashes, "is served twice"
+    ),
+    "service_lease_outlasts_the_fence": PlantedBug(
+        ((rules, "service_lease_extra_ms", lambda *_: 10_000),),
+        lambda: failover.with_sites(site_worlds.config_with(fault_phase_us=8_000_000), "cut"),
+        "is served twice",
+    ),
+    "dead_owner_is_awaited": PlantedBug(
+        ((FailoverReconciler, "_has_lease_ended", lambda *_: False),), crashes, "by one owner"
+    ),
+}
+
+
+@pytest.mark.parametrize("name", PLANTED_FAILOVER)
+def test_is_caught(name):
+    assert_caught(name, PLANTED_FAILOVER[name])

@@ -1,0 +1,75 @@
+"""A model of the agent that runs a host's failover services, for scenarios and the simulator."""
+
+from mdcluster.core.model._failover import (
+    Action,
+    AllowServices,
+    ControlServices,
+    Readiness,
+    RebootHost,
+    ServicesObserved,
+    ServiceState,
+    ServiceStatus,
+)
+
+AGENT_EFFECTS = (ControlServices, AllowServices, RebootHost)
+
+
+class ServiceAgent:
+    """The agent of one boot of a host. Its owner calls `work` from time to time."""
+
+    def __init__(self, clock_ms):
+        self.clock_ms = clock_ms
+        self.readiness = Readiness.READY
+        self.statuses = {}
+        self.started = set()  # the groups of which some part may be running
+        self.lease_until_ms = 0
+        self.fails = False
+        self.cannot_stop = False
+        self.wants_reboot = False
+
+    @property
+    def observed(self):
+        return ServicesObserved(self.readiness, tuple(self.statuses.values()))
+
+    @property
+    def has_lease(self):
+        return self.clock_ms() < self.lease_until_ms
+
+    def serves(self, group):
+        """Whether the address is up, or any unit can act."""
+        return group in self.started and self.has_lease
+
+    def carry_out(self, effect):
+        if isinstance(effect, AllowServices):
+            self.lease_until_ms = effect.until_ms
+        elif isinstance(effect, RebootHost):
+            self.wants_reboot = True
+        else:
+            self._take(effect.order)
+
+    def _take(self, order):
+        status, runs = self.statuses.get(order.group), order.action is Action.RUN
+        if status is None or status.epoch != order.epoch:
+            assert not (runs and order.group in self.started), "a start overtakes a stop"
+            state = ServiceState.STARTING if runs else ServiceState.STOPPING
+            self.statuses[order.group] = ServiceStatus(order.group, order.epoch, state)
+        elif not runs and status.state not in (ServiceState.DOWN, ServiceState.STUCK):
+            self._set(status, ServiceState.STOPPING)
+
+    def work(self):
+        for status in list(self.statuses.values()):
+            if status.state in (ServiceState.STOPPING, ServiceState.STUCK):
+                if self.cannot_stop and status.group in self.started:
+                    self._set(status, ServiceState.STUCK, "the mount is busy")
+                else:
+                    self.started.discard(status.group)
+                    self._set(status, ServiceState.DOWN)
+            elif status.state in (ServiceState.STARTING, ServiceState.UP) and self.has_lease:
+                self.started.add(status.group)
+                if self.fails:
+                    self._set(status, ServiceState.FAILED, "a unit has failed")
+                else:
+                    self._set(status, ServiceState.UP)
+
+    def _set(self, status, state, detail=""):
+        self.statuses[status.group] = ServiceStatus(status.group, status.epoch, state, detail)
