@@ -51,13 +51,19 @@ class ResourceAgent:
             if not unknown or _runs_in_kernel(self._name):
                 raise
             return NOT_RUNNING
+        if array.failover:  # Pacemaker would try to stop it, fail, and fence this node.
+            return NOT_RUNNING
         # Only warn. If `monitor` failed, Pacemaker would try a stop, hang, and fence this node.
         for problem in array.problems:
             print(f"WARNING: {array.health}: {one_line(describe_wait(problem))}", file=sys.stderr)
         return SUCCESS if array.nbd_uri or _runs_in_kernel(array.name) else NOT_RUNNING
 
     def start(self) -> int:
-        known = queries.detail(self._client, self._name).name
+        array = queries.detail(self._client, self._name)
+        known = array.name
+        if array.failover:
+            cure = f"delete this resource, or run mdcadm --failover-remove {known}"
+            return _fail(ERR_CONFIGURED, f"{known} is managed by its failover; {cure}")
         if known != self._name:  # Refuse an alias: without a daemon, only the real name is found.
             return _fail(ERR_CONFIGURED, f"{self._name} is an alias; set array={known}")
         args = AssembleArgs(
@@ -116,7 +122,8 @@ class ResourceAgent:
 
     def migrate_from(self) -> int:
         """Start the array on the migration's target, even if the source has exclusive use of it."""
-        if not queries.detail(self._client, self._name).exclusive:
+        array = queries.detail(self._client, self._name)
+        if array.failover or not array.exclusive:
             return self.start()
         self._client.call(Verb.ACTIVATE, ActivateArgs(new_proposal_id(), self._name, migrate=True))
         return self._verify_started()
@@ -125,7 +132,9 @@ class ResourceAgent:
         arrays = queries.arrays(self._client)
         # A stop must also cancel an `--activate` that is waiting for another node to be fenced.
         return any(
-            a.name == self._name and (a.exclusive or (a.active and not a.stopped_here))
+            a.name == self._name
+            and not a.managed
+            and (a.exclusive or (a.active and not a.stopped_here))
             for a in arrays
         )
 

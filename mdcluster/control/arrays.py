@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from enum import StrEnum
 from typing import NamedTuple
 
+from mdcluster.control._failover import FailoverInfo
 from mdcluster.core.model.cures import Cure
 
 
@@ -46,6 +47,7 @@ class ArraySummary(NamedTuple):
     stopped_here: bool = False  # True if the array is stopped on this node but may run on others
     exclusive: bool = False  # True if the array runs on one node at a time
     unowned: bool = False  # True if the array is exclusive and no node has activated it
+    managed: bool = False  # True if only its failover may start and stop the array
 
 
 class ArrayList(NamedTuple):
@@ -208,6 +210,7 @@ class ArrayDetail(NamedTuple):
     unreadable: tuple[SectorRange, ...] = ()  # ranges that no member can read
     mismatches: tuple[MismatchInfo, ...] = ()  # found by the last check, and not yet repaired
     failures: tuple[FailureInfo, ...] = ()  # of the members that are faulty or have failed lately
+    failover: FailoverInfo | None = None
 
 
 class MdstatArray(NamedTuple):

@@ -3,6 +3,7 @@
 from enum import StrEnum
 from typing import NamedTuple
 
+from mdcluster.control._failover import FailoverInfo
 from mdcluster.control.arrays import Health, WaitInfo
 
 
@@ -42,6 +43,7 @@ class NodeInfo(NamedTuple):
     site: str = ""
     fenced: bool = False  # True if the node is absent and cannot write to any array
     state: str = ""  # alive, suspect, silent, fenced or stopped; '' from daemons before 0.7
+    drained: bool = False  # True if the node takes no failover
 
 
 class QuorumInfo(NamedTuple):
@@ -95,6 +97,7 @@ class ClusterStatus(NamedTuple):
     problems: tuple[WaitInfo, ...] = ()
     sync_budget: SyncBudgetInfo = SyncBudgetInfo()
     level_held_by: tuple[str, ...] = ()  # those of `to_upgrade` that set `feature_level_max`
+    failovers: tuple[FailoverInfo, ...] = ()
 
 
 class WhyData(NamedTuple):

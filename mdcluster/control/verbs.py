@@ -69,6 +69,14 @@ class Verb(StrEnum):
     SYNC_BUDGET = "sync_budget"
     STORAGE_TEST = "storage_test"
     MONITORS = "monitors"
+    FAILOVER = "failover"
+    FAILOVER_MOVE = "failover_move"
+    FAILOVER_SUSPEND = "failover_suspend"
+    FAILOVER_RESUME = "failover_resume"
+    FAILOVER_STOP = "failover_stop"
+    FAILOVER_REMOVE = "failover_remove"
+    DRAIN = "drain"
+    UNDRAIN = "undrain"
 
 
 class NoArgs(NamedTuple):
@@ -356,6 +364,29 @@ class SyncBudgetArgs(NamedTuple):
     parallel: bool | None = None  # True lets arrays that share a disk sync at the same time.
 
 
+class FailoverArgs(NamedTuple):
+    """Sets up or changes an array's failover. None keeps a setting; an empty value clears it."""
+
+    proposal: str  # a unique ID for this request
+    array: str
+    mount: str | None = None
+    mount_options: str | None = None
+    units: tuple[str, ...] | None = None
+    address: str | None = None  # with its prefix length
+    interface: str | None = None
+    prefer: tuple[str, ...] | None = None  # nodes, best first
+    candidates: tuple[str, ...] | None = None  # () means every voter
+    with_arrays: tuple[str, ...] | None = None  # each is ARRAY or ARRAY:DIRECTORY
+    reboot: bool | None = None  # True lets a fenced or stuck host reboot itself.
+    force: bool = False  # True accepts candidates that fail their check.
+
+
+class FailoverMoveArgs(NamedTuple):
+    proposal: str  # a unique ID for this request
+    array: str
+    node: str
+
+
 ChangeArgs = (
     CreateArgs
     | AdoptArgs
@@ -380,6 +411,8 @@ ChangeArgs = (
     | ShutdownArgs
     | SyncSpeedArgs
     | SyncBudgetArgs
+    | FailoverArgs
+    | FailoverMoveArgs
 )
 """Arguments of the requests that change something. A retry must repeat the ID in `proposal`."""
 Args = (
@@ -444,6 +477,14 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.SYNC_BUDGET: SyncBudgetArgs,
     Verb.STORAGE_TEST: StorageTestArgs,
     Verb.MONITORS: MonitorsArgs,
+    Verb.FAILOVER: FailoverArgs,
+    Verb.FAILOVER_MOVE: FailoverMoveArgs,
+    Verb.FAILOVER_SUSPEND: ArrayModeArgs,
+    Verb.FAILOVER_RESUME: ArrayModeArgs,
+    Verb.FAILOVER_STOP: ArrayModeArgs,
+    Verb.FAILOVER_REMOVE: ArrayModeArgs,
+    Verb.DRAIN: NodeArgs,
+    Verb.UNDRAIN: NodeArgs,
 }
 
 

@@ -14,6 +14,7 @@ from mdcluster.control.verbs import Args, ContinueWithoutArgs, Verb
 from mdcluster.core.effects import ClientReply
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.errors import MdclusterError
+from mdcluster.handlers._failover.commands import FailoverCommands
 from mdcluster.handlers.continue_without import ContinueWithoutRequest
 from mdcluster.handlers.fence_ack import confirm_fencing, nodes_to_confirm
 from mdcluster.handlers.health_monitor import HealthMonitor
@@ -21,6 +22,7 @@ from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import Proposals
 from mdcluster.handlers.queries import Queries
 from mdcluster.handlers.shutdown import Shutdown
+from mdcluster.requests._failover.changes import FAILOVER_VERBS
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.requests import BUILDERS
 from mdcluster.runtime import attribution, observe
@@ -91,6 +93,10 @@ class Dispatcher:
         }
         for verb in BUILDERS:  # These requests become proposals to the writer.
             propose, plan = partial(proposals.propose, verb), partial(proposals.dry_run, verb)
+            self.handlers_by_verb[verb] = VerbHandlers(propose, plan)
+        failover = FailoverCommands(node, proposals)
+        for verb in FAILOVER_VERBS:  # These also wait for the services.
+            propose, plan = partial(failover.answer, verb), partial(failover.plan, verb)
             self.handlers_by_verb[verb] = VerbHandlers(propose, plan)
 
     async def handle(self, request: Request, sink: ReplySink) -> None:

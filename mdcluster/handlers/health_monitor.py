@@ -21,6 +21,7 @@ from mdcluster.runtime import observe
 from mdcluster.runtime.health_samples import HealthSampler
 from mdcluster.runtime.wait_exchange import PEER_WAITS_EXPIRY_S, merge_waits
 from mdcluster.status import health, views
+from mdcluster.status._failover.cures import adapt_wait
 from mdcluster.status._node_states import NodeStates
 from mdcluster.status.measurements import merge_measured_waits
 from mdcluster.status.wait_ages import WaitAges
@@ -127,6 +128,7 @@ class HealthMonitor:
             waits += self._state_disk_waits(view.name)
         if self._forks:
             waits += tuple(self._forks.waiting())
+        waits = tuple(adapt_wait(wait, view) for wait in waits)
         return found._replace(waiting=self._wait_ages.with_ages(waits, boottime_ms()))
 
     def _refused_links(self) -> tuple[LinkStatus, ...]:

@@ -19,6 +19,7 @@ from mdcluster.requests.names import find_array, replace_uuids_with_paths
 from mdcluster.runtime import observe
 from mdcluster.runtime.loop import Runtime
 from mdcluster.status import views
+from mdcluster.status._failover.cures import adapt_refusal
 from mdcluster.status.differences import DisplayNames
 
 PROGRESS_INTERVAL_S: Final = 0.25
@@ -97,7 +98,8 @@ class NodeAccess:
             if final.done():
                 return
             if reply.text:
-                reply = replace(reply, text=self.with_paths(reply.text))
+                text = adapt_refusal(reply.text, self.view_without_waits())
+                reply = replace(reply, text=self.with_paths(text))
             if reply.state == "waiting":
                 sink.waiting(reply.text)
             else:

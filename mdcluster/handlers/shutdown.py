@@ -5,13 +5,14 @@ from contextlib import suppress
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
-from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
 from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.requests.errors import RequestError
 from mdcluster.runtime.wait_exchange import ShutdownRequest, WaitExchange
 from mdcluster.status import views
+from mdcluster.status._failover.groups import infos
 
 DEADLINE_S = 10.0
 
@@ -57,7 +58,9 @@ class Shutdown:
         found = [*await self._arrays_in_use(), *await self._send_shutdown_requests(confirmed=False)]
         if found:
             cause = "; ".join(f"{wait.subject}: {wait.reason}" for wait in found[:8])
-            raise RequestError(Reason(Code.PREPARE_FAILED, f"cannot shut down: {cause}"))
+            owned = [info.name for info in infos(view) if info.owner]
+            hint = run_first("--failover-stop", *owned) if owned else ""
+            raise RequestError(Reason(Code.PREPARE_FAILED, f"cannot shut down: {cause}", hint))
         _refuse_unreachable_nodes(view := self._view())
         names = sorted(views.node_names(view)[node] for node in views.connected_nodes(view))
         nodes = tuple(NodePlan(name, ("stops its arrays, then its daemon",)) for name in names)

@@ -29,6 +29,10 @@ HELP = {
     "site_info": "The site of this node, if it has one.",
     "link_up": "Whether the link is connected.",
     "link_rtt_seconds": "Round-trip time of the link.",
+    "drained": "Whether this node is drained.",
+    "failover_info": "The mode, state and owner of the failover, and the cause of its last move.",
+    "failover_down": "Whether the services of the failover should run, and do not.",
+    "failover_failures": "Recent failures that count towards giving up.",
     "array_health": "0 healthy, 1 degraded, 2 blocked, as in mdcadm --detail.",
     "array_problem": "1 for each cause that keeps the array from being healthy.",
     "array_running_nodes": "Nodes that run the array and answer.",
@@ -69,7 +73,11 @@ def metric_families(
     of_members = _member_samples(counters, {array.uuid: array.name for array in arrays})
     of_arrays = (_array_samples(array, suspended_s.get(array.uuid, 0)) for array in arrays)
     for name, labels, value in chain(
-        _cluster_samples(status), _peer_samples(status), *of_arrays, of_members
+        _cluster_samples(status),
+        _peer_samples(status),
+        _failover_samples(status),
+        *of_arrays,
+        of_members,
     ):
         found[name].add_sample(f"mdcluster_{name}", {"node": status.node, **labels}, value)
     return found.values()
@@ -111,6 +119,20 @@ def _peer_samples(status: ClusterStatus) -> Samples:
             yield "link_up", labels, link.up
             if link.up and link.rtt_us is not None:
                 yield "link_rtt_seconds", labels, link.rtt_us / 1e6
+
+
+def _failover_samples(status: ClusterStatus) -> Samples:
+    yield "drained", {}, any(node.drained for node in status.nodes if node.name == status.node)
+    for info in status.failovers:
+        name = {"array": info.name}
+        labels = {"mode": info.mode, "state": info.state, "owner": info.owner, "cause": info.cause}
+        yield "failover_info", name | labels, 1
+        yield (
+            "failover_down",
+            name,
+            info.mode in ("automatic", "failed") and info.state != "running",
+        )
+        yield "failover_failures", name, len(info.failures)
 
 
 def _member_samples(counters: Iterable[MemberCounters], names: Mapping[str, str]) -> Samples:

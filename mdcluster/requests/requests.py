@@ -32,6 +32,7 @@ from mdcluster.members.members import MemberDisks
 from mdcluster.members.ownership import adopted_elsewhere_message, outdated_array_hint
 from mdcluster.metadata.superblock import ROLE_MAX
 from mdcluster.requests import build, snapshots
+from mdcluster.requests._failover.changes import FAILOVER_VERBS, AnyFailoverArgs, failover_change
 from mdcluster.requests._import_clone import import_clone
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.creation import create_or_replace
@@ -41,6 +42,7 @@ from mdcluster.requests.forks import resolve_fork
 from mdcluster.requests.names import find_array, find_member, printable, replace_uuids_with_paths
 from mdcluster.requests.placement import MemberOptions, new_member_paths, with_placement
 from mdcluster.requests.scope import with_scope
+from mdcluster.status._failover.cures import adapt_refusal
 from mdcluster.status.views import array_states, connected_nodes, node_names
 
 _AddMemberArgs = verbs.CreateArgs | verbs.ManageArgs | MemberArgs | verbs.GrowArgs
@@ -101,7 +103,8 @@ class RequestBuilder:
         except MdclusterError as error:
             if error.refusal.cures:
                 paths = self._devices.paths, self._devices.former_paths
-                text = replace_uuids_with_paths(error.refusal, self._array_states(), *paths)
+                text = adapt_refusal(error.refusal, self._view())
+                text = replace_uuids_with_paths(text, self._array_states(), *paths)
                 error.args = (text,)
             raise
         if verb not in (Verb.CREATE, Verb.RESOLVE_FORK):  # Those two add their own warnings.
@@ -183,6 +186,9 @@ class RequestBuilder:
         self, verb: Verb, args: verbs.ActivateArgs | verbs.ExclusiveArgs
     ) -> Changes:
         return (exclusive_change(verb, args, self._view()),)
+
+    async def _failover(self, verb: Verb, args: AnyFailoverArgs) -> Changes:
+        return (ChangeRequest(failover_change(verb, args, self._view())),)
 
     async def _release(self, _verb: Verb, args: verbs.ReleaseArgs) -> Changes:
         state = find_array(self._array_states(), args.array)
@@ -446,6 +452,7 @@ BUILDERS: Final[Mapping[Verb, Callable[[RequestBuilder, Verb, Any], Awaitable[Ch
     Verb.ERASE: RequestBuilder._erase,
     Verb.TRANSFER: RequestBuilder._transfer_writer,
     Verb.ADMIT: RequestBuilder._admit_voter,
+    **dict.fromkeys(FAILOVER_VERBS, RequestBuilder._failover),
 }
 """The kinds of request that become proposals, each with the method that builds its changes."""
 

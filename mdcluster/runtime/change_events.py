@@ -13,6 +13,7 @@ from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.quorum.stable_state import without_released
 from mdcluster.runtime import observe
 from mdcluster.runtime.attribution import NAME_MAX_CHARS, proposer_of
+from mdcluster.status._failover.groups import group_differences
 from mdcluster.status.differences import DisplayNames, differences
 
 DESCRIPTION_MAX_CHARS: Final = 768
@@ -48,7 +49,11 @@ class ChangeReporter:
             return
         names = replace(self._names(), arrays=arrays)
         what = "; ".join(differences(state, entry.state, names, checkpoints=False))
-        if not what:
+        texts = [(entry.key, what)] if what else []
+        if isinstance(state, ClusterState) and isinstance(entry.state, ClusterState):
+            for group, text in group_differences(state, entry.state, arrays):
+                texts += [(array, f"failover: {text}") for array in group.arrays]
+        if not texts:
             return
         facts: observe.EventFields = {
             "key": entry.key,
@@ -59,7 +64,8 @@ class ChangeReporter:
         proposers = (proposer_of(proposal, boots) for proposal in _new_proposal_ids(before, entry))
         if by := ", ".join(dict.fromkeys(filter(None, proposers))):
             facts["by"] = by[:NAME_MAX_CHARS]
-        observe.notify("changed", {**facts, "what": what[:DESCRIPTION_MAX_CHARS]})
+        for key, text in texts:
+            observe.notify("changed", {**facts, "key": key, "what": text[:DESCRIPTION_MAX_CHARS]})
         if isinstance(state, ArrayState) and isinstance(entry.state, ArrayState):
             self._on_array_change(state, entry.state, by)
 

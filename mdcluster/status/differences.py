@@ -58,6 +58,8 @@ def _configuration_differences(before: ClusterState, after: ClusterState) -> Ite
         yield "witness removed"
     if after.sync_budget != before.sync_budget:
         yield f"syncs: {sync_budget_text(*astuple(after.sync_budget))}"
+    for node in sorted({*before.drained} ^ {*after.drained}):
+        yield f"{node} is {'drained' if node in after.drained else 'no longer drained'}"
     old = dict(before.timing)
     changed = [f"{k} {old[k]} -> {v}" for k, v in after.timing if old.get(k, v) != v]
     if changed:

@@ -34,6 +34,7 @@ from mdcluster.core.rules.geometry import array_size_sectors, mirror_sets, needs
 from mdcluster.formatting import plural
 from mdcluster.md import plan as md
 from mdcluster.metadata.superblock import SECTOR
+from mdcluster.status._failover.groups import group_differences
 from mdcluster.status.differences import DisplayNames, differences
 
 PLACEHOLDER_BITMAP_OFFSET = 0
@@ -146,6 +147,9 @@ def _change_plan(change: Change, planned_change: PlannedChange, names: DisplayNa
     before, after = planned_change.before, planned_change.after
     first = tuple(_prepare_steps(change, planned_change, names))
     entry = tuple(differences(before, after, names))
+    if isinstance(before, ClusterState) and isinstance(after, ClusterState):
+        changed = group_differences(before, after, names.arrays)
+        entry += tuple(f"failover of {names.array(group.key)}: {text}" for group, text in changed)
     if not entry:
         return ChangePlan(kind, first)
     return ChangePlan(

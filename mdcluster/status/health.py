@@ -28,6 +28,7 @@ from mdcluster.core.rules.site_placement import mirrors_at_one_site
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
 from mdcluster.core.rules.sync.unowned import is_unowned
 from mdcluster.core.view import NodeView
+from mdcluster.status._failover.cures import adapt_wait
 from mdcluster.status.views import node_names
 from mdcluster.status.wait_ages import with_cures
 
@@ -44,6 +45,7 @@ _NODE_WIDE_CAUSES: Final = frozenset({WaitCause.WRITER, WaitCause.LEASE, WaitCau
 _BLOCKING_CAUSES: Final = _NODE_WIDE_CAUSES | {
     *(WaitCause.PATH, WaitCause.SUSPENDED, WaitCause.WRITES_BLOCKED, WaitCause.CATCHING_UP),
     *(WaitCause.LEAVING, WaitCause.LEFT, WaitCause.UNKNOWN, WaitCause.REQUESTS),
+    WaitCause.FAILOVER,
 }
 """The causes of waits during which I/O stalls or fails on the waiting node."""
 _DEGRADING_CAUSES: Final = frozenset(
@@ -83,15 +85,15 @@ class HealthReport(NamedTuple):
 
 def _is_problem(wait: WaitInfo) -> bool:
     slow = wait.cause in _DEGRADING_CAUSES_IF_LONG and wait.since_ms >= WAIT_DEGRADES_AFTER_MS
-    slow = slow or (wait.cause == WaitCause.TWO_OWNERS and wait.since_ms >= LIVE_MIGRATION_MAX_MS)
+    is_move = wait.cause in (WaitCause.TWO_OWNERS, WaitCause.MOVING)
+    slow = slow or (is_move and wait.since_ms >= LIVE_MIGRATION_MAX_MS)
     return slow or wait.cause in _BLOCKING_CAUSES or wait.cause in _DEGRADING_CAUSES
 
 
 def waits_to_share(waits: Iterable[WaitInfo]) -> tuple[WaitInfo, ...]:
     """Return the waits that other nodes need in order to report on their arrays."""
-    lasting = (
-        w for w in waits if w.since_ms >= SHARE_WAIT_AFTER_MS and w.cause != WaitCause.WRITER
-    )
+    known = WaitCause.WRITER, WaitCause.FAILOVER, WaitCause.MOVING  # Each node sees these itself.
+    lasting = (w for w in waits if w.since_ms >= SHARE_WAIT_AFTER_MS and w.cause not in known)
     return tuple(
         w for w in lasting if _is_problem(w) or w.cause in (WaitCause.SLOW, WaitCause.QUEUED)
     )
@@ -205,7 +207,8 @@ class HealthAssessment:
         )
         if not ranked:
             return HealthReport(Health.HEALTHY, (), serving)
-        waits = without_own_fencing((with_cures(wait) for _, wait in ranked), self._view.name)
+        adapted = (adapt_wait(with_cures(wait), self._view) for _, wait in ranked)
+        waits = without_own_fencing(adapted, self._view.name)
         return HealthReport(ranked[0][0], tuple(dict.fromkeys(waits))[:PROBLEMS_MAX], serving)
 
     def _peer_problems(self, status: ClusterStatus) -> Iterator[WaitInfo]:

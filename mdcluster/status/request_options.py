@@ -42,7 +42,7 @@ def request_options(verb: Verb, args: ChangeArgs) -> str:
         if field in _UNLISTED_FIELDS or (field == "name" and isinstance(args, CreateArgs)):
             continue
         if field == "speed_max_kib" or value != args._field_defaults.get(field):
-            words += _field_words(field, value)
+            words += (_failover_words if verb is Verb.FAILOVER else _field_words)(field, value)
     return " ".join(words)
 
 
@@ -73,6 +73,15 @@ def _field_words(field: str, value: Any) -> Iterator[str]:
             yield f"--same-disk={'parallel' if value else 'turns'}"
         case _:
             yield option if value is True else f"{option}={_value_text(field, value)}"
+
+
+def _failover_words(field: str, value: Any) -> Iterator[str]:
+    if field in ("units", "with_arrays"):
+        yield from (f"--{field[:-1].replace('_', '-')}={one}" for one in value or ("",))
+    elif value is False:
+        yield f"--no-{field}"
+    else:
+        yield from _field_words(field, ",".join(value) if isinstance(value, tuple) else value)
 
 
 def _value_text(field: str, value: Any) -> str:

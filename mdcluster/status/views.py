@@ -52,6 +52,7 @@ from mdcluster.core.model.ids import (
 )
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.quorum.stable_state import majority, votes_of
+from mdcluster.core.rules._failover import group_of
 from mdcluster.core.rules.geometry import (
     array_size_sectors,
     needs_sync,
@@ -69,6 +70,7 @@ from mdcluster.md.driver import ArrayStatus
 from mdcluster.members.discovery.registry import ClusterMember
 from mdcluster.mesh.roster import LinkStatus
 from mdcluster.metadata import bitmap
+from mdcluster.status._failover import groups
 from mdcluster.status.speed import SyncSpeeds
 
 WRITER_ROLE = "writer"
@@ -148,6 +150,7 @@ def status(view: NodeView, state: LocalState, version: str = "") -> ClusterStatu
         witness=_witness_info(view),
         continues_without=node_names(view).get(view.waived, "") if view.waived else "",
         sync_budget=SyncBudgetInfo(*astuple(view.cluster.sync_budget)),
+        failovers=groups.infos(view),
     )
 
 
@@ -227,6 +230,7 @@ def _node_info(view: NodeView, state: LocalState, node: NodeId | None, name: str
         role=_node_role(view, state, node, name),
         alive=node in connected_nodes(view),
         suspect=node in view.suspects,
+        drained=name in view.cluster.drained,
         boot_id=view.me.boot_id if node == view.me.node else "",
         links=state.links.get(name, ()),
         since_s=state.connected_since_s.get(node, 0) if node is not None else 0,
@@ -257,7 +261,7 @@ def named_waits(view: NodeView, array: ArrayId | None = None) -> tuple[WaitInfo,
     ]
     for state in (one for one in states if array is None or one.uuid == array):
         found += [*_paused_or_readonly_waits(state), *_migration_waits(state, names)]
-    return tuple(found)
+    return (*found, *groups.waits(view, array))
 
 
 def _migration_waits(state: ArrayState, names: dict[str, str]) -> Iterator[WaitInfo]:
@@ -374,6 +378,7 @@ def arrays(view: NodeView, scope: Scope = Scope.CLUSTER) -> ArrayList:
                 stopped_here=is_stopped_here(view, state, scope),
                 exclusive=state.exclusive,
                 unowned=is_unowned(state, view.cluster.level),
+                managed=groups.is_managed(group_of(view.cluster, state.uuid)),
             )
             for state in array_states(view)
         ),
@@ -438,6 +443,7 @@ def _detail(
         sites=_site_infos(state),
         write_mostly=tuple(m.device for m in state.members if m.write_mostly),
         snapshot=snapshot_info(view, state),
+        failover=groups.info_of(view, state.uuid),
         exclusive=state.exclusive,
         nbd_uri=_nbd_uri(state, local_state.statuses.get(state.uuid)),
     )

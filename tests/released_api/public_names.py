@@ -4,6 +4,7 @@ import sys
 from pathlib import Path
 
 from mdcluster import control
+from mdcluster.control.verbs import FailoverArgs, FailoverMoveArgs
 from tests.released import RELEASES
 from tests.released_api import api
 
@@ -26,6 +27,20 @@ INTENDED = {
     "mdcluster.control.verbs:Verb.STORAGE_TEST",
     *(f"mdcluster.control.verbs:MonitorsArgs{field}" for field in ("", ".report", ".collect")),
     "mdcluster.control.verbs:Verb.MONITORS",
+    *(f"mdcluster.control.verbs:Verb.FAILOVER{x}" for x in ("", "_MOVE", "_STOP", "_REMOVE")),
+    *(f"mdcluster.control.verbs:Verb.FAILOVER_{x}" for x in ("SUSPEND", "RESUME")),
+    *(f"mdcluster.control.verbs:Verb.{x}" for x in ("DRAIN", "UNDRAIN")),
+    *(
+        f"mdcluster.control.verbs:{args.__name__}{field}"
+        for args in (FailoverArgs, FailoverMoveArgs)
+        for field in ("", *(f".{name}" for name in args._fields))
+    ),
+    *(f"mdcluster.core.model.waits:WaitCause.{x}" for x in ("FAILOVER", "MOVING", "MAINTENANCE")),
+    *(f"mdcluster.core.model.cluster:ClusterState.{x}" for x in ("failovers", "drained")),
+    "mdcluster.control.arrays:ArrayDetail.failover",
+    "mdcluster.control.arrays:ArraySummary.managed",
+    "mdcluster.control.status:ClusterStatus.failovers",
+    "mdcluster.control.status:NodeInfo.drained",
     "mdcluster.control.arrays:ArrayDetail.failures",
     "mdcluster.control.arrays:FailureInfo",
     *(f"mdcluster.control.arrays:FailureInfo.{x}" for x in ("number", "cause", "last_s", "recent")),

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from mdcluster.tools.cli import values
+from mdcluster.tools.cli import _failover, values
 from mdcluster.tools.cli.command import (
     DEVICE_KEYWORDS,
     MEMBER_ACTIONS,
@@ -29,6 +29,7 @@ ARRAY_ACTIONS: Final = {
     *("detail", "stop", "run", "readonly", "readwrite", "rejoin"),
     *("action", "wait", "wait-clean", "release", "forget", "pause", "resume"),
     *("wait-ready", "exclusive", "shared", "activate", "deactivate", "serve", "resolve-fork"),
+    *("failover", "failover-suspend", "failover-resume", "failover-stop", "failover-remove"),
     *OPTIONAL_ARRAY_ACTIONS,
 }
 """Misc-mode actions whose arguments are always arrays."""
@@ -117,6 +118,7 @@ def _check_misc(command: Command) -> None:
     if action == "setup" and not device:
         raise UsageError("--setup needs the hosts, as in --setup alpha beta gamma")
     _check_sync_options(command, action)
+    _failover.check(command, action)
     if action in MISC_ACTIONS and not device:
         if action in ("examine", "adopt") and not command.has("scan"):
             raise UsageError(f"No devices to {action}")
@@ -182,6 +184,7 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("keep", ("resolve-fork",)),
         *((name, ("action",)) for name in ("trust", "listed-only")),
         *((name, ("sync-budget",)) for name in ("total-speed", "max-syncs", "same-disk")),
+        *((name, ("failover",)) for name in _failover.SETTING_OPTIONS),
         ("pull-cables", ("test-storage",)),
         ("listen", ("serve",)),
         ("tls-creds", ("serve",)),

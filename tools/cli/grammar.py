@@ -8,6 +8,7 @@ it. Unknown, ambiguous, misplaced or contradictory options are refused, with sug
 from collections.abc import Sequence
 from typing import Final
 
+from mdcluster.tools.cli import _failover
 from mdcluster.tools.cli.checks import check
 from mdcluster.tools.cli.command import (
     DEVICELESS_ACTIONS,
@@ -65,6 +66,8 @@ _UNCOMBINABLE_ACTIONS: Final = (
     "split",
     "setup",
     "test-storage",
+    "failover",
+    "failover-move",
 )
 _DROPPABLE_ACTIONS: Final = {"detail", "query", "wait", "wait-clean"}
 """Actions that are dropped if no device follows them. mdadm drops any such action, and Pacemaker's
@@ -222,6 +225,9 @@ class _Parser:
 
     def _record_option(self, option: Option, value: str) -> None:
         old = self.options.get(option.name)
+        if old is not None and option.name in _failover.LIST_OPTIONS:
+            self.options[option.name] += _failover.SEPARATOR + value
+            return
         if old == value or (old is not None and option.name in _FIRST_VALUE_WINS):
             return
         if old is not None and option.metavar and option.name not in _LAST_VALUE_WINS:

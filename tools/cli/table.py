@@ -37,6 +37,7 @@ _own_action = partial(_misc_action, support=_OWN)
 _own_deviceless = partial(_own_action, kind=OptionKind.DEVICELESS)
 _own_on_node = partial(_own_action, kind=OptionKind.NODE)
 _own_modifier = partial(Option, modes=_MISC, support=_OWN)
+_failover_setting = partial(_own_modifier, default_mode=Mode.MISC)
 
 # fmt: off
 _MODE_OPTIONS: Final = (
@@ -203,6 +204,34 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
     _own_on_node("admit", "let NODE vote again after it lost its state", "NODE"),
 )
 
+_FAILOVER_OPTIONS: Final = (
+    _own_action("failover", "keep an exclusive array and its services running on one node",
+        note="when repeated, it changes only the settings given; an empty value clears one"),
+    _failover_setting("mount", "with --failover: the mount point", "DIRECTORY"),
+    _failover_setting("mount-options", "with --failover: mount options, as in fstab", "OPTIONS"),
+    _failover_setting("unit", "with --failover: a systemd unit; repeat it, in starting order",
+        "UNIT"),
+    _failover_setting("address", "with --failover: a floating address, such as 192.0.2.10/24",
+        "CIDR"),
+    _failover_setting("interface", "with --failover: the interface for --address", "NAME",
+        note="the default is the one that is already in that network"),
+    _failover_setting("candidates", "with --failover: only these nodes, not all voters",
+        "NODE,..."),
+    _failover_setting("with-array",
+        "with --failover: an array that moves with it, as ARRAY or ARRAY:DIRECTORY; repeatable",
+        "ARRAY"),
+    _failover_setting("reboot",
+        "with --failover: a host reboots itself if it is fenced or cannot stop the services"),
+    _failover_setting("no-reboot", "undo --reboot"),
+    _own_action("failover-move", "move an array and its services to a node"),
+    _own_action("failover-suspend", "leave the services as they are, even if they fail"),
+    _own_action("failover-resume", "resume a failover that is suspended, stopped or has given up"),
+    _own_action("failover-stop", "stop the services and deactivate their arrays"),
+    _own_action("failover-remove", "stop the services and undo --failover; the data stays"),
+    _own_on_node("drain", "move all failovers off NODE, and keep them off", "NODE"),
+    _own_on_node("undrain", "undo --drain; nothing moves back", "NODE"),
+)
+
 _SETUP_OPTIONS: Final = (
     _own_action("setup", "configure and start a cluster on the listed hosts, over ssh",
         note="a host is [USER@]HOST[,OPTION...], with the options name=, address=, site=, "
@@ -224,7 +253,7 @@ _SETUP_OPTIONS: Final = (
 _ARRAY_CHANGE_OPTIONS: Final = (
     _misc_by_default("stop", "stop an array, by default on all nodes", letter="S",
         modes=(*_MISC, *_MANAGE), support=_CLUSTER,
-        note="with --scan it stops all arrays of the cluster"),
+        note="with --scan it stops all arrays of the cluster, except those that a failover runs"),
     _any_mode_option("local", "stop, assemble or fix on this node only", support=_OWN),
     _any_mode_option("all-nodes",
         "stop or assemble on all nodes (the default unless the policy says node)", support=_OWN),
@@ -421,8 +450,9 @@ _ANY_MODE_OPTIONS: Final = (
     _any_mode_option("export", "KEY=value lines", letter="Y", support=_DIFFERS,
         note="a value that a shell would interpret is put in single quotes"),
     _any_mode_option("no-devices", "no devices= in ARRAY lines"),
-    _any_mode_option("prefer", "preferred kind of device name, such as by-id", "TYPE",
-        support=_IGNORED, note="devices have the names that the daemon found them by"),
+    _any_mode_option("prefer", "with --failover: the preferred nodes, best first", "NODE,...",
+        support=_DIFFERS,
+        note="otherwise it is ignored: devices have the names that the daemon found them by"),
     _any_mode_option("homehost", "host prefix for a new array's name", "NAME", support=_DIFFERS,
         note="there is none by default: a cluster array is local to every node"),
     _any_mode_option("offroot", "ignored, as in mdadm"),
@@ -448,6 +478,7 @@ OPTION_GROUPS: Final = {
     "Cluster status": _CLUSTER_REPORT_OPTIONS,
     "Changes": _ARRAY_CHANGE_OPTIONS,
     "Cluster administration": _CLUSTER_CHANGE_OPTIONS,
+    "Failover": _FAILOVER_OPTIONS,
     "Set-up": _SETUP_OPTIONS,
     "Members": _MEMBER_OPTIONS,
     "Array geometry": _GEOMETRY_OPTIONS,
@@ -468,6 +499,7 @@ OPTIONS_BY_RELEASE: Final = (
     "wait-ready",
     "add-node doctor fence-agent fence-drill keep remove-node report resolve-fork run-after-wait "
     "setup shutdown sites sync-speed witness yes",
+    "listed-only max-syncs same-disk sync-budget total-speed trust",
 )
 """The options added by each release. An ambiguous abbreviation selects the oldest option."""
 

@@ -20,6 +20,8 @@ Create, start and stop:
                                 data is corrupted if another host still writes
   mdcadm --release ARRAY        convert it back; --import-clone: SAN snapshots
   mdcadm --shared|--forget|--resolve-fork|--wait-ready|--serve ARRAY
+  mdcadm --failover ARRAY --mount=DIR --unit=UNIT|--failover-move ARRAY NODE
+  mdcadm --failover-suspend|--failover-resume|--failover-stop|--failover-remove
 Manage disks:
   mdcadm ARRAY --fail|--remove|--add|--re-add|--replace DEVICE...
   mdcadm --grow ARRAY --raid-devices=N|--size=SIZE
@@ -28,8 +30,7 @@ Manage disks:
   mdcadm --split ARRAY --name=SNAP|--rejoin SNAP      a snapshot for backups
 Show status:
   mdcadm --doctor               check all nodes; --report FILE for support
-  mdcadm --detail ARRAY         an array; --mdstat for all of them
-  mdcadm --examine DEVICE       a member's superblock
+  mdcadm --detail ARRAY|--mdstat|--examine DEVICE    one array; all; a member
   mdcadm --cluster              nodes, quorum and the writer (elected leader)
   mdcadm --why                  what is blocked, and how to unblock it
   mdcadm --watch|--history|--events|--monitor
@@ -38,7 +39,7 @@ Manage nodes:
   mdcadm --reload|--shutdown    reload the configuration; stop all daemons
   mdcadm --check-timing|--test-fencing|--fence-drill NODE|--test-storage LUN...
   mdcadm --continue-without NODE    two nodes, no witness: go on alone
-  mdcadm --transfer|--admit NODE    move the writer role; restore a vote
+  mdcadm --transfer|--admit|--drain|--undrain NODE    writer; vote; maintenance
   mdcadm --init-quorum-disk DEV format the witness of a two-node cluster
   mdcadm --fence-ack NODE       declare NODE fenced; data may be corrupted
                                 if it can still write
@@ -46,7 +47,6 @@ Manage nodes:
 Add --dry-run to preview a change, or --json for scripts.
 Exit codes: 0 done, 1 failed, 2 usage error.
 More: mdcadm --create --help (or any other verb), --help-options, mdcadm(8).
-
 Example:
   mdcadm --create /dev/md/data --level=1 --raid-devices=2 /dev/sdb /dev/sdc
 """

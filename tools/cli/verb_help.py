@@ -200,6 +200,24 @@ VERB_HELP: Final = {
         text="It needs no daemon. --force overwrites a device that holds other data."),
     "admit": _change("--admit NODE", "--admit gamma"),
 
+    "failover": _change("--failover ARRAY [options]",
+        "--failover data --mount=/srv --unit=nginx --address=192.0.2.10/24",
+        "--failover data --prefer=alpha,beta",
+        options="mount mount-options unit address interface prefer candidates with-array reboot "
+        "no-reboot force",
+        text="It checks the candidates first; --force accepts one that fails or is down. The "
+        "arrays, mounts, address and units can change only after --failover-stop.",
+        codes="1 also if the settings are stored, but the services do not start."),
+    "failover-move": _change("--failover-move ARRAY NODE", "--failover-move data beta",
+        codes="1 also if the services end up on another node."),
+    "failover-suspend": _change("--failover-suspend ARRAY...", "--failover-suspend data"),
+    "failover-resume": _change("--failover-resume ARRAY...", "--failover-resume data"),
+    "failover-stop": _change("--failover-stop ARRAY...", "--failover-stop data"),
+    "failover-remove": _change("--failover-remove ARRAY...", "--failover-remove data"),
+    "drain": _change("--drain NODE", "--drain alpha",
+        codes="1 also if a failover cannot leave NODE, which stays marked as drained."),
+    "undrain": _change("--undrain NODE", "--undrain alpha"),
+
     "setup": _change("--setup [options] [USER@]HOST[,OPTION...]...",
         "--setup alpha beta gamma",
         "--setup alpha beta --witness=/dev/disk/by-id/scsi-witness",

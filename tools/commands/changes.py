@@ -65,7 +65,9 @@ class ChangeRunner:
                 yield step
                 continue
             for array in queries.arrays(self.client):
-                if array.active or array.unowned or step.action != "stop":
+                if array.managed and step.action == "stop":
+                    self.output.info(f"skipped {array.name}, which needs --failover-stop")
+                elif array.active or array.unowned or step.action != "stop":
                     yield step._replace(device=array.name)
 
     def send_step(self, step: Step, **fields: object) -> Reply:

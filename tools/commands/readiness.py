@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from mdcluster.control._failover import state_text
 from mdcluster.control.arrays import ArrayDetail, WaitInfo
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
@@ -180,6 +181,7 @@ def _why_not_ready(name: str, status: ClusterStatus, client: Client) -> WaitInfo
         return WaitInfo(array.name, "this node has no I/O lease", cause=WaitCause.LEASE)
     if array.stopped_here or not local_device(array):
         text = "the array is not running on this node"
+        text += f"; its failover is {state_text(array.failover)}" if array.failover else ""
         return WaitInfo(array.name, text, cause=WaitCause.NOT_RUNNING)
     if not array.nbd_uri and not os.path.exists(link := array_link(array.name)):
         return WaitInfo(array.name, f"{link} does not exist yet", cause=WaitCause.NOT_RUNNING)

@@ -18,6 +18,7 @@ from mdcluster.control.arrays import (
     count_in_sync,
 )
 from mdcluster.control.status import ClusterStatus
+from mdcluster.tools.live._alerting.failovers import FailoverAlerts
 from mdcluster.tools.output import array_path
 
 NO_WRITER_ALERT_MS: Final = 30_000
@@ -31,19 +32,24 @@ KEPT_ALERTS_MAX: Final = 256
 MAILED_EVENTS: Final = (
     *("Fail", "FailSpare", "DegradedArray", "SparesMissing", "TestMessage"),
     *("NodeLost", "NoWriter", "Waiting", "DaemonLost", "Forked", "Blocked"),
-    *("Unhealthy", "SlowMember"),
+    *("Unhealthy", "SlowMember", "FailoverMoved", "FailoverFailed", "FailoverStuck"),
 )
 _CRITICAL_EVENTS: Final = (
     *("Fail", "FailSpare", "DegradedArray", "DeviceDisappeared"),
     *("NodeLost", "NoWriter", "DaemonLost", "Forked", "Blocked", "Unhealthy"),
+    *("FailoverFailed", "FailoverStuck"),
 )
-_WARNING_EVENTS: Final = ("Rebuild", "SparesMissing", "Waiting", "WriterChanged", "SlowMember")
-_INTENDED_WAIT_CAUSES: Final = ("paused", "readonly", "clone")
+_WARNING_EVENTS: Final = (
+    *("Rebuild", "SparesMissing", "Waiting", "WriterChanged", "SlowMember"),
+    "FailoverMoved",
+)
+_INTENDED_WAIT_CAUSES: Final = ("paused", "readonly", "clone", "maintenance")
 """Causes of waits that an administrator has requested. They raise no `Waiting` alert."""
 _CAUSES_WITH_OWN_ALERT: Final = frozenset({"answer", "fencing", "writer", "fork", "slow"})
 """The causes of waits that have their own alert: NodeLost, NoWriter, Forked or SlowMember."""
 _URGENT_CAUSES: Final = frozenset({"requests", "io_error", "unreadable", "degraded"})
 """Causes that a failover cannot produce, so the `Blocked` alert for them is sent without delay."""
+_START_STOP_EVENTS: Final = ("NewArray", "DeviceDisappeared")
 _SPARE_STATES: Final = (MemberStateName.SPARE, MemberStateName.RECOVERING)
 
 
@@ -88,6 +94,7 @@ class AlertDetector:
 
     def __init__(self, options: MonitorOptions) -> None:
         self._options = options
+        self._failovers = FailoverAlerts()
         self._last_poll: ClusterPoll | None = None
         self._last_status_with_writer: ClusterStatus | None = None
         self._no_writer_since_ms: int | None = None
@@ -130,7 +137,18 @@ class AlertDetector:
             found = {name for array in new for name in (array.name, array.uuid)}
             missing = sorted(self._options.names - found)
             alerts += [Alert("DeviceDisappeared", array_path(name)) for name in missing]
-        return alerts
+        # A failover stops and starts its arrays at each move, and has its own alerts.
+        moving = {array_path(x.array) for info in poll.status.failovers for x in info.volumes}
+        alerts = [x for x in alerts if x.device not in moving or x.event not in _START_STOP_EVENTS]
+        return [*alerts, *self._failover_alerts(poll.status, new, now_ms, first=before is None)]
+
+    def _failover_alerts(
+        self, status: ClusterStatus, arrays: list[MdstatArray], now_ms: int, *, first: bool
+    ) -> Iterator[Alert]:
+        names = {array.name for array in arrays}
+        watched = (info for info in status.failovers if any(x.array in names for x in info.volumes))
+        for event, name, text in self._failovers.on_poll(watched, now_ms, first=first):
+            yield Alert(event, array_path(name), extra=text)
 
     def on_poll_failed(self, why: str, now_ms: int) -> list[Alert]:
         if self._daemon_lost_since_ms is None:
@@ -150,7 +168,9 @@ class AlertDetector:
         status, name = poll.status, poll.status.name
         yield from self._no_writer_alerts(status, now_ms)
         waiting = (
-            w for w in status.waiting if w.cause not in (*_INTENDED_WAIT_CAUSES, "fork", "slow")
+            w
+            for w in status.waiting
+            if w.cause not in (*_INTENDED_WAIT_CAUSES, "fork", "slow", "failover")
         )
         long = {w.key: w for w in waiting if w.since_ms >= WAITING_ALERT_MS}
         arrays = {array.name for array in poll.arrays}
@@ -191,7 +211,9 @@ class AlertDetector:
     ) -> Iterator[Alert]:
         """Yield this node's Blocked and Unblocked alerts. The first poll does not wait for
         `BLOCKED_ALERT_MS`, because `--oneshot` polls only once."""
-        blocked = {x.uuid: x for x in arrays if x.health is Health.BLOCKED}
+        blocked = {
+            x.uuid: x for x in arrays if x.health is Health.BLOCKED and x.causes != ("failover",)
+        }
         self._blocked_since_ms = {
             uuid: self._blocked_since_ms.get(uuid, now_ms) for uuid in blocked
         }

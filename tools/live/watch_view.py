@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from rich.console import Console
 from rich.text import Text
 
+from mdcluster.control._failover import summary
 from mdcluster.control.arrays import (
     ArrayStateName,
     Health,
@@ -279,6 +280,8 @@ def _node_line(node: NodeInfo, local_uuid: str) -> Text:
         text.append(f" links {len(node.links) - len(down)} of {len(node.links)} up")
         for link in down:
             text.append(f", {link_endpoints(link)} DOWN", "yellow")
+    if node.drained:
+        text.append("  drained", "yellow")
     text.rstrip()
     return text
 
@@ -289,6 +292,13 @@ def _array_sort_key(array: MdstatArray) -> tuple[int, str]:
     if array.health is not Health.HEALTHY:
         return (-2 if array.health is Health.BLOCKED else -1, array.name)
     return (2 if not running else 1 if good else 0, array.name)
+
+
+def _failover_lines(array: MdstatArray, status: ClusterStatus | None) -> Iterator[Text]:
+    for info in status.failovers if status else ():
+        if any(volume.array == array.name for volume in info.volumes):
+            colour = "" if info.state == "running" else "yellow"
+            yield Text(f"    failover: {one_line(summary(info))}", colour)
 
 
 def _array_lines(array: MdstatArray, state: WatchState) -> Iterator[Text]:
@@ -318,6 +328,7 @@ def _array_lines(array: MdstatArray, state: WatchState) -> Iterator[Text]:
     if array.mismatched_sectors:
         line.append(f"  {plural(array.mismatched_sectors, 'sector')} mismatched", "yellow")
     yield line
+    yield from _failover_lines(array, state.status)
     if array.members:
         members = sorted(
             array.members, key=lambda m: (_MEMBER_STATE_ORDER.index(m.state), m.role, m.number)

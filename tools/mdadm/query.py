@@ -71,6 +71,7 @@ def _query_cluster_array(
     level = examine.level_name(array.level)
     if array.state is ArrayStateName.INACTIVE:
         option = "--activate" if array.exclusive else "--assemble"
+        option = "--failover-resume" if array.failover else option
         advice = f"Use mdcadm {option} to start it."
         return None, f"{printable(word)}: inactive {level} array.  {advice}\n"
     data: dict[str, object] = {

@@ -13,6 +13,7 @@ _ROOT_CAUSES: Final = (WaitCause.HUNG, WaitCause.REFUSED, WaitCause.WRITER)
 _CURED_BY_A_COMMIT: Final = (
     *(WaitCause.ANSWER, WaitCause.FENCING, WaitCause.DEGRADED, WaitCause.MEMBER),
     *(WaitCause.PAUSED, WaitCause.READONLY, WaitCause.TWO_OWNERS),
+    *(WaitCause.FAILOVER, WaitCause.MOVING, WaitCause.MAINTENANCE),
 )
 _NEEDS_A_WRITER: Final = "there is a writer again, and you follow the advice shown then"
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from mdcluster.control._failover import summary
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
 from mdcluster.core.model._level_advice import steps_to_raise_level
@@ -27,6 +28,7 @@ def cluster_text(status: ClusterStatus, output: Output) -> str:
     lines = [part for line in _header_lines(status) for part in wrap(line, width, "", " " * 13)]
     lines += ["", *_node_table(status, output)]
     notes = {
+        "Failovers": [f"{info.name}: {summary(info)}" for info in status.failovers],
         "Refused": list(_refused_link_lines(status)),
         "Refusals since the daemon started": [
             f"{x.total} {x.reason}, last {x.latest}" for x in status.refused
@@ -129,7 +131,7 @@ def _node_row(node: NodeInfo, local_uuid: str) -> tuple[str, ...]:
     mark = "*" if node.uuid == local_uuid else ""
     return (
         one_line(node.name) + mark,
-        node.role,
+        f"{node.role},drained" if node.drained else node.role,
         node_state(node),
         format_local(node.since_s, "%Y-%m-%d %H:%M:%S") if node.since_s else "-",
         one_line(node.version) or "-",

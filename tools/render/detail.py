@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from mdcluster.control._failover import settings_of, summary
 from mdcluster.control.arrays import (
     ArrayDetail,
     ArrayStateName,
@@ -179,6 +180,12 @@ def _layout_rows(array: ArrayDetail) -> Iterator[str]:
         yield ""
 
 
+def _failover_rows(array: ArrayDetail) -> Iterator[str]:
+    if info := array.failover:
+        rows = {"Failover": summary(info), **settings_of(info)}
+        yield from (_row(label, printable(text)) for label, text in rows.items() if text)
+
+
 def _identity_rows(array: ArrayDetail) -> Iterator[str]:
     yield _row("Name", printable(array.set_name or array.name))
     if array.cluster:
@@ -189,6 +196,7 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
         use = ("not activated", "activated", "migrating")[min(len(array.running), 2)]
         yield _row("Exclusive", f"yes, {use}")
     yield from _node_rows(array)
+    yield from _failover_rows(array)
     if array.stopped_here:
         yield _row("This Node", "stopped")
     if array.nbd_uri:

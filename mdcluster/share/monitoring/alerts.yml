@@ -125,3 +125,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.array }} has not been checked for 45 days; see systemctl status mdcluster-check.timer"
+      - alert: MdclusterFailoverDown
+        expr: max by (job, array) (mdcluster_failover_down) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The services of {{ $labels.array }} run on no node; see mdcadm --why"

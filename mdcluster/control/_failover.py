@@ -1,0 +1,89 @@
+"""Reply data about failover groups, and the wording that all reports share.
+
+Modes, states and causes are plain strings, so that a client can show those of a later release.
+"""
+
+from typing import Final, NamedTuple
+
+FAULT_TEXTS: Final = {
+    "host_lost": "{node} was lost",
+    "storage_lost": "{node} lost the storage",
+    "service_failed": "a service failed on {node}",
+}
+_CAUSE_TEXTS: Final = FAULT_TEXTS | {
+    "command": "a command stopped it on {node}",
+    "drained": "{node} was drained",
+    "shutdown": "{node} shut down",
+}
+_MODE_TEXTS: Final = {
+    "suspended": ", suspended",
+    "failed": ", given up",
+    "removed": ", to be removed",
+}
+
+
+class VolumeInfo(NamedTuple):
+    array: str
+    mount_point: str = ""
+    mount_options: str = ""
+
+
+class ServiceFailure(NamedTuple):
+    node: str
+    detail: str
+
+
+class FailoverInfo(NamedTuple):
+    """A group as the cluster has stored it. `docs/json/cluster.json` describes the fields."""
+
+    name: str
+    volumes: tuple[VolumeInfo, ...]
+    mode: str
+    state: str
+    owner: str = ""
+    epoch: int = 0
+    cause: str = ""
+    former_owner: str = ""
+    target: str = ""
+    problem: str = ""
+    failures: tuple[ServiceFailure, ...] = ()
+    address: str = ""
+    interface: str = ""
+    units: tuple[str, ...] = ()
+    candidates: tuple[str, ...] = ()
+    preferred: tuple[str, ...] = ()
+    reboots: bool = False
+
+
+def state_text(info: FailoverInfo) -> str:
+    """Say where the group is, as in "running on beta, suspended"."""
+    text = "waiting for a node" if info.state == "waiting" else info.state
+    text += f" on {info.owner}" if info.owner else ""
+    text += f", to move to {info.target}" if info.target not in ("", info.owner) else ""
+    return text + _MODE_TEXTS.get(info.mode, "")
+
+
+def summary(info: FailoverInfo) -> str:
+    """Say where the group is and why, as in "running on beta (alpha was lost)"."""
+    why = _CAUSE_TEXTS.get(info.cause, "").format(node=info.former_owner)
+    if info.cause == "service_failed" and info.failures:
+        why += f": {info.failures[-1].detail}"
+    return f"{state_text(info)} ({why})" if why else state_text(info)
+
+
+def settings_of(info: FailoverInfo) -> dict[str, str]:
+    """Return the text of each setting by its label. It is empty if the setting is not in use."""
+    return {
+        "Mounts": ", ".join(map(_volume_text, info.volumes)),
+        "Address": " on ".join(filter(None, (info.address, info.interface))),
+        "Units": ", ".join(info.units),
+        "Candidates": ", ".join(info.candidates) or "all voters",
+        "Preferred": ", ".join(info.preferred),
+        "Self-Reboot": "yes" if info.reboots else "no",
+    }
+
+
+def _volume_text(volume: VolumeInfo) -> str:
+    where = f"on {volume.mount_point}" if volume.mount_point else "not mounted"
+    options = f" ({volume.mount_options})" if volume.mount_options else ""
+    return f"{volume.array} {where}{options}"

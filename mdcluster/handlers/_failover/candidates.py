@@ -1,0 +1,58 @@
+"""The check that every candidate can run a group's services."""
+
+import asyncio
+import json
+from dataclasses import replace
+from typing import Final
+
+from mdcluster.control.json_records import to_json
+from mdcluster.core.model._failover import FailoverConfig, Services, Volume
+from mdcluster.core.model.cluster import ClusterState, Voter
+from mdcluster.core.rules._failover import group_of
+from mdcluster.errors import MdclusterError
+from mdcluster.runtime.remote import RemoteCalls
+from mdcluster.wire.schema import STR_MAX_BYTES
+
+_CHECK_TIMEOUT_S: Final = 30.0
+
+
+async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:
+    """Return each problem once, with the nodes that have it. The owner needs no check."""
+    group = group_of(cluster, config.services.volumes[0].array)
+    owners = (group.ownership.owner.node,) if group and group.ownership else ()
+    listed = (voter for voter in cluster.voters if not config.nodes or voter.name in config.nodes)
+    voters = [voter for voter in listed if voter.node not in owners]
+    answers = await asyncio.gather(*(_ask(calls, voter, config.services) for voter in voters))
+    nodes: dict[str, list[str]] = {}
+    for voter, texts in zip(voters, answers, strict=True):
+        for text in dict.fromkeys(texts):
+            nodes.setdefault(text, []).append(voter.name)
+    return [f"{', '.join(names)}: {text}" for text, names in nodes.items()]
+
+
+async def _ask(calls: RemoteCalls, voter: Voter, services: Services) -> list[str]:
+    if voter.node is None:
+        return ["not checked: it has never connected"]
+    found: list[str] = []
+    try:
+        for argument in arguments(services):
+            found += await calls.call(voter.node, "failover_check", argument, _CHECK_TIMEOUT_S)
+    except MdclusterError as error:
+        found.append(f"not checked: {error}")
+    return found
+
+
+def arguments(services: Services) -> list[str]:
+    """Return the services as JSON, in parts if they do not fit into one remote call."""
+    if len((whole := _json(services)).encode()) <= STR_MAX_BYTES:
+        return [whole]
+    bare = (Volume(services.volumes[0].array),)
+    return [
+        *(_json(Services((volume,))) for volume in services.volumes),
+        _json(replace(services, volumes=bare, units=())),
+        *(_json(Services(bare, units=(unit,))) for unit in services.units),
+    ]
+
+
+def _json(services: Services) -> str:
+    return json.dumps(to_json(services), ensure_ascii=False, separators=(",", ":"))

@@ -1,0 +1,131 @@
+"""The handlers of the failover verbs."""
+
+import time
+from typing import Final
+
+from mdcluster.control._failover import FailoverInfo, state_text
+from mdcluster.control.dry_run import DryRunData
+from mdcluster.control.protocol import NO_ID, Reply
+from mdcluster.control.server import ReplySink
+from mdcluster.control.verbs import FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
+from mdcluster.core.model._failover import Stage
+from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.view import NodeView
+from mdcluster.handlers._failover import candidates
+from mdcluster.handlers._failover.goals import Goal
+from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.handlers.proposals import TAKE_EFFECT_TIMEOUT_S, Proposals
+from mdcluster.requests._failover.changes import AnyFailoverArgs, new_config, node_name
+from mdcluster.requests.errors import RequestError
+from mdcluster.status._failover.groups import info_of, infos
+from mdcluster.status.views import WRITER_ROLE
+
+_STEP_TIMEOUT_S: Final = 600.0
+"""The limit for a step without a known problem, such as a database's recovery."""
+_PROBLEM_TIMEOUT_S: Final = 10.0
+"""A problem may pass: the writer tries the other candidates, and repeats a failed stop."""
+_NO_CANDIDATE_TIMEOUT_S: Final = 2.0
+"""A new writer knows of no ready candidate until their first reports."""
+
+
+class FailoverCommands:
+    def __init__(self, node: NodeAccess, proposals: Proposals) -> None:
+        self._node, self._proposals = node, proposals
+        self._view = node.view_without_waits
+
+    async def plan(self, verb: Verb, args: AnyFailoverArgs, sink: ReplySink) -> DryRunData | None:
+        risks = await self._check_candidates(args, sink)
+        if (plan := await self._proposals.dry_run(verb, args, sink)) is None:
+            return None
+        if verb in (Verb.FAILOVER_MOVE, Verb.FAILOVER_STOP, Verb.FAILOVER_REMOVE, Verb.DRAIN):
+            for goal in self._goals(verb, args).values():
+                old = goal.before
+                if old and old.owner and (verb is Verb.DRAIN or old.owner != goal.node):
+                    risks.append(f"the services of {old.name} stop on {old.owner}")
+        return plan._replace(risks=(*plan.risks, *risks))
+
+    async def answer(self, verb: Verb, args: AnyFailoverArgs, sink: ReplySink) -> None:
+        def relay_progress(reply: Reply) -> None:
+            if not (reply.final or sink.finished):
+                sink.waiting(reply.text)
+
+        is_retry = self._proposals.is_cached_or_stored(args.proposal)
+        warnings = [] if is_retry else await self._check_candidates(args, sink)
+        goals = self._goals(verb, args)
+        await self._proposals.propose(verb, args, ReplySink(NO_ID, relay_progress, sink.caller))
+        await self._committed_view(args.proposal)
+        goals = self._goals(verb, args) | goals  # A group may just have come to a drained node.
+        results = [await self._wait(array, goal, sink) for array, goal in goals.items()]
+        sink.done("; ".join(warnings), {"failovers": [info for info in results if info]})
+
+    async def _check_candidates(self, args: AnyFailoverArgs, sink: ReplySink) -> list[str]:
+        """Return the problems that `force` has overridden."""
+        if not isinstance(args, FailoverArgs):
+            return []
+        config = new_config(args, view := self._view())
+        sink.waiting("the candidates are checked")
+        found = await candidates.problems(self._node.runtime.remote_calls, view.cluster, config)
+        if found and not args.force:
+            hint = "fix that, name other nodes with --candidates, or give --force"
+            raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(found), hint))
+        return found
+
+    def _goals(self, verb: Verb, args: AnyFailoverArgs) -> dict[ArrayId, Goal]:
+        view = self._view()
+        node = node_name(args.node, view) if isinstance(args, NodeArgs | FailoverMoveArgs) else ""
+        if isinstance(args, NodeArgs):
+            pairs = zip(view.cluster.failovers, infos(view), strict=True)
+            arrays = [
+                group.key for group, info in pairs if verb is Verb.DRAIN and info.owner == node
+            ]
+        else:
+            arrays = [self._node.array(args.array).uuid]
+        return {array: Goal(verb, node, info_of(view, array)) for array in arrays}
+
+    async def _committed_view(self, proposal: str = "") -> NodeView:
+        """Wait until there is a writer, and the cluster entry is committed and has the proposal."""
+        deadline_s = time.monotonic() + TAKE_EFFECT_TIMEOUT_S
+        while time.monotonic() < deadline_s:
+            view = self._view()
+            entry = next((one for one in view.entries if one.key == CLUSTER_KEY), None)
+            if (
+                entry
+                and (view.writer or view.role == WRITER_ROLE)
+                and (CLUSTER_KEY, entry.version) in view.applied
+                and proposal in ("", *entry.recent_proposals)
+            ):
+                return view
+            await self._node.next_event()
+        cause = "the change is stored, but no writer has told this node its result"
+        raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, "see mdcadm --why"))
+
+    async def _wait(self, array: ArrayId, goal: Goal, sink: ReplySink) -> FailoverInfo | None:
+        last_step, last_text, since_s = None, "", 0.0
+        while not goal.is_reached(info := info_of(view := await self._committed_view(), array)):
+            assert info is not None
+            if (step := (info.state, info.epoch, bool(info.problem))) != last_step:
+                last_step, since_s = step, time.monotonic()
+            if time.monotonic() - since_s > _timeout_s(info):
+                raise goal.error(Code.OUTCOME_UNKNOWN, info, view.cluster.drained)
+            if (text := _progress_text(info, view)) != last_text:
+                sink.waiting(last_text := text)
+            await self._node.next_event()
+        return info
+
+
+def _timeout_s(info: FailoverInfo) -> float:
+    if not info.problem:
+        return _STEP_TIMEOUT_S
+    return _NO_CANDIDATE_TIMEOUT_S if info.state == Stage.RUNNING else _PROBLEM_TIMEOUT_S
+
+
+def _progress_text(info: FailoverInfo, view: NodeView) -> str:
+    owner = view.cluster.voter_named(info.owner)
+    if owner and any(one.node == owner.node for one in view.silent):
+        return f"{info.name} is on {info.owner}, which does not answer; see mdcadm --why"
+    if info.problem:
+        return f"{info.name}: {info.problem}"
+    if info.state == Stage.RUNNING:
+        return ""
+    return f"{info.name} is {state_text(info) if info.owner else 'being activated'}"

@@ -1,0 +1,66 @@
+"""The result that each failover command waits for. This module does no I/O."""
+
+from dataclasses import dataclass
+
+from mdcluster.control._failover import FailoverInfo, summary
+from mdcluster.control.verbs import Verb
+from mdcluster.core.model._failover import Mode, Stage
+from mdcluster.core.model.cures import Hint
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.requests._failover.changes import MODE_BY_VERB
+from mdcluster.requests.errors import RequestError
+from mdcluster.status._failover.groups import wait_of
+
+
+@dataclass(frozen=True, slots=True)
+class Goal:
+    verb: Verb
+    node: str  # the node that the command names, if any
+    before: FailoverInfo | None
+
+    def is_reached(self, info: FailoverInfo | None) -> bool:
+        """Raise RequestError if the group will not get there without another command."""
+        if info is None:
+            if self.verb in (Verb.FAILOVER_REMOVE, Verb.FAILOVER_STOP, Verb.DRAIN):
+                return True
+            raise RequestError(Reason(Code.FAILED, "another command has removed the failover"))
+        if (
+            self.verb is Verb.FAILOVER
+            and self.before
+            and self.before.mode == info.mode != Mode.AUTOMATIC
+        ):
+            return True
+        if self.verb is Verb.DRAIN and info.mode in (Mode.STOPPED, Mode.REMOVED):
+            return not info.owner
+        if info.mode != MODE_BY_VERB.get(self.verb, Mode.AUTOMATIC):
+            raise self.error(Code.FAILED, info, ())
+        if info.mode == Mode.AUTOMATIC:
+            return self._runs_as_asked(info)
+        return info.mode == Mode.SUSPENDED or not info.owner
+
+    def _runs_as_asked(self, info: FailoverInfo) -> bool:
+        if info.state != Stage.RUNNING or info.target:
+            return False
+        old = self.before
+        if old and old.mode == Mode.SUSPENDED and old.problem and old.epoch == info.epoch:
+            return False  # A service has failed meanwhile, so the writer is about to move it.
+        if self.verb is Verb.DRAIN:
+            return info.owner != self.node
+        if self.verb is Verb.FAILOVER_MOVE and info.owner != self.node:
+            has_stayed = old is not None and old.epoch == info.epoch
+            where = f"stays on {info.owner}" if has_stayed else f"is {summary(info)}"
+            cause = f"{self.node} could not take {info.name}, which {where}"
+            hint = f"see mdcadm --history {info.name}, and mdcadm --doctor"
+            raise RequestError(Reason(Code.FAILED, cause, hint))
+        return not info.candidates or info.owner in info.candidates
+
+    def error(self, code: Code, info: FailoverInfo, drained: tuple[str, ...]) -> RequestError:
+        done = (
+            f"{self.node} is marked as drained"
+            if self.verb is Verb.DRAIN
+            else "the change is stored"
+        )
+        wait = wait_of(info, drained)
+        reason = wait.reason if wait else f"its failover is {summary(info)}"
+        hint = Hint("this ends when ", wait.ends) if wait else "see mdcadm --why"
+        return RequestError(Reason(code, f"{done}, but for {info.name}, {reason}", hint))

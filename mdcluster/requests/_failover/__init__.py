@@ -1,0 +1,1 @@
+"""The failover verbs turned into changes. This package does no I/O."""

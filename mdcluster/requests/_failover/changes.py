@@ -1,0 +1,125 @@
+"""The change for each failover verb."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Final, TypeVar
+
+from mdcluster.control.verbs import ArrayModeArgs, FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
+from mdcluster.core.model import _failover as model
+from mdcluster.core.model._failover import FailoverConfig, Mode, Services, Volume
+from mdcluster.core.model._level_advice import steps_to_raise_level
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import ArrayId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._failover import change_failover, group_of
+from mdcluster.core.view import NodeView
+from mdcluster.requests._failover import values
+from mdcluster.requests.errors import RequestError
+from mdcluster.requests.names import find_array, find_nodes
+from mdcluster.status.views import array_states, connected_nodes, node_names
+
+MODE_BY_VERB: Final = {
+    Verb.FAILOVER_SUSPEND: Mode.SUSPENDED,
+    Verb.FAILOVER_RESUME: Mode.AUTOMATIC,
+    Verb.FAILOVER_STOP: Mode.STOPPED,
+    Verb.FAILOVER_REMOVE: Mode.REMOVED,
+}
+FAILOVER_VERBS: Final = (Verb.FAILOVER, Verb.FAILOVER_MOVE, *MODE_BY_VERB, Verb.DRAIN, Verb.UNDRAIN)
+AnyFailoverArgs = FailoverArgs | FailoverMoveArgs | ArrayModeArgs | NodeArgs
+_T = TypeVar("_T")
+
+
+def failover_change(verb: Verb, args: AnyFailoverArgs, view: NodeView) -> model.FailoverChange:
+    if isinstance(args, FailoverArgs):
+        return model.SetFailover(new_config(args, view))
+    _require_level(view)
+    if isinstance(args, NodeArgs):
+        return model.SetDrained(node_name(args.node, view), verb is Verb.DRAIN)
+    state = find_array(array_states(view), args.array)
+    if isinstance(args, ArrayModeArgs):
+        return model.SetFailoverMode(state.uuid, MODE_BY_VERB[verb])
+    voter = view.cluster.voter_named(name := node_name(args.node, view))
+    if voter and voter.node not in connected_nodes(view):
+        cause = f"cannot move {state.name} to {name}, which is not connected"
+        raise RequestError(Reason(Code.PREPARE_FAILED, cause, "see mdcadm --cluster"))
+    return model.MoveFailover(state.uuid, name)
+
+
+def node_name(text: str, view: NodeView) -> str:
+    names = node_names(view)
+    return text if view.cluster.voter_named(text) else names[find_nodes(names, text)[0]]
+
+
+def new_config(args: FailoverArgs, view: NodeView) -> FailoverConfig:
+    """Return the group's present settings, with those that `args` gives replaced."""
+    _require_level(view)
+    states = array_states(view)
+    array = find_array(states, args.array).uuid
+    group = group_of(view.cluster, array)
+    old = group.config if group else FailoverConfig(Services((Volume(array),)))
+    address = values.address(_given(args.address, old.services.address))
+    interface = values.interface(_given(args.interface, old.services.interface if address else ""))
+    if interface and not address:
+        raise RequestError("--interface needs --address")
+    units = tuple(dict.fromkeys(map(values.unit, _given(args.units, old.services.units))))
+    # A node may have been removed since. An empty list of candidates would admit every voter.
+    candidates = tuple(filter(view.cluster.voter_named, old.nodes)) or old.nodes
+    preferred = tuple(filter(view.cluster.voter_named, old.preferred))
+    config = FailoverConfig(
+        Services(_volumes(args, array, old.services.volumes, states), address, interface, units),
+        _node_names(_given(args.candidates, candidates), view),
+        _node_names(_given(args.prefer, preferred), view),
+        _given(args.reboot, old.reboots),
+    )
+    # The writer checks this too, but only after the candidates have been asked.
+    result = change_failover(view.cluster, model.SetFailover(config), {s.uuid: s for s in states})
+    if isinstance(result, Reason):
+        raise RequestError(result)
+    return config
+
+
+def _require_level(view: NodeView) -> None:
+    if view.cluster.level < model.Group.SINCE:
+        cause = f"failover needs feature level {model.Group.SINCE}"
+        steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
+        raise RequestError(Reason(Code.NEEDS_UPGRADE, cause, steps or "see mdcadm --cluster"))
+
+
+def _given(new: _T | None, old: _T) -> _T:
+    return old if new is None else new
+
+
+def _node_names(words: Iterable[str], view: NodeView) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(node_name(word, view) for word in words))
+
+
+def _volumes(
+    args: FailoverArgs, array: ArrayId, old: tuple[Volume, ...], states: Sequence[ArrayState]
+) -> tuple[Volume, ...]:
+    known = {volume.array: volume for volume in old}
+    known[array] = _with_mount(known[array], args.mount, args.mount_options)
+    volumes = list(known.values())
+    if args.with_arrays is not None:
+        if array != old[0].array:
+            first = find_array(states, old[0].array).name
+            raise RequestError(f"this array moves with {first}; give --with-array for {first}")
+        del volumes[1:]
+        for word in args.with_arrays:
+            name, slash, path = word.partition(":/")  # A name or a UUID may contain colons too.
+            other = find_array(states, name).uuid
+            volumes.append(
+                _with_mount(known.get(other, Volume(other)), f"/{path}" if slash else None, None)
+            )
+    paths = [volume.mount_point for volume in volumes if volume.mount_point]
+    for at, path in enumerate(paths):
+        if hidden := [earlier for earlier in paths[:at] if earlier.startswith(f"{path}/")]:
+            raise RequestError(f"mounting {path} would hide {hidden[0]}; name its array first")
+    return tuple(volumes)
+
+
+def _with_mount(volume: Volume, path: str | None, options: str | None) -> Volume:
+    path = values.mount_point(_given(path, volume.mount_point))
+    options = values.mount_options(_given(options, volume.mount_options if path else ""))
+    if options and not path:
+        raise RequestError("--mount-options needs --mount")
+    return replace(volume, mount_point=path, mount_options=options)

@@ -1,0 +1,62 @@
+"""The adaptation of cures to arrays with a failover, which refuse to be started or stopped by hand.
+
+The rules that give the advice see only an array's state, so their cures are adapted on the way out.
+"""
+
+import re
+from typing import Final
+
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.core.model._failover import Group
+from mdcluster.core.model.cures import Cure, cures_of
+from mdcluster.core.model.reasons import Reason
+from mdcluster.core.view import NodeView
+from mdcluster.status._failover.groups import array_names, is_managed
+
+_STARTS: Final = frozenset({"--activate", "--assemble"})
+_STOPS: Final = frozenset({"--stop", "--deactivate"})
+_ENDINGS: Final = frozenset({"--forget", "--release", "--shared"})
+
+
+def adapt_refusal(text: str, view: NodeView) -> str:
+    if not (isinstance(text, Reason) and text.cures and view.cluster.failovers):
+        return text
+    cures = {cure: _adapt(cure, view) for cure in text.cures}
+    cause, hint = _reword(text.cause, cures), _reword(text.hint, cures)
+    return Reason(text.code, cause, hint, tuple(cures.values()))
+
+
+def adapt_wait(wait: WaitInfo, view: NodeView) -> WaitInfo:
+    if not (view.cluster.failovers and (old := wait.cures or cures_of(wait.ends))):
+        return wait
+    cures = {cure: _adapt(cure, view) for cure in old}
+    return wait._replace(ends=_reword(wait.ends, cures), cures=tuple(cures.values()))
+
+
+def _reword(text: str, cures: dict[Cure, Cure]) -> str:
+    texts = {str(old): str(new) for old, new in cures.items()}
+    pattern = "|".join(map(re.escape, sorted(texts, key=len, reverse=True)))
+    return re.sub(pattern, lambda found: texts[found[0]], str(text))
+
+
+def _adapt(cure: Cure, view: NodeView) -> Cure:
+    words, names = {word for command in cure.commands for word in command}, array_names(view)
+    if words.isdisjoint({"--failover-stop", "--failover-remove"}):  # It is not adapted yet.
+        for group in view.cluster.failovers:
+            for array in group.arrays:
+                if words & {array, name := names.get(array, array)}:
+                    return _for_group(cure, words, group, name)
+    return cure
+
+
+def _for_group(cure: Cure, words: set[str], group: Group, name: str) -> Cure:
+    if words & _ENDINGS:
+        return cure._replace(commands=(("mdcadm", "--failover-remove", name), *cure.commands))
+    if not (is_managed(group) and words & (_STARTS | _STOPS)):
+        return cure
+    resume = "mdcadm", "--failover-resume", name
+    if words.isdisjoint({*_STOPS, "--force", "--run"}):
+        commands = (resume if _STARTS.intersection(one) else one for one in cure.commands)
+        return cure._replace(commands=tuple(commands))
+    last = (resume,) if words & _STARTS else ()
+    return cure._replace(commands=(("mdcadm", "--failover-stop", name), *cure.commands, *last))

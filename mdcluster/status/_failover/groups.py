@@ -1,0 +1,153 @@
+"""The reply data, the waits and the changes of failover groups."""
+
+from collections.abc import Iterator, Mapping
+
+from mdcluster.control._failover import (
+    FailoverInfo,
+    ServiceFailure,
+    VolumeInfo,
+    settings_of,
+    state_text,
+    summary,
+)
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.core.model._failover import Group, Mode, Stage
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.ids import ArrayId
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules._failover import group_of
+from mdcluster.core.view import NodeView
+
+ArrayNames = Mapping[ArrayId, str]
+
+
+def array_names(view: NodeView) -> ArrayNames:
+    return {e.state.uuid: e.state.name for e in view.entries if isinstance(e.state, ArrayState)}
+
+
+def is_managed(group: Group | None) -> bool:
+    """Return whether the writer refuses to start or stop the group's arrays by hand."""
+    return group is not None and (group.ownership is not None or group.mode is Mode.AUTOMATIC)
+
+
+def infos(view: NodeView) -> tuple[FailoverInfo, ...]:
+    names = array_names(view) if view.cluster.failovers else {}
+    return tuple(describe(group, view.cluster, names) for group in view.cluster.failovers)
+
+
+def info_of(view: NodeView, array: str) -> FailoverInfo | None:
+    group = group_of(view.cluster, array)
+    return describe(group, view.cluster, array_names(view)) if group else None
+
+
+def describe(group: Group, cluster: ClusterState, names: ArrayNames) -> FailoverInfo:
+    config, services, ownership = group.config, group.config.services, group.ownership
+    state, owner = "waiting" if group.mode is Mode.AUTOMATIC else "stopped", ""
+    if ownership:
+        state = (Stage.STOPPING if ownership.stage is Stage.RELEASING else ownership.stage).value
+        voter = cluster.voter(ownership.owner.node)
+        owner = voter.name if voter else ownership.owner.node
+    return FailoverInfo(
+        name=names.get(group.key, group.key),
+        volumes=tuple(
+            VolumeInfo(names.get(one.array, one.array), one.mount_point, one.mount_options)
+            for one in services.volumes
+        ),
+        mode=group.mode.value,
+        state=state,
+        owner=owner,
+        epoch=ownership.epoch if ownership else 0,
+        cause=group.cause.value,
+        former_owner=group.former_owner,
+        target=group.target,
+        problem=group.problem,
+        failures=tuple(ServiceFailure(one.node, one.detail) for one in group.failures),
+        address=services.address,
+        interface=services.interface,
+        units=services.units,
+        candidates=config.nodes,
+        preferred=config.preferred,
+        reboots=config.reboots,
+    )
+
+
+def waits(view: NodeView, array: ArrayId | None) -> Iterator[WaitInfo]:
+    """Yield the waits of one array, or those of all groups and drained nodes."""
+    drained = tuple(filter(view.cluster.voter_named, view.cluster.drained))
+    for info in filter(None, (info_of(view, array),) if array else infos(view)):
+        if wait := wait_of(info, drained):
+            yield wait
+    for node in () if array else drained:
+        text, ends = "drained: it takes no failover", Hint("you run ", mdcadm("--undrain", node))
+        yield WaitInfo(node, text, 0, WaitCause.MAINTENANCE.value, (), ends)
+
+
+def wait_of(info: FailoverInfo, drained: tuple[str, ...]) -> WaitInfo | None:
+    text, resume = f"its failover is {state_text(info)}", mdcadm("--failover-resume", info.name)
+    runs_normally = (info.state, info.mode) == (Stage.RUNNING, Mode.AUTOMATIC)
+    ends: str
+    if info.mode == Mode.FAILED:
+        failures = dict.fromkeys(f"on {one.node}: {one.detail}" for one in info.failures)
+        text = (
+            f"its failover has given up after {len(info.failures)} failures: {'; '.join(failures)}"
+        )
+        cause, ends = WaitCause.FAILOVER, Hint("you fix that, and run ", resume)
+    elif info.problem:
+        cause = WaitCause.MOVING if runs_normally else WaitCause.FAILOVER
+        text, ends = f"{text}: {info.problem}", _end_of_problem(info, drained)
+    elif info.mode == Mode.SUSPENDED or info.state == "stopped":
+        cause, ends = WaitCause.MAINTENANCE, Hint("you run ", resume)
+    elif runs_normally:
+        return None
+    else:
+        cause, text = WaitCause.MOVING, f"its failover is {summary(info)}"
+        ends = (
+            f"{info.owner} has finished, or is fenced"
+            if info.owner
+            else "a candidate has activated its arrays"
+        )
+    return WaitInfo(info.name, text, 0, cause.value, (), ends)
+
+
+def _end_of_problem(info: FailoverInfo, drained: tuple[str, ...]) -> str:
+    if info.state == Stage.STOPPING:
+        return f"you end whatever still uses it on {info.owner}, or reboot that host"
+    if info.mode == Mode.SUSPENDED:
+        return Hint("you run ", mdcadm("--failover-resume", info.name))
+    if usable := [node for node in drained if node in (info.candidates or drained)]:
+        return Hint("a candidate can take it, or you run ", mdcadm("--undrain", usable[0]))
+    return "a candidate can take it; the writer keeps trying"
+
+
+def group_differences(
+    before: ClusterState, after: ClusterState, names: ArrayNames
+) -> Iterator[tuple[Group, str]]:
+    """Yield each group that has visibly changed, with a description of the change."""
+    old, new = ({group.key: group for group in one.failovers} for one in (before, after))
+    for key, group in (old | new).items():
+        if key not in new:
+            yield group, "removed"
+        elif group != old.get(key):
+            was = describe(old[key], before, names) if key in old else None
+            if text := "; ".join(_differences(was, describe(group, after, names))):
+                yield group, text
+
+
+def _differences(was: FailoverInfo | None, now: FailoverInfo) -> Iterator[str]:
+    if was is None:
+        yield "set up"
+    else:
+        if was.mode != now.mode:
+            yield f"mode: {was.mode} -> {now.mode}"
+        if (was.state, was.epoch, was.target) != (now.state, now.epoch, now.target):
+            yield summary(now)
+        if now.problem not in ("", was.problem):
+            yield now.problem
+        if was.failures and not now.failures:
+            yield "earlier failures no longer count"
+    old = settings_of(was) if was else {}
+    for label, text in settings_of(now).items():
+        if text != old.get(label, ""):
+            yield f"{label.lower()}: {text or 'none'}"

@@ -1,0 +1,37 @@
+"""The alerts about failover groups."""
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from mdcluster.control._failover import FAULT_TEXTS, FailoverInfo, state_text, summary
+
+_STUCK_ALERT_MS: Final = 15_000
+
+
+class FailoverAlerts:
+    def __init__(self) -> None:
+        self._running_epochs: dict[str, int] = {}
+        self._since_ms: dict[tuple[str, str], int] = {}  # by event and group
+        self._reported: set[tuple[str, str]] = set()
+
+    def on_poll(
+        self, infos: Iterable[FailoverInfo], now_ms: int, *, first: bool
+    ) -> Iterator[tuple[str, str, str]]:
+        """Yield the event, the array and the text of each alert."""
+        faults = {}
+        for info in infos:
+            if info.state == "running" and info.epoch != self._running_epochs.get(info.name):
+                self._running_epochs[info.name] = info.epoch
+                if info.cause in FAULT_TEXTS and not first:
+                    yield "FailoverMoved", info.name, summary(info)
+            if info.mode == "failed":
+                faults["FailoverFailed", info.name] = summary(info)
+            elif info.problem:
+                faults["FailoverStuck", info.name] = f"{state_text(info)}: {info.problem}"
+        self._since_ms = {key: self._since_ms.get(key, now_ms) for key in faults}
+        self._reported &= faults.keys()
+        for event, name in sorted(faults.keys() - self._reported):
+            lasts = now_ms - self._since_ms[event, name] >= _STUCK_ALERT_MS
+            if first or lasts or event == "FailoverFailed":
+                self._reported.add((event, name))
+                yield event, name, f"{faults[event, name]}; see mdcadm --why"
