@@ -50,9 +50,9 @@ class UpgradeReconciler:
                 if self._may_drop_old_timings()
                 else None
             )
-        level = min(self._upgrade.feature_levels[self._env.me.node], MAX_FEATURE_LEVEL)
-        if cluster.level < level and not self._upgrade.nodes_below_level(level):
-            return Reconfigure(level, committed_values(self._upgrade.timing_before_change))
+        for level in range(MAX_FEATURE_LEVEL, cluster.level, -1):
+            if not self._upgrade.nodes_below_level(level):
+                return Reconfigure(level, committed_values(self._upgrade.timing_before_change))
         if (
             cluster.timing in ((), self._upgrade.configured_timing)
             or self._upgrade.nodes_with_other_timing()
