@@ -2,6 +2,7 @@
 
 import pytest
 
+from mdcluster.core.env import Env
 from mdcluster.core.leader._failover import storage_watch
 from mdcluster.core.leader._failover.reconciler import FailoverReconciler
 from mdcluster.core.local._services import LocalServices
@@ -15,7 +16,7 @@ BUGS = {
     "gives_up_an_array_in_use": (LocalServices, "holds", lambda *_: False, "stuck"),
     "restart_pauses": (rules, "service_lease_extra_ms", lambda *_: 0, "restart"),
     "commands_take_the_array": (rules, "command_refusal", lambda *_: None, "moves"),
-    "sites_are_ignored": (rules, "best_node", lambda _, nodes, *__: max(nodes), "sites"),
+    "sites_are_ignored": (Env, "sites", {}, "sites"),
     "failures_have_no_end": (model, "FAILURES_MAX", 99, "failures"),
     "moves_for_late_paths": (storage_watch, "_OUTAGE_RETRY_TIMES", 0, "storage"),
 }

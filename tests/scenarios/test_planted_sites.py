@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster.core.env import Env
 from mdcluster.core.leader.commit.round_planner import RoundPlanner
 from mdcluster.core.leader.deferred_fences import DeferredFences
 from mdcluster.core.leader.sync.job import SyncJob
@@ -38,6 +39,7 @@ def _without_the_own_slot(self, env, limits, state, *args, **options):
             "exclusive-degraded",
             "expect not runs",
         ),
+        (Env, "site_of", lambda *_: "", "site-one-wait", "expect member r0 d1"),
         (SyncJob, "__init__", _without_the_own_slot, "dies-while-member-away", "MergeBits"),
     ],
 )

@@ -3,6 +3,7 @@
 The agents neither keep an array open nor notice a daemon's death. Only the core keeps them apart.
 """
 
+from dataclasses import replace
 from functools import partial
 from random import Random
 
@@ -216,8 +217,15 @@ def with_sites(config, *kinds):
 def failover_config(seed):
     rng = Random(f"failover {seed}")
     if rng.random() < 0.2:
-        return with_sites(site_worlds.site_config(seed), "power", "cut", "cut", "storage_cut")
-    config = random_config(seed)
+        config = with_sites(site_worlds.site_config(seed), "power", "cut", "cut", "storage_cut")
+    else:
+        config = _with_random_actions(random_config(seed), rng)
+    if rng.random() < 0.5:  # Only with a fence delay does the service lease outlast the I/O lease.
+        config.timing = replace(config.timing, fence_delay_ms=2000)
+    return config
+
+
+def _with_random_actions(config, rng):
     actions = (*rng.sample(COMMANDS, rng.randrange(1, 5)), *rng.sample(FAULTS, rng.randrange(4)))
     config.script, config.arrays = partial(Failovers, actions), rng.choice((1, 2))
     config.fault_pause_us *= 2

@@ -5,7 +5,8 @@ lost member must do no harm (docs/adr/fencing.md).
 
 * If the node cannot be preempted on a member for `path_retry_ms`, one commit fails the member and
   defers its fence. The node has not applied that failure, so each of its writes still needs a
-  surviving member, where it is fenced.
+  surviving member, where it is fenced. For a member at the node's own, far site, the node's
+  silence counts towards that time.
 * Nothing is deferred if the node's host is known to be up without a working daemon. Its md could
   then drop a surviving member by itself, and acknowledge writes that only the lost member has.
 * After the deferral is committed, writes are unblocked once the node is reset or locked out of all
@@ -103,10 +104,7 @@ class DeferredFences:
         at_risk = members_at_risk(self._replica, state) - unfenced_devices(state, incarnation)
         lost = at_risk & progress.unreachable_since_ms.keys()
         if lost and survives_without(state, *lost):
-            if all(
-                self._outage_is_long_enough(state, one, progress.unreachable_since_ms[one])
-                for one in lost
-            ):
+            if all(self._outage_is_long_enough(state, one, progress) for one in lost):
                 self._commits.propose_internal(
                     DeferFence(state.uuid, incarnation, tuple(sorted(lost)))
                 )
@@ -121,11 +119,18 @@ class DeferredFences:
             )
         self._commits.unblock_before_fence(pipeline)
 
-    def _outage_is_long_enough(self, state: ArrayState, device: DeviceId, since_ms: int) -> bool:
+    def _outage_is_long_enough(
+        self, state: ArrayState, device: DeviceId, progress: _FenceProgress
+    ) -> bool:
         member = state.member(device)
         if member is not None and member.io_error:
             return True  # the node that reported the I/O error has already waited out the outage
-        return self._env.now_ms - since_ms >= (self._env.config.path_retry_ms or 0)
+        outage_ms = self._env.now_ms - progress.unreachable_since_ms[device]
+        site = self._env.site_of(progress.latest_result.incarnation.node)
+        is_far = site not in ("", self._env.site_of(self._env.me.node))
+        if is_far and member is not None and member.site == site:
+            outage_ms += self._env.timing.fence_delay_ms  # the node was silent that long before
+        return outage_ms >= (self._env.config.path_retry_ms or 0)
 
     def _members_needing_deferral(
         self, state: ArrayState, incarnation: Incarnation
