@@ -177,7 +177,6 @@ class Node:
             self.stable_state,
             (self.io_lease, self.replica, self.departures),
             self.known_writer,
-            self._start_number,
         )
         self.departures._has_services = self._services.holds
         self.watchdog_deadline = WatchdogDeadline(env, self.stable_state, self.replica)
@@ -342,7 +341,7 @@ class Node:
     def _finish_step(self) -> list[effects.Effect]:
         self.waiver.answer_for_peer()
         self.io_lease.check()
-        self._services.update()
+        self._services.update(self.restarts.committed_window_ms)
         self.read_pinning.update(
             self.replica.states,
             self.liveness.possibly_dead,
@@ -354,6 +353,7 @@ class Node:
         if (
             self.stable_state.cluster.restarts
             and self.watchdog_deadline.has_fed
+            and not self._services.has_inherited_lease
             and not self.io_lease.all_suspended
         ):
             self.restarts.withdraw()

@@ -1,5 +1,6 @@
 """Scenario commands for failover groups. Every script checks that no group is served twice."""
 
+from mdcluster.core.liveness.reservations import _standby_members, users_of
 from mdcluster.core.model import _failover as model
 from tests.scenarios.script import ScenarioError
 
@@ -51,6 +52,22 @@ class FailoverCommands:
                 group.problem,
             )
             self._print(f"{group.key}: {'; '.join(filter(None, facts))}")
+
+    def do_cannot_start(self, name, array):
+        """`cannot-start b r0` fails every commit that would start the array on that host."""
+        host = self._live(name)
+        if host.incarnation in host.core.stable_state.array(array).running:
+            host.next_errors["Apply"] = "md is busy"
+        else:
+            host.next_errors.pop("Apply", None)
+        self.world.later(1, lambda: self.do_cannot_start(name, array))
+
+    def is_needs_key(self, name, device):
+        """The node refreshes its key on the member, and the writer reserves none without it."""
+        host, writer = self._live(name), next(filter(self.is_writer, self.hosts))
+        refreshes = device in _standby_members(host.core)
+        assert refreshes == (host.node in users_of(self._live(writer).core, device))
+        return refreshes
 
     def is_serves(self, array, name):
         return self._host(name).agent.serves(array)

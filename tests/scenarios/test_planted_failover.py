@@ -14,6 +14,7 @@ BUGS = {
     "takes_over_in_the_lease": (FailoverReconciler, "_has_lease_ended", lambda *_: True, "lease"),
     "fenced_owner_renews": (LocalServices, "_is_confirmed_owner", lambda *_: True, "lease"),
     "gives_up_an_array_in_use": (LocalServices, "holds", lambda *_: False, "stuck"),
+    "failed_start_is_awaited": (LocalServices, "_keep_movable", lambda *_: None, "stuck"),
     "restart_pauses": (rules, "service_lease_extra_ms", lambda *_: 0, "restart"),
     "commands_take_the_array": (rules, "command_refusal", lambda *_: None, "moves"),
     "sites_are_ignored": (Env, "sites", {}, "sites"),

@@ -121,6 +121,9 @@ class Failovers:
         for group in self.groups:
             if group.mode not in (Mode.AUTOMATIC, Mode.REMOVED):
                 self._submit(model.SetFailoverMode(group.key, Mode.AUTOMATIC))
+        for host in self.agents:
+            if host.up and host.core.io_lease.reboot_reason:
+                self._power_cycle(host)
         for name in self.cluster.drained if self.cluster else ():
             self._submit(model.SetDrained(name, on=False))
 

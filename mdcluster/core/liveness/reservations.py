@@ -12,6 +12,7 @@ from mdcluster.core.model.ids import DeviceId, Incarnation, NodeId
 from mdcluster.core.quorum.current_term import WriterState
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules import _failover
 from mdcluster.core.rules.geometry import resync_sources
 from mdcluster.core.rules.site_loss import unfenced_devices
 
@@ -74,6 +75,20 @@ def members_to_reregister(node: ReservationContext) -> list[DeviceId]:
     return [m.device for state in states if node.env.me in state.running for m in state.writable]
 
 
+def _standby_members(node: ReservationContext) -> set[DeviceId]:
+    """Return the members on which this node needs its key in order to take over a failover."""
+    states = () if node.io_lease.all_suspended else _arrays_to_take_over(node, node.env.me.node)
+    return {member.device for state in states for member in state.writable}
+
+
+def _arrays_to_take_over(node: ReservationContext, candidate: NodeId) -> list[ArrayState]:
+    cluster, name = node.stable_state.cluster, node.env.name_of(candidate)
+    groups = (group for group in cluster.failovers if _failover.is_candidate(cluster, group, name))
+    return [
+        state for x in groups for array in x.arrays if (state := node.stable_state.array(array))
+    ]
+
+
 def preemption_targets(node: ReservationContext, incarnation: Incarnation) -> PreemptionTargets:
     arrays, others = list[frozenset[DeviceId]](), set[DeviceId]()
     for state in _stored_and_applied_states(node):
@@ -111,7 +126,11 @@ def users_of(node: ReservationContext, device: DeviceId) -> set[NodeId]:
     """Return the nodes that a reservation of this member must not lock out."""
     states = (state for state in _stored_states(node) if state.member(device))
     fenced = node.term.detector.fenced if node.term else {}
-    return {x.node for state in states for x in state.running if x not in fenced}
+    users = {x.node for state in states for x in state.running if x not in fenced}
+    for live in node.term.detector.candidates() if node.term else ():
+        if any(state.member(device) for state in _arrays_to_take_over(node, live.node)):
+            users.add(live.node)
+    return users
 
 
 def _stored_and_applied_states(node: ReservationContext) -> list[ArrayState]:

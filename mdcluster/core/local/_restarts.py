@@ -34,10 +34,12 @@ class RestartAnnouncer:
         self._proposer = proposer
         self._start_number = start_number
         self._has_announced = False
+        self.committed_window_ms = 0
 
     def announce(self, ev: RestartRequested) -> None:
         def on_outcome(state: str, _: str) -> None:
             if state == "done":
+                self.committed_window_ms = ev.window_ms
                 self._env.emit(ExtendWatchdog(ev.window_ms))
 
         leaves_arrays = (

@@ -43,17 +43,17 @@ class LocalServices:
         stable_state: StableState,
         parts: tuple[IoLease, Replica, Departures],
         known_writer: Callable[[], NodeId | None],
-        start_number: int,
     ) -> None:
         self._env = env
         self._stable_state = stable_state
         self._io_lease, self._replica, self._departures = parts
         self._known_writer = known_writer
-        self._start_number = start_number
         self._readiness: Readiness | None = None  # None until the agent's state is known
         self._statuses: dict[ArrayId, ServiceStatus] = {}
         self._orders: dict[ArrayId, Order] = {}
         self._lease_until_ms = 0
+        self._confirmed_io_lease_ms = 0  # the end of the I/O lease on which the service lease rests
+        self._stalled_since_ms: dict[ArrayId, int] = {}  # md cannot start or stop these arrays
         self._last_report: model.ServiceReport | None = None
         self._fenced_in_term = -1
         self._is_rebooting = False
@@ -74,25 +74,32 @@ class LocalServices:
         group = rules.group_of(self._stable_state.cluster, array)
         return group is not None and self._unfinished_ownership(group) is not None
 
-    def update(self) -> None:
+    @property
+    def has_inherited_lease(self) -> bool:
+        """Whether the agent may still have the long lease of an earlier daemon's restart."""
+        groups = self._stable_state.cluster.failovers
+        return not self._lease_until_ms and any(map(self._unfinished_ownership, groups))
+
+    def update(self, restart_window_ms: int) -> None:
         """Emit the orders, the lease and the report that are due. Call this after every event."""
         groups = self._stable_state.cluster.failovers
         if not (groups or self._statuses):
             return
         owned = [(one, mine) for one in groups if (mine := self._unfinished_ownership(one))]
         strays = self._strays(owned)
+        present = {*(group.key for group, _ in owned), *(status.group for status in strays)}
+        self._orders = {key: order for key, order in self._orders.items() if key in present}
         for status in strays:
             self._give(Order(status.group, status.epoch, Action.ABORT))
         if owned and not strays:
-            self._renew_lease(owned)
+            self._renew_lease(owned, restart_window_ms)
         for group, ownership in owned:
             if not any(status.group == group.key for status in strays):
                 self._direct(group, ownership)
         for group in groups:
             self._reboot_if_due(group, strays)
-            if group.ownership is None and group.mode is Mode.AUTOMATIC:
-                for array in group.arrays:
-                    self._departures.on_assemble_requested(array)
+            for array in group.arrays if group.mode is Mode.AUTOMATIC else ():
+                self._keep_movable(group, array)
         self._report(groups, is_fit=not (strays or self._is_fenced))
         self._departures._propose_held_departures()
 
@@ -124,7 +131,7 @@ class LocalServices:
         departures, is_stopping = self._departures, ownership.stage is Stage.STOPPING
         if is_stopping and group.cause is Cause.STORAGE_LOST:
             self._give(Order(group.key, ownership.epoch, Action.ABORT))
-            # Leaving fails the held I/O, without which nothing could be unmounted.
+            # Leaving makes new I/O fail, without which nothing could be unmounted.
             for array in group.arrays:
                 if array not in departures.left and departures.still_runs(array):
                     departures.leave(array, "only this node has lost the storage of its failover")
@@ -135,6 +142,31 @@ class LocalServices:
         elif self._may_start(group, ownership):
             names = tuple(self._replica.states[array].name for array in group.arrays)
             self._give(Order(group.key, ownership.epoch, Action.RUN, group.config.services, names))
+
+    def _keep_movable(self, group: Group, array: ArrayId) -> None:
+        """Let the group go elsewhere if md here cannot start or stop one of its arrays."""
+        departures, cluster = self._departures, self._stable_state.cluster
+        if group.ownership is None:
+            departures.on_assemble_requested(array)
+        is_starting = group.ownership is None and self._replica.is_applying(array)
+        is_ending = group.ownership and group.ownership.stage in (Stage.STOPPING, Stage.RELEASING)
+        is_leaving = (
+            is_ending and group.cause is Cause.STORAGE_LOST and array in departures._leaving
+        )
+        if not (is_starting or is_leaving):
+            self._stalled_since_ms.pop(array, None)
+            return
+        stalled_ms = self._env.now_ms - self._stalled_since_ms.setdefault(array, self._env.now_ms)
+        is_listed = rules.join_epoch_of(self._stable_state.array(array), self._env.me)
+        if stalled_ms < self._env.timing.apply_deadline_ms or not is_listed:
+            return
+        if is_leaving and not self._is_fenced and (len(cluster.voters) > 2 or cluster.witness):
+            # Writes in flight are never failed: md would acknowledge one that reached one member.
+            cause = f"{self._env.name} has lost the storage of a failover, with writes in flight"
+            self._io_lease._give_up(f"{cause}; reboot it")
+        elif array not in departures.left and (why := self._replica.apply_errors.get(array)):
+            del self._stalled_since_ms[array]
+            departures.leave(array, f"cannot start the array: {why}")
 
     def _may_start(self, group: Group, ownership: Ownership) -> bool:
         applied = map(self._replica.states.get, group.arrays)
@@ -155,18 +187,16 @@ class LocalServices:
             self._orders[order.group] = order
             self._env.emit(model.ControlServices(order))
 
-    def _renew_lease(self, owned: list[tuple[Group, Ownership]]) -> None:
-        if self._io_lease.all_suspended or self._is_fenced or self._readiness is None:
+    def _renew_lease(self, owned: list[tuple[Group, Ownership]], restart_window_ms: int) -> None:
+        if self._is_fenced or self._readiness is None:
             return
-        if not all(self._is_confirmed_owner(*one) for one in owned):
+        if not self._io_lease.all_suspended and all(self._is_confirmed_owner(*x) for x in owned):
+            self._confirmed_io_lease_ms = self._io_lease.until_ms
+        elif not restart_window_ms or self._env.now_ms >= self._lease_until_ms:
             return
-        restart = self._stable_state.cluster.restart_of(self._env.me)
-        is_mine = restart is not None and restart.start_number == self._start_number
-        window_ms = restart.window_ms if restart and is_mine else 0
-        if window_ms and not self._is_cluster_committed:
-            return
-        extra_ms = rules.service_lease_extra_ms(self._env.timing, window_ms)
-        if (until_ms := self._io_lease.until_ms + extra_ms) != self._lease_until_ms:
+        # A restart needs no new I/O lease, which a writer that has just stepped down would lack.
+        extra_ms = rules.service_lease_extra_ms(self._env.timing, restart_window_ms)
+        if (until_ms := self._confirmed_io_lease_ms + extra_ms) != self._lease_until_ms:
             self._lease_until_ms = until_ms
             self._env.emit(model.AllowServices(until_ms))
 

@@ -22,6 +22,7 @@ from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
 
 TIMER = "prepared"
+_PROBES_MAX = 4  # for each member
 STILL_RUNS = "this node has not stopped the array since it was dropped from it; unmount it there"
 SPECTATOR = "its daemon started as a spectator; restart it once clusterips lists it as a voter"
 
@@ -44,6 +45,7 @@ class RoundResponder:
         self._departures = departures
         self._watchdog_deadline = watchdog_deadline
         self._requests: dict[int, tuple[NodeId, int, int]] = {}  # round ID: writer, term, pause_ms
+        self._probes: dict[int, DeviceId] = {}  # the probes in progress, by round ID
         self.split_pauses = SplitPauses(env)
         self._newest_prepare: dict[ArrayId, Prepare] = {}
 
@@ -123,10 +125,14 @@ class RoundResponder:
             self._env.emit(ForgetPrepared(msg.op))
 
     def on_probe(self, sender: Incarnation, msg: Probe) -> None:
+        if msg.op in self._probes or [*self._probes.values()].count(msg.device) >= _PROBES_MAX:
+            return  # The writer repeats its request, and probes of a slow disk must not pile up.
+        self._probes[msg.op] = msg.device
         self._note_request(msg.op, sender.node, msg.term)
         self._env.emit(ProbeMember(msg.op, msg.array, msg.device))
 
     def on_probed(self, ev: Probed) -> None:
+        self._probes.pop(ev.op, None)
         request = self._requests.pop(ev.op, None)
         if request is not None:
             self._env.send(request[0], ProbeReply(request[1], ev.op, ev.problem))

@@ -35,6 +35,8 @@ class Placement:
         self._node = ""  # the node that is being tried
         self._activated: set[ArrayId] = set()  # on that node
         self._refusals: Counter[str] = Counter()
+        self._stop_refusals = 0
+        self._refused_array: ArrayId | None = None
         self._retry_ms: dict[str, int] = {}
         self._problems: dict[str, str] = {}
 
@@ -52,11 +54,13 @@ class Placement:
             return None
         node = nodes[self._node]
         missing = [state for state in states if not join_epoch_of(state, node)]
+        # The array that was refused last goes first, or the others would keep changing nodes.
+        missing.sort(key=lambda state: state.uuid != self._refused_array)
         if not missing:
             return node
         if missing[0].uuid in self._activated:
             self._pass_over(self._node, f"{self._node} has dropped {missing[0].name}; see its log")
-        elif self.release(missing):
+        elif self.release(missing[:1]):
             array = missing[0].uuid
             self._propose(StartArray(array, node=node.node, exclusive=True, run_after_wait=True))
         return None
@@ -103,11 +107,13 @@ class Placement:
             if isinstance(change, StartArray) and name == self._node:
                 self._activated.add(change.array)
         elif isinstance(change, StartArray):
+            self._refused_array = change.array
             self._pass_over(name, text)
         else:
             # udev may have the device open for a moment, so the first retries come quickly.
-            self._refusals[name] += 1
-            delay_ms = doubled(timing.retry_min_ms, timing.retry_max_ms, self._refusals[name])
+            self._stop_refusals += 1
+            self._node = ""  # The node that uses the array may be ready by now.
+            delay_ms = doubled(timing.retry_min_ms, timing.retry_max_ms, self._stop_refusals)
             self._resume_ms = self._env.now_ms + delay_ms
             if delay_ms == timing.retry_max_ms:
                 self._problems[name] = text

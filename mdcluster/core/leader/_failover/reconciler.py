@@ -14,7 +14,7 @@ from typing import Final
 
 from mdcluster.core.env import Env
 from mdcluster.core.leader._failover.placement import Placement
-from mdcluster.core.leader._failover.storage_watch import StorageWatch
+from mdcluster.core.leader._failover.storage_watch import StorageWatch, Survey
 from mdcluster.core.leader.commit._shared import pending_proposals
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.evaluation import committed_state
@@ -43,6 +43,13 @@ FAILURES_EXPIRE_MS: Final = 300_000
 
 
 @dataclass(slots=True)
+class _PlannedMove:
+    survey: Survey | None = None
+    next_survey_ms: int = 0
+    has_failed: bool = False  # a survey has found no node that reaches the disks
+
+
+@dataclass(slots=True)
 class _Progress:
     """The writer's notes on a group, until its ownership, mode or target changes."""
 
@@ -50,6 +57,7 @@ class _Progress:
     since_ms: int
     placement: Placement
     storage: StorageWatch | None = None
+    move: _PlannedMove | None = None
     takeover_ms: int | None = None
 
 
@@ -163,18 +171,20 @@ class FailoverReconciler:
         report = self._report_of(ownership.owner)
         statuses = {(one.group, one.epoch): one for one in (report.statuses if report else ())}
         status = statuses.get((group.key, ownership.epoch))
-        is_down = status is not None and status.state is ServiceState.DOWN
-        if not rules.has_all_arrays(ownership, map(self._state, group.arrays)):
-            if is_down or self._has_lease_ended(progress, ownership.owner):
-                return self._leave(group, Stage.RELEASING, Cause.HOST_LOST)
-            return group
-        if report is None or status is None:
-            return self._judge(group, ownership, None)
-        if is_down and report.readiness is Readiness.LEAVING:
+        if report and status and status.state is ServiceState.DOWN:
+            return self._after_stop(group, ownership.owner, report.readiness)
+        if rules.has_all_arrays(ownership, map(self._state, group.arrays)):
+            return self._judge(group, ownership, status)
+        if self._has_lease_ended(progress, ownership.owner):
+            return self._leave(group, Stage.RELEASING, Cause.HOST_LOST)
+        return group
+
+    def _after_stop(self, group: Group, owner: Incarnation, readiness: Readiness) -> Group:
+        if self._detector.is_fenced_or_preempted(owner):
+            return self._leave(group, Stage.RELEASING, Cause.HOST_LOST)
+        if readiness is Readiness.LEAVING:
             return self._leave(group, Stage.RELEASING, Cause.SHUTDOWN)
-        if is_down:
-            return self._leave(group, Stage.RELEASING, Cause.STORAGE_LOST, "it has left an array")
-        return self._judge(group, ownership, status)
+        return self._leave(group, Stage.RELEASING, Cause.STORAGE_LOST, "it has left an array")
 
     def _has_lease_ended(self, progress: _Progress, owner: Incarnation) -> bool:
         if self._env.config.arrays_outlive_daemon and self._detector.is_replaced(owner):
@@ -229,16 +239,33 @@ class FailoverReconciler:
 
     def _move_if_wanted(self, group: Group, owner: str) -> Group:
         """Begin a planned move, but only if the group has somewhere to go."""
+        progress, nodes = self._progress_of(group), self._ready_nodes(group)
+        if group.target == owner:
+            return replace(group, target="")
         if group.target:
-            if group.target != owner and group.target in self._ready_nodes(group):
-                return self._leave(group, Stage.STOPPING, Cause.COMMAND)
-            is_over = group.target == owner or not self._awaits_nodes(group)
-            return replace(group, target="") if is_over else group
-        if rules.is_candidate(self._cluster, group, owner):
+            nodes = {name: node for name, node in nodes.items() if name == group.target}
+        elif rules.is_candidate(self._cluster, group, owner):
+            progress.move = None
             return group
-        if self._ready_nodes(group):
-            return self._leave(group, Stage.STOPPING, Cause.DRAINED)
-        return replace(group, problem=f"it cannot leave {owner}: no other candidate is ready")
+        move = progress.move = progress.move or _PlannedMove()
+        self._survey(move, group, set(nodes.values()))
+        if move.survey and move.survey.nodes_with_copy.intersection(nodes.values()):
+            cause = Cause.COMMAND if group.target else Cause.DRAINED
+            return self._leave(group, Stage.STOPPING, cause)
+        is_undecided = not move.has_failed if nodes else self._awaits_nodes(group)
+        if is_undecided:
+            return group
+        if group.target:
+            return replace(group, target="")
+        cause_text = "no other candidate is ready and reaches its disks"
+        return replace(group, problem=f"it cannot leave {owner}: {cause_text}")
+
+    def _survey(self, move: _PlannedMove, group: Group, nodes: set[Incarnation]) -> None:
+        if move.survey is None and nodes and self._env.now_ms >= move.next_survey_ms:
+            move.survey = Survey(self._rounds, self._states(group), nodes)
+        elif move.survey and move.survey.is_complete and not move.survey.nodes_with_copy & nodes:
+            move.survey, move.has_failed = None, True
+            move.next_survey_ms = self._env.now_ms + self._env.timing.retry_max_ms
 
     def _has_lost_storage(self, group: Group, owner: Incarnation) -> bool:
         progress = self._progress_of(group)

@@ -1,9 +1,8 @@
-"""The detection of an owner that has lost an array's storage while another candidate has not.
+"""Which nodes reach a full copy of a group's arrays, and whether only its owner does not.
 
-The owner's error gates hold such I/O without a limit, so no member fails and no unit notices.
+The owner's error gates hold its I/O without a limit, so no member fails and no unit notices.
 """
 
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -17,11 +16,34 @@ _OUTAGE_RETRY_TIMES: Final = 3
 """An outage must last this many `path_retry_ms`, since hosts regain their paths one by one."""
 
 
-@dataclass(slots=True)
-class _Survey:
-    states: list[ArrayState]
-    pending: set[DeviceId]
-    missing: dict[Incarnation, set[DeviceId]]
+class Survey:
+    """One probe of every in-sync member on each of `nodes`, which must not be empty."""
+
+    def __init__(self, rounds: Rounds, states: list[ArrayState], nodes: set[Incarnation]) -> None:
+        arrays = {member.device: state.uuid for state in states for member in state.in_sync}
+        self._states = states
+        self._pending = set(arrays)
+        self._missing = {node: set(arrays) for node in nodes}
+        for device, array in arrays.items():
+            rounds.probe(array, device, nodes, partial(self._on_probed, device))
+
+    def _on_probed(self, device: DeviceId, round_: Round, _: str) -> None:
+        self._pending.remove(device)
+        for node, reply in round_.replies.items():
+            if not reply.problem:
+                self._missing[node].remove(device)
+
+    @property
+    def is_complete(self) -> bool:
+        return not self._pending
+
+    @property
+    def nodes_with_copy(self) -> set[Incarnation]:
+        return {
+            node
+            for node, missing in self._missing.items()
+            if all(survives_without(state, *missing) for state in self._states)
+        }
 
 
 class StorageWatch:
@@ -31,38 +53,24 @@ class StorageWatch:
         self._env = env
         self._rounds = rounds
         self._owner = owner
-        self._next_probe_ms: int | None = env.now_ms + env.timing.retry_max_ms  # None in a survey
+        self._survey: Survey | None = None
+        self._next_survey_ms = env.now_ms + env.timing.retry_max_ms
         self._owner_is_cut_off = False
         self._alone_since_ms: int | None = None
         self.is_lost = False
 
     def poll(self, states: list[ArrayState], others: set[Incarnation]) -> None:
-        if self._next_probe_ms is None or self._env.now_ms < self._next_probe_ms:
-            return
-        self._next_probe_ms = None
-        nodes = {self._owner, *others} if self._owner_is_cut_off else {self._owner}
-        arrays = {member.device: state.uuid for state in states for member in state.in_sync}
-        survey = _Survey(states, set(arrays), {node: set() for node in nodes})
-        for device, array in arrays.items():
-            self._rounds.probe(array, device, nodes, partial(self._on_probed, survey, device))
+        if self._survey is None and self._env.now_ms >= self._next_survey_ms:
+            nodes = {self._owner, *others} if self._owner_is_cut_off else {self._owner}
+            self._survey = Survey(self._rounds, states, nodes)
+        elif self._survey is not None and self._survey.is_complete:
+            self._judge(self._survey.nodes_with_copy)
+            self._survey = None
 
-    def _on_probed(self, survey: _Survey, device: DeviceId, round_: Round, _: str) -> None:
-        for node, missing in survey.missing.items():
-            if node not in round_.replies or round_.replies[node].problem:
-                missing.add(device)
-        survey.pending.remove(device)
-        if not survey.pending:
-            self._judge(survey)
-
-    def _judge(self, survey: _Survey) -> None:
-        able = {
-            node
-            for node, missing in survey.missing.items()
-            if all(survives_without(state, *missing) for state in survey.states)
-        }
+    def _judge(self, able: set[Incarnation]) -> None:
         now_ms, retry_ms = self._env.now_ms, self._env.timing.retry_max_ms
         self._owner_is_cut_off = self._owner not in able
-        self._next_probe_ms = now_ms + (retry_ms // 2 if self._owner_is_cut_off else 2 * retry_ms)
+        self._next_survey_ms = now_ms + (retry_ms // 2 if self._owner_is_cut_off else 2 * retry_ms)
         if not (able and self._owner_is_cut_off):
             self._alone_since_ms, self.is_lost = None, False
         elif self._alone_since_ms is None:
