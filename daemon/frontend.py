@@ -1,7 +1,7 @@
 """The last stage of start-up: the control socket, the mdstat copy, metrics and periodic checks."""
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, suppress
 from datetime import datetime
 from functools import partial
@@ -56,8 +56,9 @@ class Frontend:
     """Connects the handlers of `mdcadm` requests to the daemon's other parts."""
 
     def __init__(
-        self, live_config: LiveConfig, core: Core, effects: EffectHandlers, network: Network
+        self, live_config: LiveConfig, core: Core, effects: EffectHandlers, network: Network, more_checks: Sequence[Callable[[], Awaitable[list[Finding]]]] = ()
     ) -> None:
+        self._more_checks = more_checks
         self._live_config, self._core, self._effects, self._network = (
             live_config,
             core,
@@ -106,7 +107,7 @@ class Frontend:
         proposals = Proposals(access, builder, mdstat.show, snapshots, forks)
         shutdown = Shutdown(runtime.wait_exchange, view, driver, service.request_stop)
         events_after, stall_ms = history.entries_after, self._effects.fencing.stall_ms
-        checker = NodeChecker(live.snapshot, view, disks.registry, self._live_findings)
+        checker = NodeChecker(live.snapshot, view, disks.registry, self._live_findings, self._more_checks)
         bundle = SupportBundle(live.snapshot, queries.metrics_snapshot, events_after)
         drill = FenceDrill(runtime.remote_calls, node.view, stall_ms, runtime.fall_silent)
         verbs = NodeVerbs(

@@ -116,6 +116,11 @@ def parser() -> argparse.ArgumentParser:
         action="store_true",
         help="for mdcluster-park.service: keep held I/O off the CPU until a daemon runs",
     )
+    made.add_argument(
+        "--run-failover",
+        action="store_true",
+        help="for mdcluster-failover.service: run the mounts, addresses and units of failovers",
+    )
     made.add_argument("--json", action="store_true", help="with --check, --keygen or --self-test")
     made.add_argument("--version", action="version", version=f"mdclusterd {VERSION}")
     return made
@@ -137,6 +142,8 @@ def main(argv: list[str] | None = None) -> int:
         return _report_error(ConfigError(text))
     if args.guard_shutdown or args.park_io:
         return _guard_shutdown(args) if args.guard_shutdown else _park_io(args)
+    if args.run_failover:
+        return _run_failover()
     if args.self_test:
         return _self_test(in_json=args.json)
     return _provision(args) if args.provision else _run_node(args)
@@ -308,6 +315,12 @@ def _park_io(args: argparse.Namespace) -> int:
     except MdclusterError as error:
         return _report_error(error)
     return 0
+
+
+def _run_failover() -> int:
+    from mdcluster.daemon._failover import main as agent  # noqa: PLC0415
+
+    return agent.main()
 
 
 def _provision(args: argparse.Namespace) -> int:

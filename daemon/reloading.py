@@ -13,6 +13,7 @@ def settings_after_reload(running: Settings, new: Settings) -> Settings:
     return replace(
         running,
         resync=new.resync,
+        failover=new.failover,
         sites=new.sites,
         quorum=new.quorum,
         timing=replace(new.timing, **at_start) if same_watchdog else running.timing,

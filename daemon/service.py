@@ -19,6 +19,7 @@ from mdcluster.core.timing import vote_delay_ms
 from mdcluster.core.view import NodeView
 from mdcluster.daemon import startup
 from mdcluster.daemon._cpu_demand import watch_cpu_demand
+from mdcluster.daemon._failover.link import AgentLink
 from mdcluster.daemon._storage_test.sessions import StorageTests
 from mdcluster.daemon.checks._advice import daemon_advice
 from mdcluster.daemon.checks.config import configuration_findings
@@ -38,6 +39,7 @@ log = logging.getLogger("mdcluster.daemon")
 STOP_DEADLINE_S = 5.0
 """How long the core may take to stop cleanly before the daemon exits anyway."""
 RESTART_GRACE_MS = 60_000
+_UNIT_STOP_S = 45  # TimeoutStopSec= of mdclusterd.service
 
 
 class Service:
@@ -80,8 +82,11 @@ class Service:
         self._core = core = await startup.open_core(owned, live)
         self._effects = effects = await startup.start_effect_handlers(owned, live, core)
         network = startup.build_network(owned, live, core, effects.executor, self._logger)
+        self._failover = AgentLink(core.node, core.runtime, lambda: live.settings)
+        self._failover.start()
+        owned.push_async_callback(self._failover.close)
         self._network, self._can_reload = network, True
-        self._frontend = Frontend(live, core, effects, network)
+        self._frontend = Frontend(live, core, effects, network, [self._failover.findings])
         effects.executor.on_applied = (await self._frontend.start(owned, self)).on_applied
         # Record the start only now, so that repeated failed starts cannot flood the event log.
         start, me = core.store.contents.start_record.start_count, core.runtime.me
@@ -190,6 +195,7 @@ class Service:
         )
         others = changed_keys(live.settings, settings)
         self._effects.fencing.configure(live.settings)
+        self._failover.publish()
         live.config = dataclasses.replace(config, cluster_file=new, own_node=line)
         network.peers.reload(new, line)
         network.revocations.revoke(revoked_names_in(new) | rekeyed_nodes(config.cluster_file, new))
@@ -222,6 +228,9 @@ class Service:
         self._restart_requested = True
         self.request_stop()
 
+    def _extend_stop_timeout(self, wait_s: float) -> None:
+        self._notifier.notify(f"EXTEND_TIMEOUT_USEC={round((wait_s + _UNIT_STOP_S) * 1e6)}")
+
     async def _until_stopped(self, runtime: Runtime, view: Callable[[], NodeView]) -> None:
         """Wait until the core ends. After a stop request, allow it only a limited time."""
         requested = asyncio.create_task(self._stop.wait())
@@ -231,6 +240,9 @@ class Service:
         for task in self._reload_tasks:
             task.cancel()
         await self._storage_tests.stop()
+        keeps_services = self._restart_requested and self._core.driver.outlives_daemon
+        if not (keeps_services or runtime.ended.is_set()):
+            await self._failover.leave(self._extend_stop_timeout)
         deadline_s = STOP_DEADLINE_S
         if not runtime.ended.is_set():
             clusterips, network = self._live_config.config.clusterips, self._network

@@ -16,6 +16,8 @@ def _run_entry_point(module: str, function: str = "main") -> int:
 
 
 def mdclusterd() -> int:
+    if sys.argv[1:] == ["--run-failover"]:  # The agent stays small without the daemon's imports.
+        return _run_entry_point("daemon._failover.main")
     if {word.partition("=")[0] for word in sys.argv[1:] if word.startswith("-")} <= _NODE_OPTIONS:
         # Imports are most of a start. At normal priority, a busy host could be fenced meanwhile.
         compat.disable()

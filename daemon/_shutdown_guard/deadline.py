@@ -18,7 +18,7 @@ SYNC_WAIT_S: Final = 5.0
 POWER_OFF_WAIT_S: Final = 60.0
 
 
-def start_deadline(host: Host, *, reboot: bool) -> None:
+def start_deadline(host: Host, *, reboot: bool, after_s: float | None = None) -> None:
     try:
         with (host.proc / "sysrq-trigger").open("wb", buffering=0) as sysrq:
             ready, not_ready = os.pipe()
@@ -26,7 +26,7 @@ def start_deadline(host: Host, *, reboot: bool) -> None:
                 try:
                     _mark_as_essential(host)
                     os.close(not_ready)
-                    count_down(host, sysrq, reboot=reboot)
+                    count_down(host, sysrq, reboot=reboot, after_s=after_s)
                 finally:
                     os._exit(0)
     except OSError as error:
@@ -36,11 +36,11 @@ def start_deadline(host: Host, *, reboot: bool) -> None:
     os.read(ready, 1)  # systemd may send its SIGKILL as soon as the guard exits.
     os.close(ready)
     action = "reset" if reboot else "powered off"
-    log.warning("this host will be %s if it is still up in %d s", action, DEADLINE_S)
+    log.warning("this host will be %s if it is still up in %d s", action, after_s or DEADLINE_S)
 
 
-def count_down(host: Host, sysrq: BinaryIO, *, reboot: bool) -> None:
-    host.sleep(DEADLINE_S)
+def count_down(host: Host, sysrq: BinaryIO, *, reboot: bool, after_s: float | None = None) -> None:
+    host.sleep(after_s or DEADLINE_S)
     sysrq.write(b"s")
     host.sleep(SYNC_WAIT_S)
     if not reboot:

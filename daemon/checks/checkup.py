@@ -4,7 +4,7 @@ import asyncio
 import hashlib
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -57,7 +57,9 @@ class NodeChecker:
         view: Callable[[], NodeView],
         registry: DeviceRegistry,
         live_findings: Callable[[], list[Finding]],
+        more_checks: Sequence[Callable[[], Awaitable[list[Finding]]]] = (),
     ) -> None:
+        self._more_checks = more_checks
         self._configuration = configuration
         self._view = view
         self._registry = registry
@@ -69,14 +71,16 @@ class NodeChecker:
         async with self._lock:
             config = self._configuration()
             witness = partial(witness_findings, config.running, config.cluster_file)
-            of_host, of_witness, (members, of_members, advice), power = await asyncio.gather(
+            of_host, of_witness, (members, of_members, advice), power, more = await asyncio.gather(
                 self._check_in_thread(Topic.HOST, partial(_host_findings, config)),
                 self._check_in_thread(Topic.WITNESS, witness),
                 self._check_members(config.running),
                 self._check_power(config.running),
+                asyncio.gather(*(check() for check in self._more_checks)),
             )
         of_agent = (f"the fence agent fails for {x.node}: {x.problem}" for x in power if x.problem)
         found = [*of_host, *of_witness, *of_members, *self._live_findings()]
+        found += (finding for findings in more for finding in findings)
         found += _unlisted_voters(self._view(), config.cluster_file)
         found += (one for state in array_states(self._view()) for one in _array_findings(state))
         found += errors(Topic.FENCING, *of_agent)

@@ -29,6 +29,11 @@ MARKER_FILE: Final = ".mdcluster-sandbox"
 ROOT_PATH_MAX_BYTES: Final = 75
 # These ports are below the ephemeral range, so no outgoing connection takes one between two runs.
 PORTS: Final = range(12_000, 17_000)
+_SERVICE_PROGRAM: Final = """\
+#!/bin/sh
+# The start and stop program of this sandbox's failovers. See mdcluster.toml(5).
+echo "$MDCLUSTER_NODE ${MDCLUSTER_ACTION}s $MDCLUSTER_ARRAY" >>"${0%/*}/services.log"
+"""
 
 
 @contextmanager
@@ -80,6 +85,8 @@ def _create(root: Path, *, sites: bool) -> None:
         with (root / "disks" / name).open("ab") as disk:
             if disk.tell() == 0:
                 disk.truncate(DISK_BYTES)
+    (root / "service").write_text(_SERVICE_PROGRAM)
+    (root / "service").chmod(0o755)
     for name in NODES:
         (root / name).mkdir(mode=0o700, exist_ok=True)
         (root / name / "mdcluster.toml").write_text(_settings(root, name, sites), encoding="utf-8")
@@ -111,6 +118,10 @@ name = "sandbox"
 state_dir = {quoted(node, "state")}
 run_dir = {quoted(node)}
 lock_dir = {quoted("locks")}
+
+[failover]
+start_program = {quoted("service")}
+stop_program = {quoted("service")}
 
 [driver]
 kind = "embedded"

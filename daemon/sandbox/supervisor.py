@@ -36,6 +36,7 @@ The sandbox is ready. In another terminal (qemu-io is in the package qemu-utils)
 
 To crash a node for {delay} s: kill -9 $(cat gamma/pid). Its log is gamma/log.
 To keep it down for longer, first touch gamma/down, and remove that file later.
+For a failover: mdcadm --exclusive data; mdcadm --failover data; crash alpha; see services.log.
 Ctrl-C stops the sandbox. Arrays are kept for the next run, until you delete the directory."""
 
 TWO_SITE_INSTRUCTIONS: Final = """\

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
-from mdcluster.config import fencing, metrics, quorum
+from mdcluster.config import _failover, fencing, metrics, quorum
 from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import ERRORS_MAX, ConfigProblem, InvalidValueError, SettingsError
 from mdcluster.config.fencing import AgentSettings, FenceSettings
@@ -114,6 +114,7 @@ class Settings:
     quorum: QuorumSettings = field(default_factory=QuorumSettings)
     metrics: MetricsSettings = field(default_factory=MetricsSettings)
     sites: SiteSettings = field(default_factory=SiteSettings)
+    failover: _failover.FailoverSettings = field(default_factory=_failover.FailoverSettings)
 
 
 def load_settings(path: Path | str = SETTINGS_FILE, *, required: bool = False) -> Settings:
@@ -318,6 +319,11 @@ _VALIDATORS: dict[str, _Validators] = {
         "etcd_password_file": _absolute_or_none,
         "etcd_timeout_ms": _integer_validator(*quorum.TIMEOUT_LIMITS_MS),
     },
+    "failover": {
+        "start_program": _absolute_or_none,
+        "stop_program": _absolute_or_none,
+        "timeout_ms": _integer_validator(1000, 86_400_000),
+    },
     "mdstat": {"bind": _path_or_none},
     "metrics": {"listen": metrics.parse_listen},
     "control": {"read_group": _parse_group_name},
@@ -380,6 +386,7 @@ class _SettingsReader:
                 **values["fence"], agent=self._agent_settings(values["fence.agent"])
             ),
             sites=self._read_sites(_table_of(document, "sites")),
+            failover=_failover.FailoverSettings(**values["failover"]),
         )
         self._check_conflicts(settings)
         if self._errors:
@@ -451,6 +458,9 @@ class _SettingsReader:
             self._add_error(section, key, text)
         for key, text in quorum.find_conflicts(settings.quorum):
             self._add_error("quorum", key, text)
+        if bool(settings.failover.start_program) != bool(settings.failover.stop_program):
+            text = "failover.start_program and failover.stop_program need each other; set both"
+            self._add_error("failover", "", text)
         resync = settings.resync
         if resync.window_min_kib > resync.window_max_kib:
             self._add_error(

@@ -41,6 +41,7 @@ from mdcluster.core.effects import (
     Send,
     SetTimer,
 )
+from mdcluster.core.model import _failover
 from mdcluster.core.model.ids import NodeId
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime.store import (
@@ -65,6 +66,8 @@ _IMMEDIATE_EFFECTS = (
     AllowReads,
     Notify,
     AccessWitness,
+    _failover.AllowServices,
+    _failover.RebootHost,
 )
 
 

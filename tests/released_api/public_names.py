@@ -13,6 +13,7 @@ INTENDED = {
     *(f"mdcluster.control:{name}" for name in control.__all__),
     "mdcluster.config.fencing:FenceSettings.reserve_all_members",
     "mdcluster.config.settings:PolicySettings.feature_level_max",
+    "mdcluster.config.settings:Settings.failover",
     "mdcluster.control.checkup:Checkup.advice",
     "mdcluster.control.provision:Op.ACCEPT",
     "mdcluster.control.provision:Op.OFFERS",

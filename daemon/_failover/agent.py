@@ -1,0 +1,214 @@
+"""The failover agent, which carries out the daemon's plan and enforces the service lease.
+
+The daemon stays connected to the agent's socket, where a newline from either side means that its
+file has changed. A connection that begins with a `Spec` asks for a check instead. The agent ends
+when no daemon is connected and nothing runs.
+"""
+
+import asyncio
+import json
+import logging
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Any, Final
+
+from mdcluster.control.json_records import from_json
+from mdcluster.core.model._failover import Action
+from mdcluster.daemon._failover import systemd
+from mdcluster.daemon._failover.check import host_problems
+from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.records import HostSetup, Progress, Report, Spec, json_line
+from mdcluster.daemon._failover.run import Run
+from mdcluster.errors import MdclusterError
+
+log = logging.getLogger("mdcluster.daemon")
+
+TICK_S: Final = 0.25
+"""The longest sleep while anything runs, because timers stand still in a suspended host."""
+SYSTEMD_WAIT_S: Final = 5.0
+FIRST_CONTACT_MS: Final = 5000
+REPLACEMENT_MS: Final = 3000
+"""The lease that must be left for the start of an upgraded agent."""
+
+
+class Ending(Enum):
+    IDLE = auto()
+    OUTDATED = auto()
+
+
+class Agent:
+    def __init__(self, host: Host, is_outdated: Callable[[], bool]) -> None:
+        self._host, self._is_outdated = host, is_outdated
+        self._commands = host.commands_of("agent")
+        self._unit_files = systemd.UnitFiles(host)
+        self._plan, self._saved = host.mailbox.plan(), host.mailbox.report()
+        self._runs = {one.job.group: Run(host, self, one) for one in self._saved.runs}
+        self._daemons: set[asyncio.StreamWriter] = set()
+        self._awaits_daemon_until_ms = host.now_ms() + FIRST_CONTACT_MS
+        self._wake = asyncio.Event()
+        self._workers: set[asyncio.Task[None]] = set()
+        self._chores: set[asyncio.Task[None]] = set()  # These must end before the agent does.
+        self._installed: tuple[list[Spec], HostSetup] | None = None
+        self._is_leaving = self._is_rebooting = self._wants_replacement = False
+
+    async def serve(self) -> Ending:
+        for run in self._runs.values():
+            self._spawn(self._workers, run.work())
+        self._tick()
+        if self._plan.setup.has_systemd:
+            systemd.watch_units(self._host.root, self._wake_runs)
+        server = await asyncio.start_unix_server(self._on_connection, self._host.mailbox.socket)
+        self._host.mailbox.socket.chmod(0o600)
+        try:
+            while (ending := self._ending()) is None:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(self._sleep_s()):
+                        await self._wake.wait()
+                self._wake.clear()
+                self._tick()
+            return ending
+        finally:
+            server.close()
+            for daemon in self._daemons:
+                daemon.close()
+            for task in self._workers | self._chores:
+                task.cancel()
+
+    def _spawn(self, tasks: set[asyncio.Task[None]], work: Coroutine[Any, Any, None]) -> None:
+        tasks.add(task := asyncio.create_task(work))
+        task.add_done_callback(lambda _: self._wake.set())
+
+    def _wake_runs(self) -> None:
+        for run in self._runs.values():
+            if not run.stop_error:  # Each attempt to stop would otherwise cause the next.
+                run.wake.set()
+
+    @property
+    def _live_runs(self) -> list[Run]:
+        return [run for run in self._runs.values() if not run.is_down]
+
+    @property
+    def _is_alone(self) -> bool:
+        return not self._daemons and self._host.now_ms() >= self._awaits_daemon_until_ms
+
+    def _sleep_s(self) -> float | None:
+        if self._daemons and not self._live_runs and self._saved == self._report():
+            return None
+        left_ms = self._host.lease_left_ms()
+        return min(left_ms / 1000, TICK_S) if left_ms > 0 else TICK_S
+
+    def _ending(self) -> Ending | None:
+        live = self._live_runs
+        if self._chores:
+            return None
+        # The next daemon retries a failed stop. Until then, a sandbox must leave no process behind.
+        if self._is_alone and all(x.stop_error and x.progress.setup.is_embedded for x in live):
+            return Ending.IDLE
+        has_time = not live or self._host.lease_left_ms() >= REPLACEMENT_MS
+        if self._wants_replacement and has_time and all(run.is_steady for run in live):
+            return Ending.OUTDATED
+        return None
+
+    def _tick(self) -> None:
+        self._plan = plan = self._host.mailbox.plan()
+        if plan.reboot_reason and not (self._is_rebooting or plan.setup.is_embedded):
+            self._is_rebooting = self._is_leaving = True
+            self._spawn(self._chores, self._reboot())
+        self._steer_runs()
+        self.save()
+        if plan.setup.has_systemd and self._installed != (self._specs(), plan.setup):
+            self._installed = self._specs(), plan.setup
+            self._spawn(self._chores, self._prepare_units())
+        for tasks in (self._workers, self._chores):
+            for task in [task for task in tasks if task.done()]:
+                tasks.remove(task)
+                task.result()  # After a bug, the next agent goes on from the files.
+
+    def _steer_runs(self) -> None:
+        jobs = {job.group: job for job in self._plan.jobs}
+        ordered = {(job.group, job.epoch) for job in self._plan.jobs}
+        for group, run in [*self._runs.items()]:
+            if run.is_down and (group, run.progress.job.epoch) not in ordered:
+                del self._runs[group]
+        for group in jobs.keys() - self._runs.keys():
+            self._runs[group] = Run(self._host, self, Progress(jobs[group], self._plan.setup))
+            self._spawn(self._workers, self._runs[group].work())
+        for group, run in self._runs.items():
+            lost_arrays = self._is_alone and run.progress.setup.is_embedded
+            if self._is_rebooting or lost_arrays or (group, run.progress.job.epoch) not in ordered:
+                action = Action.ABORT
+            else:
+                action = jobs[group].escalated(Action.STOP if self._is_leaving else Action.RUN).action
+            run.steer(action, self._plan.setup)
+
+    def _report(self) -> Report:
+        return Report(tuple(run.progress for run in self._runs.values()), self._is_leaving)
+
+    def save(self) -> bool:
+        if (report := self._report()) != self._saved:
+            try:
+                self._host.mailbox.write(report)
+            except OSError as error:
+                log.error("cannot save the state of the failovers: %s", error)
+                return False
+            self._saved = report
+            for daemon in self._daemons:
+                daemon.write(b"\n")
+        return True
+
+    def _specs(self) -> list[Spec]:
+        running = (run.progress.job.spec for run in self._live_runs)
+        return [*dict.fromkeys((*self._plan.candidacies, *running))]
+
+    async def install_unit_files(self) -> None:
+        if self._plan.setup.has_systemd:
+            await self._unit_files.install(self._specs(), self._plan.setup)
+
+    async def _prepare_units(self) -> None:
+        try:
+            await self.install_unit_files()
+        except (MdclusterError, OSError) as error:  # A start tries again, and reports the error.
+            log.warning("%s", error)
+
+    async def notice_shutdown(self) -> None:
+        with suppress(OSError):
+            if self._plan.setup.has_systemd and await systemd.is_shutting_down(self._commands):
+                self._is_leaving = True
+                self._steer_runs()
+
+    async def _reboot(self) -> None:
+        """Begin an ordinary reboot, in which the shutdown guard fails the held I/O."""
+        has_systemd = self._plan.setup.has_systemd
+        with suppress(OSError):  # This includes the timeout.
+            async with asyncio.timeout(SYSTEMD_WAIT_S):
+                if has_systemd and await systemd.is_shutting_down(self._commands):
+                    return  # A power-off must not become a reboot. The guard has its own deadline.
+        log.critical("rebooting this host: %s", self._plan.reboot_reason)
+        self._host.reset_later()
+        command = "systemctl start --no-block --job-mode=replace-irreversibly reboot.target"
+        with suppress(OSError):
+            await self._commands.run(*(command.split() if has_systemd else ["reboot"]))
+
+    async def _on_connection(self, reader: asyncio.StreamReader, to: asyncio.StreamWriter) -> None:
+        with suppress(ConnectionError, asyncio.CancelledError):
+            if request := (await reader.readline()).strip():
+                spec = from_json(Spec, json.loads(request), "check", strict=False)
+                running = [run.progress.job.spec for run in self._live_runs]
+                setup = self._host.mailbox.plan().setup
+                to.write(json_line(await host_problems(self._host, setup, spec, running)))
+            else:
+                await self._follow_daemon(reader, to)
+        to.close()
+
+    async def _follow_daemon(self, reader: asyncio.StreamReader, to: asyncio.StreamWriter) -> None:
+        self._daemons.add(to)
+        self._awaits_daemon_until_ms, self._wants_replacement = 0, self._is_outdated()
+        to.write(b"\n")
+        try:
+            self._wake.set()
+            while await reader.read(4096):
+                self._wake.set()
+        finally:
+            self._daemons.remove(to)
+            self._wake.set()

@@ -1,0 +1,139 @@
+"""The check that this host can run a group, and that nothing else starts its parts."""
+
+import asyncio
+import os
+import re
+from collections.abc import AsyncIterator, Iterator, Sequence
+from typing import Final
+
+from mdcluster.blockdev import read_attribute
+from mdcluster.daemon._failover import systemd
+from mdcluster.daemon._failover.cgroups import unified_hierarchy
+from mdcluster.daemon._failover.commands import Commands
+from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.names import mount_unit_name, spec_problems
+from mdcluster.daemon._failover.parts import FloatingAddress, PartError
+from mdcluster.daemon._failover.records import HostSetup, Spec, Volume
+from mdcluster.daemon._shutdown_guard.users import _unescape
+
+_STARTERS: Final = ("WantedBy", "RequiredBy", "BoundBy", "UpheldBy", "TriggeredBy")
+_BOOT_TARGETS: Final = {"default.target", "multi-user.target", "graphical.target", "basic.target"}
+
+
+async def host_problems(
+    host: Host, setup: HostSetup, spec: Spec, running: Sequence[Spec]
+) -> list[str]:
+    """Return each problem with its next step. `running` has the groups that run on this host."""
+    if found := [*spec_problems(spec, setup)]:
+        return found
+    try:
+        found += await asyncio.to_thread(lambda: [*_file_problems(host, setup, spec)])
+        if spec.address and not setup.is_embedded:
+            found += _address_problems(host, spec, running)
+        if setup.has_systemd:
+            found += [text async for text in _systemd_problems(host, setup, spec)]
+    except (systemd.SystemdError, OSError) as error:
+        found.append(f"the check has failed: {error}; try again")
+    return found
+
+
+def _file_problems(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
+    for path in sorted({setup.start_program, setup.stop_program} - {""}):
+        if not (os.path.isfile(path) and os.access(path, os.X_OK)):
+            yield f"{path} is not an executable file; install it, or correct [failover]"
+    for volume in () if setup.is_embedded else spec.volumes:
+        device = host.device(volume.array, setup)
+        yield from _fstab_problems(host, volume, device)
+        if volume.mount_point:
+            yield from _mount_problems(host, volume, device)
+
+
+def _fstab_problems(host: Host, volume: Volume, device: str) -> Iterator[str]:
+    for line in read_attribute(host.root, "etc/fstab").splitlines():
+        source, point, _, options, *_ = *map(_unescape, line.split()), "", "", "", ""
+        is_ours = source in (device, f"/dev/md/{volume.array}")
+        is_ours |= os.path.normpath(point) == volume.mount_point
+        is_manual = "noauto" in options.split(",") and "x-systemd.automount" not in options
+        if is_ours and not is_manual and not source.startswith("#"):
+            yield f"/etc/fstab mounts {point}; remove that line, and run systemctl daemon-reload"
+
+
+def _mount_problems(host: Host, volume: Volume, device: str) -> Iterator[str]:
+    point, (own, others) = volume.mount_point, host.mount_points(device)
+    path, unit_file = host.root / point[1:], f"etc/systemd/system/{mount_unit_name(point)}"
+    if os.path.lexists(host.root / unit_file):
+        yield f"/{unit_file} also defines {point}; remove it, and run systemctl daemon-reload"
+    if point in others:
+        yield f"another file system is mounted on {point}; unmount it"
+    elif point in own:
+        return
+    elif own:
+        yield f"{volume.array} is mounted on {min(own)}; unmount it, or use that mount point"
+    elif os.path.realpath(path) != str(path):
+        yield f"{point} leads through a symbolic link; use {os.path.realpath(path)}"
+    elif not next(one for one in (path, *path.parents) if one.exists()).is_dir():
+        yield f"{point} is not a directory; choose another mount point"
+
+
+def _address_problems(host: Host, spec: Spec, running: Sequence[Spec]) -> Iterator[str]:
+    address = FloatingAddress(host.network, spec)
+    if address.present() and not any(one.address == spec.address for one in running):
+        yield f"this host already has the address {spec.address}; remove it, or choose a free one"
+    try:
+        address.wanted()
+    except PartError as error:
+        yield str(error)
+
+
+async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterator[str]:
+    commands, units = host.commands_of("agent"), spec.units if setup.runs_units else ()
+    for unit in (*(f"mdcluster-activate@{one.array}.service" for one in spec.volumes), *units):
+        if starter := await _boot_starter(commands, unit):
+            how = "" if starter == unit else f" through {starter}"
+            cure = f"run systemctl disable {starter}"
+            if starter != unit and starter.endswith(".mount"):
+                cure = "remove that mount from /etc/fstab, and run systemctl daemon-reload"
+            yield f"{unit} starts at boot{how}; {cure}"
+    if not units:
+        return
+    if unified_hierarchy(host) is None:
+        yield "units cannot be frozen here; boot with systemd.unified_cgroup_hierarchy=1"
+    has_array = not spec.name or (host.root / host.device(spec.name, setup)[1:]).exists()
+    names = "LoadState", "ActiveState", "Type", "RemainAfterExit", "ExecStart", "ConsistsOf"
+    for name, found in (await systemd.show(commands, units, *names)).items():
+        for text in _unit_problems(name, found):
+            yield text
+        if found["ActiveState"] == "active" and not has_array:
+            yield f"{name} runs here without {spec.name}; run systemctl stop {name}"
+
+
+def _unit_problems(name: str, unit: systemd.Properties) -> Iterator[str]:
+    if unit["LoadState"] == "not-found":
+        yield f"there is no unit {name}; install it, or correct --unit"
+    elif unit["LoadState"] != "loaded":
+        yield f"{name} cannot be started ({unit['LoadState']}); see systemctl status {name}"
+    elif unit["Id"] != name:
+        yield f"{name} is an alias; name {unit['Id']} instead"
+    elif re.search(r"path=(\S*/)?true ", unit["ExecStart"]):
+        parts = unit["ConsistsOf"] or "those"
+        yield f"{name} only groups other units, and hides their failures; name {parts} instead"
+    elif (unit["Type"], unit["RemainAfterExit"]) == ("oneshot", "no"):
+        yield f"{name} ends at once, which counts as a failure; give it RemainAfterExit=yes"
+
+
+async def _boot_starter(commands: Commands, unit: str) -> str | None:
+    """Return the unit through which a boot starts `unit`. Links by generators count too."""
+    starters, seen = {unit: unit}, {unit}  # The values are the last units that are not targets.
+    while starters:
+        shown = await systemd.show(commands, [*starters], "UnitFileState", *_STARTERS)
+        below, starters = starters, {}
+        for name, found in shown.items():
+            # systemctl quotes a name that has a backslash.
+            words = " ".join(found[key] for key in _STARTERS).replace("\\\\", "\\").split()
+            parents = {word.strip('"') for word in words}
+            if parents & _BOOT_TARGETS or (name == unit and found["UnitFileState"] == "enabled"):
+                return below[name]
+            for parent in sorted(parents - seen):
+                starters[parent] = below[name] if parent.endswith(".target") else parent
+            seen |= parents
+    return None

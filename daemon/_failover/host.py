@@ -1,0 +1,48 @@
+"""The agent's access to the host. Tests supply a fake one."""
+
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from mdcluster.blockdev import read_attribute
+from mdcluster.daemon._failover.commands import Commands
+from mdcluster.daemon._failover.network import Network
+from mdcluster.daemon._failover.records import HostSetup, Mailbox, Spec
+from mdcluster.daemon._shutdown_guard.users import _mounts_of
+from mdcluster.devnames import kernel_names
+
+
+@dataclass(frozen=True)
+class Host:
+    root: Path
+    mailbox: Mailbox
+    network: Network
+    commands_of: Callable[[str], Commands]
+    kill: Callable[[int, int], None]
+    now_ms: Callable[[], int]
+    reset_later: Callable[[], None]
+
+    def lease_left_ms(self) -> int:
+        return self.mailbox.lease_ms() - self.now_ms()
+
+    def permit(self, spec: Spec) -> Path:
+        """Return the file without which systemd starts none of the group's units."""
+        return self.mailbox.directory / f"{spec.name}.runs-here"
+
+    def device(self, array: str, setup: HostSetup) -> str:
+        """Return the array's device, present or future. /dev/md/NAME could be a foreign array."""
+        if setup.is_embedded:
+            return f"{setup.nbd_dir}/{array}.sock"
+        block, names = self.root / "sys/block", kernel_names(array)
+        kinds = {name: read_attribute(block / name, "md/metadata_version") for name in names}
+        ours = [name for name in names if kinds[name] == "external:mdcluster"]
+        free = [name for name in names if not kinds[name]]
+        return f"/dev/{(*ours, *free, names[-1])[0]}"
+
+    def mount_points(self, device: str) -> tuple[set[str], set[str]]:
+        """Return the device's mount points, and all others. This never waits for held I/O."""
+        number = read_attribute(self.root / "sys/block" / os.path.basename(device), "dev")
+        mounts = {*_mounts_of(self.root / "proc/self").values()}
+        own = {one for one in mounts if one.number == number or one.source == device}
+        return {str(one.point) for one in own}, {str(one.point) for one in mounts - own}

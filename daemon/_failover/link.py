@@ -1,0 +1,258 @@
+"""The daemon's link between the core and the agent. Without a group, it writes and starts nothing."""
+
+import asyncio
+import json
+import logging
+from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
+from typing import Final
+
+from mdcluster.config.settings import Settings
+from mdcluster.control.checkup import Finding, Topic, errors
+from mdcluster.control.json_records import from_json
+from mdcluster.core.model import _failover as model
+from mdcluster.core.model._failover import Action, Readiness, ServiceState
+from mdcluster.core.model.ids import ArrayId, NodeId
+from mdcluster.core.node import Node
+from mdcluster.daemon._failover.launcher import POLL_S, Launcher
+from mdcluster.daemon._failover.names import full_unit_name
+from mdcluster.daemon._failover.records import HostSetup, Job, Plan, Spec, Volume, json_line
+from mdcluster.errors import MdclusterError
+from mdcluster.runtime.loop import Runtime
+
+log = logging.getLogger("mdcluster.daemon")
+
+CHECK_TIMEOUT_S: Final = 28.0
+LINGER_S: Final = 30.0
+"""How long the agent stays after a check, which a new group usually follows."""
+RETRY_S: Final = 0.2
+QUIET_ATTEMPTS: Final = 5
+
+
+class AgentLink:
+    def __init__(self, node: Node, runtime: Runtime, settings: Callable[[], Settings]) -> None:
+        self._node, self._runtime, self._settings = node, runtime, settings
+        self._launcher = Launcher(settings().paths.run_dir)
+        self._mailbox = self._launcher.mailbox
+        self._written, self._report = self._mailbox.plan(), self._mailbox.report()
+        # The arrays of an embedded daemon have ended with it.
+        least = Action.ABORT if self._written.setup.is_embedded else Action.RUN
+        self._jobs = {job.group: job.escalated(least) for job in self._written.jobs}
+        self._reboot_reason = self._written.reboot_reason
+        self._agent: asyncio.StreamWriter | None = None
+        self._observed: model.ServicesObserved | None = None
+        self._is_needed, self._is_connected = asyncio.Event(), asyncio.Event()
+        self._recent_checks = 0
+        self._is_leaving = False
+
+    def start(self) -> None:
+        runtime, on_stored = self._runtime, self._runtime.on_cluster_stored
+
+        def on_cluster_stored() -> None:
+            on_stored()
+            self.publish()
+
+        runtime.on_cluster_stored = on_cluster_stored
+        runtime.remote_calls.methods["failover_check"] = self._on_check
+        runtime._effect_handlers[model.ControlServices] = self._on_order
+        runtime._effect_handlers[model.AllowServices] = self._on_lease
+        runtime._effect_handlers[model.RebootHost] = self._on_reboot
+        self.publish()
+        self._tell_core()
+        self._task = asyncio.create_task(self._stay_connected())
+
+    async def close(self) -> None:
+        self._task.cancel()
+        await asyncio.wait([self._task])
+        if all(run.state is ServiceState.DOWN for run in self._report.runs):
+            await self._launcher.reap()
+
+    async def leave(self, on_wait: Callable[[float], None]) -> None:
+        """Have this node's services stopped, and wait for that for a limited time."""
+        self._is_leaving = True
+        self._tell_core()
+        if not self._is_stopping():
+            return
+        limit_s = self._settings().failover.timeout_ms / 1000
+        log.info("waiting up to %g s for the services of this node's failovers to stop", limit_s)
+        on_wait(limit_s)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(limit_s):
+                while self._is_stopping() and not self._runtime.ended.is_set():  # noqa: ASYNC110
+                    await asyncio.sleep(POLL_S)
+
+    def _is_stopping(self) -> bool:
+        stuck = {run.job.group for run in self._report.runs if run.state is ServiceState.STUCK}
+        groups = self._node.stable_state.cluster.failovers
+        return any(self._node._services.holds(x.key) for x in groups if x.key not in stuck)
+
+    # --- from the core to the agent --------------------------------------------------------
+
+    def _on_order(self, effect: model.ControlServices) -> None:
+        order, job = effect.order, self._jobs.get(effect.order.group)
+        if job is None or job.epoch != order.epoch:
+            spec = _spec(order.services, order.array_names) if order.services else Spec()
+            job = Job(order.group, order.epoch, order.action, spec)
+        self._jobs[order.group] = job.escalated(order.action)
+        self.publish()
+
+    def _on_lease(self, effect: model.AllowServices) -> None:
+        try:
+            if not self._mailbox.directory.exists():
+                self._mailbox.create()
+            self._mailbox.write_lease(effect.until_ms)
+        except OSError as error:
+            log.error("cannot renew the lease of the failovers: %s", error)
+            if effect.until_ms < self._mailbox.lease_ms():
+                self._mailbox.revoke_lease()
+        self._ring()
+
+    def _on_reboot(self, effect: model.RebootHost) -> None:
+        log.critical("this host must reboot: %s", effect.why)
+        self._reboot_reason = effect.why
+        self.publish()
+
+    def publish(self) -> None:
+        """Bring the agent's plan up to date with the orders, the groups and the settings."""
+        groups = {group.key for group in self._node.stable_state.cluster.failovers}
+        down = {x.job[:2] for x in self._report.runs if x.state is ServiceState.DOWN}
+        self._jobs = {
+            group: job
+            for group, job in self._jobs.items()
+            if group in groups or (group, job.epoch) not in down
+        }
+        plan = Plan(self._setup(), self._candidacies(), (*self._jobs.values(),), self._reboot_reason)
+        has_work = bool(plan.candidacies or plan.jobs or plan.reboot_reason or self._report.runs)
+        # The agent must also run once more to remove the unit files of the last group.
+        if has_work or self._recent_checks or self._written.candidacies:
+            self._is_needed.set()
+        elif self._agent:
+            self._is_needed.clear()
+            self._agent.close()
+        if self._is_needed.is_set() and plan != self._written:
+            try:
+                self._mailbox.create()
+                self._mailbox.write(plan)
+                self._written = plan
+            except OSError as error:
+                log.error("cannot instruct the failover agent: %s", error)
+            self._ring()
+            asyncio.get_running_loop().call_later(RETRY_S, self.publish)
+
+    def _ring(self) -> None:
+        agent = self._agent
+        if agent and not agent.is_closing() and not agent.transport.get_write_buffer_size():
+            agent.write(b"\n")
+
+    def _setup(self) -> HostSetup:
+        settings, config = self._settings(), self._node.config
+        return HostSetup(
+            node=config.name,
+            has_systemd=self._launcher.has_systemd,
+            nbd_dir="" if config.arrays_outlive_daemon else str(settings.paths.nbd_dir),
+            start_program=settings.failover.start_program or "",
+            stop_program=settings.failover.stop_program or "",
+            timeout_ms=settings.failover.timeout_ms,
+        )
+
+    def _candidacies(self) -> tuple[Spec, ...]:
+        me = self._node.config
+        return tuple(
+            _spec(group.config.services, map(self._name_of, group.arrays))
+            for group in self._node.stable_state.cluster.failovers
+            if not me.spectator and (not group.config.nodes or me.name in group.config.nodes)
+        )
+
+    def _name_of(self, array: str) -> str:
+        state = self._node.stable_state.array(ArrayId(array))
+        return state.name if state else array
+
+    # --- from the agent to the core --------------------------------------------------------
+
+    async def _stay_connected(self) -> None:
+        failures = 0
+        while await self._is_needed.wait():
+            try:
+                await self._follow_agent()
+                failures = 0
+            except (OSError, ValueError, MdclusterError) as error:
+                failures += 1
+                if failures == QUIET_ATTEMPTS:
+                    hint = self._launcher.log_hint
+                    log.error("the failover agent does not answer (%s); see %s", error, hint)
+            self._tell_core()
+            await asyncio.sleep(RETRY_S)
+            if not self._is_needed.is_set():
+                await self._launcher.reap()
+
+    async def _follow_agent(self) -> None:
+        reader, writer = await self._launcher.connect()
+        try:
+            writer.write(b"\n")
+            while await reader.read(4096):
+                self._agent, self._report = writer, self._mailbox.report()
+                if not self._is_connected.is_set():
+                    self._is_connected.set()
+                    self._ring()
+                self._tell_core()
+                self.publish()
+        finally:
+            self._agent = None
+            self._is_connected.clear()
+            writer.close()
+
+    def _tell_core(self) -> None:
+        readiness = Readiness.READY if self._agent else Readiness.ABSENT
+        if self._is_leaving or (self._agent and self._report.is_leaving):
+            readiness = Readiness.LEAVING
+        statuses = tuple(
+            model.ServiceStatus(ArrayId(run.job.group), run.job.epoch, run.state, run.detail)
+            for run in self._report.runs
+        )
+        if (observed := model.ServicesObserved(readiness, statuses)) != self._observed:
+            self._observed = observed
+            self._runtime.feed(observed)
+
+    # --- checks ----------------------------------------------------------------------------
+
+    async def findings(self) -> list[Finding]:
+        specs = self._candidacies()
+        results = zip(specs, await asyncio.gather(*map(self._check, specs)), strict=True)
+        texts = (f"the failover of {spec.name}: {text}" for spec, found in results for text in found)
+        return errors(Topic.HOST, *texts)
+
+    async def _on_check(self, _: NodeId, argument: str) -> list[str]:
+        try:
+            asked = from_json(Spec, json.loads(argument), "services", strict=False)
+        except (ValueError, RecursionError):
+            raise MdclusterError("the services to check are not valid JSON") from None
+        return await self._check(_spec(asked, (self._name_of(x.array) for x in asked.volumes)))
+
+    async def _check(self, spec: Spec) -> list[str]:
+        self._recent_checks += 1
+        self.publish()
+        try:
+            async with asyncio.timeout(CHECK_TIMEOUT_S):
+                while True:
+                    await self._is_connected.wait()
+                    with suppress(OSError, ValueError):  # The agent is being replaced.
+                        reader, writer = await asyncio.open_unix_connection(self._mailbox.socket)
+                        with closing(writer):
+                            writer.write(json_line(spec))
+                            return list(json.loads(await reader.read()))
+                    await asyncio.sleep(RETRY_S)
+        except TimeoutError:
+            return [f"the failover agent does not answer; see {self._launcher.log_hint}"]
+        finally:
+            asyncio.get_running_loop().call_later(LINGER_S, self._forget_check)
+
+    def _forget_check(self) -> None:
+        self._recent_checks -= 1
+        self.publish()
+
+
+def _spec(services: model.Services | Spec, names: Iterable[str]) -> Spec:
+    mounts = [(one.mount_point, one.mount_options) for one in services.volumes]
+    volumes = tuple(Volume(name, *mount) for name, mount in zip(names, mounts, strict=True))
+    units = tuple(map(full_unit_name, services.units))
+    return Spec(volumes, services.address, services.interface, units)

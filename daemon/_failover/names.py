@@ -1,0 +1,84 @@
+"""Validation and escaping of a group's names, which come from the network."""
+
+import ipaddress
+import os
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from mdcluster.daemon._failover.records import HostSetup, Spec, Volume
+
+AGENT_UNIT: Final = "mdcluster-failover.service"
+DAEMON_UNIT: Final = "mdclusterd.service"
+_USABLE_TYPES: Final = "service|socket|timer|path|mount"
+_OTHER_TYPES: Final = "target|automount|swap|device|slice|scope"
+_UNIT_CHARS: Final = r"(?:[\w:.-]|\\x[0-9a-f]{2})"
+_UNIT: Final = re.compile(rf"\w{_UNIT_CHARS}*(@{_UNIT_CHARS}+)?\.({_USABLE_TYPES})", re.ASCII)
+_UNIT_CHARS_MAX: Final = 250
+_SYSTEM_DIRECTORY: Final = re.compile(
+    r"/(|etc|usr|run|var|var/lib|(usr/)?(s?bin|lib|lib64))"
+    r"|/(proc|sys|dev|run/systemd|(run|var/lib)/mdcluster)(/.*)?"
+)
+
+
+def full_unit_name(unit: str) -> str:
+    return unit if re.search(rf"\.({_USABLE_TYPES}|{_OTHER_TYPES})\Z", unit) else f"{unit}.service"
+
+
+def mount_unit_name(point: str) -> str:
+    """Escape a path as `systemd-escape --path --suffix=mount` does."""
+    name = re.sub(rb"^\.|[^\w:./]", lambda x: rb"\x%02x" % x[0][0], os.fsencode(point.strip("/")))
+    return f"{name.decode().replace('/', '-')}.mount"
+
+
+def spec_problems(spec: Spec, setup: HostSetup) -> Iterator[str]:
+    """Yield the reasons why no name of this group may reach a unit file or a command."""
+    for volume in spec.volumes:
+        yield from _volume_problems(volume)
+    for unit in spec.units:
+        if not _UNIT.fullmatch(unit) or len(unit) > _UNIT_CHARS_MAX:
+            yield f"{unit!r} is not a service, socket, timer, path or mount; name such units"
+        elif unit in (AGENT_UNIT, DAEMON_UNIT):
+            yield f"{unit} must run on every node; leave it out"
+    if spec.address and not _is_host_address(spec.address):
+        yield f"{spec.address!r} is not a host's address with a prefix; write it as 192.0.2.10/24"
+    if not re.fullmatch(r"(\w[\w.-]{0,14})?", spec.interface, re.ASCII):
+        yield f"{spec.interface!r} is not the name of an interface; see ip link"
+    if setup.start_program:
+        return
+    programs = "set [failover] start_program and stop_program"
+    if spec.units and not setup.has_systemd:
+        yield f"systemd does not run this daemon, so it cannot start units; {programs}"
+    if setup.is_embedded and (spec.address or any(one.mount_point for one in spec.volumes)):
+        yield f"mounts and addresses need the kernel driver; use it, or {programs}"
+
+
+def _volume_problems(volume: Volume) -> Iterator[str]:
+    array, point, options = volume
+    if not re.fullmatch(r"\w[\w.:+-]{0,63}", array, re.ASCII):
+        yield f"{array!r} is not the name of an array; see mdcadm --detail --scan"
+    if _SYSTEM_DIRECTORY.fullmatch(point):
+        yield f"the host itself needs {point}; choose another mount point"
+    elif point and not _is_plain_path(point):
+        yield f"{point!r} cannot be a mount point; use a short absolute path, such as /srv/data"
+    is_plain = re.fullmatch(r'[\w=,.:/@+%"-]*', options, re.ASCII)
+    if not is_plain or {"bind", "rbind", "move", "remount", "loop"} & {*options.split(",")}:
+        yield f"{options!r} are not a file system's options; write them as noatime,nodev"
+
+
+def _is_plain_path(path: str) -> bool:
+    return (
+        path.isprintable()
+        and re.fullmatch(r"""(/[^/\\"']+)+""", path) is not None
+        and path == os.path.normpath(path).strip()
+        and len(mount_unit_name(path)) <= _UNIT_CHARS_MAX
+    )
+
+
+def _is_host_address(text: str) -> bool:
+    try:
+        ip = ipaddress.ip_interface(text).ip
+    except ValueError:
+        return False
+    is_special = ip.is_multicast or ip.is_unspecified or ip.is_loopback
+    return "/" in text and "%" not in text and not is_special

@@ -1,0 +1,250 @@
+"""One epoch of a group on this host, from its start until it is down.
+
+* `steer` never waits, so no hung command delays a pause or a kill.
+* The progress is saved before a part starts, so the next agent knows what to stop.
+* `DOWN` comes only after every part has stopped and every command has ended. It is final.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Any, Final, Protocol
+
+from mdcluster.core.model._failover import Action, ServiceState
+from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.names import spec_problems
+from mdcluster.daemon._failover.parts import Part, PartError, Programs, parts_of
+from mdcluster.daemon._failover.records import HostSetup, Progress
+from mdcluster.daemon._failover.systemd import SystemdError
+from mdcluster.errors import MdclusterError
+
+log = logging.getLogger("mdcluster.daemon")
+
+POLL_S: Final = 5.0
+CHANGING_POLL_S: Final = 0.5
+RETRY_MIN_S: Final = 0.05
+RETRY_MAX_S: Final = 2.0
+FAILING_STOP_MS: Final = 10_000
+"""How long a stop may keep failing before it counts as stuck."""
+
+
+class Goal(Enum):
+    RUN = auto()
+    PAUSE = auto()
+    STOP = auto()
+    KILL = auto()
+
+
+class Supervisor(Protocol):
+    def save(self) -> bool: ...
+
+    async def install_unit_files(self) -> None: ...
+
+    async def notice_shutdown(self) -> None:
+        """If the host is shutting down, steer every run to a stop."""
+
+
+class Run:
+    def __init__(self, host: Host, supervisor: Supervisor, progress: Progress) -> None:
+        self.progress = progress
+        self.stop_error = ""
+        self.wake = asyncio.Event()
+        self._host, self._supervisor = host, supervisor
+        self._commands = host.commands_of(progress.job.group)
+        self._goal: Goal | None = None
+        self._stopping_since_ms: int | None = None
+        self._interruptible: asyncio.Task[float] | None = None
+        self._has_stopped_programs = False
+        self._retry_s = RETRY_MIN_S
+
+    @property
+    def is_down(self) -> bool:
+        return self.progress.state is ServiceState.DOWN
+
+    @property
+    def is_steady(self) -> bool:
+        return self.is_down or (self._goal is Goal.RUN and self.progress.is_started)
+
+    def steer(self, action: Action, setup: HostSetup) -> None:
+        if self.is_down:
+            return
+        job = self.progress.job.escalated(action)
+        if self._host.lease_left_ms() > 0:
+            goals = {Action.RUN: Goal.RUN, Action.STOP: Goal.STOP}
+        else:
+            goals = {Action.RUN: Goal.PAUSE}
+        before, self._goal = self._goal, goals.get(job.action, Goal.KILL)
+        if self._goal is not before:
+            self._change_course(before)
+        elif self._goal is Goal.PAUSE:
+            self._tell_parts(lambda part: part.pause())  # A unit may have been about to start.
+        self._update(job=job, setup=_reloaded(self.progress.setup, setup))
+        self._report_slow_stop()
+
+    def _change_course(self, before: Goal | None) -> None:
+        if self._interruptible:
+            self._interruptible.cancel()
+        self.wake.set()
+        if not self.progress.devices:
+            return
+        spec = self.progress.job.spec
+        if self._goal is not Goal.RUN:
+            self._host.permit(spec).unlink(missing_ok=True)
+        if self._goal is Goal.PAUSE:
+            self._tell_parts(lambda part: part.pause())
+            log.warning("%s: paused, because this host's lease has ended", spec.name)
+        elif self._goal is Goal.KILL:
+            self._tell_parts(lambda part: part.kill())
+            log.warning("%s: stopping by force", spec.name)
+        else:
+            self._tell_parts(lambda part: part.resume())
+            if before is Goal.PAUSE:
+                log.info("%s: the lease is renewed", spec.name)
+
+    def _tell_parts(self, step: Callable[[Part], None]) -> None:
+        for part in self._parts():
+            try:
+                step(part)
+            except OSError as error:
+                log.error("%s: %s", self.progress.job.spec.name, error)
+
+    def _report_slow_stop(self) -> None:
+        if self._stopping_since_ms is None:
+            return
+        spent_ms = self._host.now_ms() - self._stopping_since_ms
+        has_failed = bool(self.stop_error) and spent_ms >= FAILING_STOP_MS
+        if has_failed or spent_ms >= self.progress.setup.timeout_ms:
+            detail = self.stop_error or "the stop has exceeded [failover] timeout_ms"
+            self._update(state=ServiceState.STUCK, detail=detail)
+
+    def _parts(self) -> list[Part]:
+        return parts_of(self._host, self._commands, self.progress)
+
+    def _update(self, **changes: Any) -> None:
+        before, self.progress = self.progress, self.progress._replace(**changes)
+        state, detail = self.progress.state, self.progress.detail
+        if self.progress != before:
+            self._supervisor.save()
+        if (state, detail) != (before.state, before.detail) and before.job.spec.name:
+            log.info("%s: %s%s", before.job.spec.name, state, detail and f": {detail}")
+
+    async def work(self) -> None:
+        """Pursue the goal until the group is down. Each step returns the delay before the next."""
+        while not self.is_down:
+            self.wake.clear()
+            if self._goal in (Goal.STOP, Goal.KILL):
+                delay_s = await self._stop()
+            elif self._goal is Goal.PAUSE and not self._has_stopped_programs:
+                delay_s = await self._stop_programs()
+            else:
+                step = self._keep_running if self._goal is Goal.RUN else self._stay_paused
+                self._interruptible = task = asyncio.create_task(step())
+                await asyncio.wait([task])
+                delay_s = 0 if task.cancelled() else task.result()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(delay_s):
+                    await self.wake.wait()
+
+    async def _keep_running(self) -> float:
+        self._has_stopped_programs, self._stopping_since_ms, self.stop_error = False, None, ""
+        try:
+            self._permit()
+            if not self.progress.is_started:
+                await self._start()
+            for part in self._parts():
+                await self._require_lease()
+                if not await part.is_up():
+                    await self._supervisor.notice_shutdown()
+                    return CHANGING_POLL_S
+        except SystemdError as error:
+            log.warning("%s", error)
+            return RETRY_MAX_S
+        except (PartError, OSError) as error:
+            await self._supervisor.notice_shutdown()
+            if self._goal is Goal.RUN:
+                detail = self.progress.start_error or str(error)
+                self._update(state=ServiceState.FAILED, detail=detail)
+        else:
+            self._update(state=ServiceState.UP, detail="", start_error="")
+        return POLL_S
+
+    def _permit(self) -> None:
+        spec, setup = self.progress.job.spec, self.progress.setup
+        if not self.progress.devices:
+            if problem := next(spec_problems(spec, setup), None):
+                raise PartError(problem)
+            self._update(devices=tuple(self._host.device(x.array, setup) for x in spec.volumes))
+        self._host.permit(spec).touch()
+
+    async def _start(self) -> None:
+        self._update(state=ServiceState.STARTING, detail="", start_error="")
+        if not self._supervisor.save():
+            raise PartError(f"cannot write to {self._host.mailbox.directory}; free some space")
+        while self._commands.kill_leftovers():  # noqa: ASYNC110 - they are not all our children
+            await asyncio.sleep(RETRY_MIN_S)
+        try:
+            await self._supervisor.install_unit_files()
+            for part in self._parts():
+                await self._require_lease()
+                await part.start()
+        except (MdclusterError, OSError) as error:
+            self._update(is_started=True, start_error=str(error))
+        else:
+            self._update(is_started=True)
+
+    async def _require_lease(self) -> None:
+        """Cancel the calling step if the lease has ended, as it has after a freeze of the host."""
+        while self._goal is not Goal.RUN or self._host.lease_left_ms() <= 0:
+            self.steer(Action.RUN, self.progress.setup)
+            await asyncio.sleep(0)
+
+    async def _stay_paused(self) -> float:
+        await self._supervisor.notice_shutdown()  # systemd would wait for frozen units in vain.
+        return RETRY_MAX_S
+
+    async def _stop_programs(self) -> float:
+        """Stop the programs' services for a pause, because they cannot be frozen."""
+        if programs := [part for part in self._parts() if isinstance(part, Programs)]:
+            self._update(is_started=False)
+            if not await self._try_to_stop(programs):
+                return self._retry_s
+            self._update(state=ServiceState.STARTING, detail="")
+        self._has_stopped_programs = True
+        return 0
+
+    async def _stop(self) -> float:
+        if self.progress.state is not ServiceState.STUCK:
+            self._update(state=ServiceState.STOPPING, detail="")
+        if not await self._try_to_stop(self._parts()):
+            return self._retry_s
+        self._update(state=ServiceState.DOWN, detail="")
+        return 0
+
+    async def _try_to_stop(self, parts: Sequence[Part]) -> bool:
+        self._stopping_since_ms = self._stopping_since_ms or self._host.now_ms()
+        try:
+            if self._commands.kill_leftovers():
+                await asyncio.sleep(RETRY_MIN_S)
+            # A command that outlives the beginning of this attempt could still start something.
+            leftovers = self._commands.kill_leftovers()
+            for part in reversed(parts):
+                await part.stop()
+            if leftovers:
+                raise PartError(f"process {leftovers[0]} does not end; see mdcadm --why")
+        except (MdclusterError, OSError) as error:
+            if not self.stop_error:
+                log.warning("%s: %s", self.progress.job.spec.name, error)
+                # A slow but successful first part must not use up the time for retries.
+                self._stopping_since_ms = self._host.now_ms()
+            self.stop_error, self._retry_s = str(error), min(2 * self._retry_s, RETRY_MAX_S)
+            return False
+        self._stopping_since_ms, self.stop_error, self._retry_s = None, "", RETRY_MIN_S
+        return True
+
+
+def _reloaded(old: HostSetup, new: HostSetup) -> HostSetup:
+    """Take the new settings, unless they could not stop what the old ones have started."""
+    kinds = {(x.node, x.has_systemd, x.nbd_dir, bool(x.start_program)) for x in (old, new)}
+    return new if len(kinds) == 1 else old

@@ -1,0 +1,118 @@
+"""Queries to systemd, and the runtime unit files that tie a group's units to its owner."""
+
+import asyncio
+import ctypes
+import os
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from mdcluster.daemon._failover.commands import Commands
+from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.names import DAEMON_UNIT, mount_unit_name, spec_problems
+from mdcluster.daemon._failover.records import HostSetup, Spec
+from mdcluster.errors import MdclusterError
+
+_HEADER: Final = "# Written by mdclusterd --run-failover.\n[Unit]\n"
+_DROP_IN: Final = "mdcluster-failover.conf"
+_IN_CREATE_DELETE_MOVED_TO: Final = 0x100 | 0x200 | 0x80
+
+Properties = dict[str, str]
+
+
+class SystemdError(MdclusterError):
+    """systemd does not answer, which says nothing about its units."""
+
+
+async def show(commands: Commands, units: Sequence[str], *names: str) -> dict[str, Properties]:
+    done = await commands.run("systemctl", "show", f"--property=Id,{','.join(names)}", "--", *units)
+    blocks = done.output.strip().split("\n\n")
+    if done.code or len(blocks) != len(units):
+        raise SystemdError(f"systemctl show has failed: {done.summary}")
+    return {
+        unit: dict.fromkeys(names, "") | dict(x.partition("=")[::2] for x in block.splitlines())
+        for unit, block in zip(units, blocks, strict=True)
+    }
+
+
+def has_ended(unit: Properties) -> bool:
+    """Between the halves of a restart, a unit has a job or counts as activating."""
+    return unit["ActiveState"] in ("inactive", "failed") and unit["Job"] in ("", "0")
+
+
+async def is_shutting_down(commands: Commands) -> bool:
+    return (await commands.run("systemctl", "is-system-running")).output.strip() == "stopping"
+
+
+def watch_units(root: Path, on_change: Callable[[], None]) -> None:
+    """Call back when any unit starts or ends. systemd does not promise this, so also poll."""
+    libc = ctypes.CDLL(None)
+    if (fd := libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)) < 0:
+        return
+
+    def on_readable() -> None:
+        os.read(fd, 1 << 16)
+        on_change()
+
+    libc.inotify_add_watch(fd, bytes(root / "run/systemd/units"), _IN_CREATE_DELETE_MOVED_TO)
+    asyncio.get_running_loop().add_reader(fd, on_readable)
+
+
+class UnitFiles:
+    """Every candidate has the files in advance, which also spares a move the slow reload."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._directory = host.root / "run/systemd/system"
+        self._reload_due = host.mailbox.directory / "reload-due"
+        self._lock = asyncio.Lock()
+
+    async def install(self, specs: Iterable[Spec], setup: HostSetup) -> None:
+        """Write the files of these groups, and remove those of all others."""
+        async with self._lock:
+            valid = (spec for spec in specs if spec.volumes and not any(spec_problems(spec, setup)))
+            wanted = {
+                self._directory / name: _HEADER + "".join(f"{x}\n" for x in lines).replace("%", "%%")
+                for spec in valid
+                for name, lines in self._files(spec, setup)
+            }
+            if (present := self._present()) != wanted:
+                self._reload_due.touch()
+                for path in present.keys() - wanted.keys():
+                    path.unlink()
+                for path, text in wanted.items() - present.items():
+                    path.parent.mkdir(exist_ok=True)
+                    (staged := path.with_name(".mdcluster.new")).write_text(text)
+                    staged.replace(path)
+            if self._reload_due.exists():
+                done = await self._host.commands_of("agent").run("systemctl", "daemon-reload")
+                if done.code:
+                    raise SystemdError(f"systemctl daemon-reload has failed: {done.summary}")
+                self._reload_due.unlink()
+
+    def _present(self) -> dict[Path, str]:
+        found = {}
+        for path in (*self._directory.glob("*.mount"), *self._directory.glob(f"*.d/{_DROP_IN}")):
+            with suppress(OSError):
+                found[path] = path.read_text(errors="replace")
+        return {path: text for path, text in found.items() if text.startswith(_HEADER)}
+
+    def _files(self, spec: Spec, setup: HostSetup) -> Iterator[tuple[str, list[str]]]:
+        permit = f"AssertPathExists={self._host.permit(spec)}"
+        # With Requires=, a restart of the daemon would stop the units.
+        order, asserts = [f"After={DAEMON_UNIT}"], [permit]
+        for array, point, options in spec.volumes:
+            if point and not setup.is_embedded:
+                lines = [f"Description=mdcluster: array {array}", permit, f"After={DAEMON_UNIT}"]
+                # By default a local mount comes before the daemon, which would make a cycle.
+                lines += ["DefaultDependencies=no", "Conflicts=umount.target"]
+                lines += ["Before=umount.target", "[Mount]", f"Where={point}", f"Options={options}"]
+                yield mount_unit_name(point), [*lines, f"What={self._host.device(array, setup)}"]
+                order.append(f"After={mount_unit_name(point)}")
+                asserts.append(f"AssertPathIsMountPoint={point}")
+        for unit in spec.units if setup.runs_units else ():
+            # Other types come before basic.target, so they cannot come after the daemon.
+            is_service = unit.endswith(".service")
+            yield f"{unit}.d/{_DROP_IN}", [*asserts, *(order if is_service else ())]
+            order.append(f"After={unit}")
