@@ -25,7 +25,7 @@ export PATH := $(PATH):/usr/sbin:/sbin
 help: ## this list
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
 
-demo: $(READY) ## three daemons, a RAID1, a resync taken over: watch it (under 40 s)
+demo: $(READY) ## three daemons, a RAID1, a resync taken over, a failover: watch it (under 1 min)
 	@$(BIN)/python -m tests.demo
 
 # Parts that share the cores, the longest first. Some also wait, so there is one job more than cores.
@@ -174,7 +174,8 @@ vm: vm-tools deb-tools deb-libraries $(READY) ## the guest tests that have not p
 		lvmlockd:lvm2-lockd mkfs.gfs2:gfs2-utils cryptsetup:cryptsetup-bin \
 		pacemakerd:pacemaker crm_resource:pacemaker-cli-utils pcs:pcs \
 		/lib/systemd/system/libvirtd.service:libvirt-daemon-system virsh:libvirt-clients \
-		sshd:openssh-server lintian:lintian sg_persist:sg3-utils debootstrap:debootstrap
+		sshd:openssh-server lintian:lintian sg_persist:sg3-utils debootstrap:debootstrap \
+		pg_createcluster:postgresql
 	$(call resume,vm)
 
 vm-core: vm-tools $(READY) ## the most telling guest test of each area (45 min)

@@ -56,7 +56,12 @@ class Frontend:
     """Connects the handlers of `mdcadm` requests to the daemon's other parts."""
 
     def __init__(
-        self, live_config: LiveConfig, core: Core, effects: EffectHandlers, network: Network, more_checks: Sequence[Callable[[], Awaitable[list[Finding]]]] = ()
+        self,
+        live_config: LiveConfig,
+        core: Core,
+        effects: EffectHandlers,
+        network: Network,
+        more_checks: Sequence[Callable[[], Awaitable[list[Finding]]]] = (),
     ) -> None:
         self._more_checks = more_checks
         self._live_config, self._core, self._effects, self._network = (
@@ -107,7 +112,9 @@ class Frontend:
         proposals = Proposals(access, builder, mdstat.show, snapshots, forks)
         shutdown = Shutdown(runtime.wait_exchange, view, driver, service.request_stop)
         events_after, stall_ms = history.entries_after, self._effects.fencing.stall_ms
-        checker = NodeChecker(live.snapshot, view, disks.registry, self._live_findings, self._more_checks)
+        checker = NodeChecker(
+            live.snapshot, view, disks.registry, self._live_findings, self._more_checks
+        )
         bundle = SupportBundle(live.snapshot, queries.metrics_snapshot, events_after)
         drill = FenceDrill(runtime.remote_calls, node.view, stall_ms, runtime.fall_silent)
         verbs = NodeVerbs(

@@ -139,7 +139,9 @@ class Agent:
             if self._is_rebooting or lost_arrays or (group, run.progress.job.epoch) not in ordered:
                 action = Action.ABORT
             else:
-                action = jobs[group].escalated(Action.STOP if self._is_leaving else Action.RUN).action
+                action = (
+                    jobs[group].escalated(Action.STOP if self._is_leaving else Action.RUN).action
+                )
             run.steer(action, self._plan.setup)
 
     def _report(self) -> Report:

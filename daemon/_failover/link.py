@@ -1,4 +1,4 @@
-"""The daemon's link between the core and the agent. Without a group, it writes and starts nothing."""
+"""The daemon's link between the core and the agent. Without a group, it starts nothing."""
 
 import asyncio
 import json
@@ -42,6 +42,7 @@ class AgentLink:
         self._agent: asyncio.StreamWriter | None = None
         self._observed: model.ServicesObserved | None = None
         self._is_needed, self._is_connected = asyncio.Event(), asyncio.Event()
+        self._next_publish: asyncio.TimerHandle | None = None
         self._recent_checks = 0
         self._is_leaving = False
 
@@ -121,7 +122,9 @@ class AgentLink:
             for group, job in self._jobs.items()
             if group in groups or (group, job.epoch) not in down
         }
-        plan = Plan(self._setup(), self._candidacies(), (*self._jobs.values(),), self._reboot_reason)
+        plan = Plan(
+            self._setup(), self._candidacies(), (*self._jobs.values(),), self._reboot_reason
+        )
         has_work = bool(plan.candidacies or plan.jobs or plan.reboot_reason or self._report.runs)
         # The agent must also run once more to remove the unit files of the last group.
         if has_work or self._recent_checks or self._written.candidacies:
@@ -137,7 +140,10 @@ class AgentLink:
             except OSError as error:
                 log.error("cannot instruct the failover agent: %s", error)
             self._ring()
-            asyncio.get_running_loop().call_later(RETRY_S, self.publish)
+            # The next call repeats a failed write, or dismisses an agent that has no work left.
+            if self._next_publish:
+                self._next_publish.cancel()
+            self._next_publish = asyncio.get_running_loop().call_later(RETRY_S, self.publish)
 
     def _ring(self) -> None:
         agent = self._agent
@@ -218,7 +224,9 @@ class AgentLink:
     async def findings(self) -> list[Finding]:
         specs = self._candidacies()
         results = zip(specs, await asyncio.gather(*map(self._check, specs)), strict=True)
-        texts = (f"the failover of {spec.name}: {text}" for spec, found in results for text in found)
+        texts = (
+            f"the failover of {spec.name}: {text}" for spec, found in results for text in found
+        )
         return errors(Topic.HOST, *texts)
 
     async def _on_check(self, _: NodeId, argument: str) -> list[str]:

@@ -73,7 +73,8 @@ class UnitFiles:
         async with self._lock:
             valid = (spec for spec in specs if spec.volumes and not any(spec_problems(spec, setup)))
             wanted = {
-                self._directory / name: _HEADER + "".join(f"{x}\n" for x in lines).replace("%", "%%")
+                self._directory / name: _HEADER
+                + "".join(f"{x}\n" for x in lines).replace("%", "%%")
                 for spec in valid
                 for name, lines in self._files(spec, setup)
             }

@@ -9,12 +9,14 @@ import stat
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from mdcluster.blockdev import partitions_and_holders, read_attribute
 from mdcluster.daemon._shutdown_guard.host import Host
 from mdcluster.daemon._shutdown_guard.processes import Process, Role, entries, processes
-from mdcluster.md.kernel.linux.sysfs import ArrayDir
+
+if TYPE_CHECKING:  # The failover agent imports this module, and needs no md driver.
+    from mdcluster.md.kernel.linux.sysfs import ArrayDir
 
 _TARGET_ATTRIBUTES: Final = (
     "target/core/*/*/udev_path",
@@ -33,7 +35,7 @@ class Mount(NamedTuple):
 class Stack:
     """Everything that stores its data on `arrays`, at the time of construction."""
 
-    def __init__(self, host: Host, arrays: Iterable[ArrayDir]) -> None:
+    def __init__(self, host: Host, arrays: Iterable["ArrayDir"]) -> None:
         self._host = host
         self._mounts = _mounts_of(host.proc / "self")
         self._names = {array.name for array in arrays}

@@ -22,6 +22,7 @@ from mdcluster.control.checkup import Finding, MemberPaths, PowerStatus, Topic, 
 from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
 from mdcluster.core.model.cures import DEVICE, mdcadm
 from mdcluster.core.view import NodeView
+from mdcluster.daemon._failover.takeover_time import takeover_advice
 from mdcluster.daemon.checks._advice import daemon_advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
 from mdcluster.daemon.reloading import settings_after_reload
@@ -122,7 +123,13 @@ class NodeChecker:
                 members.append(MemberPaths(state.name, member.device, sum(paths.values())))
                 found += _path_findings(state, path or f"number {member.number}", paths)
         advice = daemon_advice(settings, [readable[x.uuid] for x in members if x.uuid in readable])
-        return tuple(members), found, await self._check_in_thread(Topic.PATHS, lambda: [*advice])
+        managed = {array for group in self._view().cluster.failovers for array in group.arrays}
+        devices = (m.device for state in states if state.uuid in managed for m in state.members)
+        moving = [readable[device] for device in devices if device in readable]
+        advised = await self._check_in_thread(
+            Topic.PATHS, lambda: [*advice, *takeover_advice(settings, moving)]
+        )
+        return tuple(members), found, advised
 
     async def _check_power(self, settings: Settings) -> tuple[PowerStatus, ...]:
         """Each node starts with a different peer, because power switches accept few sessions."""

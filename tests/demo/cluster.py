@@ -20,6 +20,7 @@ from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
 from mdcluster.control.verbs import ArrayArgs, Verb
+from mdcluster.daemon.sandbox.files import _SERVICE_PROGRAM
 from mdcluster.tools.mdcadm import main as mdcadm_main
 from tests.cluster.harness import Cluster, Daemon, WaitTimeoutError
 from tests.demo.errors import CheckError
@@ -117,7 +118,11 @@ class DemoCluster(Cluster):
     """Three nodes on loopback that share one directory of member images."""
 
     def __init__(self, base: Path) -> None:
-        super().__init__(base, settings=SETTINGS, default_timings=True)
+        program = base / "service"
+        program.write_text(_SERVICE_PROGRAM)
+        program.chmod(0o755)
+        programs = f"[failover]\nstart_program = '{program}'\nstop_program = '{program}'\n"
+        super().__init__(base, settings=SETTINGS + programs, default_timings=True)
         self.use_keys()
         self.feed = EventFeed(list(self.daemons.values()))
         self.changes_s: list[float] = []

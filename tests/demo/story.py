@@ -47,6 +47,7 @@ class Figures:
 
     election_s: float = 0.0
     takeover_s: float = 0.0
+    failover_s: float = 0.0
     recopied_sectors: int = 0
     verified: int = 0
 
@@ -69,6 +70,7 @@ class Story:
                 self.replace_member(more)
         self.verify(clients)
         uuid = self.cluster.detail().uuid
+        self.fail_over()
         self.stop()
         self.compare(clients, uuid)
         return self.table(clients)
@@ -207,10 +209,27 @@ class Story:
             "interrupted by the kill"
         )
 
+    def fail_over(self) -> None:
+        """Give the array a service, kill its owner, and check that another node starts it."""
+        cluster, heir = self.cluster, self.cluster.writer()
+        owner, log = cluster.other_than(heir), cluster.base / "services.log"
+        self._show_and_run(owner, "--exclusive", ARRAY)
+        self._show_and_run(heir, "--failover", ARRAY, f"--prefer={owner.name},{heir.name}")
+        self.view.step(f"kill -9 of the service's owner, {owner.name}")
+        killed_at_s = time.monotonic()
+        owner.kill()
+        cluster.feed.until(lambda: log.read_text().count("starts") > 1, "another node starts it")
+        self.figures.failover_s = time.monotonic() - killed_at_s
+        calls = log.read_text().splitlines()
+        self.view.note(f"the start and stop programs have logged: {', '.join(calls)}")
+        wanted = f"{owner.name} starts", f"{owner.name} stops", f"{heir.name} starts"
+        check(calls == [f"{call} {ARRAY}" for call in wanted], "the service did not move in order")
+        cluster.until_in_sync()
+
     def stop(self) -> None:
         """Stop the array and then the daemons, the writer last. Each must exit with code 0."""
         cluster = self.cluster
-        self._show_and_run(cluster.writer(), "--stop", ARRAY)
+        self._show_and_run(cluster.writer(), "--failover-stop", ARRAY)
         writer = cluster.writer()
         self.view.step("stop the daemons, the writer last")
         others = [daemon for daemon in cluster.live_daemons if daemon is not writer]
@@ -263,6 +282,7 @@ class Story:
                 f"median {median_ms:.0f} ms, longest {max_ms:.0f} ms",
             ),
             ("takeover, from kill -9 to a new writer", f"{figures.takeover_s:.2f} s"),
+            ("failover, from kill -9 to the service's start", f"{figures.failover_s:.2f} s"),
             (
                 "resynced twice",
                 f"{_mib(figures.recopied_sectors)} (two windows: {_mib(RECOPIED_MAX_SECTORS)})",

@@ -1,0 +1,142 @@
+"""Failovers with real daemons and agents, whose services are a start and a stop program."""
+
+import os
+import signal
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from mdcluster.core.model._failover import FAILURES_MAX
+from mdcluster.daemon._failover.records import Mailbox
+from mdcluster.daemon._shutdown_guard.processes import stat_fields
+from tests.cluster.commands import assert_succeeded, create, mdcadm, refusal
+from tests.cluster.harness import Cluster
+
+pytestmark = pytest.mark.cluster
+
+PROGRAM = """#!/bin/sh
+cd "${0%/*}"
+echo "$MDCLUSTER_NODE $MDCLUSTER_ACTION" >>calls
+test ! -e "fail-$MDCLUSTER_ACTION" || exit 3
+rm -f "running/$MDCLUSTER_NODE"
+test "$MDCLUSTER_ACTION" = start || exit 0
+ls running >>twice
+test -S "$MDCLUSTER_DEVICES" && : >"running/$MDCLUSTER_NODE"
+"""
+SETTINGS = """
+[failover]
+start_program = "{program}"
+stop_program = "{program}"
+timeout_ms = {timeout_ms}
+[timing]
+retry_max_ms = 100
+fence_delay_ms = 3000
+"""
+
+
+class Failover(Cluster):
+    def __init__(self, base, timeout_ms=60_000):
+        self.program = base / "service"
+        self.program.write_text(PROGRAM)
+        self.program.chmod(0o755)
+        (base / "running").mkdir()
+        settings = SETTINGS.format(program=self.program, timeout_ms=timeout_ms)
+        super().__init__(base, settings=settings)
+
+    def __exit__(self, *error):
+        super().__exit__(*error)
+        self.until(lambda: not any(map(self.agent_pid, "abc")), "the agents end")
+
+    def start_all(self):
+        super().start_all()
+        create(self, "a", "r", [self.image(x, 8) for x in "xy"], "--assume-clean", "--exclusive")
+
+    def mailbox(self, node):
+        return Mailbox(self[node].socket.parent)
+
+    def agent_pid(self, node):
+        file = self.mailbox(node).directory / "pid"
+        pid = int(file.read_text() or 0) if file.exists() else 0
+        return pid if stat_fields(Path(f"/proc/{pid}"))[:1] not in ([], ["Z"]) else 0
+
+    def command(self, *words):
+        assert_succeeded(mdcadm(self, "c", *words))
+
+    def group(self):
+        return self["c"].status().failovers[0]
+
+    def running(self):
+        assert (self.base / "twice").read_text() == ""
+        return "".join(os.listdir(self.base / "running"))
+
+    def calls(self):
+        return (self.base / "calls").read_text().splitlines()
+
+    def until_runs_on(self, node):
+        def runs():
+            return (self.group().state, self.group().owner, self.running()) == (
+                "running",
+                node,
+                node,
+            )
+
+        self.until(runs, f"it runs on {node}")
+
+
+def test_the_services_follow_moves_kills_and_stops(tmp_path):
+    with Failover(tmp_path) as cluster:
+        cluster.start_all()
+        assert not [*tmp_path.glob("?/run/failover*")], "a cluster without a group has no agent"
+        cluster.command("--failover", "r", "--prefer=a,b,c")
+        cluster.until_runs_on("a")
+
+        killed = cluster.agent_pid("a")
+        os.kill(killed, signal.SIGKILL)
+        cluster.until(lambda: cluster.agent_pid("a") not in (0, killed), "a new agent runs")
+        cluster.until_runs_on("a")
+        cluster.command("--failover-move", "r", "b")
+        cluster.until_runs_on("b")
+
+        cluster["b"].kill()
+        cluster.until_runs_on("a")
+        assert cluster.group().cause == "host_lost"
+        cluster.until(lambda: not cluster.agent_pid("b"), "the agent ends without its daemon")
+        cluster["b"].start()
+        cluster.writer()
+        cluster.command("--drain", "b")
+
+        assert cluster["a"].stop() == 0
+        assert "a" not in cluster.running()
+        cluster.until_runs_on("c")
+        cluster.command("--failover-remove", "r")
+        assert cluster.running() == ""
+        cluster.until(lambda: not cluster.agent_pid("b"), "the agent ends without a group")
+
+
+def test_programs_that_fail(tmp_path):
+    with Failover(tmp_path, timeout_ms=2000) as cluster:
+        cluster.start_all()
+        cluster.program.chmod(0o644)
+        assert "not an executable file" in refusal(cluster, "c", "--failover", "r")
+        cluster.program.chmod(0o755)
+
+        (tmp_path / "fail-start").touch()
+        assert "start_program has exited with code 3" in refusal(cluster, "c", "--failover", "r")
+        cluster.until(lambda: cluster.group().mode == "failed", "the cluster gives up")
+        assert sum(call.endswith("start") for call in cluster.calls()) == FAILURES_MAX
+        cluster.program.chmod(0o644)
+        assert "the failover of r: " in mdcadm(cluster, "c", "--doctor", "--json").stdout
+        cluster.program.chmod(0o755)
+        (tmp_path / "fail-start").unlink()
+        cluster.command("--failover-move", "r", "a")
+        cluster.until_runs_on("a")
+
+        (tmp_path / "fail-stop").touch()
+        with ThreadPoolExecutor() as pool:
+            pool.submit(mdcadm, cluster, "c", "--failover-move", "r", "b")
+            cluster.until(lambda: "stop_program" in cluster.group().problem, "the stop is stuck")
+            assert cluster.running() == cluster.group().owner == "a"
+            (tmp_path / "fail-stop").unlink()
+        cluster.until_runs_on("b")
+    assert cluster.running() == ""

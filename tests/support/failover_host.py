@@ -1,0 +1,100 @@
+"""A fake host for the failover agent: systemd, mounts, cgroups and addresses below a directory."""
+
+import asyncio
+from collections import defaultdict
+from ipaddress import ip_interface
+
+from mdcluster.daemon._failover.commands import Outcome
+from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.network import Assignment
+from mdcluster.daemon._failover.records import Mailbox
+
+MOUNT_LINE = "30 1 9:512 / /srv/data rw - ext4 /dev/md_data rw\n"
+DB_GROUP = "sys/fs/cgroup/system.slice/system-db.slice/db.service"
+
+
+class FakeHost:
+    """`steps` lists the changes. A step in `hanging` waits, and one in `failing` has no effect."""
+
+    def __init__(self, root):
+        self.root, self.mailbox = root, Mailbox(root)
+        self.mailbox.create()
+        self.now_ms, self.system_state = 1000, "running"
+        self.steps, self.hanging, self.failing, self.shows = [], set(), set(), 0
+        self.addresses = [Assignment(2, ip_interface("192.0.2.1/24"))]
+        self.units = defaultdict(lambda: {"ActiveState": "inactive", "LoadState": "loaded"})
+        for name in ("sys/fs/cgroup/cgroup.controllers", f"{DB_GROUP}/cgroup.freeze"):
+            self.write(name, "0")
+        for name in ("system", "units"):
+            (root / "run/systemd" / name).mkdir(parents=True)
+        access = (
+            lambda _: self,
+            self.kill,
+            lambda: self.now_ms,
+            lambda: self.steps.append("deadline"),
+        )
+        self.host = Host(root, self.mailbox, self, *access)
+
+    def write(self, name, text):
+        (self.root / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.root / name).write_text(text)
+
+    @property
+    def is_frozen(self):
+        return (self.root / DB_GROUP / "cgroup.freeze").read_text() == "1"
+
+    def set_unit(self, name, state, job=""):
+        self.units[name] |= {"ActiveState": state, "Job": job}
+        if name.endswith(".mount"):
+            self.write("proc/self/mountinfo", MOUNT_LINE * (state == "active"))
+        else:
+            self.write(f"{DB_GROUP}/child/cgroup.procs", "77\n" * (state == "active"))
+        self.write("run/systemd/units/invocation", "")
+        (self.root / "run/systemd/units/invocation").unlink()
+
+    def kill(self, pid, _):
+        self.steps.append(f"kill {pid}" + " frozen" * self.is_frozen)
+
+    def kill_leftovers(self):
+        return []
+
+    async def run(self, program, *words):
+        verb = words[0] if program == "systemctl" else program
+        if verb == "is-system-running":
+            return Outcome(0, self.system_state)
+        if verb == "show":
+            self.shows += 1
+            units = (({"Id": name} | self.units[name]).items() for name in words[3:])
+            return Outcome(0, "\n".join("".join(f"{k}={v}\n" for k, v in one) for one in units))
+        if code := await self._step(verb if len(words) < 2 else f"{verb} {words[-1]}"):
+            return Outcome(code, "")
+        if verb in ("start", "stop", "mount", "umount"):
+            unit = words[-1] if program == "systemctl" else "srv-data.mount"
+            self.set_unit(unit, "active" if verb in ("start", "mount") else "inactive")
+        return Outcome(0, "")
+
+    async def run_program(self, path, _):
+        return await self._step(path)
+
+    async def _step(self, step):
+        self.steps.append(step)
+        while step in self.hanging:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+        return 4 * (step in self.failing)
+
+    def assignments(self):
+        return [*self.addresses]
+
+    def interfaces(self):
+        return {"eth0": 2}
+
+    def add(self, one):
+        self.steps.append("add address")
+        self.addresses.append(one)
+
+    def remove(self, one):
+        self.steps.append("remove address")
+        self.addresses.remove(one)
+
+    def announce(self, one):
+        self.announced = one
