@@ -173,11 +173,16 @@ class TestReservations(HostLosses):
             owner.wait_dead(LIMIT_S)
 
     def test_only_the_owner_loses_the_storage(self, hosts):
+        """With a write in flight the owner cannot unmount, so it is fenced and reboots."""
         owner, other = hosts.roles()
+        hosts.make_writer(other)
+        fences = hosts.fences_by(other)
         with committing(hosts, "storage loss") as client:
             hosts.switch_paths(owner, *database.BOX_OF.values(), on=False)
             client.until_served(by=other)
             hosts.switch_paths(owner, *database.BOX_OF.values(), on=True)
+            if hosts.fences_by(other) > fences:
+                owner.wait_dead(LIMIT_S)
         assert hosts.detail().failover.cause == "storage_lost"
 
     def test_power_cut_of_everything(self, hosts, lab):

@@ -153,6 +153,9 @@ class DatabaseCluster(InstalledCluster):
             log = guest.run("journalctl -b -u mdcluster-failover").out
             assert frozen.out == "1\n" or "rebooting this host" in log, log
 
+    def fences_by(self, guest):
+        return guest.run("journalctl -b -u mdclusterd -o cat").out.count('"node_fenced"')
+
     def main_pid(self, guest, unit):
         return int(guest.run(f"systemctl show --value -p MainPID {unit}").out)
 
