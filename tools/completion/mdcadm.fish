@@ -72,6 +72,23 @@ complete -c mdcadm -l listed-only -d 'with --action=repair - only the ranges tha
 complete -c mdcadm -l continue-without -d 'two nodes, no witness - go on alone; NODE must be powered off' -r
 complete -c mdcadm -l init-quorum-disk -d 'format a device or file as the clusters witness'
 complete -c mdcadm -l admit -d 'let NODE vote again after it lost its state' -r
+complete -c mdcadm -l failover -d 'keep an exclusive array and its services running on one node'
+complete -c mdcadm -l mount -d 'with --failover - the mount point' -r
+complete -c mdcadm -l mount-options -d 'with --failover - mount options, as in fstab' -r
+complete -c mdcadm -l unit -d 'with --failover - a systemd unit; repeat it, in starting order' -r
+complete -c mdcadm -l address -d 'with --failover - a floating address, such as 192.0.2.10/24' -r
+complete -c mdcadm -l interface -d 'with --failover - the interface for --address' -r
+complete -c mdcadm -l candidates -d 'with --failover - only these nodes, not all voters' -r
+complete -c mdcadm -l with-array -d 'with --failover - an array that moves with it, as ARRAY or ARRAY -DIRECTORY; repeatable' -r
+complete -c mdcadm -l reboot -d 'with --failover - a host reboots itself if it is fenced or cannot stop the services'
+complete -c mdcadm -l no-reboot -d 'undo --reboot'
+complete -c mdcadm -l failover-move -d 'move an array and its services to a node'
+complete -c mdcadm -l failover-suspend -d 'leave the services as they are, even if they fail'
+complete -c mdcadm -l failover-resume -d 'resume a failover that is suspended, stopped or has given up'
+complete -c mdcadm -l failover-stop -d 'stop the services and deactivate their arrays'
+complete -c mdcadm -l failover-remove -d 'stop the services and undo --failover; the data stays'
+complete -c mdcadm -l drain -d 'move all failovers off NODE, and keep them off' -r
+complete -c mdcadm -l undrain -d 'undo --drain; nothing moves back' -r
 complete -c mdcadm -l setup -d 'configure and start a cluster on the listed hosts, over ssh'
 complete -c mdcadm -l add-node -d 'add HOST to this nodes cluster, over ssh' -r
 complete -c mdcadm -l remove-node -d 'remove NODE from the cluster, over ssh' -r
@@ -127,7 +144,7 @@ complete -c mdcadm -l no-sharing -d 'do not move spares between arrays'
 complete -c mdcadm -l brief -d 'ARRAY lines only'
 complete -c mdcadm -l export -d 'KEY=value lines'
 complete -c mdcadm -l no-devices -d 'no devices= in ARRAY lines'
-complete -c mdcadm -l prefer -d 'preferred kind of device name, such as by-id' -r
+complete -c mdcadm -l prefer -d 'with --failover - the preferred nodes, best first' -r
 complete -c mdcadm -l homehost -d 'host prefix for a new arrays name' -r
 complete -c mdcadm -l offroot -d 'ignored, as in mdadm'
 complete -c mdcadm -l json -d 'print JSON'
