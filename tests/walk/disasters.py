@@ -1,21 +1,22 @@
-"""Fixed command sequences of the walk: a shutdown, a fork and a forced start.
+"""Fixed command sequences of the walk: a shutdown, a failover, a fork and a forced start.
 
 Only the last two discard writes and roll the model back. The cluster must settle before and after.
 """
 
 import time
+from functools import partial
 
 from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.md.nbd.protocol import NbdError
-from tests.walk import checks
+from tests.walk import checks, failover
 from tests.walk.admin import DONE, REFUSED
 from tests.walk.report import Violation
 from tests.walk.settle import TRY_AGAIN, has_leases, heal_arrays, until
 
-VERBS = {Verb.RESOLVE_FORK, Verb.SHUTDOWN}
+VERBS = {Verb.RESOLVE_FORK, Verb.SHUTDOWN, *failover.VERBS}
 """The verbs that only this module issues. They have no move in `moves.py`."""
 
 
@@ -35,6 +36,18 @@ def shutdown(walk, rng):
         nodes.await_exit(name)
     for array in walk.arrays:
         array.quiet = False
+
+
+def fail_over(walk, rng):
+    """Give an array a failover for a while. The clients go on using it wherever it is."""
+    array = rng.choice(walk.arrays)
+    walk.report.log(f"--- failover of {array.name}")
+    if not until(walk, "a writer answers", lambda: walk.admin.detail(array)).exclusive:
+        _quiesce(walk, array)
+        _retry_until_done(walk, array, Verb.EXCLUSIVE)
+        array.quiet = False
+    episode = failover.Episode(walk, array, rng, partial(until, walk))
+    episode.run(lambda _node: checks.check_anytime(walk, array))
 
 
 def fork_and_resolve(walk, rng):

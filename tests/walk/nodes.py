@@ -17,6 +17,7 @@ from tests.cluster.harness import Cluster
 from tests.nbd_client import NbdClient
 from tests.timings import TIMEOUT_S
 from tests.walk.copies import daemon
+from tests.walk.guests import inside
 from tests.walk.report import Violation
 
 SETTINGS = """
@@ -134,6 +135,9 @@ class Nodes(Cluster):
     def saved_files(self):
         folders = (one.state_dir for one in self.daemons.values())
         return [path for folder in folders for path in folder.glob("overwritten/[!.]*")]
+
+    def services(self):
+        return inside.read_services(self.base)
 
     def _stat(self, name):
         return Path(f"/proc/{self[name].pid}/stat").read_text()

@@ -8,14 +8,14 @@ from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.verbs import HistoryArgs, NoArgs, Verb
 from mdcluster.core.model.reasons import Code
 from tests.timings import TIMEOUT_S
-from tests.walk import disasters, faults
+from tests.walk import disasters, faults, services
 from tests.walk.admin import DONE, Admin
 from tests.walk.arrays import Array
 from tests.walk.checks import check_anytime
 from tests.walk.clients import Clients
 from tests.walk.guests.nodes import GuestNodes
 from tests.walk.moves import DESTRUCTIVE, HANDOVERS, ArrayView, moves, restore_move
-from tests.walk.nodes import TOPOLOGIES, Nodes
+from tests.walk.nodes import SETTINGS, TOPOLOGIES, Nodes
 from tests.walk.settle import has_leases, settle, until
 
 COMMAND_S = 2.0
@@ -35,10 +35,12 @@ class Walk(ExitStack):
     def __init__(self, base, topology, seed, report, backend):
         super().__init__()
         self.report, self._seed = report, seed
+        self._has_failover = not backend.python
+        settings = SETTINGS + (services.install(base) if self._has_failover else "")
         if backend.kernel:
-            nodes = GuestNodes(base, topology, report, backend.kernel, python=backend.python)
+            nodes = GuestNodes(base, topology, report, backend.kernel, settings, backend.python)
         else:
-            nodes = Nodes(base, topology, report)
+            nodes = Nodes(base, topology, report, settings)
             if backend.python:
                 nodes.use_faulty_daemons(backend.python)
         self.nodes = self.enter_context(nodes)
@@ -101,6 +103,10 @@ class Walk(ExitStack):
         settle(self, rng)
         if rng.random() < 0.15 or not self.report.counts["shutdown done"]:
             disasters.shutdown(self, rng)
+            settle(self, rng)
+        is_due = rng.random() < 0.25 or not self.report.counts["failover done"]
+        if is_due and self._has_failover and self._epochs > 1 and not enough():
+            disasters.fail_over(self, rng)
             settle(self, rng)
         if self.nodes.topology == TOPOLOGIES["pair"]:
             self._disasters(self._rng(self._epochs, "disasters"))

@@ -2,6 +2,7 @@
 
 from mdcluster.control.arrays import ArrayDetail, MemberStateName
 from mdcluster.control.verbs import ArrayArgs, Verb
+from tests.walk import failover
 from tests.walk.report import Violation
 
 
@@ -131,6 +132,7 @@ POSTCONDITIONS = {
     Verb.SYNC_BUDGET: _has_budget,
 }
 UNCHECKED = {
+    **dict.fromkeys(failover.VERBS, "`failover.py` sends it, and checks the services itself"),
     Verb.ACTION: "a check of so small an array may be over before anyone looks",
     Verb.TRANSFER: "the cluster may move the role again at once",
     **dict.fromkeys(

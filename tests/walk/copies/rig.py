@@ -10,6 +10,7 @@ from mdcluster.core.model.reasons import Code
 from mdcluster.md.nbd.protocol import NbdError
 from tests.nbd_client import NbdRequestError
 from tests.timings import TIMEOUT_S
+from tests.walk import services
 from tests.walk.admin import DONE, Admin
 from tests.walk.copies import daemon
 from tests.walk.copies.disks import BLOCKS, IMAGE_BYTES, MIB, Disk, offset_of
@@ -38,6 +39,8 @@ class Rig(ExitStack):
         super().__init__()
         self.report, self.prints_cures = report, python is None
         settings = SITES.format(base / "images") if has_sites else ""
+        self.has_failover = python is None
+        settings += services.install(base) if self.has_failover else ""
         if kernel:
             topology = Topology("ab", witness=True)
             nodes = GuestNodes(base, topology, report, kernel, KERNEL_SETTINGS + settings, python)

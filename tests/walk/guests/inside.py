@@ -161,3 +161,12 @@ def _scratch():
 def _require(done, size):
     if done != size:
         raise OSError(errno.EIO, "short transfer")
+
+
+def read_services(base):
+    """Return the files of `services.py` by name, without those that vanish meanwhile."""
+    found = {}
+    for path in Path(base).glob("service.d/*"):
+        with suppress(FileNotFoundError):
+            found[path.name] = path.read_text()
+    return found

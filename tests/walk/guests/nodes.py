@@ -11,6 +11,7 @@ from mdcluster.core.timing import Timing
 from tests.vm.cluster.harness import FENCE_AGENT, TIMING
 from tests.vm.lab import GuestDeadError, Lab
 from tests.vm.lab.kernel_log import KernelLog
+from tests.walk import services
 from tests.walk.copies import daemon
 from tests.walk.guests import inside
 from tests.walk.guests.clients import Devices
@@ -97,6 +98,8 @@ class GuestNodes(Nodes):
 
     def _prepare(self, host):
         host.guest.run(f"mkdir -p {self.base} && mount -t tmpfs walk {self.base}")
+        host.call(inside.write_file, f"{self.base}/service", services.PROGRAM)
+        host.guest.run(f"chmod +x {self.base}/service")
         host.call(inside.write_file, "/etc/clusterips", self.clusterips.read_text())
         host.call(inside.write_file, "/etc/mdcluster.toml", self._config())
         host.call(inside.show_disks, self._san.devices())
@@ -142,6 +145,11 @@ class GuestNodes(Nodes):
     def set_countdown(self, name, fault, count):
         self._last_fault_s = time.monotonic()
         self[name].call(inside.write_file, f"/etc/{fault}", f"{count:8}")
+
+    def services(self):
+        hosts = (host for host in self.daemons.values() if host.guest.alive)
+        found = (host.call(inside.read_services, str(self.base)) or {} for host in hosts)
+        return {name: text for one in found for name, text in one.items()}
 
     def _stat(self, name):
         return self[name].stat()

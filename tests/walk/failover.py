@@ -1,0 +1,120 @@
+"""An episode of both walks: an exclusive array has a failover, under random commands and faults.
+
+Its service never runs on two nodes, and runs on one in the end. On the embedded driver the start
+program itself sees a second service. Guests share no files, so there the walk samples them.
+"""
+
+import time
+
+from mdcluster.control.verbs import Verb
+from tests.walk import faults
+from tests.walk.admin import DONE
+from tests.walk.report import Violation
+from tests.walk.settle import has_leases
+
+STEPS = (
+    Verb.FAILOVER,
+    Verb.FAILOVER_MOVE,
+    Verb.FAILOVER_SUSPEND,
+    Verb.FAILOVER_RESUME,
+    Verb.FAILOVER_STOP,
+    Verb.DRAIN,
+    Verb.UNDRAIN,
+)
+VERBS = {*STEPS, Verb.FAILOVER_REMOVE}
+FAULTS = ("kill", "restart", "freeze", "terminate")
+FAULT_S = 3.0
+
+
+class Episode:
+    def __init__(self, walk, array, rng, until):
+        """`walk` is a `Walk` or a `Rig`, and `until(what, attempt)` is its way to wait."""
+        self._walk, self._nodes, self._admin = walk, walk.nodes, walk.admin
+        self._array, self._rng, self._wait = array, rng, until
+
+    def run(self, use=lambda node: None):
+        """Call `use` with each settled owner. The array is left without a failover or an owner."""
+        rng, topology = self._rng, self._nodes.topology
+        self._insist(Verb.FAILOVER)
+        use(owner := self._until("one node serves", self._sole_owner))
+        if len(topology.voters) + topology.witness > 2:
+            rng.choice((self._nodes.kill, self._nodes.terminate))(owner)
+            self._until("a survivor serves", lambda: self._sole_owner() not in ("", owner))
+            self._end_faults()
+        for verb in rng.sample(STEPS, len(STEPS)):
+            self._step(verb)
+        for node in topology.voters:
+            self._insist(Verb.UNDRAIN, node=node)
+        self._insist(Verb.FAILOVER_RESUME)
+        self._insist(Verb.FAILOVER_MOVE)
+        use(self._until("in the end one node serves", self._sole_owner))
+        self._until("the failover is removed", self._removed)
+        self._require_none("the removal")
+
+    def _step(self, verb):
+        rng, command = self._rng, self._send(verb)
+        if rng.random() < 0.3:
+            command.join(10 ** rng.uniform(-2.7, -0.3))
+            node = rng.choice([*self._serving(), rng.choice(self._nodes.awake_voters)])
+            getattr(self._nodes, rng.choice(FAULTS))(node)
+            end_s = time.monotonic() + rng.uniform(0, FAULT_S) * self._nodes.slowdown
+            self._until("the fault has lasted", lambda: time.monotonic() > end_s)
+            self._end_faults()
+        self._finish(command)
+
+    def _send(self, verb, **given):
+        voters = self._rng.sample(self._nodes.topology.voters, 2)
+        args = {} if verb in (Verb.DRAIN, Verb.UNDRAIN) else {"array": self._array.name}
+        if verb in (Verb.DRAIN, Verb.UNDRAIN, Verb.FAILOVER_MOVE):
+            args["node"] = voters[0]
+        if verb is Verb.FAILOVER:
+            args |= {"units": ("walk",), "prefer": tuple(voters)}
+        return self._admin.change(self._rng.choice(self._nodes.listening), verb, args | given, 0)
+
+    def _finish(self, command):
+        """Wait for the command, check its result, and return whether it has succeeded."""
+        self._until(f"{command.name} ends", lambda: not command.is_alive())
+        if command.outcome != DONE:
+            return False
+        if command.verb is Verb.FAILOVER_STOP:
+            self._require_none(command.name)
+        if command.verb is Verb.DRAIN and command.args["node"] in self._serving():
+            raise Violation(f"not done: the service is still there after {command.name}")
+        return True
+
+    def _insist(self, verb, **args):
+        self._until(f"{verb} succeeds", lambda: self._finish(self._send(verb, **args)))
+
+    def _removed(self):
+        self._finish(self._send(Verb.FAILOVER_REMOVE))
+        detail = self._admin.detail(self._array)
+        return detail and not detail.failover
+
+    def _end_faults(self):
+        faults.revive(self._nodes, self._rng, everything=True)
+        self._until("every node has a lease", lambda: has_leases(self._walk))
+
+    def _until(self, what, attempt):
+        def checked():
+            self._serving()
+            return attempt()
+
+        return self._wait(what, checked)
+
+    def _serving(self):
+        """Return the nodes that serve. Services that two samples both find have run together."""
+        lasting = dict(self._nodes.services().items() & self._nodes.services().items())
+        if len(lasting) > 1 or "twice" in lasting:
+            raise Violation(f"never two: the service of {self._array.name} runs twice: {lasting}")
+        self._walk.report.count("checks of services")
+        return list(lasting)
+
+    def _sole_owner(self):
+        detail = self._admin.detail(self._array)
+        if not (detail and (info := detail.failover) and info.state == "running"):
+            return ""
+        return info.owner if self._serving() == [info.owner] == [*detail.running] else ""
+
+    def _require_none(self, after):
+        if serving := self._serving():
+            raise Violation(f"not done: {serving} still serves after {after}")
