@@ -61,7 +61,7 @@ def test_watchdog_and_a_third_node(package, lab):
     files.progress()
     assert "node1, node2, node3)" in shell_with_package(node1, "mdcadm --add-node node3 --yes")
     files.stop()
-    shell_with_package(node1, "umount /srv/data; mdcadm --deactivate /dev/md/data")
+    shell_with_package(node1, "mdcadm --failover-remove /dev/md/data")
     shell_with_package(
         node3, "mdcadm --activate /dev/md/data; mount --mkdir /dev/md/data /srv/data"
     )
@@ -110,7 +110,5 @@ def test_reservations(package, lab):
     files.progress()
     assert "node1 was fenced after" in shell_with_package(node2, "mdcadm --fence-drill node1")
     assert not node1.run("dd if=/dev/mapper/d1 of=/dev/null count=1 iflag=direct", check=False).ok
-    shell_with_package(
-        node2, "mdcadm --activate /dev/md/data; mount --mkdir /dev/md/data /srv/data"
-    )
+    InstalledCluster(lab).wait_for(node2, "mountpoint -q /srv/data")
     files.verify(node2)
