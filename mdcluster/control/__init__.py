@@ -10,22 +10,24 @@ __all__ = [
     "ChangeArgs", "ChangePlan", "CheckInfo", "Checkup", "CheckupArgs", "Client", "ClusterStatus",
     "Code", "ConnectionLostError", "ContinueWithoutArgs", "ControlError", "CreateArgs", "Cure",
     "DaemonSilentError", "Diagnostics", "DiagnosticsArgs", "DryRunData", "EraseArgs", "EventLine",
-    "EventsArgs", "ExclusiveArgs", "FailureInfo", "Finding", "GrowArgs", "Health", "HistoryArgs",
-    "HistoryData", "HistoryEntry", "LinkInfo", "ManageArgs", "ManageResult", "MdstatArray",
-    "MdstatData", "MemberArgs", "MemberCounters", "MemberInfo", "MemberIoData", "MemberPaths",
-    "MemberStateName", "MemberStep", "MismatchInfo", "MonitorsArgs", "NoArgs", "NoDaemonError",
-    "NodeArgs", "NodeCounters", "NodeInfo", "NodePlan", "NodeRole", "PowerStatus", "ProtocolError",
-    "QuorumInfo", "RefusalCount", "RefusedError", "RejoinArgs", "ReleaseArgs", "ReloadArgs",
-    "ReplaceArgs", "Reply", "ReplyState", "ResolveForkArgs", "Scope", "SectorRange", "Setting",
+    "EventsArgs", "ExclusiveArgs", "FailoverArgs", "FailoverInfo", "FailoverMoveArgs",
+    "FailureInfo", "Finding", "GrowArgs", "Health", "HistoryArgs", "HistoryData", "HistoryEntry",
+    "LinkInfo", "ManageArgs", "ManageResult", "MdstatArray", "MdstatData", "MemberArgs",
+    "MemberCounters", "MemberInfo", "MemberIoData", "MemberPaths", "MemberStateName", "MemberStep",
+    "MismatchInfo", "MonitorsArgs", "NoArgs", "NoDaemonError", "NodeArgs", "NodeCounters",
+    "NodeInfo", "NodePlan", "NodeRole", "PowerStatus", "ProtocolError", "QuorumInfo",
+    "RefusalCount", "RefusedError", "RejoinArgs", "ReleaseArgs", "ReloadArgs", "ReplaceArgs",
+    "Reply", "ReplyState", "ResolveForkArgs", "Scope", "SectorRange", "ServiceFailure", "Setting",
     "Severity", "ShutdownArgs", "SiteInfo", "SnapshotInfo", "SplitArgs", "StartResult", "StopArgs",
     "StorageTestArgs", "SyncActionName", "SyncBudgetArgs", "SyncBudgetInfo", "SyncInfo",
-    "SyncKindName", "SyncSpeedArgs", "SyncState", "Topic", "Verb", "WaitInfo", "WaitResult",
-    "WhyData", "WitnessInfo", "socket_path",
+    "SyncKindName", "SyncSpeedArgs", "SyncState", "Topic", "Verb", "VolumeInfo", "WaitInfo",
+    "WaitResult", "WhyData", "WitnessInfo", "socket_path",
 ]  # fmt: skip
 
-_MODULES = "client errors verbs protocol arrays status dry_run history checkup member_io"
+_MODULES = "client errors verbs protocol arrays status dry_run history checkup member_io _failover"
 
 if TYPE_CHECKING:
+    from mdcluster.control._failover import FailoverInfo, ServiceFailure, VolumeInfo
     from mdcluster.control.arrays import *
     from mdcluster.control.checkup import (
         Checkup,

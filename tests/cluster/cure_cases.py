@@ -30,6 +30,9 @@ TESTED_ELSEWHERE = {
     "requests": "cluster/test_evidence.py::test_a_last_copy_is_unplugged",
     "queued": "cluster/test_sync_budget.py::test_syncs_queue_by_urgency",
     "slow": "cluster/test_evidence.py::test_a_slow_path_is_told_from_a_slow_disk",
+    "failover": "cluster/test_failover_commands.py::test_a_failover_that_has_given_up",
+    "moving": "cluster/test_failover_commands.py::test_daily_work",
+    "maintenance": "cluster/test_failover_commands.py::test_daily_work",
     # These cases occur only with the kernel driver.
     "path": "vm/test_sites.py::test_an_outage_fails_no_member",
     "ungated": "vm/test_upgrade.py::test_running_arrays_get_error_gates_without_a_resync",

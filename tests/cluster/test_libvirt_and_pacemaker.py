@@ -109,6 +109,13 @@ def test_starts_migrations_and_stops(cluster, hook, agent):
     assert agent("a", "migrate_from") == (0, "ac")
     assert agent("c", "stop") == (0, "a")
 
+    assert_succeeded(mdcadm(cluster, "a", "--failover", "r"))
+    assert agent("a", "start") == agent("b", "migrate_from") == (ocf.ERR_CONFIGURED, "a")
+    assert agent("a", "monitor") == (ocf.NOT_RUNNING, "a")
+    assert agent("a", "stop") == libvirt("a", "release") == (0, "a")
+    assert_succeeded(mdcadm(cluster, "a", "--failover-stop", "r"))
+    assert libvirt("a", "prepare") == (1, "")
+
 
 async def test_a_release_is_repeated_until_the_array_is_closed(cluster, hook):
     client = await NbdClient.connect(cluster.sockets("r")["c"], "r")

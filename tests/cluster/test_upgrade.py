@@ -95,6 +95,9 @@ def upgrade(cluster, old, loads, version, level):
             CURRENT_PYTHON, "b", "--stop", "--local", "/dev/md/one", "--json", code=1
         )
         assert "upgrade and start mdclusterd on c" in refusal
+    if level < 7:
+        refusal = cluster.mdcadm(CURRENT_PYTHON, "b", "--drain", "a", "--json", code=1)
+        assert "needs_upgrade" in refusal
     cluster.install("a", old, loads)  # Downgrade a node whose journal the new code wrote as writer.
     cluster.install("c", CURRENT_PYTHON, loads)
     cluster.install("a", CURRENT_PYTHON, loads)

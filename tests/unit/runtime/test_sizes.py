@@ -7,11 +7,9 @@ from mdcluster.core.events import Event, ShutdownRequested
 from mdcluster.core.messages import DryRunReply, Vote
 from mdcluster.core.model.array import Snapshot
 from mdcluster.core.model.changes import DryRunPlan, PlannedChange
-from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
+from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import (
     ARRAYS_MAX,
-    CLUSTER_KEY,
-    ArrayId,
 )
 from mdcluster.core.quorum import vote_parts
 from mdcluster.members.area import encode_ring_payload
@@ -24,6 +22,7 @@ from tests.support.largest_array import (
     array,
     uuid,
 )
+from tests.support.largest_cluster import cluster_entry
 from tests.support.runtime_rig import PEER, Rig, rig
 
 __all__ = ["rig"]
@@ -34,15 +33,12 @@ def test_the_largest_array_fits_in_a_ring():
 
 
 def test_a_vote_for_the_largest_cluster_can_be_given() -> None:
-    voters = tuple(Voter("n" * 63, incarnation.node) for incarnation in INCARNATIONS)
-    gone = tuple(Tombstone(ArrayId(uuid(n)), VERSION, 1 << 31) for n in range(2 * ARRAYS_MAX))
     nodes = tuple(incarnation.node for incarnation in INCARNATIONS)
     snapshot = Snapshot(uuid(0), "n" * 32, uuid(0), 0, 1 << 31, readers=nodes)
     state = replace(array(0), stopped_on=nodes, snapshot=snapshot)
     states = [replace(state, uuid=uuid(n)) for n in range(ARRAYS_MAX)]
     entries = [Entry(state.uuid, VERSION, state, RECENT) for state in states]
-    cluster = ClusterState(uuid(0), "n" * 63, voters, gone)
-    entries.insert(0, Entry(CLUSTER_KEY, VERSION, cluster, RECENT))
+    entries.insert(0, cluster_entry())
     on_members = tuple((entry.key, VERSION) for entry in entries)
     vote = Vote(1 << 31, True, "", tuple(entries), on_members)
     largest = vote_parts.split(vote)[0]

@@ -248,7 +248,7 @@ FORBIDDEN = [
     ("-detail x", 2, "did you mean --detail?"),
     ("--as x", 2, "ambiguous: --assemble, --assume-clean"),
     ("--tra=1 --relo", 2, "--reload cannot be given with --transfer"),
-    ("--re x", 2, "ambiguous: --re-add, --readonly, --readwrite, --rebuild-map, --rejoin"),
+    ("--re x", 2, "ambiguous: --re-add, --readonly, --readwrite, --reboot, --rebuild-map"),
     ("-C x -l1 -n2 a b --monitor", 2, '--monitor would set mdcadm mode to "monitor"'),
     ("-G", 2, "an md device must be given in this mode"),
     ("-G x", 1, "give --raid-devices or --size"),

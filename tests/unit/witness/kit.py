@@ -8,6 +8,7 @@ from mdcluster.core.model.cluster import ClusterState, Entry, Voter
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, CLUSTER_KEY, CommitVersion
 from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
 from tests.support import largest_array
+from tests.support.largest_cluster import cluster_entry
 
 
 def snapshot(term, seq=2):
@@ -28,7 +29,7 @@ def largest_snapshot():
     ]
     noisy = (
         replace(e, recent_proposals=tuple(rng.randbytes(64).hex() for _ in e.recent_proposals))
-        for e in entries
+        for e in (cluster_entry(), *entries)
     )
     return WitnessSnapshot(1, tuple(noisy), ())
 

@@ -1,0 +1,47 @@
+"""The largest cluster entry that the limits allow, with texts that compress badly."""
+
+import random
+
+from mdcluster.core.model import _failover as model
+from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
+from mdcluster.core.model.ids import ARRAYS_MAX, CLUSTER_KEY
+from tests.support.largest_array import INCARNATIONS, RECENT, VERSION, uuid
+
+NAME = "n" * 63
+
+
+def _group(rng):
+    def text(size_bytes):
+        return rng.randbytes(size_bytes // 2).hex()
+
+    count = model.GROUP_ARRAYS_MAX
+    volumes = tuple(
+        model.Volume(uuid(rng.getrandbits(128)), text(model.CONFIG_BYTES_MAX // count))
+        for _ in range(count)
+    )
+    return model.Group(
+        model.FailoverConfig(model.Services(volumes)),
+        ownership=model.Ownership(INCARNATIONS[0], (1 << 31,) * count, model.Stage.RELEASING),
+        cause=model.Cause.SERVICE_FAILED,
+        former_owner=NAME,
+        target=NAME,
+        failures=tuple(
+            model.Failure(NAME, text(model.DETAIL_BYTES_MAX)) for _ in range(model.FAILURES_MAX)
+        ),
+        problem=text(model.DETAIL_BYTES_MAX),
+    )
+
+
+def cluster_entry():
+    rng = random.Random(1)
+    state = ClusterState(
+        uuid(0),
+        NAME,
+        tuple(Voter(NAME, incarnation.node) for incarnation in INCARNATIONS),
+        tuple(Tombstone(uuid(n), VERSION, 1 << 31) for n in range(2 * ARRAYS_MAX)),
+        level=MAX_FEATURE_LEVEL,
+        failovers=tuple(_group(rng) for _ in range(model.GROUPS_MAX)),
+        drained=(NAME,) * len(INCARNATIONS),
+    )
+    return Entry(CLUSTER_KEY, VERSION, state, RECENT)
