@@ -147,6 +147,11 @@ def test_from_one_node_to_two_and_back(hosts):
     members = hosts.image("m1"), hosts.image("m2")
     hosts.mdcadm("a", "-C", "/dev/md/r", "--exclusive", "-R", "-l1", "-n2", *members)
     assert "no witness" in hosts.mdcadm("a", "--add-node", hosts.spec("b", plug=False), "--yes")
+    for candidates, cure in (("a", "--candidates="), ("", "--drain a")):
+        hosts.mdcadm("a", "--failover", "r", f"--candidates={candidates}")
+        assert cure in hosts.mdcadm("a", "--remove-node", "a", "--yes", code=1)
+    hosts.mdcadm("a", "--failover-remove", "r")
+    hosts.mdcadm("a", "--activate", "r")
     hosts.mdcadm("a", "--remove-node", "a", "--yes")
     assert nodes(hosts, "b") == {"b"} and not (hosts.base / "a/pid").exists()
     hosts.mdcadm("b", "--activate", "/dev/md/r")

@@ -10,6 +10,8 @@ from functools import partial
 from mdcluster.config.clusterips import NodeLine, did_you_mean, render_line
 from mdcluster.control.provision import ConfigFile, Op, SetupError
 from mdcluster.control.status import ClusterStatus
+from mdcluster.core.model.cures import run_first
+from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.tools.setup import choices, files, steps
 from mdcluster.tools.setup._cures import add_cures, offers_of
 from mdcluster.tools.setup.hosts import (
@@ -129,6 +131,7 @@ def plan_remove(sessions: Sessions, name: str) -> SetupPlan:
         raise SetupError(f"{name} is running, but ssh cannot reach it; make 'ssh {name}' work")
     if leaver is None or not leaver.survey.running:
         _refuse_if_running_arrays(members[0], name)
+    _refuse_if_failover_needs(status, name)
 
     spare = status is not None and status.quorum.alive > status.quorum.needed
     made = SetupPlan(members[0], list(_removal_steps(name, members, leaver, has_spare_vote=spare)))
@@ -138,6 +141,17 @@ def plan_remove(sessions: Sessions, name: str) -> SetupPlan:
     warnings += [f"{name} cannot be reached; disable mdclusterd before it returns"] * (not leaver)
     made.sections["Warnings"] = warnings
     return made
+
+
+def _refuse_if_failover_needs(status: ClusterStatus | None, name: str) -> None:
+    for info in status.failovers if status else ():
+        if info.candidates == (name,):
+            cause = f"{name} is the only candidate for the failover of {info.name}"
+            hint = run_first("--failover", info.name, "--candidates=")
+            raise SetupError(Reason(Code.CONFLICT, cause, hint))
+        if info.owner == name:
+            cause = f"{name} runs the failover of {info.name}"
+            raise SetupError(Reason(Code.CONFLICT, cause, run_first("--drain", name)))
 
 
 def _removal_steps(

@@ -47,10 +47,11 @@ class Goal:
         if self.verb is Verb.DRAIN:
             return info.owner != self.node
         if self.verb is Verb.FAILOVER_MOVE and info.owner != self.node:
-            has_stayed = old is not None and old.epoch == info.epoch
-            where = f"stays on {info.owner}" if has_stayed else f"is {summary(info)}"
-            cause = f"{self.node} could not take {info.name}, which {where}"
-            hint = f"see mdcadm --history {info.name}, and mdcadm --doctor"
+            cause = f"{self.node} could not take {info.name}, which is {summary(info)}"
+            hint = f"see mdcadm --history {info.name}"
+            if old and old.epoch == info.epoch:
+                why = f"{self.node} is not ready, or reaches no full copy"
+                cause, hint = f"{info.name} stays on {info.owner}: {why}", "see mdcadm --doctor"
             raise RequestError(Reason(Code.FAILED, cause, hint))
         return not info.candidates or info.owner in info.candidates
 
