@@ -23,6 +23,7 @@ def admin(tmp_path, capsys):
         yield made
 
 
+@pytest.mark.extended
 def test_daily_work(admin):
     def checked(schema, *words):
         schemas.check(schema, document := json.loads(admin("b", "--quiet", "--json", *words)))
