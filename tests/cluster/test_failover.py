@@ -17,7 +17,6 @@ pytestmark = pytest.mark.cluster
 
 PROGRAM = """#!/bin/sh
 cd "${0%/*}"
-echo "$MDCLUSTER_NODE $MDCLUSTER_ACTION" >>calls
 test ! -e "fail-$MDCLUSTER_ACTION" || exit 3
 rm -f "running/$MDCLUSTER_NODE"
 test "$MDCLUSTER_ACTION" = start || exit 0
@@ -70,9 +69,6 @@ class Failover(Cluster):
         assert (self.base / "twice").read_text() == ""
         return "".join(os.listdir(self.base / "running"))
 
-    def calls(self):
-        return (self.base / "calls").read_text().splitlines()
-
     def until_runs_on(self, node):
         def runs():
             return (self.group().state, self.group().owner, self.running()) == (
@@ -124,7 +120,7 @@ def test_programs_that_fail(tmp_path):
         (tmp_path / "fail-start").touch()
         assert "start_program has exited with code 3" in refusal(cluster, "c", "--failover", "r")
         cluster.until(lambda: cluster.group().mode == "failed", "the cluster gives up")
-        assert sum(call.endswith("start") for call in cluster.calls()) == FAILURES_MAX
+        assert len(cluster.group().failures) == FAILURES_MAX
         cluster.program.chmod(0o644)
         assert "the failover of r: " in mdcadm(cluster, "c", "--doctor", "--json").stdout
         cluster.program.chmod(0o755)
