@@ -162,6 +162,7 @@ class Tenant(InstalledCluster):
         host = self.host
         self.make_writer(self.peer)
         self.ensure_array("raw", "d3", "d4")
+        shell(host, "udevadm settle")  # A held read of udev's would block the write below.
         self.lose_storage(RAW_MEMBERS)
         syncing = host.spawn("sync", "exec 3>/dev/md/raw; head -c4096 /bin/sh >&3; exec sync")
         waits = f"grep -q sync_bdevs /proc/{syncing.pid}/stack"
