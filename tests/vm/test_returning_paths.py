@@ -18,6 +18,10 @@ class Cluster(MultipathCluster):
         "path_checker", 'path_selector "round-robin 0"\n path_checker'
     )
 
+    def configure(self, guest):
+        # An emulated daemon can take longer to restart than its peer would wait.
+        super().configure(guest, timing={"fence_delay_ms": 60_000})
+
     def _fencing(self):
         return '[fence]\nreservations = ["/dev/mapper/d1"]\nreserve_all_members = true\n'
 
