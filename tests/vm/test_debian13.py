@@ -10,7 +10,7 @@ from tests.vm.cluster.recipes import LIMIT_S
 LAB = tenant.LAB | {"debian13": True, "cpus": 2}
 pytestmark = pytest.mark.kernel("6.12")
 
-# An emulated daemon starts too slowly for the watchdog that `--setup` would choose.
+# An emulated daemon takes 20 s to restart, and four emulated CPUs miss the shipped leases.
 SETTINGS = """[driver]
 kind = "kernel"
 members = ["/dev/mapper/d?"]
@@ -19,7 +19,18 @@ watchdog = "/dev/watchdog"
 [log]
 format = "json"
 [timing]
-watchdog_ms = 25000
+watchdog_ms = 45000
+heartbeat_ms = 750
+lease_ms = 6000
+election_min_ms = 6300
+election_max_ms = 7500
+io_lease_ms = 9000
+suspect_ms = 4500
+evict_ms = 9600
+probe_deadline_ms = 12000
+hold_deadline_ms = 15000
+apply_deadline_ms = 30000
+prepare_deadline_ms = 30000
 """
 SETUP = (
     "mdcadm --setup node1,site=east node2,site=west --witness=/dev/mapper/quorum --yes --fix"
@@ -68,9 +79,9 @@ def test_a_host_powers_off_without_its_storage_and_with_it(cluster):
     cluster.make_writer(cluster.peer)
     cluster.lose_storage()
     cluster.until_writes_wait()
-    assert tenant.GAVE_UP in cluster.power_off()
+    assert tenant.GAVE_UP in cluster.power_off(limit_s=2 * tenant.SHUTDOWN_S)
     cluster.power_on()
     cluster.verify()
     cluster.until(lambda: not cluster.detail().crash_repair, "the repair has ended", LIMIT_S)
-    assert tenant.GAVE_UP not in cluster.power_off()
+    assert tenant.GAVE_UP not in cluster.power_off(limit_s=2 * tenant.SHUTDOWN_S)
     assert_identical([*map(cluster.image, tenant.MEMBERS)])

@@ -125,14 +125,14 @@ class Tenant(InstalledCluster):
 
         self.until(waits, "the writes wait")
 
-    def power_off(self, meanwhile=lambda: None):
+    def power_off(self, meanwhile=lambda: None, limit_s=SHUTDOWN_S):
         """Returns what the console has shown since."""
         mark = self.host.machine.console.stat().st_size
         self.host.run("systemd-run --no-block systemctl poweroff")
         began_s = time.monotonic()
         meanwhile()
         try:
-            self.host.wait_dead(began_s + SHUTDOWN_S - time.monotonic())
+            self.host.wait_dead(began_s + limit_s - time.monotonic())
         finally:
             console = self.host.machine.console.read_bytes()[mark:].decode(errors="replace")
             print(console)
