@@ -1,5 +1,6 @@
 """The failover commands and reports of `mdcadm`, on daemons whose services do nothing."""
 
+import io
 import json
 
 import pytest
@@ -70,3 +71,16 @@ def test_a_failover_that_has_given_up_is_resumed(admin):
     broken.unlink()
     admin.cure("b", "failover")
     admin.until_all_show("healthy")
+
+
+@pytest.mark.extended
+def test_a_new_failover_offers_the_reboot_and_warns_without_fencing(tmp_path, capsys, monkeypatch):
+    with TracedCluster(tmp_path, 2, settings="[fence]\norder = []\n") as cluster:
+        (admin := Admin(cluster, capsys)).create("--exclusive")
+        monkeypatch.setattr("os.isatty", lambda _: True)
+        monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+        monkeypatch.setattr("sys.stdin", io.StringIO("y\n"))
+        said = " ".join(admin("a", "--failover", "r").split())
+        assert "reboot itself?" in said and "no fencing is configured" in said
+        assert "reboot" not in admin("a", "--failover", "r")
+        assert "Self-Reboot : yes" in admin("a", "--detail", "r")

@@ -64,7 +64,7 @@ class FailoverCommands:
         if not isinstance(args, FailoverArgs):
             return []
         config = new_config(args, view := self._view())
-        sink.waiting("the candidates are checked")
+        sink.waiting("waiting for the check of each candidate")
         found = await candidates.problems(self._node.runtime.remote_calls, view.cluster, config)
         if found and not args.force:
             hint = "fix that, name other nodes with --candidates, or give --force"
