@@ -32,7 +32,7 @@ def _has_test(folder: str, name: str) -> bool:
 
 def test_every_invariant_names_tests() -> None:
     sections = re.split(r"\n## (?=\d)", INVARIANTS)[1:]
-    assert [s.split(".")[0] for s in sections] == [str(n) for n in range(1, 13)]
+    assert [s.split(".")[0] for s in sections] == [str(n) for n in range(1, 14)]
     for section in sections:
         assert re.search(r"^- (planted|scenarios|cluster|unit): `", section, re.MULTILINE), section
 
