@@ -100,7 +100,12 @@ async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIt
         yield "units cannot be frozen here; boot with systemd.unified_cgroup_hierarchy=1"
     has_array = not spec.name or (host.root / host.device(spec.name, setup)[1:]).exists()
     names = "LoadState", "ActiveState", "Type", "RemainAfterExit", "ExecStart", "ConsistsOf"
-    for name, found in (await systemd.show(commands, units, *names)).items():
+    for name, found in (await systemd.show(commands, units, *names, "After")).items():
+        # The drop-ins of a group's present settings have an order of their own.
+        is_new = not systemd.has_drop_in(host, name)
+        for later in units[units.index(name) + 1 :] if is_new else ():
+            if later in found["After"].split():
+                yield f"{name} starts after {later}; name {later} first"
         for text in _unit_problems(name, found):
             yield text
         if found["ActiveState"] == "active" and not has_array:

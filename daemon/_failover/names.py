@@ -10,10 +10,10 @@ from mdcluster.daemon._failover.records import HostSetup, Spec, Volume
 
 AGENT_UNIT: Final = "mdcluster-failover.service"
 DAEMON_UNIT: Final = "mdclusterd.service"
-_USABLE_TYPES: Final = "service|socket|timer|path|mount"
-_OTHER_TYPES: Final = "target|automount|swap|device|slice|scope"
+_UNIT_TYPES: Final = "service|socket|timer|path|mount|target|automount|swap|device|slice|scope"
 _UNIT_CHARS: Final = r"(?:[\w:.-]|\\x[0-9a-f]{2})"
-_UNIT: Final = re.compile(rf"\w{_UNIT_CHARS}*(@{_UNIT_CHARS}+)?\.({_USABLE_TYPES})", re.ASCII)
+_UNIT: Final = re.compile(rf"\w{_UNIT_CHARS}*(@{_UNIT_CHARS}+)?\.service", re.ASCII)
+"""Other types start services that the agent would not freeze, and stop only after the daemon."""
 _UNIT_CHARS_MAX: Final = 250
 _SYSTEM_DIRECTORY: Final = re.compile(
     r"/(|etc|usr|run|var|var/lib|(usr/)?(s?bin|lib|lib64))"
@@ -22,7 +22,7 @@ _SYSTEM_DIRECTORY: Final = re.compile(
 
 
 def full_unit_name(unit: str) -> str:
-    return unit if re.search(rf"\.({_USABLE_TYPES}|{_OTHER_TYPES})\Z", unit) else f"{unit}.service"
+    return unit if re.search(rf"\.({_UNIT_TYPES})\Z", unit) else f"{unit}.service"
 
 
 def mount_unit_name(point: str) -> str:
@@ -37,7 +37,7 @@ def spec_problems(spec: Spec, setup: HostSetup) -> Iterator[str]:
         yield from _volume_problems(volume)
     for unit in spec.units:
         if not _UNIT.fullmatch(unit) or len(unit) > _UNIT_CHARS_MAX:
-            yield f"{unit!r} is not a service, socket, timer, path or mount; name such units"
+            yield f"{unit!r} is not a service; name the services that use the array"
         elif unit in (AGENT_UNIT, DAEMON_UNIT):
             yield f"{unit} must run on every node; leave it out"
     if spec.address and not _is_host_address(spec.address):

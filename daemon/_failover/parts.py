@@ -66,6 +66,14 @@ def parts_of(host: Host, commands: Commands, progress: Progress) -> list[Part]:
     return parts
 
 
+async def stop_premature_units(parts: list[Part]) -> None:
+    """Stop units that run before their mounts. They would go on writing below the mount point."""
+    if any(isinstance(part, Mount) and not part.is_mounted for part in parts):
+        for part in parts:
+            if isinstance(part, Units) and part.has_processes:
+                await part.stop()
+
+
 def _depth(pair: tuple[Volume, str]) -> int:
     return pair[0].mount_point.count("/")
 
@@ -74,6 +82,10 @@ class Mount(Part):
     def __init__(self, host: Host, commands: Commands, volume: Volume, device: str) -> None:
         self._host, self._commands, self._device = host, commands, device
         self._point, self._options = volume.mount_point, volume.mount_options
+
+    @property
+    def is_mounted(self) -> bool:
+        return self._point in self._host.mount_points(self._device)[0]
 
     async def start(self) -> None:
         own, others = self._host.mount_points(self._device)
@@ -85,11 +97,11 @@ class Mount(Part):
         if done.code < 0 or done.code & _FSCK_FATAL_BITS:
             raise PartError(f"{self._device} needs a manual fsck: {done.summary}")
         done = await self._mount()
-        if self._point not in self._host.mount_points(self._device)[0]:
+        if not self.is_mounted:
             raise PartError(f"cannot mount {self._point}: {done.summary}")
 
     async def is_up(self) -> bool:
-        if self._point not in self._host.mount_points(self._device)[0]:
+        if not self.is_mounted:
             raise PartError(f"{self._point} is not mounted")
         return True
 
@@ -165,6 +177,10 @@ class FloatingAddress(Part):
 class Units(Part):
     def __init__(self, host: Host, commands: Commands, units: tuple[str, ...]) -> None:
         self._commands, self._units, self._cgroups = commands, units, Cgroups(host, units)
+
+    @property
+    def has_processes(self) -> bool:
+        return bool(self._cgroups.pids())
 
     async def start(self) -> None:
         await _start_units(self._commands, *self._units)  # Restart= may yet mend a failed start.

@@ -15,7 +15,13 @@ from typing import Any, Final, Protocol
 from mdcluster.core.model._failover import Action, ServiceState
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.names import spec_problems
-from mdcluster.daemon._failover.parts import Part, PartError, Programs, parts_of
+from mdcluster.daemon._failover.parts import (
+    Part,
+    PartError,
+    Programs,
+    parts_of,
+    stop_premature_units,
+)
 from mdcluster.daemon._failover.records import HostSetup, Progress
 from mdcluster.daemon._failover.systemd import SystemdError
 from mdcluster.errors import MdclusterError
@@ -71,6 +77,8 @@ class Run:
         if self.is_down:
             return
         job = self.progress.job.escalated(action)
+        if job.action is Action.STOP and self._stopping_ms >= self.progress.setup.timeout_ms:
+            job = job.escalated(Action.ABORT)
         if self._host.lease_left_ms() > 0:
             goals = {Action.RUN: Goal.RUN, Action.STOP: Goal.STOP}
         else:
@@ -102,6 +110,8 @@ class Run:
             self._tell_parts(lambda part: part.resume())
             if before is Goal.PAUSE:
                 log.info("%s: the lease is renewed", spec.name)
+                if self.progress.state is ServiceState.UP:
+                    self._update(is_started=False)  # WatchdogSec= may have ended a frozen unit.
 
     def _tell_parts(self, step: Callable[[Part], None]) -> None:
         for part in self._parts():
@@ -110,12 +120,13 @@ class Run:
             except OSError as error:
                 log.error("%s: %s", self.progress.job.spec.name, error)
 
+    @property
+    def _stopping_ms(self) -> int:
+        return self._host.now_ms() - self._stopping_since_ms if self._stopping_since_ms else 0
+
     def _report_slow_stop(self) -> None:
-        if self._stopping_since_ms is None:
-            return
-        spent_ms = self._host.now_ms() - self._stopping_since_ms
-        has_failed = bool(self.stop_error) and spent_ms >= FAILING_STOP_MS
-        if has_failed or spent_ms >= self.progress.setup.timeout_ms:
+        kill_ms = 0 if self.stop_error else self.progress.setup.timeout_ms
+        if self._stopping_ms >= kill_ms + FAILING_STOP_MS:
             detail = self.stop_error or "the stop has exceeded [failover] timeout_ms"
             self._update(state=ServiceState.STUCK, detail=detail)
 
@@ -186,6 +197,7 @@ class Run:
             await asyncio.sleep(RETRY_MIN_S)
         try:
             await self._supervisor.install_unit_files()
+            await stop_premature_units(self._parts())
             for part in self._parts():
                 await self._require_lease()
                 await part.start()

@@ -41,6 +41,10 @@ def has_ended(unit: Properties) -> bool:
     return unit["ActiveState"] in ("inactive", "failed") and unit["Job"] in ("", "0")
 
 
+def has_drop_in(host: Host, unit: str) -> bool:
+    return (host.root / f"run/systemd/system/{unit}.d" / _DROP_IN).exists()
+
+
 async def is_shutting_down(commands: Commands) -> bool:
     return (await commands.run("systemctl", "is-system-running")).output.strip() == "stopping"
 
@@ -113,7 +117,5 @@ class UnitFiles:
                 order.append(f"After={mount_unit_name(point)}")
                 asserts.append(f"AssertPathIsMountPoint={point}")
         for unit in spec.units if setup.runs_units else ():
-            # Other types come before basic.target, so they cannot come after the daemon.
-            is_service = unit.endswith(".service")
-            yield f"{unit}.d/{_DROP_IN}", [*asserts, *(order if is_service else ())]
+            yield f"{unit}.d/{_DROP_IN}", [*asserts, *order]
             order.append(f"After={unit}")

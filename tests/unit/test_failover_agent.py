@@ -203,7 +203,7 @@ async def test_a_stop_without_a_lease_kills_before_it_thaws(rig, is_shutdown):
 
 
 @pytest.mark.parametrize("step", STOP_STEPS[::2])
-@pytest.mark.parametrize(("fault", "bound_ms"), [("failing", 10_000), ("hanging", 60_000)])
+@pytest.mark.parametrize(("fault", "bound_ms"), [("failing", 10_000), ("hanging", 70_000)])
 async def test_a_stop_is_stuck_until_it_works(rig, step, fault, bound_ms):
     await rig.up()
     getattr(rig, fault).add(step)
@@ -216,6 +216,38 @@ async def test_a_stop_is_stuck_until_it_works(rig, step, fault, bound_ms):
     await until(lambda: len(rig.addresses) == 1)
     getattr(rig, fault).clear()
     await rig.reaches("down")
+
+
+async def test_a_slow_stop_is_killed_before_it_counts_as_stuck(rig):
+    await rig.up()
+    rig.hanging = {"stop db.service"}
+    rig.order(Action.STOP)
+    await until(lambda: rig.steps)
+    rig.now_ms += 60_000
+    await until(lambda: "kill 77 frozen" in rig.steps)
+    assert rig.states() == [(1, "stopping")]
+
+
+async def test_a_unit_that_runs_without_its_mount_is_stopped_first(rig):
+    rig.set_unit("db.service", "active")
+    assert (await rig.up())[1:3] == ["stop db.service", "fsck /dev/md_data"]
+
+
+async def test_a_unit_that_has_died_in_a_pause_is_started_again(rig):
+    await rig.up()
+    rig.expire()
+    await until(lambda: rig.is_frozen)
+    rig.set_unit("db.service", "failed")
+    rig.renew()
+    await until(lambda: "start db.service" in rig.steps)
+    assert "add address" in await rig.reaches("up")
+
+
+async def test_units_in_the_wrong_order_are_refused(tmp_path):
+    fake, spec = FakeHost(tmp_path), SPEC._replace(units=("app.service", "db.service"))
+    fake.units["app.service"]["After"] = "basic.target db.service"
+    (found,) = await host_problems(fake.host, SYSTEMD, spec, [])
+    assert "name db.service first" in found
 
 
 async def test_an_upgraded_agent_takes_over_without_a_step(rig):
@@ -273,7 +305,7 @@ async def test_a_bad_name_reaches_no_file_and_no_command(rig):
 
 def test_bad_names_are_refused():
     points = "/", "/etc", "/proc/x", "srv", "//srv", "/a/../b", "/a\nb", "/a\\", "/a ", "/a" * 200
-    units = "-x.service", "*.service", "a@.service", "a.target", "a b.service", "mdclusterd.service"
+    units = "-x.service", "*.service", "a@.service", "a.socket", "a b.service", "mdclusterd.service"
     for spec in (
         *(Spec((Volume("data", point),)) for point in points),
         *(Spec((Volume("data", "/a", options),)) for options in ("ro\nrw", "ro,bind", "a\\")),

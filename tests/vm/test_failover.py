@@ -85,6 +85,24 @@ class TestDailyWork:
             client.until_served(by=owner)
         assert hosts.main_pid(owner, hosts.unit) == server
 
+    def test_the_server_pauses_without_a_writer_and_goes_on(self, hosts):
+        owner, _ = hosts.roles()
+        server = hosts.main_pid(owner, hosts.unit)
+        with committing(hosts, "no writer") as client:
+            hosts.each("systemctl kill --kill-whom=main --signal=STOP mdclusterd")
+            hosts.until_paused(owner)
+            hosts.each("systemctl kill --kill-whom=main --signal=CONT mdclusterd")
+            client.until_served(by=owner)
+        assert hosts.main_pid(owner, hosts.unit) == server
+
+    def test_a_stop_of_the_daemon_moves_the_server(self, hosts):
+        owner, other = hosts.roles()
+        with committing(hosts, "stopped daemon") as client:
+            shell(owner, "systemctl stop mdclusterd")
+            client.until_served(by=other)
+            shell(owner, "systemctl start mdclusterd")
+        assert hosts.detail().failover.cause == "shutdown"
+
     def test_a_crashed_unit_moves(self, hosts):
         owner, other = hosts.roles()
         with committing(hosts, "crashed unit") as client:
@@ -131,12 +149,12 @@ class HostLosses:
         owner, other = hosts.roles()
         hosts.make_writer(other)
         with committing(hosts, "cut link") as client:
+            fences = hosts.fences_by(other)
             hosts.switch_link(on=False)
+            hosts.until_paused(owner)
+            assert hosts.fences_by(other) == fences
             client.until_served(by=other)
-            if hosts.fencing == "watchdog":
-                assert not owner.alive
-            else:
-                hosts.assert_silent(owner)
+            assert hosts.fencing != "watchdog" or not owner.alive
             hosts.switch_link(on=True)
             owner.wait_dead(LIMIT_S)
 
@@ -164,13 +182,12 @@ class TestReservations(HostLosses):
     @pytest.mark.kernel_logs("soft lockup", "detected stall")
     def test_frozen_owner_that_wakes_up(self, hosts):
         owner, other = hosts.roles()
-        with committing(hosts, "frozen owner") as client:
+        with committing(hosts, "frozen owner") as client, hosts.rebooting_itself(owner):
             owner.freeze()
             try:
                 client.until_served(by=other)
             finally:
                 owner.thaw()
-            owner.wait_dead(LIMIT_S)
 
     def test_only_the_owner_loses_the_storage(self, hosts):
         """With a write in flight the owner cannot unmount, so it is fenced and reboots."""

@@ -209,7 +209,7 @@ _FAILOVER_OPTIONS: Final = (
         note="when repeated, it changes only the settings given; an empty value clears one"),
     _failover_setting("mount", "with --failover: the mount point", "DIRECTORY"),
     _failover_setting("mount-options", "with --failover: mount options, as in fstab", "OPTIONS"),
-    _failover_setting("unit", "with --failover: a systemd unit; repeat it, in starting order",
+    _failover_setting("unit", "with --failover: a systemd service; repeat it, in starting order",
         "UNIT"),
     _failover_setting("address", "with --failover: a floating address, such as 192.0.2.10/24",
         "CIDR"),

@@ -71,6 +71,8 @@ def unit(text: str) -> str:
     name = text if "." in text and text.rpartition(".")[2] in _UNIT_TYPES else f"{text}.service"
     if not re.fullmatch(r"\w[\w:.@\\-]*", name, re.ASCII):
         raise _invalid("unit", text, "give the name of a systemd unit, such as nginx.service")
+    if not name.endswith(".service"):
+        raise _invalid("unit", text, "only services can move; name those that it starts")
     if name.rpartition(".")[0].endswith("@"):
         raise _invalid("unit", text, "name an instance, such as postgresql@15-main")
     if name == "mdclusterd.service" or name.startswith("mdcluster-activate@"):

@@ -33,7 +33,7 @@ DATA = replace(kit.mirror(), name="data", exclusive=True, running=kit.INCARNATIO
 LOGS = replace(DATA, name="logs", uuid=uuid(77))
 PLAIN = FailoverConfig(Services((Volume(DATA.uuid),)))
 FULL = (
-    "--mount=/srv//data/ --mount-options=noatime --unit=pg@15.2 --unit a.socket,b --reboot "
+    "--mount=/srv//data/ --mount-options=noatime --unit=pg@15.2 --unit a.service,b --reboot "
     "--address=192.0.2.10/255.255.255.0 --interface=eth0 --prefer=n1,n0 --with-array=logs:/srv/l"
 )
 GIVEN_UP = model.Group(PLAIN, Mode.FAILED, failures=(model.Failure("n1", "no socket"),) * 4)
@@ -63,7 +63,7 @@ def typed(options):
 
 def test_values_are_stored_in_their_canonical_form():
     volumes = Volume(DATA.uuid, "/srv/data", "noatime"), Volume(LOGS.uuid, "/srv/l")
-    units = "pg@15.2.service", "a.socket", "b.service"
+    units = "pg@15.2.service", "a.service", "b.service"
     services = Services(volumes, "192.0.2.10/24", "eth0", units)
     assert new_config(typed(FULL), view()) == FailoverConfig(services, (), ("n1", "n0"), True)
 

@@ -4,7 +4,7 @@ The third guest has the client and both sites' iSCSI boxes. Each box has its own
 can be lost with or without its box.
 """
 
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import groupby, pairwise, permutations
 from pathlib import Path
 
@@ -12,7 +12,6 @@ from tests.vm.cluster import sites
 from tests.vm.cluster.installed import SOFTDOG, InstalledCluster
 from tests.vm.cluster.recipes import LIMIT_S, shell
 from tests.vm.lab import Disk, LabError
-from tests.vm.lab.errors import GuestDeadError
 
 NEEDLESS_UNITS = (
     "ldconfig.service systemd-hwdb-update.service systemd-journal-catalog-update.service "
@@ -145,13 +144,20 @@ class DatabaseCluster(InstalledCluster):
     def has_address(self, guest):
         return f" {ADDRESS}/" in guest.run("ip address").out
 
-    def assert_silent(self, guest):
-        """The address is gone, and the server is frozen or killed."""
-        with suppress(GuestDeadError):  # It has already rebooted itself.
-            assert not self.has_address(guest)
-            frozen = guest.run(f"cat /sys/fs/cgroup/*/*/{self.unit}/cgroup.freeze", check=False)
-            log = guest.run("journalctl -b -u mdcluster-failover").out
-            assert frozen.out == "1\n" or "rebooting this host" in log, log
+    def until_paused(self, guest):
+        """Wait until the address is gone and the server is frozen."""
+        frozen = f"grep -q 1 /sys/fs/cgroup/*/*/{self.unit}/cgroup.freeze"
+        self.until(lambda: guest.run(frozen, check=False).ok, "the server is frozen")
+        assert not self.has_address(guest)
+
+    @contextmanager
+    def rebooting_itself(self, guest):
+        """The host must kill its services and go down in order, without the last deadline."""
+        mark = guest.machine.console.stat().st_size
+        yield
+        guest.wait_dead(LIMIT_S)
+        console = guest.machine.console.read_bytes()[mark:].decode(errors="replace")
+        assert "stopping by force" in console and "sysrq: Resetting" not in console
 
     def fences_by(self, guest):
         return guest.run("journalctl -b -u mdclusterd -o cat").out.count('"node_fenced"')
@@ -233,4 +239,4 @@ class Committer:
         self.stop()
         rows, servers, _ = zip(*self._commits(), strict=True)
         assert not {*rows} - {*self._hosts.sql("select n from rows")}, "commits are lost"
-        assert len([*groupby(servers)]) <= 2, "the old owner has answered again"
+        assert len([*groupby(servers)]) <= 2, "the service has moved more than once"
