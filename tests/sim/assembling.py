@@ -142,6 +142,7 @@ class Assembler:
                 w.is_finished or isinstance(w.change, StopArray)
                 for w in world.workload.commands.values()
             )
+            and not any(_is_starting(host, state.uuid) for host in hosts)
             and world.check.newest_seen[state.uuid].state == state
             and not any(host.md_up and state.uuid in host.md.arrays for host in world.hosts)
             and all(
@@ -186,6 +187,13 @@ class Assembler:
                 _overwrite(disk, newer)
                 disk.rolled_back = False
                 del self._before_rollback[path]
+
+
+def _is_starting(host, uuid):
+    """Whether the writer itself has begun a start, which counts like an administrator's."""
+    commits = host.core.term.commits if host.core and host.core.term else None
+    pipeline = commits and commits.pipelines.get(uuid)
+    return bool(pipeline) and commits.has_pending(pipeline, StartArray)
 
 
 def _overwrite(disk, image):
