@@ -167,12 +167,13 @@ class Lun:
         """Return whether a reservation prevents this host from reading the device."""
         with self._open(os.O_DIRECT) as fd, mmap.mmap(-1, 4096) as block:
             try:
-                os.preadv(fd, [block], 0)
+                has_size = os.preadv(fd, [block], 0) > 0
             except OSError as error:
                 if error.errno == errno.EBADE:
                     return True
                 raise
-        return False
+        # Linux 6.1's target also refuses READ CAPACITY, so the disk is empty until its rescan.
+        return not has_size and self.paths()[0].status().reserved
 
     def reread_cache_mode(self) -> None:
         """Rescan the disks that appear to have no write cache.

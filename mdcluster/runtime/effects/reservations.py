@@ -33,6 +33,7 @@ class MemberReservations:
         self.find_preempted_member = registrations.preempted_member
         self.problems: dict[DeviceId, str] = {}  # why fencing by reservation would fail on a member
         self._unlisted: UnlistedMembers | None = None
+        self._next_search_s = 0.0
         registry.after_scan = self._after_scan
 
     async def _after_scan(self, scan: DeviceScan) -> DeviceScan | None:
@@ -51,7 +52,8 @@ class MemberReservations:
 
     async def _may_register(self, scan: DeviceScan) -> bool:
         unlisted = self._unlisted
-        if unlisted and scan.problem:
+        is_empty = scan.superblock is None and not scan.size_bytes
+        if unlisted and (scan.problem or is_empty):
             return await unlisted.on_unreadable(scan.path)
         if unlisted and scan.header and scan.superblock and scan.superblock.has_guard_bit:
             await unlisted.on_header(scan.path, str(scan.header.cluster_uuid))
@@ -81,6 +83,7 @@ class MemberReservations:
             mine, reserved = set(in_use()), set(wanted())
             devices = sorted(mine | reserved)
             self.problems = {d: why for d, why in self.problems.items() if d in devices}
+            await self._find_unseen(mine)
             began_s, budget = time.monotonic(), PollBudget()
             work = ((d, d in mine, users(d) if d in reserved else None) for d in devices)
             await asyncio.gather(*(self._refresh_member(*one) for one in work))
@@ -88,6 +91,18 @@ class MemberReservations:
                 max(POLL_S, POLL_PERIOD_PER_MEMBER_S * len(devices)), _POLL_MAX_S
             )
             await asyncio.sleep(began_s + period_s - time.monotonic())
+
+    async def _find_unseen(self, devices: set[DeviceId]) -> None:
+        """Scan for the members of a failover that this node has never run."""
+        now_s = time.monotonic()
+        unseen = {device for device in devices if self._registry.path_of(device) is None}
+        if (
+            unseen
+            and now_s >= self._next_search_s
+            and unseen - self._registry._disks_in_use().keys()
+        ):
+            self._next_search_s = now_s + _POLL_MAX_S
+            await self._registry.scan(only=unseen)
 
     async def _refresh_member(
         self, device: DeviceId, in_use: bool, users: Collection[NodeId] | None

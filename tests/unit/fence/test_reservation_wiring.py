@@ -5,13 +5,16 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from mdcluster.config.settings import parse_settings
 from mdcluster.core.events import Fenced
 from mdcluster.daemon import fencing
+from mdcluster.fence.pr_commands import Lun
 from mdcluster.fence.registrations import Registrations
+from mdcluster.runtime.effects.reservations import MemberReservations
 from tests.scenarios.runner import Runner
 from tests.support.fake_san import FakeLun, San
 
@@ -67,3 +70,19 @@ async def test_a_host_that_reboots_during_an_attempt_keeps_its_keys(
     assert lookups, said
     assert san.registered() == keys
     assert isinstance(said, Fenced) != reboots
+
+
+@pytest.mark.parametrize(("size", "reserved"), [(0, True), (0, False), (4096, True)])
+def test_a_reserved_disk_without_a_size_counts_as_locked(tmp_path, monkeypatch, size, reserved):
+    (disk := tmp_path / "disk").write_bytes(bytes(size))
+    monkeypatch.setattr("os.O_DIRECT", 0)
+    monkeypatch.setattr(Lun, "status", lambda _: SimpleNamespace(reserved=reserved))
+    assert Lun(str(disk)).is_locked_out() == (reserved and not size)
+
+
+async def test_a_standby_searches_for_a_member_but_not_at_every_poll():
+    registry = SimpleNamespace(path_of={"d1": "/d1"}.get, _disks_in_use=dict, scan=AsyncMock())
+    reservations = MemberReservations(AsyncMock(), registry)
+    for members in ({"d1"}, {"d1", "d2"}, {"d1", "d2"}):
+        await reservations._find_unseen(members)
+    registry.scan.assert_awaited_once_with(only={"d2"})

@@ -229,7 +229,7 @@ class Committer:
             assert self._process.poll() is None, self._process.tail()
             return sum(by is None or host == by.name for _, host, _ in self._commits()[before:]) > 3
 
-        return self._hosts.until(is_served, "commits are acknowledged", LIMIT_S)
+        return self._hosts.until(is_served, "commits are acknowledged")
 
     def longest_pause_s(self):
         return max(float(b[2]) - float(a[2]) for a, b in pairwise(self._commits()))
