@@ -62,6 +62,7 @@ each need a thread. A hanging disk can block them all, and a further call must s
 POLL_S: Final = 0.02
 WRITE_DRAIN_TIMEOUT_S: Final = 1.0
 """How long a node that has lost its I/O lease lets writes finish before it closes error gates."""
+_HELD_QUIESCE_MS: Final = 250
 REATTACH_DEADLINE_MS: Final = 60_000
 STOP_RETRY_S: Final = 0.5
 STOP_RETRY_MAX_S: Final = 16.0
@@ -199,10 +200,11 @@ class KernelDriver:
     async def _try_quiesce(self, target: KernelArray) -> None:
         """Suspend an inherited array's writes and stop its sync. If a slow disk causes a timeout,
         leave the rest to `stop_sync`: a long wait at startup could get this node fenced."""
+        deadline_ms = self._suspend_deadline_ms
+        if target.table._has_closed_gate:  # Its I/O cannot drain before this daemon has started.
+            deadline_ms = min(deadline_ms, _HELD_QUIESCE_MS)
         try:
-            await self._workers.run(
-                _quiesce_worker_key(target), self._suspend_deadline_ms, target.quiesce
-            )
+            await self._workers.run(_quiesce_worker_key(target), deadline_ms, target.quiesce)
         except IoTimeoutError:
             if not target.table.waits_for_disk_or_failure:
                 if await self._wait_for_timed_out_call(_quiesce_worker_key(target)):

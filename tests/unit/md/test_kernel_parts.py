@@ -121,9 +121,9 @@ async def test_unknown_and_inactive_arrays_are_not_inherited(tmp_path: Path, sta
     assert driver.strangers == ()
 
 
-@pytest.mark.parametrize("waits", [True, False])
+@pytest.mark.parametrize(("waits", "is_gate_closed"), [(True, False), (False, False), (True, True)])
 async def test_a_disk_that_does_not_answer_keeps_no_daemon_from_starting(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, waits: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, waits: bool, is_gate_closed: bool
 ) -> None:
     """A host that waited would be silent and get fenced. That is acceptable only if md hangs."""
     make_sysfs_array(tmp_path, "active")
@@ -140,8 +140,13 @@ async def test_a_disk_that_does_not_answer_keeps_no_daemon_from_starting(
     monkeypatch.setattr(KernelArray, "inherit", lambda found, _: setattr(found, "quiesced", False))
     monkeypatch.setattr(KernelArray, "quiesce", settle)
     monkeypatch.setattr(MemberTable, "waits_for_devices", waits)
+    monkeypatch.setattr(MemberTable, "_has_closed_gate", is_gate_closed)
+    deadline_ms = 3_600_000 if is_gate_closed else 50  # A closed gate cuts the wait short.
     driver = KernelDriver(
-        lambda: None, suspend_deadline_ms=50, takeover_dir=tmp_path / "run", sysfs_root=tmp_path
+        lambda: None,
+        suspend_deadline_ms=deadline_ms,
+        takeover_dir=tmp_path / "run",
+        sysfs_root=tmp_path,
     )
     with nullcontext() if waits else pytest.raises(IoTimeoutError):
         assert await driver.inherit([array()]) == (ARRAY,)

@@ -19,6 +19,7 @@ from mdcluster.md.kernel.device.array_device import (
 )
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
 from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGates
+from mdcluster.md.kernel.error_gates.state import GatePosition
 from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError, block_name
 from mdcluster.md.raid import Geometry
 
@@ -66,6 +67,11 @@ class MemberTable:
         """Whether an error gate holds I/O until a path or this node's I/O lease returns."""
         gates = (member.gate for member in self.members.values())
         return self.has_path_outage or any(gate and gate.state.paused for gate in gates)
+
+    @property
+    def _has_closed_gate(self) -> bool:
+        gates = (member.gate for member in self.members.values())
+        return any(gate and gate.state.position is GatePosition.CLOSED for gate in gates)
 
     @property
     def waits_for_devices(self) -> bool:
