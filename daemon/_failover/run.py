@@ -12,6 +12,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import Any, Final, Protocol
 
+from mdcluster.core._backoff import doubled
 from mdcluster.core.model._failover import Action, ServiceState
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.names import spec_problems
@@ -250,7 +251,7 @@ class Run:
                 log.warning("%s: %s", self.progress.job.spec.name, error)
                 # A slow but successful first part must not use up the time for retries.
                 self._stopping_since_ms = self._host.now_ms()
-            self.stop_error, self._retry_s = str(error), min(2 * self._retry_s, RETRY_MAX_S)
+            self.stop_error, self._retry_s = str(error), doubled(self._retry_s, RETRY_MAX_S)
             return False
         self._stopping_since_ms, self.stop_error, self._retry_s = None, "", RETRY_MIN_S
         return True
