@@ -3,6 +3,7 @@
 from mdcluster.core.leader.commit._shared import Part
 from mdcluster.core.leader.commit.pipeline import (
     Proposal,
+    _FailoverProposal,
 )
 from mdcluster.core.messages import (
     ProposeReply,
@@ -31,5 +32,5 @@ class Replies(Part):
             self._env.send(proposal.origin, reply)
         elif state == "refused":
             self._env.notify("refused", change=tag_of(type(proposal.change)), why=text)
-        if proposal._on_answer is not None:
-            proposal._on_answer(state, text)
+        if isinstance(proposal, _FailoverProposal):
+            proposal.on_answer(state, text)

@@ -9,7 +9,13 @@ from dataclasses import asdict, replace
 
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commit.activation import activation_wait
-from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal, Stage, UnappliedCommit
+from mdcluster.core.leader.commit.pipeline import (
+    Pipeline,
+    Proposal,
+    Stage,
+    UnappliedCommit,
+    _FailoverProposal,
+)
 from mdcluster.core.leader.upgrade_reconciler import UpgradeReconciler
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model._failover import FailoverChange
@@ -125,7 +131,7 @@ class ProposalEvaluator:
         """Apply the rules of both the committed groups and any that are being committed."""
         about = self._pipelines().get(getattr(proposal.change, "array", ""))
         state = committed_state(about) if about else None
-        if proposal._on_answer is not None or not isinstance(state, ArrayState):
+        if isinstance(proposal, _FailoverProposal) or not isinstance(state, ArrayState):
             return None
         committed = committed_state(self._pipelines()[CLUSTER_KEY])
         assert isinstance(committed, ClusterState)

@@ -22,8 +22,13 @@ class Proposal:
     force: bool
     origin: NodeId | None  # the node that gets the reply; None for the writer's own proposals
     outdated_members: AcceptedOldCopies = ()  # the outdated members that a forced start accepts
-    # A failover's own start or stop gets its answers here.
-    _on_answer: Callable[[str, str], None] | None = field(default=None, init=False, repr=False)
+
+
+@dataclass(slots=True, kw_only=True)
+class _FailoverProposal(Proposal):
+    """A start or stop that a failover makes itself."""
+
+    on_answer: Callable[[str, str], None]
 
 
 class Stage(StrEnum):
