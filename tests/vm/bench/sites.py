@@ -14,7 +14,7 @@ POWER, LINK, STORAGE = (
     "the storage link is cut",
 )
 TARGETS_S = {
-    "reservations": {POWER: 15, LINK: 15, STORAGE: 20},
+    "reservations": {POWER: 8, LINK: 8, STORAGE: 20},
     "watchdog": {POWER: 40, LINK: 40, STORAGE: 20},
 }
 
