@@ -579,6 +579,9 @@ NAMES = {
         SyncJob.announcer=coordinator SyncJob.cease=abort_window SyncJob.idle=is_fully_paused
         SyncJob.limit=set_limits SyncJob.on_gone=on_node_left SyncJob.on_hold_ack=on_suspend_ack
         SyncJob.others=other_nodes SyncJob.still=is_quiesced SyncJob.suspend=pause
+        LimitSync=core.effects: StartSync=core.effects: StopSync=core.effects:
+        RepairPolicy=core.model.array: Range=core.model.ranges: Ranges=core.model.ranges:
+        intersection=core.model.ranges:
     """,
     "core.leader.sync.phases": """
         SyncPhase.BITS=PREPARING_BITMAP SyncPhase.CLOSING=SUSPENDING_ALL SyncPhase.OVER=DONE

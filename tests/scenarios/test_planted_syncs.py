@@ -28,7 +28,9 @@ BUGS = {
         "contender",
         property(
             lambda job: (
-                None if job._suspend_timeouts and job._env.now_ms < job._due_ms else _CONTENDER(job)
+                None
+                if job._retries.suspend_timeouts and job._env.now_ms < job._due_ms
+                else _CONTENDER(job)
             )
         ),
         "sync-budget-slow-node",

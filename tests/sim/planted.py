@@ -26,6 +26,7 @@ from mdcluster.core.leader.commit.round_planner import RoundPlanner
 from mdcluster.core.leader.joins import Joins
 from mdcluster.core.leader.reconciler import Reconciler
 from mdcluster.core.leader.sync import bitmap_plan, job, runner
+from mdcluster.core.leader.sync._stages import Cursor
 from mdcluster.core.leader.sync.bitmap_plan import BitmapPlan
 from mdcluster.core.leader.sync.job import SyncJob
 from mdcluster.core.leader.sync.runner import SyncRunner
@@ -170,18 +171,18 @@ def _ack_at_once(self: Replica, sender: NodeId, msg: Replicate) -> None:
 
 
 def _announce_and_complete(self: SyncJob, copying: tuple[int, int]) -> None:
-    self._synced_to = copying[1]
+    self._cursor.synced_to = copying[1]
     _announce_ahead(self, copying)
 
 
 def _forgets_the_lead(self: SyncJob, copying: tuple[int, int]) -> None:
-    self._copy_ahead_to = 0
+    self._copier.ahead_to = 0
     _announce_ahead(self, copying)
 
 
 def _zero_first(self: SyncJob) -> None:
     if self.kind is SyncKind.BITMAP:
-        for slot in self._slots_to_zero:
+        for slot in self._preparation.slots_to_zero:
             self._env.emit(ZeroSlot(self.array, slot.incarnation, slot.index))
     _set_bits(self)
 
@@ -243,9 +244,9 @@ def _recovery_goes_on(state: ArrayState, change: EndIncarnation, context: Any) -
     return replace(ended, sync=state.sync) if recovers and ended is not state else ended
 
 
-def _resumes_at_checkpoint(self: SyncJob, first_dirty: int) -> None:
+def _resumes_at_checkpoint(self: Cursor, first_dirty: int) -> None:
     if self._bitmap.skips_clean_chunks:
-        self._synced_to = max(self._synced_to, min(first_dirty, self._end_sectors))
+        self.synced_to = max(self.synced_to, min(first_dirty, self.end))
 
 
 def _checks_without_suspending(self: SyncJob) -> None:
@@ -586,7 +587,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(6)",
     ),
     "begins_where_it_was": PlantedBug(
-        ((SyncJob, "_set_start_position", _resumes_at_checkpoint),),
+        ((Cursor, "start_at", _resumes_at_checkpoint),),
         scenes.config_factory(
             scenes.interrupted_chunks,
             quirks=Quirks(kernel_md=True, chunk_blocks=8, window_max_blocks=4),

@@ -37,9 +37,10 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from mdcluster.core._backoff import doubled
-from mdcluster.core.effects import LimitSync, MergeBits, SetBits, StartSync, StopSync, ZeroSlot
+from mdcluster.core.effects import MergeBits, SetBits, ZeroSlot
 from mdcluster.core.env import Env, TimerKey
 from mdcluster.core.events import BitsSet, SlotZeroed, SyncReached, SyncStopped
+from mdcluster.core.leader.sync import _stages
 from mdcluster.core.leader.sync.bitmap_plan import BitmapPlan
 from mdcluster.core.leader.sync.budget import Contender, TotalRate, rank_of
 from mdcluster.core.leader.sync.checkpoints import CheckpointSchedule
@@ -48,11 +49,11 @@ from mdcluster.core.leader.sync.suspend_coordinator import SuspendCoordinator
 from mdcluster.core.leader.sync.windows import WindowPacer, midpoint
 from mdcluster.core.local.activity import WriteActivity
 from mdcluster.core.messages import SuspendedRangeReport, SuspendRangeAck
-from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, RepairPolicy, SyncKind, SyncLimits
+from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, SyncKind, SyncLimits
 from mdcluster.core.model.changes import ArrayChange, Checkpoint, EndSync, NoteBadSectors
 from mdcluster.core.model.ids import DeviceId, Incarnation
 from mdcluster.core.model.labels import sync_label
-from mdcluster.core.model.ranges import Range, Ranges, difference, intersection, union
+from mdcluster.core.model.ranges import difference, union
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.rules import geometry
 from mdcluster.core.rules.sync import mismatches
@@ -103,23 +104,13 @@ class SyncJob:
         scrubs = self.kind in SCRUB_KINDS
 
         self._bitmap = BitmapPlan(state, self.kind, env.me, merge_all)
-        self._slots_to_zero = list(self._bitmap.dirty_slots)
-        self._pending_bitmap_ops = 0
-        self._awaits_merge = False  # other nodes' bitmaps have yet to be merged into the writer's
-
-        self._repair_ranges = sync.span
-        self._end_sectors = geometry.sync_end_sectors(state)
-        if sync.span:
-            self._end_sectors = geometry.sync_positions_of(state, sync.span[0])[1]
-        self._synced_to = max(start_sectors, sync.position_sectors)
-        self._full_copy_from = max(self._synced_to, self._bitmap.resume_sectors)
-        if self._slots_to_zero:
-            self._synced_to = 0  # dead nodes may have left dirty chunks in the part already synced
-        self._mismatches = mismatches._found_by_running_check(state)
+        self._preparation = _stages.Preparation(list(self._bitmap.dirty_slots))
+        self._cursor = _stages.Cursor(sync, self._bitmap, start_sectors)
+        self._turn = _stages.Turn(rate or TotalRate(), rank_of(state))
+        self._copier = _stages.Copier(env, self.array, self.serial)
+        self._retries = _stages.Retries()
+        self._findings = _stages.Findings(state, sync)
         self.repair = mismatches.repair_policy(state)
-        self._listed_ranges = mismatches.listed_positions(state) if sync.listed_only else None
-        self._mismatch_sectors = state.mismatched_sectors if scrubs else 0  # total found so far
-        self._unreadable_ranges: Ranges = ()  # those found in the range under repair
         self._checkpoints = CheckpointSchedule(env, sync.position_sectors)
 
         self._coordinator = SuspendCoordinator(
@@ -128,21 +119,9 @@ class SyncJob:
         # A driver may suspend a scrub's window locally, and must then be the only one that moves.
         self._moves_own_range = scrubs and serial_suspend(env.me)
         self._pacer = WindowPacer(env, limits, background=sync.background, is_scrub=scrubs)
-        self._rate, self._rank = rate or TotalRate(), rank_of(state)
-        self._reserved_sectors = 0  # the next window's share of the total rate, once it has one
-        self._why_queued = ""
-        self._pacer.total_speed_kib = self._rate.speed_kib
+        self._pacer.total_speed_kib = self._turn.rate.speed_kib
         self._write_activity = WriteActivity()
-        self._copy_range: tuple[int, int] | None = None
-        self._copy_ahead_to = 0  # md may copy past the window up to this sector; 0 forbids that
-        self._in_dirty_range = False  # the last copy ended in a dirty range
-        self._next_dirty_sector = 0  # no chunk is dirty between `_synced_to` and this position
         self._due_ms = 0  # earliest time for the next window
-        self._driver_started = False
-        self._stops_pending = 0  # number of unanswered `StopSync` effects
-
-        self._failures = self._suspend_timeouts = 0
-        self._last_error = ""
         self.unreadable_list_full = False  # set if `ArrayState.unreadable` could not take a range
 
     def _transition(self, event: SyncEvent) -> None:
@@ -151,12 +130,12 @@ class SyncJob:
 
     def set_limits(self, limits: SyncLimits) -> None:
         """Apply new speed and window limits, and end any pause that the old limits caused."""
-        pacer, total_kib = self._pacer, self._rate.speed_kib
+        pacer, total_kib = self._pacer, self._turn.rate.speed_kib
         before = replace(pacer.limits, cpu_is_scarce=limits.cpu_is_scarce), pacer.total_speed_kib
         is_paced = self._due_ms == pacer.next_window_ms
         pacer.limits, pacer.total_speed_kib = limits, total_kib
         if (limits, total_kib) != before:
-            self._reserved_sectors = due_ms = 0
+            self._turn.reserved_sectors = due_ms = 0
         elif is_paced:  # Only the demand for the CPU has changed, so a speed limit's pause stays.
             due_ms = pacer.next_window_ms
         else:
@@ -179,7 +158,7 @@ class SyncJob:
 
     @property
     def copying(self) -> bool:
-        return self._copy_range is not None
+        return self._copier.window is not None
 
     @property
     def is_fully_paused(self) -> bool:
@@ -190,11 +169,11 @@ class SyncJob:
     @property
     def is_quiesced(self) -> bool:
         """Whether no copy and no request to stop copying is in flight."""
-        return self.done or (self._copy_range is None and not self._stops_pending)
+        return self.done or self._copier.is_idle
 
     @property
     def has_turn(self) -> bool:
-        return not self._why_queued
+        return not self._turn.why_queued
 
     @property
     def is_stalled(self) -> bool:
@@ -207,54 +186,62 @@ class SyncJob:
     def contender(self) -> Contender | None:
         """The sync's claim to a turn, or None if it could not use one now."""
         if self._phase is SyncPhase.RUNNING:
-            awaits_rate = bool(self._reserved_sectors)
-            is_ready = awaits_rate or not self._suspend_timeouts or self._env.now_ms >= self._due_ms
+            awaits_rate = bool(self._turn.reserved_sectors)
+            is_ready = (
+                awaits_rate
+                or not self._retries.suspend_timeouts
+                or self._env.now_ms >= self._due_ms
+            )
         else:
-            is_ready = self._phase in _STARTING_PHASES and not self._failures
+            is_ready = self._phase in _STARTING_PHASES and not self._retries.failures
         if not is_ready or self._pause_reasons or self.is_stalled:
             return None
         devices = tuple(member.device for member in self._state.members if member.role >= 0)
-        return Contender(self._rank, not self.has_turn, self._state.name, self.array, devices)
+        return Contender(self._turn.rank, not self.has_turn, self._state.name, self.array, devices)
 
     def set_turn(self, why_not: str) -> None:
         """Let the sync copy, or else give the reason why it must wait after its current window."""
-        changed, self._why_queued = self.has_turn == bool(why_not), why_not
+        changed, self._turn.why_queued = self.has_turn == bool(why_not), why_not
         if changed:
-            self._reserved_sectors = 0
+            self._turn.reserved_sectors = 0
             self._advance()
 
     def checkpoint(self) -> Checkpoint:
-        found = self._mismatch_sectors, self._mismatches
-        return Checkpoint(self.array, self.serial, self._synced_to, *found)
+        found = self._findings.mismatched_sectors, self._findings.mismatches
+        return Checkpoint(self.array, self.serial, self._cursor.synced_to, *found)
 
     def progress(self) -> tuple[int, int]:
         """Return the position up to which the sync is flushed, and its end, in sectors."""
-        return self._synced_to, self._end_sectors
+        return self._cursor.synced_to, self._cursor.end
 
     def report(self) -> SuspendedRangeReport:
         """Return the sync's position as a `SuspendedRangeReport` that suspends nothing."""
-        return SuspendedRangeReport(self.array, self.serial, 0, 0, self._synced_to)
+        return SuspendedRangeReport(self.array, self.serial, 0, 0, self._cursor.synced_to)
 
     def waiting(self) -> Wait | None:
         """Return the sync's `--why` record, or None while it is copying normally."""
         if self.done:
             return None
-        if self._failures >= STUCK_AFTER_FAILURES:
-            text = f"failed {self._failures} times: {self._last_error}; retrying within a minute"
+        failures, error = self._retries.failures, self._retries.last_error
+        if failures >= STUCK_AFTER_FAILURES:
+            text = f"failed {failures} times: {error}; retrying within a minute"
             ends = "a retry succeeds, or the bad member is set faulty"
             return self._make_wait(WaitCause.RETRY, text, ends)
         if self._pause_reasons:
             text = f"is waiting: {'; '.join(sorted(self._pause_reasons))}"
             return self._make_wait(WaitCause.CHANGE, text, "that change is complete", ())
-        if self._why_queued and self.contender:
-            text, ends = f"is queued: {self._why_queued}", "the syncs ahead of it have finished"
+        if self._turn.why_queued and self.contender:
+            text, ends = (
+                f"is queued: {self._turn.why_queued}",
+                "the syncs ahead of it have finished",
+            )
             return self._make_wait(WaitCause.QUEUED, text, ends, ())
-        why = f": {self._last_error}" * bool(self._last_error)
+        why = f": {error}" if error else ""
         if self._phase is SyncPhase.HALTED:
             return self._make_wait(
                 WaitCause.RETRY, f"will restart shortly{why}", "the sync restarts"
             )
-        if not self._coordinator.all_confirmed and not self._copy_range:
+        if not self._coordinator.all_confirmed and not self._copier.window:
             nodes = self._coordinator.describe_unconfirmed()
             text = f"is waiting for nodes to suspend writes: {nodes}"
             ends = "each of these nodes has suspended writes to the window or is fenced"
@@ -262,7 +249,7 @@ class SyncJob:
                 WaitCause.SUSPENDING, text, ends, self._coordinator.unconfirmed_names
             )
         if self._phase is SyncPhase.RUNNING and self._env.now_ms < self._due_ms:
-            if self._pacer.background and not self._suspend_timeouts:
+            if self._pacer.background and not self._retries.suspend_timeouts:
                 return None  # a background repair pauses by design
             text = f"is pausing for {self._due_ms - self._env.now_ms} ms: {self._why_paused()}"
             return self._make_wait(WaitCause.SPEED_LIMIT, text, "the pause is over")
@@ -280,7 +267,8 @@ class SyncJob:
     def _make_wait(
         self, cause: WaitCause, text: str, ends: str, by: tuple[str, ...] | None = None
     ) -> Wait:
-        where = f"{sync_label(self.kind)} at {self._synced_to} of {self._end_sectors} sectors"
+        synced_to, end = self.progress()
+        where = f"{sync_label(self.kind)} at {synced_to} of {end} sectors"
         by = (self._env.name,) if by is None else by
         return Wait(self.array, cause, f"{where} {text}", by, ends)
 
@@ -289,14 +277,14 @@ class SyncJob:
             self._env.notify("waiting", array=self._state.name, why=wait.text)
 
     def _why_paused(self) -> str:
-        if self._suspend_timeouts:
+        if self._retries.suspend_timeouts:
             return "nodes did not suspend writes in time"
         return "other programs need the CPU" if self._pacer.yields_cpu else "speed limit"
 
     def begin(self) -> None:
         self._transition(SyncEvent.BEGIN)
         self._notify("sync_started")
-        self._coordinator.resume_locally(self._synced_to)
+        self._coordinator.resume_locally(self._cursor.synced_to)
         self._prepare_bitmap()
 
     def pause(self, why: str) -> None:
@@ -311,13 +299,13 @@ class SyncJob:
     def abort_window(self) -> None:
         """Abort the window, since a commit is about to end the sync. Finishing it could deadlock:
         from Linux 6.7 on, suspending it waits for failed writes that only that commit unblocks."""
-        if self._copy_range is not None and self._phase is SyncPhase.RUNNING:
+        if self._copier.window is not None and self._phase is SyncPhase.RUNNING:
             self._halt_and_retry(STUCK_RETRY_MS)
 
     def stop(self) -> None:
         """Stop copying and end the sync without notifying the other nodes."""
         if not self.done:
-            self._stop_copying()
+            self._copier.stop()
             self._finish(SyncEvent.STOP)
 
     def on_state(self, state: ArrayState) -> None:
@@ -327,25 +315,25 @@ class SyncJob:
         if self._phase in (SyncPhase.RESUMING_WRITES, SyncPhase.DONE):
             return
         if state.sync is None or state.sync.serial != self.serial:
-            self._stop_copying()
+            self._copier.stop()
             self._transition(SyncEvent.END_APPLIED)
             self._env.timers.cancel(self._timer_key)
-            self._coordinator.resume_everywhere(self._synced_to)
+            self._coordinator.resume_everywhere(self._cursor.synced_to)
             self._notify("sync_finished")
             self._finish_if_writes_resumed()
             return
         changed = _members_with_role(state) != _members_with_role(self._state)
         changed |= self._phase is SyncPhase.HALTED and state.unreadable != self._state.unreadable
         self._state = self._bitmap.state = state
-        self._rank = rank_of(state)
+        self._turn.rank = rank_of(state)
         self._checkpoints.note_committed(state.sync.position_sectors)
         if not changed:
             return
-        self._failures = 0
+        self._retries.failures = 0
         if self._phase is SyncPhase.SUSPENDING_ALL:
             if not self._bitmap.merges_all_slots:
                 return
-            self._coordinator.resume_everywhere(self._synced_to)
+            self._coordinator.resume_everywhere(self._cursor.synced_to)
         if SyncEvent.INTERRUPTED in TRANSITIONS[self._phase]:
             self._halt_and_retry(0)
 
@@ -363,7 +351,7 @@ class SyncJob:
 
     def on_restarted(self, incarnation: Incarnation) -> None:
         if not self.done:
-            self._coordinator.on_restarted(incarnation, self._synced_to)
+            self._coordinator.on_restarted(incarnation, self._cursor.synced_to)
 
     def _finish_if_writes_resumed(self) -> None:
         if self._phase is SyncPhase.RESUMING_WRITES and self._coordinator.all_answered:
@@ -379,8 +367,8 @@ class SyncJob:
             array=self._state.name,
             sync=self.kind.value,
             serial=self.serial,
-            complete_sectors=self._synced_to,
-            end_sectors=self._end_sectors,
+            complete_sectors=self._cursor.synced_to,
+            end_sectors=self._cursor.end,
         )
 
     def on_timer(self, key: TimerKey) -> None:
@@ -396,7 +384,7 @@ class SyncJob:
         elif self._phase is SyncPhase.PREPARING_BITMAP:
             self._prepare_bitmap()
         elif self._phase is SyncPhase.SUSPENDING_ALL:
-            self._coordinator.suspend_whole_array(self._end_sectors)
+            self._coordinator.suspend_whole_array(self._cursor.end)
         elif self._phase is SyncPhase.ZEROING_SLOTS:
             self._zero_next_slot()
         elif self._phase is SyncPhase.ENDING:
@@ -408,40 +396,44 @@ class SyncJob:
 
     def _note_failure(self, problem: str) -> int:
         """Record a failure, and return the delay before the retry in ms."""
-        self._last_error = problem
-        self._failures += 1
-        if self._failures == STUCK_AFTER_FAILURES:
+        self._retries.last_error = problem
+        self._retries.failures += 1
+        if self._retries.failures == STUCK_AFTER_FAILURES:
             self._notify_waiting()
         # The delay grows gradually, so that a brief outage does not delay the sync by a minute.
-        doublings = self._failures - STUCK_AFTER_FAILURES + 1
-        return doubled(self._backoff_ms(self._failures - 1), STUCK_RETRY_MS, doublings)
+        doublings = self._retries.failures - STUCK_AFTER_FAILURES + 1
+        return doubled(self._backoff_ms(self._retries.failures - 1), STUCK_RETRY_MS, doublings)
 
     def _retry_bitmap_later(self, problem: str) -> None:
         """Retry a bitmap update later. Meanwhile, let all nodes resume their suspended writes."""
-        self._coordinator.resume_everywhere(self._synced_to)
+        self._coordinator.resume_everywhere(self._cursor.synced_to)
         self._env.set_timer_in(self._timer_key, self._note_failure(problem))
 
     # --- preparing the bitmaps ---------------------------------------------------------------
 
     def _prepare_bitmap(self) -> None:
-        lo = self._full_copy_from = max(self._synced_to, self._full_copy_from)
+        lo = self._cursor.full_copy_from = max(self._cursor.synced_to, self._cursor.full_copy_from)
         if not self._state.writes_bitmap:
             self._start_copying()  # without a bitmap there is nothing to prepare
-        elif lo < self._end_sectors and self._bitmap.marks_rest_dirty and not self._awaits_merge:
-            self._pending_bitmap_ops += 1
-            self._env.emit(SetBits(self.array, self.serial, lo, self._end_sectors))
+        elif (
+            lo < self._cursor.end
+            and self._bitmap.marks_rest_dirty
+            and not self._preparation.awaits_merge
+        ):
+            self._preparation.pending_ops += 1
+            self._env.emit(SetBits(self.array, self.serial, lo, self._cursor.end))
         elif self._bitmap.skips_clean_chunks or self._bitmap.merges_all_slots:
-            self._pending_bitmap_ops += 1
-            self._awaits_merge = self._bitmap.marks_rest_dirty
+            self._preparation.pending_ops += 1
+            self._preparation.awaits_merge = self._bitmap.marks_rest_dirty
             self._env.emit(MergeBits(self.array, self.serial, self._bitmap.slots_to_merge))
         else:
             self._start_copying()
 
     def on_bits_set(self, event: BitsSet) -> None:
-        if event.serial != self.serial or not self._pending_bitmap_ops:
+        if event.serial != self.serial or not self._preparation.pending_ops:
             return
-        self._pending_bitmap_ops -= 1
-        if self._phase is not SyncPhase.PREPARING_BITMAP or self._pending_bitmap_ops:
+        self._preparation.pending_ops -= 1
+        if self._phase is not SyncPhase.PREPARING_BITMAP or self._preparation.pending_ops:
             return
         if event.problem:
             self._retry_bitmap_later(f"cannot update the bitmap: {event.problem}")
@@ -449,152 +441,135 @@ class SyncJob:
         if (
             self._bitmap.marks_rest_dirty
             and self._bitmap.skips_clean_chunks
-            and not self._awaits_merge
+            and not self._preparation.awaits_merge
         ):
-            self._awaits_merge = True
+            self._preparation.awaits_merge = True
             self._prepare_bitmap()
             return
-        self._awaits_merge = False
+        self._preparation.awaits_merge = False
         if self.kind is SyncKind.RECOVER and not self._bitmap.skips_clean_chunks:
             self._start_copying()  # a full recovery copies all; the merge was for a later re-add
             return
-        self._set_start_position(event.next_dirty_sectors)
-        if self.kind is SyncKind.RESYNC and self._synced_to < self._full_copy_from:
+        self._cursor.start_at(event.next_dirty_sectors)
+        if self.kind is SyncKind.RESYNC and self._cursor.synced_to < self._cursor.full_copy_from:
             self._start_copying()
         else:
             self._transition(SyncEvent.ZEROING_DUE)
             self._zero_next_slot()
 
-    def _set_start_position(self, next_dirty: int) -> None:
-        if self.kind is SyncKind.BITMAP:
-            self._end_sectors = geometry.bitmap_resync_end(self._state)
-        first_dirty = min(next_dirty, self._end_sectors)
-        if self.kind is SyncKind.RESYNC:
-            first_dirty = min(self._full_copy_from, first_dirty)  # a resync copies all above this
-        self._synced_to = self._next_dirty_sector = first_dirty
-        if first_dirty < self._end_sectors:
-            self._next_dirty_sector = geometry.bitmap_chunk_start(self._state, first_dirty)
-            self._synced_to = 0 if self._bitmap.recopies_local_writes else self._next_dirty_sector
-
     def _zero_next_slot(self) -> None:
-        if self._slots_to_zero:
-            slot = self._slots_to_zero[0]
+        if self._preparation.slots_to_zero:
+            slot = self._preparation.slots_to_zero[0]
             self._env.emit(ZeroSlot(self.array, slot.incarnation, slot.index))
         else:
             self._start_copying()
 
     def on_slot_zeroed(self, event: SlotZeroed) -> None:
-        if self._phase is not SyncPhase.ZEROING_SLOTS or not self._slots_to_zero:
+        if self._phase is not SyncPhase.ZEROING_SLOTS or not self._preparation.slots_to_zero:
             return
-        if event.incarnation != self._slots_to_zero[0].incarnation:
+        if event.incarnation != self._preparation.slots_to_zero[0].incarnation:
             return
         if event.problem:
             node = event.incarnation.node
             self._retry_bitmap_later(f"cannot clear the bitmap of {node}: {event.problem}")
             return
-        self._failures, self._last_error = 0, ""
-        del self._slots_to_zero[0]
+        self._retries.forget_failures()
+        del self._preparation.slots_to_zero[0]
         self._zero_next_slot()
 
     def _start_copying(self) -> None:
         self._transition(SyncEvent.BITMAP_READY)
-        self._in_dirty_range = False
-        self._synced_to = self._next_range()[0]
-        if self._synced_to < self._end_sectors and not self._driver_started:
-            self._driver_started = True
-            repair = self.repair if self.repair != RepairPolicy() else None
-            self._env.emit(StartSync(self.array, self.serial, self.kind, self._synced_to, repair))
+        self._cursor.in_dirty_range = False
+        self._cursor.synced_to = self._cursor.next_range()[0]
+        if not self._cursor.at_end:
+            self._copier.start(self.kind, self._cursor.synced_to, self.repair)
         self._advance()
-
-    def _next_range(self) -> Range:
-        """Return the positions that the sync has to cover next without a gap."""
-        rest = self._synced_to, self._end_sectors
-        if self._listed_ranges is None:
-            return rest
-        return next(iter(intersection(self._listed_ranges, (rest,))), (rest[1], rest[1]))
 
     # --- copying windows ---------------------------------------------------------------------
 
     def _advance(self) -> None:
         if self._phase is not SyncPhase.RUNNING:
             return
-        if self._copy_range is not None:
-            self._slide_suspended_range(self._copy_range)
-        elif self._slots_to_zero and self._synced_to >= self._full_copy_from:
+        if self._copier.window is not None:
+            self._slide_suspended_range(self._copier.window)
+        elif (
+            self._preparation.slots_to_zero
+            and self._cursor.synced_to >= self._cursor.full_copy_from
+        ):
             self._transition(SyncEvent.ZEROING_DUE)
             self._zero_next_slot()
         elif self._pause_reasons:
-            self._coordinator.resume_others(self._synced_to)
+            self._coordinator.resume_others(self._cursor.synced_to)
         elif self._env.now_ms < self._due_ms:
             self._resume_writes_and_wait()
-        elif self._synced_to >= self._end_sectors:
+        elif self._cursor.at_end:
             self._on_all_copied()
-        elif self._synced_to < self._next_range()[0]:
+        elif self._cursor.synced_to < self._cursor.next_range()[0]:
             self._halt_and_retry(0)  # A driver can skip ahead only by a restart.
-        elif self._why_queued:
-            self._coordinator.resume_others(self._synced_to)
-        elif self._rate.speed_kib and not self._reserved_sectors:
-            self._reserved_sectors = self._window_end(self._synced_to) - self._synced_to
-            self._reserved_sectors = min(self._reserved_sectors, self._pacer.size_sectors)
-            self._due_ms = self._rate.reserve(self._reserved_sectors, self._env.now_ms)
+        elif self._turn.why_queued:
+            self._coordinator.resume_others(self._cursor.synced_to)
+        elif self._turn.rate.speed_kib and not self._turn.reserved_sectors:
+            lo = self._cursor.synced_to
+            sectors = min(self._window_end(lo) - lo, self._pacer.size_sectors)
+            self._due_ms = self._turn.reserve(sectors, self._env.now_ms)
             self._advance()
         else:
             self._next_window()
 
     def _resume_writes_and_wait(self) -> None:
         if self._phase is SyncPhase.SUSPENDING_ALL:
-            self._coordinator.resume_everywhere(self._synced_to)
+            self._coordinator.resume_everywhere(self._cursor.synced_to)
         else:
-            self._coordinator.resume_others(self._synced_to)
+            self._coordinator.resume_others(self._cursor.synced_to)
         self._env.timers.set(self._timer_key, self._due_ms)
 
     def _next_window(self) -> None:
         lo, hi = self._coordinator.window
-        if lo == hi or hi <= self._synced_to:
-            self._suspend_up_to(self._window_end(self._synced_to))
-        elif lo < self._synced_to and not self._coordinator.all_confirmed:
+        if lo == hi or hi <= self._cursor.synced_to:
+            self._suspend_up_to(self._window_end(self._cursor.synced_to))
+        elif lo < self._cursor.synced_to and not self._coordinator.all_confirmed:
             self._suspend_up_to(hi)  # resume writes to the copied part without awaiting slow nodes
         if self._coordinator.all_confirmed:
             hi = self._coordinator.window[1]
-            self._copy(midpoint(self._state, self._synced_to, hi) if self._may_copy_ahead else hi)
+            self._copy(
+                midpoint(self._state, self._cursor.synced_to, hi) if self._may_copy_ahead else hi
+            )
 
     @property
     def _must_pause(self) -> bool:
-        return bool(self._pause_reasons or self._why_queued)
+        return bool(self._pause_reasons or self._turn.why_queued)
 
     @property
     def _may_copy_ahead(self) -> bool:
         """Whether md may start on the next window early. This is not allowed if a clean range
         follows, or in a check or repair, which counts mismatches per window."""
-        if self._slots_to_zero or self._must_pause or self.kind in SCRUB_KINDS:
+        if self._preparation.slots_to_zero or self._must_pause or self.kind in SCRUB_KINDS:
             return False
-        return self._in_dirty_range and self._pacer.uses_large_windows
+        return self._cursor.in_dirty_range and self._pacer.uses_large_windows
 
     def _update_array_idle(self) -> None:
         self._pacer.array_idle = self._write_activity.idle and self._coordinator.others_idle
 
     def _window_end(self, lo: int) -> int:
         self._update_array_idle()
-        hi = self._pacer.window_end(self._state, max(lo, self._next_dirty_sector))
-        return min(hi, self._next_range()[1])
+        hi = self._pacer.window_end(self._state, max(lo, self._cursor.next_dirty))
+        return min(hi, self._cursor.next_range()[1])
 
     def _suspend_up_to(self, hi: int) -> None:
-        self._coordinator.suspend_range(self._synced_to, hi)
-        self._pacer.on_suspend_requested(self._synced_to, hi, self._coordinator.requested_ms)
+        self._coordinator.suspend_range(self._cursor.synced_to, hi)
+        self._pacer.on_suspend_requested(self._cursor.synced_to, hi, self._coordinator.requested_ms)
 
     def _copy(self, hi: int) -> None:
         window_lo, window_hi = self._coordinator.window
         confirmed = self._coordinator.all_confirmed
-        assert confirmed or hi == self._copy_ahead_to
-        assert window_lo <= self._synced_to < hi <= window_hi
-        self._copy_range = (self._synced_to, hi)
-        self._copy_ahead_to = (
-            window_hi if hi < window_hi and self._may_copy_ahead and confirmed else 0
-        )
+        assert confirmed or hi == self._copier.ahead_to
+        assert window_lo <= self._cursor.synced_to < hi <= window_hi
+        window = self._cursor.synced_to, hi
+        ahead_to = window_hi if hi < window_hi and self._may_copy_ahead and confirmed else 0
         self._pacer.on_copy_started()
-        self._suspend_timeouts = 0
-        self._env.emit(LimitSync(self.array, self.serial, hi, self._copy_ahead_to))
-        self._slide_suspended_range(self._copy_range)
+        self._retries.suspend_timeouts = 0
+        self._copier.copy(window, ahead_to)
+        self._slide_suspended_range(window)
 
     def _slide_suspended_range(self, copying: tuple[int, int]) -> None:
         """Resume writes to the copied range. At full speed, also suspend the next window."""
@@ -602,16 +577,16 @@ class SyncJob:
         full_speed = self._pacer.suspends_ahead and not (self._must_pause or self._moves_own_range)
         ahead = (
             self._window_end(hi)
-            if full_speed and hi == max(copying[1], self._copy_ahead_to)
+            if full_speed and hi == max(copying[1], self._copier.ahead_to)
             else hi
         )
         if (copying[0], ahead) != (lo, hi):
             self._suspend_up_to(ahead)
 
     def on_sync_reached(self, event: SyncReached) -> None:
-        if event.serial != self.serial or self._copy_range is None:
+        if event.serial != self.serial or self._copier.window is None:
             return
-        (lo, hi), self._copy_range = self._copy_range, None
+        (lo, hi), self._copier.window = self._copier.window, None
         if self._phase is SyncPhase.HALTED:
             self._schedule_restart()
         if self._phase is not SyncPhase.RUNNING:
@@ -619,26 +594,20 @@ class SyncJob:
         if problem := self._record_unreadable(event, hi) or _why_window_failed(event, hi):
             self._halt_and_retry(self._note_failure(problem))
             return
-        self._failures, self._last_error = 0, ""
-        dirty_from = max(lo, min(self._next_dirty_sector, hi))
+        self._retries.forget_failures()
+        dirty_from = max(lo, min(self._cursor.next_dirty, hi))
         self._due_ms = self._pacer.on_copied(dirty_from, hi, event.copied_sectors)
-        if self._rate.speed_kib:
-            self._rate.correct(event.copied_sectors - self._reserved_sectors)
-        self._reserved_sectors = 0
+        self._turn.settle(event.copied_sectors)
         self._write_activity.sample(event.write_count, self._env.now_ms)
         self._update_array_idle()
-        self._synced_to = hi
-        self._mismatch_sectors += event.mismatched_sectors
-        self._mismatches = mismatches.merged((*self._mismatches, *event.mismatches))
-        self._unreadable_ranges = union(
-            self._unreadable_ranges, intersection(event.unreadable, self._repair_ranges)
-        )
-        self._in_dirty_range = event.next_dirty_sectors <= hi
-        if not self._copy_ahead_to:
-            self._skip_clean_range(event.next_dirty_sectors)
+        self._cursor.synced_to = hi
+        self._findings.add(event)
+        self._cursor.in_dirty_range = event.next_dirty_sectors <= hi
+        if not self._copier.ahead_to:
+            self._cursor.skip_clean_range(event.next_dirty_sectors, self._coordinator.window[1])
         self._notify("sync_moved")
-        if self._copy_ahead_to:
-            self._copy(self._copy_ahead_to)
+        if self._copier.ahead_to:
+            self._copy(self._copier.ahead_to)
         else:
             self._advance()
         self._checkpoint_if_due()  # comes last, so suspended writes do not wait for the journal
@@ -656,51 +625,30 @@ class SyncJob:
         why = unreadable_limit_problem(union(self._state.unreadable, new))
         return f"no member can supply sectors {format_ranges(new[:1])}, and {why}"
 
-    def _skip_clean_range(self, next_dirty_sectors: int) -> None:
-        """Move past clean chunks beyond the suspended range, as md will not copy them. But if md
-        may copy this node's new writes (`recopies_local_writes`), add them to the next window."""
-        resync_from = self._full_copy_from if self.kind is SyncKind.RESYNC else 0
-        clean_to = min(
-            next_dirty_sectors,
-            self._end_sectors if self._bitmap.skips_clean_chunks else resync_from,
-        )
-        if clean_to <= max(self._coordinator.window[1], self._synced_to):
-            return
-        if self._bitmap.recopies_local_writes:
-            self._next_dirty_sector = clean_to
-        else:
-            self._synced_to = clean_to
-
     def _checkpoint_if_due(self) -> None:
         are_rare = self._pacer.uses_large_windows or self._pacer.yields_cpu
-        due = self._checkpoints.is_due(self._synced_to, large_windows=are_rare)
-        if due and self._synced_to < self._end_sectors and not self._repair_ranges:
-            self._checkpoints.note_proposed(self._synced_to)
+        due = self._checkpoints.is_due(self._cursor.synced_to, large_windows=are_rare)
+        if due and not self._cursor.at_end and not self._findings.span:
+            self._checkpoints.note_proposed(self._cursor.synced_to)
             self._propose(self.checkpoint())
 
     def _halt_and_retry(self, delay_ms: int) -> None:
         self._transition(SyncEvent.INTERRUPTED)
         self._due_ms = self._env.now_ms + delay_ms
-        self._stop_copying()
+        self._copier.stop()
         self._schedule_restart()
-
-    def _stop_copying(self) -> None:
-        if self._driver_started:
-            self._driver_started = False
-            self._stops_pending += 1
-            self._env.emit(StopSync(self.array, self.serial))
 
     def on_sync_stopped(self, event: SyncStopped) -> None:
         if event.serial != self.serial:
             return
         # The count may be 0, because an earlier term's job for this sync may have asked.
-        self._stops_pending = max(self._stops_pending - 1, 0)
-        if self._phase is SyncPhase.HALTED and not self._stops_pending:
-            self._copy_range = None
+        self._copier.stops_pending = max(self._copier.stops_pending - 1, 0)
+        if self._phase is SyncPhase.HALTED and not self._copier.stops_pending:
+            self._copier.window = None
             self._schedule_restart()
 
     def _schedule_restart(self) -> None:
-        if not self._stops_pending and self._copy_range is None:
+        if self._copier.is_idle:
             self._resume_writes_and_wait()
 
     # --- confirmations of suspended ranges ---------------------------------------------------
@@ -724,29 +672,33 @@ class SyncJob:
             self._coordinator.resend()
             return
         self._notify_waiting()
-        self._due_ms = self._env.now_ms + self._backoff_ms(self._suspend_timeouts)
-        self._suspend_timeouts += 1
-        self._reserved_sectors = 0
+        self._due_ms = self._env.now_ms + self._backoff_ms(self._retries.suspend_timeouts)
+        self._retries.suspend_timeouts += 1
+        self._turn.reserved_sectors = 0
         self._resume_writes_and_wait()
 
     # --- ending the sync ---------------------------------------------------------------------
 
     def _on_all_copied(self) -> None:
-        self._stop_copying()
+        self._copier.stop()
         self._env.timers.cancel(self._timer_key)
-        self._suspend_timeouts = 0
+        self._retries.suspend_timeouts = 0
         if self.kind is SyncKind.RECOVER:
             self._transition(SyncEvent.RECOVERED)
             # No node may write while the recovered members become active.
-            self._coordinator.suspend_whole_array(self._end_sectors)
+            self._coordinator.suspend_whole_array(self._cursor.end)
         else:
             self._transition(SyncEvent.COPIED)
-            self._coordinator.resume_others(self._synced_to)
+            self._coordinator.resume_others(self._cursor.synced_to)
             self._propose_end()
 
     def _propose_end(self) -> None:
         slots = tuple(slot.incarnation for slot in self._bitmap.dirty_slots)
-        found = self._mismatch_sectors, self._unreadable_ranges, self._mismatches
+        found = (
+            self._findings.mismatched_sectors,
+            self._findings.unreadable,
+            self._findings.mismatches,
+        )
         self._propose(EndSync(self.array, self.serial, slots, *found))
         self._env.set_timer_in(self._timer_key, self._env.timing.retry_max_ms)
 
