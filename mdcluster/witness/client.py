@@ -9,14 +9,16 @@ witness that loses writes would break this rule, so the client gives it a new ID
 import hashlib
 import zlib
 from dataclasses import dataclass, replace
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from mdcluster.core.effects import AccessWitness
 from mdcluster.core.events import WitnessAccessed
+from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import U32, NodeId
 from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
 from mdcluster.errors import MdclusterError
 from mdcluster.wire.codec import Codec
+from mdcluster.witness import _log
 
 
 class WitnessError(MdclusterError):
@@ -35,6 +37,7 @@ class Register:
     snapshot_count: int = 0
     snapshot_bytes: int = 0
     snapshot_digest: bytes = b""
+    snapshot_is_log: bool = added(False, since=7)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +71,16 @@ class Backend(Protocol):
         """Close files and connections. The next call opens them again."""
 
 
+@runtime_checkable
+class _LogBackend(Protocol):
+    """A witness's storage that can hold a snapshot as a log."""
+
+    _block_bytes: int  # a torn write can damage every block that it touches
+
+    def _write_piece(self, register: Register, piece: _log.Piece) -> None:
+        """Durably store `piece`, and `register` no earlier. Call `read` first."""
+
+
 def load_snapshot(backend: Backend, register: Register) -> WitnessSnapshot:
     data = backend.read_snapshot(register)
     if hashlib.sha256(data).digest() != register.snapshot_digest:
@@ -75,6 +88,8 @@ def load_snapshot(backend: Backend, register: Register) -> WitnessSnapshot:
             f"{backend.location}: the commits stored by {register.record.name} are damaged or "
             "being replaced; the next writer stores them again"
         )
+    if register.snapshot_is_log:
+        return _log.decode(CODEC, data)
     return CODEC.decode_as(WitnessSnapshot, zlib.decompress(data))
 
 
@@ -85,6 +100,10 @@ class WitnessClient:
         self._cluster = cluster
         self._min_expected_serials: dict[NodeId, int] = {}
         self._snapshot_cache: tuple[WitnessSnapshot, bytes, bytes] | None = None
+        self._log_backend = backend if isinstance(backend, _LogBackend) else None
+        self._log: _log.Log | None = None
+        # A campaign fetches the same snapshot at least twice. The key is the digest.
+        self._fetched: dict[bytes, WitnessSnapshot] = {}
 
     def read(self) -> WitnessContents:
         contents, where = self.backend.read(), self.backend.location
@@ -116,9 +135,10 @@ class WitnessClient:
             self._write(registers.get(effect.record.node), effect.record, effect.snapshot)
             registers = self._read_registers(effect.witness)
         newest = max(registers.values(), key=lambda one: one.snapshot_term, default=None)
-        snapshot = None
+        snapshot, fetched, self._fetched = None, self._fetched, {}
         if effect.fetch and newest is not None and newest.snapshot_term:
-            snapshot = load_snapshot(self.backend, newest)
+            snapshot = fetched.get(newest.snapshot_digest) or load_snapshot(self.backend, newest)
+            self._fetched = {newest.snapshot_digest: snapshot}
         records = tuple(register.record for register in registers.values())
         return WitnessAccessed(effect.witness, "", records, snapshot)
 
@@ -137,7 +157,12 @@ class WitnessClient:
         old = old or Register(self._cluster, 0, record)
         record = replace(record, term=max(record.term, old.record.term))
         new, changed = replace(old, serial=old.serial + 1, record=record), None
-        if snapshot is not None:
+        if self._log and self._log.sha256.digest() != old.snapshot_digest:
+            self._log = None
+        if snapshot is not None and not (self._log and self._log.snapshot == snapshot):
+            if self._log_backend and _log.is_needed(snapshot):
+                self._write_log(self._log_backend, new, snapshot)
+                return
             data, digest = self._encode(snapshot)
             if digest != old.snapshot_digest:
                 changed, count = data, old.snapshot_count + 1
@@ -146,6 +171,43 @@ class WitnessClient:
                 )
         self.backend.write(new, changed)
         self._min_expected_serials[record.node] = new.serial
+
+    def _write_log(
+        self, backend: _LogBackend, register: Register, snapshot: WitnessSnapshot
+    ) -> None:
+        """Store `snapshot`. `register` is the next to write, and still describes the old one."""
+        # A failed write may still land, so the next attempt must not append at the same offset.
+        old, self._log = self._log, None
+        encoder = _log.Encoder(CODEC, backend._block_bytes)
+        log, data = encoder.update(old, snapshot, register.record.sent_ms)
+        if log.size_bytes > _log.SIZE_MAX_BYTES:
+            raise WitnessError(
+                f"{self.backend.location}: {log.size_bytes} bytes of commits do not fit; release "
+                "arrays, or use another voter instead of the witness"
+            )
+        start_bytes = log.size_bytes - len(data)
+        count = register.snapshot_count if start_bytes else register.snapshot_count + 1
+        *early, last = (
+            _log.Piece(count % 2, start_bytes + at, data[at : at + _log.PIECE_MAX_BYTES])
+            for at in range(0, len(data), _log.PIECE_MAX_BYTES)
+        )
+        assert self.id is not None
+        for piece in early:
+            # The register changes with each piece, so etcd refuses a delayed piece of an older log.
+            backend._write_piece(register, piece)
+            self._min_expected_serials[register.record.node] = register.serial
+            self._read_registers(self.id)
+            register = replace(register, serial=register.serial + 1)
+        register = replace(
+            register,
+            snapshot_term=snapshot.term,
+            snapshot_count=count,
+            snapshot_bytes=log.size_bytes,
+            snapshot_digest=log.sha256.digest(),
+            snapshot_is_log=True,
+        )
+        backend._write_piece(register, last)
+        self._log, self._min_expected_serials[register.record.node] = log, register.serial
 
     def _encode(self, snapshot: WitnessSnapshot) -> tuple[bytes, bytes]:
         if self._snapshot_cache is None or self._snapshot_cache[0] != snapshot:

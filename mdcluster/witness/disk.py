@@ -16,6 +16,7 @@ from uuid import UUID, uuid4
 from mdcluster.core.model.ids import NodeId
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.superblock import BLOCK
+from mdcluster.witness import _log
 from mdcluster.witness.client import CODEC, Register, WitnessContents, WitnessError
 
 MAGIC: Final = b"MDCLQDSK"
@@ -58,12 +59,13 @@ def _slot_offset(slot: int) -> int:
     return SLOTS_OFFSET_BYTES + slot * SLOT_BYTES
 
 
-def _snapshot_offset(slot: int, register: Register) -> int:
-    return MIB + (2 * slot + register.snapshot_count % 2) * SNAPSHOT_BYTES
+def _snapshot_offset(slot: int, area: int) -> int:
+    return MIB + (2 * slot + area) * SNAPSHOT_BYTES
 
 
 class QuorumDisk:
     kind = "disk"
+    _block_bytes = BLOCK
 
     def __init__(self, path: str) -> None:
         self.location = path
@@ -139,19 +141,23 @@ class QuorumDisk:
         )
 
     def read_snapshot(self, register: Register) -> bytes:
-        offset = _snapshot_offset(self.slots[register.record.node], register)
+        offset = _snapshot_offset(self.slots[register.record.node], register.snapshot_count % 2)
         with DeviceReader(self.location) as device:
             return device.read(offset, min(register.snapshot_bytes, SNAPSHOT_BYTES))
 
     def write(self, register: Register, snapshot: bytes | None) -> None:
+        self._write_piece(register, _log.Piece(register.snapshot_count % 2, 0, snapshot or b""))
+
+    def _write_piece(self, register: Register, piece: _log.Piece) -> None:
         node = register.record.node
         if node not in self.slots:
             self.slots[node] = self._take_slot()
         slot = self.slots[node]
-        if snapshot is not None:
-            if len(snapshot) > SNAPSHOT_BYTES:
-                raise WitnessError(f"{self.location}: {len(snapshot)} bytes of commits do not fit")
-            self._write(_snapshot_offset(slot, register), snapshot + bytes(-len(snapshot) % BLOCK))
+        if data := piece.data:
+            if (end_bytes := piece.offset_bytes + len(data)) > SNAPSHOT_BYTES:
+                raise WitnessError(f"{self.location}: {end_bytes} bytes of commits do not fit")
+            offset_bytes = _snapshot_offset(slot, piece.area) + piece.offset_bytes
+            self._write(offset_bytes, data + bytes(-len(data) % BLOCK))
         block = _encode_block(CODEC.encode(register))
         for at in _REGISTER_COPIES_AT:
             self._write(_slot_offset(slot) + at, block)

@@ -11,6 +11,7 @@ from uuid import UUID, uuid4, uuid5
 
 from mdcluster.config.quorum import QuorumSettings
 from mdcluster.core.model.ids import NodeId
+from mdcluster.witness import _log
 from mdcluster.witness.client import CODEC, Register, WitnessContents, WitnessError
 from mdcluster.witness.etcd_gateway import EtcdGateway, Json
 
@@ -20,6 +21,7 @@ _NODES_PREFIX: Final = "state/nodes/"
 
 class EtcdWitness:
     kind = "etcd"
+    _block_bytes = 1
 
     def __init__(self, settings: QuorumSettings, cluster: str) -> None:
         self.location = settings.location
@@ -62,14 +64,25 @@ class EtcdWitness:
         return WitnessContents(NodeId(str(found)), {one.record.node: one for one in registers})
 
     def write(self, register: Register, snapshot: bytes | None) -> None:
-        node = register.record.node
-        values = {_NODES_PREFIX + node: CODEC.encode(register)}
-        if snapshot is not None:
-            values[f"snapshots/{node}"] = snapshot
-        if not self._put(values, unchanged=(_ID_KEY, _NODES_PREFIX + node)):
+        values = {} if snapshot is None else {f"snapshots/{register.record.node}": snapshot}
+        self._put_register(register, values)
+
+    def _write_piece(self, register: Register, piece: _log.Piece) -> None:
+        area = f"logs/{register.record.node}/{piece.area}/"
+        name = f"{area}{piece.offset_bytes:08}"
+        rest = {"key": self._key(name + "\0"), "range_end": self._key(area + "\x7f")}
+        self._put_register(register, {name: piece.data}, {"request_delete_range": rest})
+
+    def _put_register(self, register: Register, values: dict[str, bytes], *also: Json) -> None:
+        name = _NODES_PREFIX + register.record.node
+        if not self._put({name: CODEC.encode(register), **values}, (_ID_KEY, name), *also):
             raise WitnessError(f"{self.location}: an earlier write arrived late; trying again")
 
     def read_snapshot(self, register: Register) -> bytes:
+        if register.snapshot_is_log:
+            area = f"logs/{register.record.node}/{register.snapshot_count % 2}/"
+            pieces = sorted(self._get_prefix(area)[1].items())
+            return b"".join(data for _, data in pieces)[: register.snapshot_bytes]
         name = f"snapshots/{register.record.node}"
         return self._get_prefix(name)[1].get(name, b"")
 
@@ -92,7 +105,7 @@ class EtcdWitness:
         values = {name: b64decode(item.get("value", "")) for name, item in found.items()}
         return str(reply["header"]["cluster_id"]), values
 
-    def _put(self, values: dict[str, bytes], unchanged: tuple[str, ...]) -> bool:
+    def _put(self, values: dict[str, bytes], unchanged: tuple[str, ...], *also: Json) -> bool:
         compare = [
             {"key": self._key(name), "target": "MOD", "mod_revision": self._revisions.get(name, 0)}
             for name in unchanged
@@ -101,7 +114,8 @@ class EtcdWitness:
             {"request_put": {"key": self._key(name), "value": b64encode(value).decode()}}
             for name, value in values.items()
         ]
-        return bool(self._post("kv/txn", {"compare": compare, "success": puts}).get("succeeded"))
+        reply = self._post("kv/txn", {"compare": compare, "success": [*puts, *also]})
+        return bool(reply.get("succeeded"))
 
     def _post(self, path: str, request: Json, attempts: int = 1) -> Json:
         for _ in range(attempts - 1):

@@ -49,6 +49,7 @@ INTENDED = {
     "mdcluster.members.discovery.device_scan:DeviceScan.twin",
     "mdcluster.core.config:NodeConfig.feature_level_max",
     "mdcluster.core.effects:Apply.on_members",
+    "mdcluster.witness.client:Register.snapshot_is_log",
     "mdcluster.core.view:NodeView.level_held_by",
 }
 """The public names that the next release adds."""

@@ -19,7 +19,7 @@ CLUSTER_KEY = "cluster"
 NODES_MAX = 32
 ARRAYS_MAX = 512
 ARRAYS_PER_MESSAGE_MAX = 64
-"""Up to this many arrays, all entries together fit into one message and onto a witness."""
+"""Up to this many arrays, all entries together fit into one message."""
 MEMBERS_MAX = 32
 TOMBSTONES_MAX = 128
 """The number of tombstones that the cluster entry keeps below feature level 4."""

@@ -126,7 +126,7 @@ class WitnessSetup:
         return (
             ""
             if stable_state.cluster.witness
-            else witness_limit_refusal(len(stable_state.entries) - 1)
+            else witness_limit_refusal(len(stable_state.entries) - 1, stable_state.cluster.level)
         )
 
     def keeps_quorum(self, cluster: ClusterState) -> bool:

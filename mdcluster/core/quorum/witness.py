@@ -22,6 +22,7 @@ costs I/O and an etcd revision. It still stores each commit, and resumes after o
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from itertools import zip_longest
 
 from mdcluster.core.effects import AccessWitness
 from mdcluster.core.env import Env
@@ -69,6 +70,7 @@ class WitnessLink:
     renewing_nodes: set[NodeId] = field(default_factory=set)  # nodes seen to rewrite their record
     long_lease: bool = False  # the latest access claims a lease that outlasts a path failover
     long_lease_until_ms: int = 0  # the end of the `witness_lease_ms` lease won in `acked_term`
+    _acked_entries: tuple[Entry, ...] = ()
 
 
 class WitnessVoter:
@@ -322,10 +324,12 @@ class WitnessVoter:
         election.on_heartbeat_acked(ev.witness, context.heartbeat_round)
         if election.has_lease and not had_lease:
             writer.commits.on_gate_opened()
-        for entry in context.entries:
-            writer.commits.on_replicate_ack(
-                ev.witness, ReplicateAck(context.term, entry.key, entry.version)
-            )
+        acked, link._acked_entries = link._acked_entries, context.entries
+        for entry, known in zip_longest(context.entries, acked[: len(context.entries)]):
+            if entry is not known:
+                writer.commits.on_replicate_ack(
+                    ev.witness, ReplicateAck(context.term, entry.key, entry.version)
+                )
 
     def _is_access_overdue(self, link: WitnessLink) -> bool:
         """Return whether a witness access took over half a lease, too long to renew it in time."""

@@ -85,7 +85,7 @@ def test_array_65_needs_level_4():
     assert not elected(64).refusal(CREATE)
 
 
-def test_a_witness_and_array_65_exclude_each_other():
+def test_a_witness_and_array_65_exclude_each_other_below_level_7():
     world = elected(64)
     world.node.term.commits.propose_internal(SetWitness(WITNESS))  # proposed, but not yet committed
     assert "with a witness can have at most 64 arrays" in world.refusal(CREATE)
@@ -93,6 +93,13 @@ def test_a_witness_and_array_65_exclude_each_other():
     assert "at most 64 arrays" in world.refusal(SetWitness(WITNESS))
     world.step(WitnessConfigured(WITNESS, ""))
     assert "at most 64 arrays" in world.node.view().witness_warning
+
+
+def test_a_witness_allows_more_arrays_from_level_7():
+    world = elected(65, level=7)
+    assert not world.refusal(SetWitness(WITNESS))
+    world.node.term.commits.propose_internal(SetWitness(WITNESS))
+    assert not world.refusal(CREATE)
 
 
 def test_voters_and_arrays_limit_each_other(monkeypatch):

@@ -159,7 +159,7 @@ class ProposalEvaluator:
         if isinstance(after, ClusterState):
             count = len(self.other_arrays(CLUSTER_KEY))
             if after.witness is not None and cluster.witness is None:
-                return capacity.witness_limit_refusal(count)
+                return capacity.witness_limit_refusal(count, cluster.level)
             grows = len(after.voters) > len(cluster.voters)
             return capacity.voter_limit_refusal(len(after.voters), count) if grows else ""
         if isinstance(before, ArrayState) and len(after.members) <= len(before.members):

@@ -12,6 +12,7 @@ from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, MEMBERS_MAX, NODES_
 from mdcluster.core.model.reasons import Code, Reason
 
 MANY_ARRAYS_FEATURE_LEVEL = 4
+_WITNESS_LOG_FEATURE_LEVEL = 7
 ARRAYS_TIMES_VOTERS_MAX = ARRAYS_PER_MESSAGE_MAX * NODES_MAX
 """Limit on arrays times voters, which is the number of acknowledgements a new writer collects."""
 CLUSTER_MEMBERS_MAX = ARRAYS_PER_MESSAGE_MAX * MEMBERS_MAX
@@ -25,16 +26,19 @@ def array_limit_refusal(cluster: ClusterState, arrays: int) -> str:
             f"{MANY_ARRAYS_FEATURE_LEVEL}, and the cluster is at {cluster.level}"
         )
         return Reason(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
-    if cluster.witness is not None and (why := witness_limit_refusal(arrays)):
+    if cluster.witness is not None and (why := witness_limit_refusal(arrays, cluster.level)):
         return why
     return voter_limit_refusal(len(cluster.voters), arrays)
 
 
-def witness_limit_refusal(arrays: int) -> str:
-    if arrays <= ARRAYS_PER_MESSAGE_MAX:
+def witness_limit_refusal(arrays: int, level: int = MANY_ARRAYS_FEATURE_LEVEL) -> str:
+    if arrays <= ARRAYS_PER_MESSAGE_MAX or level >= _WITNESS_LOG_FEATURE_LEVEL:
         return ""
-    cause = f"a cluster with a witness can have at most {ARRAYS_PER_MESSAGE_MAX} arrays"
-    return Reason(Code.LIMIT, cause, "use another voter instead of the witness, or fewer arrays")
+    cause = (
+        f"a cluster with a witness can have at most {ARRAYS_PER_MESSAGE_MAX} arrays below feature "
+        f"level {_WITNESS_LOG_FEATURE_LEVEL}"
+    )
+    return Reason(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
 
 
 def voter_limit_refusal(voters: int, arrays: int) -> str:
