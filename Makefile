@@ -207,7 +207,7 @@ bench: $(READY) ## the figures of docs/reference/PERFORMANCE.md
 plot: $(READY) ## measure and redraw docs/reference/scale.svg
 	@$(BIN)/python -c 'import matplotlib' 2>/dev/null \
 		|| $(BIN)/pip install --disable-pip-version-check --quiet --editable '.[plot]'
-	$(BIN)/python -m tests.bench --part arrays --part nodes --json \
+	$(BIN)/python -m tests.bench --part scale --part nodes --json \
 		| $(BIN)/python -m tests.bench.plot - docs/reference/scale.svg
 
 fuzz: $(READY) ## atheris on our parsers (FUZZ_S=600 seconds in all; TARGET=wire for one)

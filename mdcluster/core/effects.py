@@ -13,7 +13,7 @@
 from dataclasses import dataclass, field
 
 from mdcluster.core.messages import Message
-from mdcluster.core.model import _failover
+from mdcluster.core.model import _blank_slots, _failover
 from mdcluster.core.model.array import LeaveRecord, RepairPolicy, SyncKind
 from mdcluster.core.model.changes import AdoptArray, DeviceClaim, DryRunPlan, NewMember
 from mdcluster.core.model.cluster import Entry, HardState
@@ -431,6 +431,7 @@ Effect = (
     | SetBits
     | MergeBits
     | ZeroSlot
+    | _blank_slots.ReadSlot
     | StartSync
     | LimitSync
     | StopSync

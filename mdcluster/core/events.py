@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from mdcluster.core.messages import Message
-from mdcluster.core.model import _failover
+from mdcluster.core.model import _blank_slots, _failover
 from mdcluster.core.model.array import LeaveRecord, Mismatch, SyncLimits
 from mdcluster.core.model.changes import Change, FailureKind
 from mdcluster.core.model.cluster import Witness
@@ -408,6 +408,7 @@ Event = (
     | SitesFound
     | SharedDisksFound
     | LeaveRecordsRead
+    | _blank_slots.SlotRead
     | TimingChanged
     | ChangeRequested
     | DryRunRequested

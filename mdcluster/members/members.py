@@ -23,6 +23,7 @@ from mdcluster.core.model.ids import (
 )
 from mdcluster.core.timing import Timing
 from mdcluster.members._disks.access import DiskAccess
+from mdcluster.members._disks.blank_slots import is_slot_blank
 from mdcluster.members._disks.claiming import Claims
 from mdcluster.members._disks.erasing import Eraser
 from mdcluster.members._disks.identifying import with_twins
@@ -166,6 +167,9 @@ class MemberDisks:
 
     async def zero_slot(self, state: ArrayState, index: int) -> str:
         return await self._writer.zero_slot(state, index)
+
+    async def _is_slot_blank(self, state: ArrayState, index: int) -> bool:
+        return await is_slot_blank(self._disks, state, index)
 
     async def clear_own_slot(self, state: ArrayState, index: int) -> str:
         return await self._writer.clear_own_slot(state, index)

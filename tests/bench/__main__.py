@@ -10,21 +10,24 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.bench import daemons, data, embedded, scale, split, two_nodes, writer
+from tests.bench import daemons, data, embedded, many_arrays, scale, split, two_nodes, writer
 from tests.bench.figures import Figure, progress, show
 
 KILLS = 50
-Part = Callable[[Path, int], list[Figure]]
+Part = Callable[[Path, argparse.Namespace], list[Figure]]
 PARTS: dict[str, Part] = {
-    "takeover3": lambda base, kills: writer.takeover(base, 3, kills),
-    "takeover5": lambda base, kills: writer.takeover(base, 5, kills),
+    "takeover3": lambda base, options: writer.takeover(base, 3, options.kills),
+    "takeover5": lambda base, options: writer.takeover(base, 5, options.kills),
     "two-nodes": lambda base, _: two_nodes.failover(base),
     "commit3": lambda base, _: writer.commits(base, 3),
     "commit5": lambda base, _: writer.commits(base, 5),
     "keys": lambda base, _: writer.commits_with_keys(base),
     "idle3": lambda base, _: daemons.idle(base, 3),
     "idle5": lambda base, _: daemons.idle(base, 5),
-    "arrays": lambda base, _: scale.by_arrays(base),
+    "arrays": lambda base, options: many_arrays.three_nodes(base, options.arrays),
+    "arrays-disk": lambda base, options: many_arrays.with_disk(base, options.arrays),
+    "arrays-etcd": lambda base, options: many_arrays.with_etcd(base, options.arrays),
+    "scale": lambda base, _: scale.by_arrays(base),
     "nodes": lambda base, _: scale.by_nodes(base),
     "client": lambda base, _: daemons.client(base),
     "split": lambda base, _: split.pause(base),
@@ -49,7 +52,7 @@ def main() -> int:
     began_s = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="mdc-bench-", dir=options.dir) as folder:
         for name in options.part or PARTS:
-            figures += PARTS[name](Path(folder) / name, options.kills)
+            figures += PARTS[name](Path(folder) / name, options)
     progress("")
     facts["load after"] = _load()
     facts["took"] = f"{time.monotonic() - began_s:.0f} s"
@@ -67,11 +70,12 @@ def _parse() -> argparse.Namespace:
     parser.add_argument(
         "--part", action="append", choices=list(PARTS), help="only this; may repeat"
     )
+    parser.add_argument("--arrays", type=int, default=512, help="in arrays* (default: 512)")
     parser.add_argument("--dir", default=tempfile.gettempdir(), help="where the files are made")
     parser.add_argument("--json", action="store_true", help="one JSON document")
     options = parser.parse_args()
-    if options.kills < 1:
-        parser.error("--kills takes a number above 0")
+    if min(options.kills, options.arrays) < 1:
+        parser.error("--kills and --arrays take a number above 0")
     return options
 
 

@@ -3,20 +3,15 @@
 import os
 import subprocess
 import sys
-import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from mdcluster.control.arrays import ArrayDetail
-from mdcluster.control.errors import ControlError
 from mdcluster.control.verbs import ArrayArgs, CreateArgs, MemberArgs, StopArgs, Verb
 from tests.cluster import fork_server
-from tests.cluster.harness import TIMEOUT_S, Cluster, Daemon, WaitTimeoutError
-
-POLL_S = 0.02
-"""The polling interval for states that no event announces."""
+from tests.cluster.harness import TIMEOUT_S, Cluster, Daemon
 
 
 class BenchLab(Cluster):
@@ -54,20 +49,6 @@ class BenchLab(Cluster):
     def detail(self, name: str) -> ArrayDetail:
         with self.writer().client() as client:
             return client.query(Verb.DETAIL, ArrayArgs(name), ArrayDetail)
-
-    def until(self, reached: Callable[[], bool], what: str) -> None:
-        """Poll until `reached` is true. The interval is too coarse for timing anything."""
-        end_s = time.monotonic() + TIMEOUT_S
-        while True:
-            try:
-                if reached():
-                    return
-            except ControlError:
-                pass  # No daemon can answer at the moment.
-            if time.monotonic() > end_s:
-                logs = "\n".join(daemon.log(10) for daemon in self.daemons.values())
-                raise WaitTimeoutError(f"not within {TIMEOUT_S:g} s: {what}\n{logs}")
-            time.sleep(POLL_S)
 
     def others(self, one: Daemon) -> list[Daemon]:
         return [daemon for daemon in self.live_daemons if daemon is not one]

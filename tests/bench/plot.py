@@ -31,7 +31,7 @@ def draw(rows: list[dict], output: Path) -> None:
         by_arrays = sorted((arrays, y) for nodes, arrays, y in points if nodes == 3)
         by_nodes = sorted((nodes, y) for nodes, arrays, y in points if arrays == ARRAYS_FOR_NODES)
         if not by_arrays or not by_nodes:
-            raise SystemExit("no figures to draw: run the parts 'arrays' and 'nodes' with --json")
+            raise SystemExit("no figures to draw: run the parts 'scale' and 'nodes' with --json")
         _panel(top, by_arrays, title, "arrays, on 3 nodes", TARGETS[what])
         _panel(bottom, by_nodes, title, f"nodes, with {ARRAYS_FOR_NODES} arrays")
     with mpl.rc_context({"svg.hashsalt": "mdcluster"}):  # A fixed salt makes the SVG reproducible.

@@ -204,7 +204,6 @@ def _failover(cluster: BenchLab) -> list[Figure]:
     return [
         Figure(part, "elections in a failover and rejoin", new.status().term - term, "", 1),
         Figure(part, "new writer after SIGKILL", elected_s - killed_s, "s"),
-        Figure(part, "all arrays resynced after SIGKILL", resynced_s - killed_s, "s"),
         Figure(part, "the restarted node runs all arrays", rejoined_s - resynced_s, "s"),
         Figure(part, "RSS after that, worst", rss_mib, "MiB", TARGETS[RSS]),
         Figure(part, "clean stop of a follower", stopped_s - rejoined_s, "s"),

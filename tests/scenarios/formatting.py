@@ -9,7 +9,7 @@ from typing import Any
 
 from mdcluster.core import effects as fx
 from mdcluster.core import messages as msg
-from mdcluster.core.model import _failover
+from mdcluster.core.model import _blank_slots, _failover
 from mdcluster.core.model.array import ArrayState, BitmapSlot
 from mdcluster.core.model.changes import Change, DryRunPlan
 from mdcluster.core.model.cluster import ClusterState
@@ -183,6 +183,7 @@ _EFFECTS: dict[type, Callable[[Any], str]] = {
     fx.ProbeMember: lambda e: f"{e.array} {e.device}",
     fx.SetBits: lambda e: f"{e.array} {span(e.lo_sectors, e.hi_sectors)}",
     fx.MergeBits: lambda e: f"{e.array} of slots {' '.join(map(str, e.slots))}",
+    _blank_slots.ReadSlot: lambda e: f"{e.array} {e.slot.index}",
     fx.ZeroSlot: lambda e: f"{e.array} {e.index}={incarnation(e.incarnation)}",
     fx.StartSync: lambda e: f"{e.array} {e.kind} at {position(e.position_sectors)}{_policy(e)}",
     fx.LimitSync: lambda e: (

@@ -52,6 +52,7 @@ from mdcluster.core.events import (
 )
 from mdcluster.core.local.departures import SHUTDOWN_TIMEOUT_MS
 from mdcluster.core.messages import ApplyAck, ApplyEntry, Replicate, ReplicateAck
+from mdcluster.core.model._blank_slots import ReadSlot
 from mdcluster.core.model._failover import AllowServices
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
 from mdcluster.core.model.ids import CommitVersion, Incarnation, NodeId
@@ -60,7 +61,7 @@ from mdcluster.core.view import NodeView
 from mdcluster.fence.passive import confirm_by_watchdog
 from mdcluster.fence.provider import NotConfirmed
 from mdcluster.runtime.inbox import URGENT
-from tests.sim import leave_records
+from tests.sim import large_clusters, leave_records
 from tests.sim.mdmodel import Md
 from tests.sim.spectating import DroppedMembers, SpectatorReads
 from tests.sim.watchdog import Watchdog
@@ -506,6 +507,8 @@ class Host:
             self.later(delay_us, self._fence, effect)
         elif isinstance(effect, AGENT_EFFECTS):
             self.world.failovers.carry_out(self, effect)
+        elif isinstance(effect, ReadSlot):
+            large_clusters.read_slot(self, effect)
         elif isinstance(effect, ReadLeaveRecords):
             self.later(1000, leave_records.read_records, self, effect.incarnation)
         elif isinstance(effect, SuspendAllWrites):

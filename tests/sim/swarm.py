@@ -11,7 +11,7 @@ from mdcluster.core.events import ClusteripsChanged, NodeSpec
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.rules.sync.unowned import is_sync_due
 from mdcluster.core.timing import WATCHDOG_TIMEOUTS_TO_RESET, Timing
-from tests.sim import retiming
+from tests.sim import large_clusters, retiming
 from tests.sim.checkers import Violation
 from tests.sim.disks import BLOCKS
 from tests.sim.faults import FAULTS, SECOND_US, Faults
@@ -464,7 +464,8 @@ def run_seed(
     """Run one seed. Return the final world and the violation's text, or "" if there was none."""
     run = Run(seed, core_factory, config, replay_log=replay_log)
     try:
-        run.simulate()
+        with large_clusters.limits_for(seed):
+            run.simulate()
     except Violation as violation:
         return run.world, str(violation)
     return run.world, ""

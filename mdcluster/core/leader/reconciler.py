@@ -138,9 +138,8 @@ class Reconciler:
             )
             if self._commits.evaluator.may_forget(forget):
                 self._commits.propose_internal(forget)
-        for incarnation in state.running:
-            if incarnation in self._detector.fenced:
-                self._commits.propose_internal(changes.EndIncarnation(state.uuid, incarnation))
+        if not self._end_fenced_nodes(state):
+            return
         if state.active:
             self._joins.reconcile(state, able)
         if not self._detector.all_reported(state):
@@ -163,6 +162,14 @@ class Reconciler:
                 state, unowned=is_unowned(state, level)
             ):
                 self._commits.propose_internal(attempt)
+
+    def _end_fenced_nodes(self, state: ArrayState) -> bool:
+        """Propose the end of each fenced node. Return False while their slots are being read."""
+        fenced = [x for x in state.running if x in self._detector.fenced]
+        unread = [x for x in fenced if self._commits.evaluator._blank_slots.awaits_read(state, x)]
+        for incarnation in () if unread else fenced:
+            self._commits.propose_internal(changes.EndIncarnation(state.uuid, incarnation))
+        return not unread
 
     def _propose_reshape_or_sync(self, state: ArrayState) -> None:
         """Propose the next reshape or sync step. Call this only when all commits are applied."""

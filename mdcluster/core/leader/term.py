@@ -37,7 +37,7 @@ from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
-from mdcluster.core.model import _failover, changes
+from mdcluster.core.model import _blank_slots, _failover, changes
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import (
@@ -134,6 +134,7 @@ class WriterTerm:
             events.NoncesWritten: rounds.on_nonces_written,
             events.Erased: rounds.on_erased,
             events.LeaveRecordsRead: self.leave_records.on_read,
+            _blank_slots.SlotRead: self._on_slot_read,
             events.BitsSet: lambda e: syncs.forward_to_job(e.array, lambda job: job.on_bits_set(e)),
             events.SlotZeroed: lambda e: syncs.forward_to_job(
                 e.array, lambda job: job.on_slot_zeroed(e)
@@ -285,6 +286,10 @@ class WriterTerm:
         self.syncs.on_fenced(incarnation)
         self.commits.on_fenced()
         self.reconcile()
+
+    def _on_slot_read(self, ev: _blank_slots.SlotRead) -> None:
+        self.commits.evaluator._blank_slots.on_read(ev)
+        self.reconcile(ev.request.array)
 
     def on_fence_confirmed(self, incarnation: Incarnation) -> None:
         self.deferred_fences.confirm_fenced(incarnation)

@@ -22,6 +22,7 @@ from typing import Any, TypeVar
 
 from mdcluster.core import effects, events
 from mdcluster.core._backoff import doubled
+from mdcluster.core.model._blank_slots import ReadSlot, SlotRead
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId
@@ -185,6 +186,9 @@ class Executor:
                 lambda e: disks.zero_slot(disks.state(e.array), e.index),
                 e,
                 lambda why: events.SlotZeroed(e.array, e.incarnation, why),
+            ),
+            ReadSlot: lambda e: self._queue_with_result(
+                ("slot", e.array), self._read_slot, e, lambda _: SlotRead(e, is_blank=False)
             ),
             effects.StartSync: self._in_array_queue(self._start_sync),
             effects.StopSync: self._begin_stop_sync,
@@ -577,6 +581,9 @@ class Executor:
         except EXPECTED_ERRORS as error:
             problem = error_text(error)
         self._feed(events.BitsSet(array, effect.serial, dirty, problem))
+
+    async def _read_slot(self, effect: ReadSlot) -> SlotRead:
+        return SlotRead(effect, await self._disks._is_slot_blank(effect.state, effect.slot.index))
 
     async def _merge_bits(self, effect: effects.MergeBits) -> None:
         state = self._disks.state(effect.array)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, replace
 
 from mdcluster.core.env import Env
+from mdcluster.core.leader.commit._blank_slots import BlankSlots
 from mdcluster.core.leader.commit.activation import activation_wait
 from mdcluster.core.leader.commit.pipeline import (
     Pipeline,
@@ -106,6 +107,7 @@ class ProposalEvaluator:
         self._env = env
         self._stable_state = stable_state
         self._detector = detector
+        self._blank_slots = BlankSlots(env, stable_state)
         self._pipelines = pipelines
         self._lagging_nodes = lagging_nodes
         self._progress = progress
@@ -246,7 +248,7 @@ class ProposalEvaluator:
             )
             if isinstance(result, Refused):
                 return result
-            state = result
+            state = self._blank_slots.free(pipeline, result) if step in endings else result
         if must_start_for_scrub(state, change, cluster.level):
             start = StartArray(change.array, node=self._env.me.node, sync_only=True)
             result = apply_change(state, start, others=others, prepared=(self._env.me,))

@@ -1,0 +1,60 @@
+"""The end of a fenced node in a large cluster, when the read of its bitmap slot is late."""
+
+from dataclasses import replace
+
+import pytest
+
+from mdcluster.core.events import PeerDown
+from mdcluster.core.leader.commit import _blank_slots, _superblock_pacer
+from mdcluster.core.model._blank_slots import ReadSlot, SlotRead
+from mdcluster.core.model.array import Member, MemberState
+from tests.support import writer_world
+from tests.support.writer_world import INCARNATIONS, array, elected
+
+DEAD = INCARNATIONS[2]
+
+
+def mirror(uuid):
+    entry = array(uuid)
+    second = Member(f"mirror of {uuid}", 1, 1, MemberState.IN_SYNC, 2048, 8192)
+    members = (*entry.state.members, second)
+    state = replace(entry.state, raid_disks=2, members=members, next_dev_number=2)
+    return replace(entry, state=state)
+
+
+@pytest.fixture
+def world(monkeypatch):
+    monkeypatch.setattr(_superblock_pacer, "UNPACED_ARRAYS_MAX", 0)
+    monkeypatch.setattr(writer_world, "array", mirror)
+    world = elected(_blank_slots.READS_MAX + 2, level=7)
+    world.node.reconfigure(may_lose_bits=lambda _: True)
+    world.step(PeerDown(DEAD.node))
+    world.run(world.now_ms + 4000)
+    assert not reads(world), "a silent node may still set bits"
+    world.node.term.detector.confirm_fence(DEAD)
+    world.run(world.now_ms + 1)
+    return world
+
+
+def reads(world):
+    return [effect for effect in world.effects if isinstance(effect, ReadSlot)]
+
+
+def test_a_blank_slot_is_freed_and_the_repair_stays_due(world):
+    read = reads(world)[0]
+    world.step(SlotRead(read, is_blank=True))
+    state = world.node.stable_state.array(read.array)
+    assert (DEAD in state.running, state.slot_of(DEAD), state.repair_sectors) == (False, None, 0)
+
+
+def test_a_read_of_another_term_or_state_frees_nothing(world):
+    read = reads(world)[0]
+    world.step(SlotRead(replace(read, term=read.term - 1), is_blank=True))
+    world.step(SlotRead(replace(read, state=replace(read.state, updated_s=1)), is_blank=True))
+    assert world.node.stable_state.array(read.array).slot_of(DEAD).dirty
+
+
+def test_hung_reads_are_limited_and_hold_up_no_array(world):
+    world.run(world.now_ms + _blank_slots.SLOW_READ_MS + 500)
+    assert len(reads(world)) == _blank_slots.READS_MAX
+    assert all(world.node.stable_state.array(key).slot_of(DEAD).dirty for key in world.arrays)
