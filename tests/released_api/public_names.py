@@ -15,6 +15,8 @@ INTENDED = {
     "mdcluster.config.settings:PolicySettings.feature_level_max",
     "mdcluster.config.settings:Settings.failover",
     "mdcluster.control.checkup:Checkup.advice",
+    *(f"mdcluster.core.model.array:{x}" for x in ("ArrayState.scrub", "ActiveSync.stuck")),
+    *(f"mdcluster.core.model.changes:{x}" for x in ("BeginSync.until_s", "CancelScrub.background")),
     "mdcluster.control.provision:Op.ACCEPT",
     "mdcluster.control.provision:Op.OFFERS",
     "mdcluster.daemon.provision.host:LocalHost.accept",

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from mdcluster.core.model import changes
+from mdcluster.core.model._syncs import SetCheckWindow
 from mdcluster.core.model.array import SyncKind
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.core.rules.creation import create as create_state
@@ -129,6 +130,10 @@ class Changes:
         """`budget syncs_max=1 total_speed_kib=1024`"""
         pairs = (limit.split("=") for limit in limits)
         return changes.SetSyncBudget(**{name: int(value) for name, value in pairs})
+
+    def change_window(self, array, word):
+        """`window r0 open|closed`"""
+        return SetCheckWindow(array, 0, word == "open")
 
     def change_idle(self, array: str) -> changes.Change:
         return changes.CancelScrub(ArrayId(array))

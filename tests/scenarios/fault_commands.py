@@ -243,6 +243,11 @@ class FaultCommands:
             if item in host.parked:
                 host.complete(item, "")
 
+    def do_keeps_failing(self, name, kind, *problem):
+        """`keeps-failing a KIND ERROR` fails all such effects."""
+        self._known_kind(kind)
+        self._live(name).lasting_errors[kind] = " ".join(problem)
+
     def do_next_fails(self, name: str, kind: str, *problem: str) -> None:
         """`next-fails a KIND ERROR` fails the next such effect. ERROR "short" copies too little."""
         self._known_kind(kind)

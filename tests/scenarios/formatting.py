@@ -14,6 +14,7 @@ from mdcluster.core.model.array import ArrayState, BitmapSlot
 from mdcluster.core.model.changes import Change, DryRunPlan
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import CommitVersion, Incarnation
+from mdcluster.core.rules.sync import _scrubs
 
 SECTORS_PER_MIB = 2048
 """One MiB in 512-byte sectors."""
@@ -99,6 +100,9 @@ def entry_state(x: ArrayState | ClusterState) -> list[str]:
     idle = "released" if x.released else "stopped"
     out = [members, f"runs on {incarnations(x.running)}" if x.active else idle]
     out += ["read-only"] * x.readonly + ["paused"] * (x.paused_since_s > 0)
+    if x.scrub and not _scrubs.running(x):
+        kind, phase = _scrubs.kind_of(x.scrub), x.scrub.phase.name.lower()
+        out.append(f"{kind} at {x.scrub.position_sectors // 2048}M: {phase}")
     if x.snapshot:
         out.append(f"snapshot on {x.snapshot.device}" + " not ready" * x.is_splitting)
     if x.slots:

@@ -103,6 +103,7 @@ class Host(Md):
         self.parked: list[tuple[tuple[str, str], fx.Effect]] = []
         self.watchdog.on_daemon_exit()
         self.next_errors: dict[str, str] = {}  # by effect class: the error of the next such effect
+        self.lasting_errors = {}
 
     # --- starting and stopping -----------------------------------------------------------
 
@@ -425,7 +426,9 @@ class Host(Md):
 
     def _done(self, key: tuple[str, str], effect: fx.Effect, problem: str) -> None:
         self.busy.discard(key)
-        problem = problem or self.next_errors.pop(type(effect).__name__, "")
+        problem = problem or self.next_errors.pop(
+            type(effect).__name__, self.lasting_errors.get(type(effect).__name__, "")
+        )
         event = EFFECT_HANDLERS[type(effect)](self, effect, problem)
         self._next(key)
         if event is not None:

@@ -3,13 +3,18 @@
 import pytest
 
 from mdcluster.core.leader.commit import _superblock_pacer
+from mdcluster.core.leader.reconciler import Reconciler
 from mdcluster.core.leader.sync.job import SyncJob
 from mdcluster.core.local import _refresh_requests
+from mdcluster.core.rules.sync import _scrubs
 from tests.scenarios.planted import assert_caught
 
 _CONTENDER = SyncJob.contender.fget
 
 BUGS = {
+    "a repair trusts a recovered member": (_scrubs, "_hazard", lambda *_: None, "repair-continues"),
+    "a stuck sync keeps the writer role": (SyncJob, "_keeps_failing", False, "stuck-sync-yields"),
+    "the role hurries back": (Reconciler, "_stuck_mark", lambda *_: None, "stuck-sync-yields"),
     "a command waits for its array's turn": (
         _superblock_pacer,
         "_is_urgent",

@@ -365,7 +365,7 @@ class Checkers:
         self.world.workload.committed(entry, newest)
         self.snapshots.committed(entry.state)
         self.lost_bits.committed(entry.state)
-        self.scrubs.committed(entry.state)
+        self.scrubs.committed(entry, newest)
         self.bad_sectors.committed(entry.state)
         self._check_no_false_fork(entry)
         self._forget_reads_of_returning(entry.state)

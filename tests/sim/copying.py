@@ -284,6 +284,7 @@ class SyncSteps:
         targets = [leg for leg in array.members_with_copy(block) if not (recovers and leg.in_sync)]
         if sync.kind in SCRUB_KINDS:
             self.world.event_counts["blocks_compared"] += 1
+            self.world.check.scrubs.work.compared(array.uuid, effect.serial, block)
             targets = [
                 leg for leg in targets if leg.in_sync and _differs(leg.disk.data[block], value)
             ]

@@ -55,7 +55,7 @@ from mdcluster.core.quorum.stable_state import is_quorum
 from mdcluster.core.rules import arrays, bitmaps, snapshots
 from mdcluster.core.rules._copies import views
 from mdcluster.core.rules.geometry import needs_sync
-from mdcluster.core.rules.sync import crash_repair, mismatches
+from mdcluster.core.rules.sync import _scrubs, crash_repair, mismatches
 from mdcluster.core.timing import Timing
 from tests.sim import (
     array_scenes,
@@ -66,6 +66,7 @@ from tests.sim import (
     hosts,
     lost_bits,
     readding,
+    requested_work,
     retiming,
     scenes,
     scrubbing,
@@ -122,6 +123,7 @@ _begin_transfer = Election.begin_transfer
 _complete_transfer = Election.complete_transfer
 _on_range_suspended = Suspensions.on_range_suspended
 _announce_ahead = SyncJob._slide_suspended_range
+_next_request = _scrubs._next_request
 _next_window = SyncJob._next_window
 _set_bits = SyncJob._prepare_bitmap
 _step_problem = job._why_window_failed
@@ -874,6 +876,11 @@ PLANTED: dict[str, PlantedBug] = {
         ((SyncJob, "checkpoint", lambda job: replace(_checkpoint(job), mismatches=())),),
         scenes.config_factory(scrubbing.checks_and_repairs, disks=3),
         "has not listed",
+    ),
+    "interruption_drops_a_check": PlantedBug(
+        ((_scrubs, "_next_request", lambda old, new, x: new.sync and _next_request(old, new, x)),),
+        scenes.config_factory(requested_work.pauses_in_a_check),
+        "requested work has ended without",
     ),
     "listed_repair_skips_a_range": PlantedBug(
         ((mismatches, "listed_positions", lambda state: _listed_positions(state)[1:]),),

@@ -9,6 +9,7 @@ from mdcluster.md.salvage import choose_copy
 from tests.sim.bad_sectors import UnreadableValue
 from tests.sim.disks import BLOCK_SECTORS
 from tests.sim.layout import size_blocks
+from tests.sim.requested_work import RequestedWork
 
 
 class Damaged(int):
@@ -28,6 +29,7 @@ def _covers(mismatches, block):
 class ScrubModel:
     def __init__(self, world):
         self.world = world
+        self.work = RequestedWork(world)
         self._states = {}  # by array: the newest committed state
         self._begun = {}  # by array: the first state of its latest check or repair by command
 
@@ -91,17 +93,23 @@ class ScrubModel:
     def _may_follow_crash(self, array):
         return self.world.check.lost_bits.enabled or array.state.repair_sectors is not None
 
-    def committed(self, state):
+    def committed(self, entry, before):
+        ending = self.work.requests.get(entry.key)
+        self.work.committed(entry, before)
+        self._check_state(entry.state, self.work.requests.get(entry.key, ending))
+
+    def _check_state(self, state, request):
         """Check that a finished check lists all older damage, and that a repair has ended it."""
         if not isinstance(state, ArrayState):
             return
         before, self._states[state.uuid] = self._states.get(state.uuid, state), state
         begun = self._begun.get(state.uuid)
         if state.sync and not state.sync.background:
-            if begun is None or begun.sync.serial != state.sync.serial:
+            serial = (request or state).sync.serial
+            if begun is None or begun.sync.serial != serial:
                 self._begun[state.uuid] = state
         elif begun and state.last_check not in (None, before.last_check):
-            self._check_result(self._begun.pop(state.uuid), state)
+            self._check_result(self._begun.pop(state.uuid), state, request)
 
     def _not_being_written(self, state, block, values):
         """Leave out the copies that a write in flight has reached. It began after the sync."""
@@ -110,12 +118,16 @@ class ScrubModel:
         reached = {leg.device for write in writes if write.pending for leg in write.landed}
         return {device: value for device, value in values.items() if device not in reached}
 
-    def _check_result(self, begun, state):
+    def _check_result(self, begun, state, request):
         sync, world = begun.sync, self.world
-        if state.last_sync_serial != sync.serial or state.last_check.kind is not sync.kind:
+        serials = request.serials if request else {sync.serial}
+        if state.last_sync_serial not in serials or state.last_check.kind is not sync.kind:
             return
         for block, copies in enumerate(world.check.copies(state)[: size_blocks(begun)]):
             values = self._not_being_written(state, block, copies)
+            if len(serials) > 1:  # Members may have joined meanwhile, and crashes torn writes.
+                damaged = [x for x in values.values() if isinstance(x, Damaged)]
+                values = {d: x for d, x in values.items() if d in request.members and x in damaged}
             old = [x for x in values.values() if isinstance(x, Damaged) and x.serial < sync.serial]
             if not old or len({content(x) for x in values.values()} - {None}) < 2:
                 continue

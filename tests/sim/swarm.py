@@ -8,6 +8,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from mdcluster.core.events import ClusteripsChanged, NodeSpec
+from mdcluster.core.model._syncs import ScrubPhase
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.rules.sync.unowned import is_sync_due
 from mdcluster.core.timing import WATCHDOG_TIMEOUTS_TO_RESET, Timing
@@ -347,6 +348,10 @@ class Run:
         waits = [f"{uuid} is still"] if state.sync_blocked else []
         if state.sync is not None or state.resync_sectors is not None:
             waits.append(f"{uuid} resyncs: {state.sync}, {state.resync_sectors}")
+        is_due = state.scrub and state.scrub.phase is ScrubPhase.DUE
+        waits += [f"{uuid} has {state.scrub}"] * bool(
+            is_due and 1 < len(state.in_sync) == state.raid_disks
+        )
         unrecorded = state.block_bytes != self.world.quirks.block_bytes
         waits += [f"{uuid} has not recorded its block size"] * unrecorded
         waits += [f"{uuid} is to be repaired"] * (

@@ -2,7 +2,7 @@
 
 from operator import attrgetter
 
-from tests.sim import exclusive, leave_records, retiming, sync_budget
+from tests.sim import exclusive, leave_records, requested_work, retiming, sync_budget
 
 
 def _call(path):
@@ -40,6 +40,7 @@ VERBS = {
     "exclusive": lambda run: exclusive.random_command(run.world),
     "timings": retiming.change_settings,
     "scrub": _call("world.check.scrubs.scrub"),
+    "interrupted_scrub": requested_work.interrupt,
     "budget": sync_budget.change_budget,
     "reload": _call("reload_some"),
     "roles": _call("change_roles"),
@@ -55,6 +56,7 @@ _MULTI_STEP_ACTIONS = (
     "release_or_adopt",
     "start_old_copy",
     "scrub",
+    "interrupted_scrub",
 )
 """Actions that need several commands to have an effect, and so are chosen more often."""
 

@@ -13,6 +13,7 @@ from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.pipeline import Pipeline, Stage
 from mdcluster.core.leader.joins import Joins
 from mdcluster.core.leader.memory import WriterMemory
+from mdcluster.core.leader.sync import _stuck
 from mdcluster.core.leader.sync.runner import SyncRunner
 from mdcluster.core.leader.sync.writer_choice import (
     SYNC_TIME_SLICE_MS,
@@ -21,7 +22,7 @@ from mdcluster.core.leader.sync.writer_choice import (
 )
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.local.replica import Replica
-from mdcluster.core.model import changes
+from mdcluster.core.model import _syncs, changes
 from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, CLUSTER_KEY, DeviceId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
@@ -29,6 +30,7 @@ from mdcluster.core.rules._copies import returns
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.rules.re_add import may_compact_roles, must_compact_roles
+from mdcluster.core.rules.sync import _scrubs
 from mdcluster.core.rules.sync.unowned import is_unowned
 
 WRITER_TRANSFER_WAIT_MS = 10_000
@@ -59,6 +61,7 @@ class Reconciler:
         self._memory = memory
         self._next_transfer_ms = env.now_ms + WRITER_TRANSFER_WAIT_MS
         self._next_writer_search_ms = 0
+        self._stuck_syncs = _stuck.StuckSyncs(env)
         # These arrays need no action until their state or the set of nodes changes.
         self._settled_arrays: dict[str, ArrayState] = {}
         self._last_node_sets: tuple[set[Incarnation], ...] = ()
@@ -122,6 +125,7 @@ class Reconciler:
             and (state.sync, state.old_size_sectors, needs_sync(state)) == (None, None, None)
             and state.bitmap is not BitmapMode.PENDING
             and (state.repair_sectors, state.suspect_ranges) == (None, ())
+            and not _scrubs.is_due(state)
             and set(state.running) == {x for x in able if state.is_started_on(x.node)}
             and self._detector.all_reported(state)
         )
@@ -189,14 +193,18 @@ class Reconciler:
                 )
                 self._commits.propose_internal(changes.CompactRoles(state.uuid))
                 return
+        self._propose_sync(state)
+
+    def _propose_sync(self, state: ArrayState) -> None:
         kind, runs_here = needs_sync(state), self._replica.runs(state)
         enabled = self._env.config.limits.repair_after_crash
         sync = self._syncs.jobs.get(state.uuid)
         stuck = (
             sync is not None and sync.unreadable_list_full and self._stable_state.cluster.level >= 6
         )
+        yields_turn = sync is not None and (sync._keeps_failing or sync.is_stalled)
         step = self._memory.repairs.next_step(
-            state, runs_here=runs_here, enabled=enabled, stuck=stuck
+            state, runs_here=runs_here, enabled=enabled, stuck=stuck, yields_turn=yields_turn
         )
         if step:
             self._commits.propose_internal(step)
@@ -208,6 +216,8 @@ class Reconciler:
         if state.sync is None and kind is not None and state.active and not state.sync_blocked:
             self._syncs.begun.add((state.uuid, state.last_sync_serial + 1))
             self._commits.propose_internal(changes.BeginSync(state.uuid, kind))
+        elif state.sync is None and _scrubs.may_resume(state):
+            self._commits.propose_internal(_syncs.ResumeScrub(state.uuid))
         elif state.sync is not None and state.uuid not in self._syncs.jobs:
             self._syncs.start(state)
 
@@ -233,13 +243,30 @@ class Reconciler:
         if now_ms < max(self._next_transfer_ms, self._next_writer_search_ms) or not state.running:
             return
         self._next_writer_search_ms = now_ms + 1  # one search per step covers all arrays
+        states = [s for _, s in self._commits.committed_arrays() if self._detector.all_reported(s)]
+        stuck = self._stuck_syncs.find(states, self._syncs.jobs)
         able = writers_for_urgent_sync(
-            (s for _, s in self._commits.committed_arrays() if self._detector.all_reported(s)),
+            states,
             self._env.me.node,
             {x.node for x in self._detector.candidates()},
             time_slice_over=now_ms >= self._next_transfer_ms + SYNC_TIME_SLICE_MS,
+            stuck_here=stuck,
         )
         target = self._detector.successor(self._stable_state.cluster, able)
-        if target is not None:
+        if target is None:
+            return
+        if marks := [mark for s in states if s.uuid in stuck and (mark := self._stuck_mark(s))]:
+            self._next_writer_search_ms = now_ms + self._env.timing.heartbeat_ms
+            for mark in marks:
+                self._commits.propose_internal(mark)
+        else:
             self._next_transfer_ms = self._env.now_ms + WRITER_TRANSFER_WAIT_MS
             self._commits.propose_internal(changes.TransferWriter(target))
+
+    def _stuck_mark(self, state: ArrayState) -> _syncs.MarkSyncStuck | None:
+        """Return the change that keeps the next writer from handing the role straight back."""
+        sync, pipeline = state.sync, self._commits.pipelines[state.uuid]
+        if sync is None or sync.stuck or self._stable_state.cluster.level < _syncs.FEATURE_LEVEL:
+            return None
+        mark = _syncs.MarkSyncStuck(state.uuid, sync.serial)
+        return None if self._commits.is_pending(pipeline, mark) else mark

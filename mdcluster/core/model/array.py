@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import ClassVar
 
+from mdcluster.core.model import _syncs
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
@@ -85,6 +86,7 @@ class ActiveSync:
     span: Ranges = added((), since=5)  # the one range of bad sectors to repair; () for all sectors
     trusted: DeviceId | None = added(None, since=6)  # a repair keeps this member's data
     listed_only: bool = added(False, since=6)  # a repair covers only `ArrayState.mismatches`
+    stuck: bool = added(False, since=7)  # a writer could not get past this position
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,6 +223,7 @@ class ArrayState:
     sync_only: bool = added(False, since=5)  # the writer runs the array only to sync it
     kept_stopped: bool = added(False, since=5)  # --stop also forbids starting it just to sync
     mismatches: tuple[Mismatch, ...] = added((), since=6)  # found by a check, and not yet repaired
+    scrub: _syncs.Scrub | None = added(None, since=7)
 
     def is_snapshot_member(self, device: DeviceId) -> bool:
         return self.snapshot is not None and self.snapshot.device == device

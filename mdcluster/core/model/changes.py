@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar
 
-from mdcluster.core.model import _failover
+from mdcluster.core.model import _failover, _syncs
 from mdcluster.core.model.array import ArrayState, Mismatch, SyncKind
 from mdcluster.core.model.cluster import ClusterState, Restart, Witness
 from mdcluster.core.model.features import added
@@ -321,6 +321,7 @@ class BeginSync:
     ranged: bool = added(False, since=5)  # repair only the first of the array's `suspect_ranges`
     trusted: DeviceId | None = added(None, since=6)  # a repair keeps this member's data
     listed_only: bool = added(False, since=6)  # repair only the array's `mismatches`
+    until_s: int = added(0, since=7)  # the Unix time at which a check is postponed; 0 for never
 
 
 @dataclass(frozen=True, slots=True)
@@ -354,10 +355,11 @@ class NoteBadSectors:
 
 @dataclass(frozen=True, slots=True)
 class CancelScrub:
-    """Cancel the running check or repair (--action=idle)."""
+    """Cancel the unfinished check or repair (--action=idle)."""
 
     TAG: ClassVar[str] = "StopLooking"
     array: ArrayId
+    background: bool = added(False, since=7)  # only interrupt an automatic repair
 
 
 @dataclass(frozen=True, slots=True)
@@ -560,6 +562,9 @@ ArrayChange = (
     | Checkpoint
     | EndSync
     | CancelScrub
+    | _syncs.ResumeScrub
+    | _syncs.SetCheckWindow
+    | _syncs.MarkSyncStuck
     | BumpEventCount
     | SetRaidDisks
     | SetSize

@@ -20,7 +20,7 @@ from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from mdcluster.core.model import changes
+from mdcluster.core.model import _syncs, changes
 from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState, SyncKind
 from mdcluster.core.model.cures import (
     DEVICE,
@@ -61,7 +61,7 @@ from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.replacement import promote_replacement, replacement_for
 from mdcluster.core.rules.reshape import compact_roles, complete_resize, set_raid_disks, set_size
 from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX, SLOTS_MAX, validate
-from mdcluster.core.rules.sync import bad_sectors, crash_repair, mismatches, unowned
+from mdcluster.core.rules.sync import _scrubs, bad_sectors, crash_repair, mismatches, unowned
 from mdcluster.core.rules.sync.operations import (
     begin_sync,
     cancel_scrub,
@@ -135,7 +135,7 @@ def apply_change(
         return Refused(result)
     if result is state:
         return state
-    result = _apply_consequences(result, level)
+    result = _scrubs.follow(state, _apply_consequences(result, level), change, level)
     if problems := validate(result):
         return Refused(f"{result.name}: {INVALID_STATE_MESSAGE}: {'; '.join(problems)}")
     return replace(result, updated_s=now_s) if now_s else result
@@ -670,6 +670,14 @@ def _start_recovery(state: ArrayState, member: Member, role: int) -> ArrayState:
     return re_add.begin_member_recovery(replace(state, sync=None), joined)
 
 
+def _mark_sync_stuck(
+    state: ArrayState, change: _syncs.MarkSyncStuck, context: _ChangeContext
+) -> ArrayState:
+    if state.sync is None or state.sync.serial != change.serial or state.sync.stuck:
+        return state
+    return replace(state, sync=replace(state.sync, stuck=True))
+
+
 def _in_bitmap_resync(state: ArrayState) -> bool:
     return state.sync is not None and state.sync.kind is SyncKind.BITMAP
 
@@ -756,7 +764,12 @@ _HANDLERS: dict[type, Callable[[ArrayState, Any, _ChangeContext], ArrayState | s
     changes.BeginSync: lambda state, change, _: begin_sync(state, change),
     changes.Checkpoint: lambda state, change, _: note_checkpoint(state, change),
     changes.EndSync: lambda state, change, _: end_sync(state, change),
-    changes.CancelScrub: lambda state, *_: cancel_scrub(state),
+    changes.CancelScrub: lambda state, change, _: (
+        crash_repair.interrupt_repair(state) if change.background else cancel_scrub(state)
+    ),
+    _syncs.ResumeScrub: lambda state, *_: _scrubs.resume(state),
+    _syncs.SetCheckWindow: lambda state, change, _: _scrubs.set_window(state, change),
+    _syncs.MarkSyncStuck: _mark_sync_stuck,
     changes.BumpEventCount: lambda state, *_: state,
     changes.RestoreSuperblocks: _restore_superblocks,
     changes.SetRaidDisks: lambda state, change, context: set_raid_disks(

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from enum import Flag, auto
 from typing import Any, Final
 
-from mdcluster.core.model import _failover, changes
+from mdcluster.core.model import _failover, _syncs, changes
 
 
 class Policy(Flag):
@@ -80,6 +80,9 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.Checkpoint: Policy.SAFE_TO_REPEAT,
     changes.EndSync: Policy.NONE,
     changes.CancelScrub: Policy.COMMIT_EVEN_IF_NOOP,
+    _syncs.ResumeScrub: Policy.SAFE_TO_REPEAT,
+    _syncs.SetCheckWindow: Policy.COMMIT_EVEN_IF_NOOP | Policy.SAVES_CHECKPOINT,
+    _syncs.MarkSyncStuck: Policy.SAFE_TO_REPEAT,
     changes.BumpEventCount: Policy.COMMIT_EVEN_IF_NOOP | Policy.SAFE_TO_REPEAT,
     changes.SetRaidDisks: _RESHAPE_POLICY,
     changes.SetSize: _RESHAPE_POLICY | Policy.WAITS_FOR_GROW,

@@ -27,6 +27,7 @@ class Preparation:
 
     slots_to_zero: list[BitmapSlot]
     pending_ops: int = 0
+    requested_ms: int | None = None  # the time of the request that the driver has yet to answer
     awaits_merge: bool = False  # other nodes' bitmaps have yet to be merged into the writer's
 
 

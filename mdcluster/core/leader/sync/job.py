@@ -177,10 +177,22 @@ class SyncJob:
 
     @property
     def is_stalled(self) -> bool:
-        """Whether the current window or stop takes so long that a disk probably hangs."""
+        """Whether the current window, stop or bitmap update takes so long that a disk may hang."""
+        requested_ms = self._preparation.requested_ms
+        if requested_ms is not None and self._phase in _STARTING_PHASES:
+            return self._env.now_ms - requested_ms > self._env.timing.hold_deadline_ms
         since_ms = self._pacer.copy_started_ms if self.copying else self._due_ms
         is_late = self._env.now_ms - since_ms > self._env.timing.hold_deadline_ms
         return is_late and not self.is_quiesced
+
+    @property
+    def _keeps_failing(self) -> bool:
+        return max(self._retries.failures, self._retries.suspend_timeouts) >= STUCK_AFTER_FAILURES
+
+    @property
+    def _awaits_change(self) -> bool:
+        is_ending = self._phase in (SyncPhase.ENDING, SyncPhase.RESUMING_WRITES)
+        return (is_ending or bool(self._pause_reasons)) and self.is_quiesced
 
     @property
     def contender(self) -> Contender | None:
@@ -392,7 +404,9 @@ class SyncJob:
 
     def _backoff_ms(self, tries: int) -> int:
         timing = self._env.timing
-        return doubled(timing.retry_min_ms, timing.retry_max_ms, tries)
+        usual_ms = doubled(timing.retry_min_ms, timing.retry_max_ms, tries)
+        # The delay grows gradually, so that a brief outage does not delay the sync by a minute.
+        return doubled(usual_ms, STUCK_RETRY_MS, tries - STUCK_AFTER_FAILURES + 2)
 
     def _note_failure(self, problem: str) -> int:
         """Record a failure, and return the delay before the retry in ms."""
@@ -400,12 +414,11 @@ class SyncJob:
         self._retries.failures += 1
         if self._retries.failures == STUCK_AFTER_FAILURES:
             self._notify_waiting()
-        # The delay grows gradually, so that a brief outage does not delay the sync by a minute.
-        doublings = self._retries.failures - STUCK_AFTER_FAILURES + 1
-        return doubled(self._backoff_ms(self._retries.failures - 1), STUCK_RETRY_MS, doublings)
+        return self._backoff_ms(self._retries.failures - 1)
 
     def _retry_bitmap_later(self, problem: str) -> None:
         """Retry a bitmap update later. Meanwhile, let all nodes resume their suspended writes."""
+        self._preparation.requested_ms = None
         self._coordinator.resume_everywhere(self._cursor.synced_to)
         self._env.set_timer_in(self._timer_key, self._note_failure(problem))
 
@@ -421,9 +434,11 @@ class SyncJob:
             and not self._preparation.awaits_merge
         ):
             self._preparation.pending_ops += 1
+            self._preparation.requested_ms = self._env.now_ms
             self._env.emit(SetBits(self.array, self.serial, lo, self._cursor.end))
         elif self._bitmap.skips_clean_chunks or self._bitmap.merges_all_slots:
             self._preparation.pending_ops += 1
+            self._preparation.requested_ms = self._env.now_ms
             self._preparation.awaits_merge = self._bitmap.marks_rest_dirty
             self._env.emit(MergeBits(self.array, self.serial, self._bitmap.slots_to_merge))
         else:
@@ -460,6 +475,7 @@ class SyncJob:
     def _zero_next_slot(self) -> None:
         if self._preparation.slots_to_zero:
             slot = self._preparation.slots_to_zero[0]
+            self._preparation.requested_ms = self._env.now_ms
             self._env.emit(ZeroSlot(self.array, slot.incarnation, slot.index))
         else:
             self._start_copying()
@@ -479,6 +495,7 @@ class SyncJob:
 
     def _start_copying(self) -> None:
         self._transition(SyncEvent.BITMAP_READY)
+        self._preparation.requested_ms = None
         self._cursor.in_dirty_range = False
         self._cursor.synced_to = self._cursor.next_range()[0]
         if not self._cursor.at_end:

@@ -8,6 +8,7 @@ from mdcluster.core.env import Env
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.changes import BeginSync, CancelRepair, CancelScrub
 from mdcluster.core.model.ids import ArrayId
+from mdcluster.core.rules.sync import _scrubs
 from mdcluster.core.rules.sync.bad_sectors import may_repair_range, range_in_repair
 from mdcluster.core.rules.sync.crash_repair import is_repairing, may_start_crash_repair
 
@@ -24,17 +25,26 @@ class RepairScheduler:
         self._deferred_until_ms = waiting | {array: now_ms + 2 * self._env.timing.retry_max_ms}
 
     def next_step(
-        self, state: ArrayState, *, runs_here: bool, enabled: bool, stuck: bool = False
+        self,
+        state: ArrayState,
+        *,
+        runs_here: bool,
+        enabled: bool,
+        stuck: bool = False,
+        yields_turn: bool = False,
     ) -> BeginSync | CancelScrub | CancelRepair | None:
         """Return the proposal that is due, if any. The array must have no pending change. `stuck`
-        means that a recovery needs a repair to make room in `ArrayState.unreadable`."""
+        means that a recovery needs a repair to make room in `ArrayState.unreadable`.
+        `yields_turn` means that the array's sync makes no progress, so other arrays go ahead."""
         if state.repair_sectors is None and not state.suspect_ranges:
             return None
         if not enabled and state.repair_sectors is not None:
             return CancelRepair(state.uuid)
         now_ms = self._env.now_ms
+        cancel = CancelScrub(state.uuid, background=state.scrub is not None)
+        interruption = cancel if is_repairing(state) else None
         if now_ms < self._deferred_until_ms.get(state.uuid, 0):
-            return CancelScrub(state.uuid) if is_repairing(state) else None
+            return interruption
         if (
             runs_here
             and may_repair_range(state, during_recovery=stuck)
@@ -42,10 +52,12 @@ class RepairScheduler:
         ):
             if state.sync is None or stuck:
                 return BeginSync(state.uuid, SyncKind.REPAIR, background=True, ranged=True)
-            return CancelScrub(state.uuid) if is_repairing(state) else None
+            return interruption
+        if _scrubs.may_resume(state):  # A command goes before the repair after a crash.
+            return None if range_in_repair(state) else interruption
         begins = (
             runs_here and may_start_crash_repair(state) and now_ms >= self._next_crash_repair_ms
         )
-        if begins or (runs_here and is_repairing(state)):
+        if begins or (runs_here and is_repairing(state) and not yields_turn):
             self._next_crash_repair_ms = now_ms + 4 * self._env.timing.heartbeat_ms
         return BeginSync(state.uuid, SyncKind.REPAIR, background=True) if begins else None

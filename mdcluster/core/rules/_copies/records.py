@@ -81,6 +81,7 @@ class Copies:
         state = self.state
         is_overwritten = evidence is not None and evidence.finding is Finding.OVERWRITTEN
         lost_votes = (one for one in state.mismatches if _is_outvoted(member, one))
+        repair = state.scrub if state.scrub and state.scrub.is_open else state.sync
         return Copy(
             member,
             Content.OVERWRITTEN if is_overwritten else _committed_content(state, member),
@@ -88,7 +89,7 @@ class Copies:
             unreadable=state.unreadable if member.role >= 0 else member.bad_sectors,
             disputed=self.disputed,
             outvoted=ranges.union((one.lo_sectors, one.hi_sectors) for one in lost_votes),
-            is_trusted=state.sync is not None and state.sync.trusted == member.device,
+            is_trusted=repair is not None and repair.trusted == member.device,
         )
 
     def __iter__(self) -> Iterator[Copy]:

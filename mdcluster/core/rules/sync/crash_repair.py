@@ -61,6 +61,8 @@ def advance_repair(state: ArrayState, position_sectors: int) -> ArrayState:
         return state
     if state.sync.span or state.sync.listed_only:
         return state
+    if state.sync.position_sectors > state.repair_sectors:
+        return state  # This repair passed the sectors in between before the crash.
     return replace(state, repair_sectors=max(state.repair_sectors, position_sectors))
 
 

@@ -5,8 +5,8 @@
   recovery serves all such members, from the lowest position that any of them needs. An interrupted
   resync stays in `resync_sectors`, and continues afterwards.
 * A node's death interrupts a recovery, since its dirty chunks are resynced first.
-* As in md, a check or repair is cancelled when a member fails, another sync is needed, or no node
-  runs the array. Its mismatch count is kept. A repair after a crash stays due (`crash_repair.py`).
+* A check or repair is interrupted when a member fails, another sync is needed, or no node runs the
+  array. It stays due (`_scrubs.py`, `crash_repair.py`), and its mismatch count is kept.
 """
 
 from dataclasses import replace
@@ -34,7 +34,7 @@ from mdcluster.core.rules.geometry import (
 from mdcluster.core.rules.hints import restore_mirror_hint, wait_for_sync_hint
 from mdcluster.core.rules.replacement import fail_replaced_member
 from mdcluster.core.rules.statecheck import MISMATCHED_SECTORS_MAX
-from mdcluster.core.rules.sync import bad_sectors, mismatches
+from mdcluster.core.rules.sync import _scrubs, bad_sectors, mismatches
 from mdcluster.core.rules.sync.crash_repair import advance_repair
 
 
@@ -71,7 +71,7 @@ def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
     start = starts[change.kind]
     if start is None:
         return prefixed(refused, _why_no_sync(state, change))
-    if why := _why_invalid_repair(state, change):
+    if why := _why_invalid_repair(state, change) or _scrubs.replacement_refusal(state, change):
         return why
     serial = state.last_sync_serial + 1
     if change.kind in SCRUB_KINDS and not change.background:
@@ -120,8 +120,9 @@ def _why_no_sync(state: ArrayState, change: BeginSync) -> str:
 
 
 def cancel_scrub(state: ArrayState) -> ArrayState | str:
-    if state.sync is None or state.sync.kind in SCRUB_KINDS:
-        return without_scrub(state)
+    cancelled = _scrubs.cancel(without_scrub(state))
+    if state.sync is None or cancelled is not state:
+        return cancelled
     sync = sync_label(state.sync.kind)
     cause = f"{state.name}: cannot cancel {sync}: the members differ until it is complete"
     return Hint(cause, "; to suspend it, run ", mdcadm("--pause", state.name))
@@ -147,7 +148,7 @@ def note_checkpoint(state: ArrayState, change: Checkpoint) -> ArrayState | str:
     state = mismatches.advance(advance_repair(state, position), position, change.mismatches)
     moved = replace(
         _with_mismatches(state, change.mismatched_sectors),
-        sync=replace(sync, position_sectors=position),
+        sync=replace(sync, position_sectors=position, stuck=False),
     )
     if sync.kind is SyncKind.RESYNC:
         return replace(moved, resync_sectors=position)

@@ -20,6 +20,7 @@ from mdcluster.core.model.changes import (
     StartArray,
 )
 from mdcluster.core.rules.geometry import has_redundancy, needs_sync
+from mdcluster.core.rules.sync import _scrubs
 
 UNOWNED_SYNC_FEATURE_LEVEL: Final = 5
 
@@ -39,6 +40,8 @@ def is_sync_due(state: ArrayState, level: int) -> bool:
     """
     if not is_unowned(state, level) or state.sync_blocked:
         return False
+    if _scrubs.is_due(state):
+        return True
     members = (*state.members, *state.removed)
     awaits_return = any(m.bitmap_covered and m.state is MemberState.FAULTY for m in members)
     repairs = bool(state.suspect_ranges) or (

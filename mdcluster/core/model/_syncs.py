@@ -1,0 +1,65 @@
+"""The record of a check or repair that a command has requested, and changes that steer syncs."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import ClassVar, Final
+
+from mdcluster.core.model.ids import ArrayId, DeviceId
+
+FEATURE_LEVEL: Final = 7
+
+
+class ScrubPhase(StrEnum):
+    DUE = "due"  # It runs whenever the array allows that.
+    POSTPONED = "postponed"  # Its time window has closed.
+    CANCELLED = "cancelled"
+    # In the remaining phases it is abandoned, because it could keep the wrong data.
+    TRUSTED_LEFT = "left"
+    MEMBERS_CHANGED = "members"
+    OVERRULED = "overruled"  # After a crash, the first member is copied over the others.
+
+
+@dataclass(frozen=True, slots=True)
+class Scrub:
+    """The latest check or repair by command, unless it is complete. It outlasts its syncs."""
+
+    SINCE: ClassVar[int] = FEATURE_LEVEL
+    repairs: bool
+    position_sectors: int
+    started_s: int
+    member_count: int  # the number of in-sync members that it compares
+    trusted: DeviceId | None = None
+    listed_only: bool = False
+    until_s: int = 0  # the Unix time at which it is to be postponed; 0 for never
+    phase: ScrubPhase = ScrubPhase.DUE
+
+    @property
+    def is_open(self) -> bool:
+        return self.phase in (ScrubPhase.DUE, ScrubPhase.POSTPONED)
+
+
+@dataclass(frozen=True, slots=True)
+class ResumeScrub:
+    """Begin a sync for the rest of an interrupted check or repair. The writer proposes this."""
+
+    SINCE: ClassVar[int] = FEATURE_LEVEL
+    array: ArrayId
+
+
+@dataclass(frozen=True, slots=True)
+class SetCheckWindow:
+    """Open or close the time window of an unfinished check."""
+
+    SINCE: ClassVar[int] = FEATURE_LEVEL
+    array: ArrayId
+    until_s: int  # the window's end, which also keeps a late closing from hitting the next window
+    is_open: bool
+
+
+@dataclass(frozen=True, slots=True)
+class MarkSyncStuck:
+    """Tell later writers that the role need not hurry back for this sync."""
+
+    SINCE: ClassVar[int] = FEATURE_LEVEL
+    array: ArrayId
+    serial: int

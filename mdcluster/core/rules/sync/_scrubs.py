@@ -1,0 +1,140 @@
+"""A check or repair by command is completed, or `ArrayState.scrub` says why it is not.
+
+* Any rule may end the sync. `follow` runs after all of them and keeps the position and options.
+* It continues only with as many members as it had, so that no sector is passed uncompared.
+* A repair is abandoned once it could keep other data than the command meant. A trusted member that
+  was out is recovered from distrusted ones. A lost or recovered member changes a majority. And
+  after a crash, the first copy overrules both.
+"""
+
+from dataclasses import replace
+
+from mdcluster.core.model._syncs import FEATURE_LEVEL, Scrub, ScrubPhase, SetCheckWindow
+from mdcluster.core.model.array import SCRUB_KINDS, ActiveSync, ArrayState, MemberState, SyncKind
+from mdcluster.core.model.changes import AdoptArray, ArrayChange, BeginSync, CancelScrub, EndSync
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules import geometry
+
+
+def kind_of(scrub: Scrub) -> SyncKind:
+    return SyncKind.REPAIR if scrub.repairs else SyncKind.CHECK
+
+
+def running(state: ArrayState) -> ActiveSync | None:
+    sync = state.sync
+    return sync if sync and sync.kind in SCRUB_KINDS and not sync.background else None
+
+
+def request_of(state: ArrayState) -> Scrub | None:
+    """Return the request, even if its sync began at a feature level that records none."""
+    sync = running(state)
+    return state.scrub or (_new_request(state, sync) if sync else None)
+
+
+def _new_request(state: ArrayState, sync: ActiveSync, until_s: int = 0) -> Scrub:
+    repairs, options = sync.kind is SyncKind.REPAIR, (sync.trusted, sync.listed_only, until_s)
+    return Scrub(repairs, sync.position_sectors, sync.started_s, len(state.in_sync), *options)
+
+
+def is_due(state: ArrayState) -> bool:
+    """Return whether the request needs only a node that runs the array, and its turn."""
+    scrub = state.scrub
+    if scrub is None or scrub.phase is not ScrubPhase.DUE or state.sync_blocked:
+        return False
+    has_members = len(state.in_sync) >= min(scrub.member_count, state.raid_disks)
+    return has_members and geometry.has_redundancy(state)
+
+
+def may_resume(state: ArrayState) -> bool:
+    is_steady = state.active and state.old_size_sectors is None and not state.is_splitting
+    return is_due(state) and is_steady and not running(state) and geometry.may_scrub(state)
+
+
+def resume(state: ArrayState) -> ArrayState:
+    scrub, serial = state.scrub, state.last_sync_serial + 1
+    if scrub is None or state.sync is not None or not may_resume(state):
+        return state
+    sync = ActiveSync(serial, kind_of(scrub), scrub.position_sectors, scrub.started_s)
+    sync = replace(sync, trusted=scrub.trusted, listed_only=scrub.listed_only)
+    return replace(state, sync=sync, last_sync_serial=serial)
+
+
+def set_window(state: ArrayState, change: SetCheckWindow) -> ArrayState | str:
+    scrub = state.scrub
+    if scrub is None or scrub.repairs or not scrub.is_open:
+        refusal = Reason(Code.CONFLICT, f"{state.name} has no unfinished check")
+        return refusal if change.is_open else state
+    if change.is_open:
+        # Like a new check, it makes do with the members that are left.
+        count = len(state.in_sync) if geometry.may_scrub(state) else scrub.member_count
+        opened = replace(scrub, phase=ScrubPhase.DUE, until_s=change.until_s, member_count=count)
+        return state if opened == scrub else replace(state, scrub=opened)
+    if scrub.until_s != change.until_s or scrub.phase is ScrubPhase.POSTPONED:
+        return state
+    postponed = replace(scrub, phase=ScrubPhase.POSTPONED)
+    return replace(state, scrub=postponed, sync=None if running(state) else state.sync)
+
+
+def replacement_refusal(state: ArrayState, change: BeginSync) -> Reason | None:
+    """Refuse a new request unless it does all the work of the unfinished one."""
+    scrub, is_request = state.scrub, change.kind in SCRUB_KINDS and not change.background
+    if not (is_request and scrub and scrub.is_open and (scrub.repairs or change.listed_only)):
+        return None
+    cause = f"{state.name}: cannot start {change.kind}: a {kind_of(scrub)} is unfinished"
+    hint = Hint("let it finish, or cancel it with ", mdcadm("--action=idle", state.name))
+    return Reason(Code.BUSY, cause, hint)
+
+
+def cancel(state: ArrayState) -> ArrayState:
+    if state.scrub is None or state.scrub.phase is ScrubPhase.CANCELLED:
+        return state
+    return replace(state, scrub=replace(state.scrub, phase=ScrubPhase.CANCELLED))
+
+
+def follow(
+    before: ArrayState | None, after: ArrayState, change: ArrayChange, level: int
+) -> ArrayState:
+    """Return `after` with the request as this change leaves it."""
+    scrub = _next_request(before, after, change) if before and level >= FEATURE_LEVEL else None
+    return after if scrub == after.scrub else replace(after, scrub=scrub)
+
+
+def _next_request(before: ArrayState, after: ArrayState, change: ArrayChange) -> Scrub | None:
+    sync = running(after)
+    if isinstance(change, BeginSync) and sync:
+        return _new_request(after, sync, change.until_s)
+    if isinstance(change, EndSync) and running(before):
+        return None
+    is_other_half = isinstance(change, AdoptArray)
+    scrub = before.scrub if is_other_half else after.scrub or request_of(before)
+    if scrub is None or not scrub.is_open:
+        return scrub
+    if sync:
+        return replace(scrub, position_sectors=sync.position_sectors)
+    if after.released or (isinstance(change, CancelScrub) and not change.background):
+        return replace(scrub, phase=ScrubPhase.CANCELLED)
+    phase = ScrubPhase.MEMBERS_CHANGED if is_other_half else _hazard(scrub, before, after)
+    position = min(scrub.position_sectors, geometry.sync_end_sectors(after))
+    return replace(scrub, position_sectors=position, phase=phase or scrub.phase)
+
+
+def _hazard(scrub: Scrub, before: ArrayState, after: ArrayState) -> ScrubPhase | None:
+    """Return why an interrupted repair must not continue, if there is a reason."""
+    if not scrub.repairs:
+        return None
+    has_crashed = before.repair_sectors is None and after.repair_sectors is not None
+    first_wins = has_crashed or after.resync_sectors == 0
+    orders = geometry.ordered_mirror_sets(after.level, after.layout, after.raid_disks)
+    if scrub.trusted:
+        roles = {member.device: member.role for member in after.in_sync}
+        if (role := roles.get(scrub.trusted)) is None:
+            return ScrubPhase.TRUSTED_LEFT
+        earlier = {x for order in orders if role in order for x in order[: order.index(role)]}
+        return ScrubPhase.OVERRULED if first_wins and earlier & {*roles.values()} else None
+    if all(len(order) <= 2 for order in orders):
+        return None  # Two copies have no majority.
+    recovers = any(member.state is MemberState.RECOVERING for member in after.members)
+    if recovers or len(after.in_sync) < scrub.member_count:
+        return ScrubPhase.MEMBERS_CHANGED
+    return ScrubPhase.OVERRULED if first_wins else None
