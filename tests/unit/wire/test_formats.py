@@ -18,7 +18,7 @@ PROTOCOLS = {
     4: "0ff0b361f801",
     5: "1231650cb9d6",
     6: "cba01ab35471",
-    7: "202c869e3052",
+    7: "ba4292cede5b",
 }
 JOURNALS = {
     2: "8eea1d36b1cd",
@@ -26,7 +26,7 @@ JOURNALS = {
     4: "b6bb560a80c2",
     5: "41b299308590",
     6: "e6652686531f",
-    7: "65e9ef19e1f1",
+    7: "cdcbab178eb1",
 }
 """The fingerprint of the classes at each feature level. A released level must never change."""
 
