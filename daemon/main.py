@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import gc
 import json
 import logging
 import os
@@ -150,6 +151,8 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def _run_node(args: argparse.Namespace) -> int:
+    # A full collection stops a daemon of hundreds of arrays for about 0.1 s, so make them rare.
+    gc.set_threshold(5000)
     settings_file = args.config or SETTINGS_FILE
     read_settings = partial(load_settings, settings_file, required=args.config is not None)
     try:

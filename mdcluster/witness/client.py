@@ -76,6 +76,7 @@ class _LogBackend(Protocol):
     """A witness's storage that can hold a snapshot as a log."""
 
     _block_bytes: int  # a torn write can damage every block that it touches
+    _refuses_late_writes: bool
 
     def _write_piece(self, register: Register, piece: _log.Piece) -> None:
         """Durably store `piece`, and `register` no earlier. Call `read` first."""
@@ -101,7 +102,8 @@ class WitnessClient:
         self._min_expected_serials: dict[NodeId, int] = {}
         self._snapshot_cache: tuple[WitnessSnapshot, bytes, bytes] | None = None
         self._log_backend = backend if isinstance(backend, _LogBackend) else None
-        self._log: _log.Log | None = None
+        # The logs that this node may append to, by digest. A failed write may have stored either.
+        self._logs: dict[bytes, _log.Log] = {}
         # A campaign fetches the same snapshot at least twice. The key is the digest.
         self._fetched: dict[bytes, WitnessSnapshot] = {}
 
@@ -157,9 +159,8 @@ class WitnessClient:
         old = old or Register(self._cluster, 0, record)
         record = replace(record, term=max(record.term, old.record.term))
         new, changed = replace(old, serial=old.serial + 1, record=record), None
-        if self._log and self._log.sha256.digest() != old.snapshot_digest:
-            self._log = None
-        if snapshot is not None and not (self._log and self._log.snapshot == snapshot):
+        log = self._logs.get(old.snapshot_digest)
+        if snapshot is not None and not (log and log.snapshot == snapshot):
             if self._log_backend and _log.is_needed(snapshot):
                 self._write_log(self._log_backend, new, snapshot)
                 return
@@ -176,8 +177,7 @@ class WitnessClient:
         self, backend: _LogBackend, register: Register, snapshot: WitnessSnapshot
     ) -> None:
         """Store `snapshot`. `register` is the next to write, and still describes the old one."""
-        # A failed write may still land, so the next attempt must not append at the same offset.
-        old, self._log = self._log, None
+        old = self._logs.get(register.snapshot_digest)
         encoder = _log.Encoder(CODEC, backend._block_bytes)
         log, data = encoder.update(old, snapshot, register.record.sent_ms)
         if log.size_bytes > _log.SIZE_MAX_BYTES:
@@ -185,6 +185,9 @@ class WitnessClient:
                 f"{self.backend.location}: {log.size_bytes} bytes of commits do not fit; release "
                 "arrays, or use another voter instead of the witness"
             )
+        self._logs = {log.sha256.digest(): log}
+        if old and backend._refuses_late_writes:  # Elsewhere, a retry must not use the same offset.
+            self._logs[register.snapshot_digest] = old
         start_bytes = log.size_bytes - len(data)
         count = register.snapshot_count if start_bytes else register.snapshot_count + 1
         *early, last = (
@@ -207,7 +210,7 @@ class WitnessClient:
             snapshot_is_log=True,
         )
         backend._write_piece(register, last)
-        self._log, self._min_expected_serials[register.record.node] = log, register.serial
+        self._min_expected_serials[register.record.node] = register.serial
 
     def _encode(self, snapshot: WitnessSnapshot) -> tuple[bytes, bytes]:
         if self._snapshot_cache is None or self._snapshot_cache[0] != snapshot:

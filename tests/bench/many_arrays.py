@@ -6,6 +6,7 @@ from datetime import datetime
 from pathlib import Path
 
 from mdcluster.control.verbs import NoArgs, Verb
+from mdcluster.handlers import _clone_monitor
 from tests.bench import scale
 from tests.bench.figures import Figure, progress
 from tests.bench.lab import BenchLab
@@ -17,6 +18,7 @@ from tests.etcd import Etcd
 
 WRITTEN_ARRAYS = 10
 TARGET_S = 10.0
+SCAN_S = 4.0
 POLL_S = 0.2
 BUSY_CPU_SHARE = 0.2
 
@@ -44,10 +46,18 @@ def _measure(base: Path, nodes: int, settings: str, arrays: int) -> list[Figure]
         scale._grow(cluster, arrays)
         daemons = cluster.live_daemons
         cluster.until(lambda: all(d.status().quorum.alive == 3 for d in daemons), "3 votes")
+        _avoid_scan_of_new_disks()
         figures = _kill_writer(cluster, f"{base.name}: {nodes} nodes x {arrays}", arrays)
         for daemon in cluster.live_daemons:
             daemon.kill()  # A clean stop would commit every array again.
         return figures
+
+
+def _avoid_scan_of_new_disks() -> None:
+    """The daemons scan all disks once after some were added, which is no part of a failover."""
+    left_s = -time.monotonic() % _clone_monitor.INTERVAL_S
+    if left_s < 1.5 * TARGET_S:
+        time.sleep(left_s + SCAN_S)
 
 
 def _kill_writer(cluster: BenchLab, part: str, arrays: int) -> list[Figure]:
@@ -97,7 +107,9 @@ def _timeline(part: str, writer: Daemon, killed_s: float) -> list[Figure]:
         if step == "committed" and line["key"] != "cluster":
             commits[line["key"]] += 1
             step = f"commit {commits[line['key']]} of an array"
-        elif step not in ("writer_changed", "node_fenced", "sync_finished", "witness_lost"):
+        elif step in ("witness_lost", "writer_stood_down", "stalled"):
+            step = f"{step} ({line['why']})"
+        elif step not in ("writer_changed", "node_fenced", "sync_finished"):
             continue
         at_s = datetime.fromisoformat(line["time"]).timestamp() - killed_s
         steps.setdefault(step, []).append(at_s)

@@ -62,6 +62,7 @@ class Violation(AssertionError):
 class Checkers:
     def __init__(self, world: World) -> None:
         self.world = world
+        self.slots_read = set()  # the term, array and slot of each `ReadSlot`
         self.snapshots = SnapshotCheck(world)
         self.on_read = lambda array, block, value: None  # a hook for an extra check of each read
         self.lost_bits = LostBits(world)
@@ -619,6 +620,14 @@ class Checkers:
                 and self._may_write(slot.incarnation, state)
             ):
                 self.fail(f"(7) {slot.incarnation.boot_id} is ended in {state.name} but not fenced")
+        if state.trusts_bitmap and state.resync_sectors is None:
+            kept = {slot.incarnation for slot in state.slots}
+            for slot in (slot for slot in was.slots if slot.incarnation not in kept):
+                disks = filter(None, (self.world.disk_of(m.device) for m in was.in_sync))
+                if (entry.version.term, state.uuid, slot) in self.slots_read and any(
+                    disk.bits[slot.index] and not disk.rolled_back for disk in disks
+                ):
+                    self.fail(f"(7) slot {slot.index} of {state.name} is freed with its bits")
 
     def _may_write(self, incarnation: Incarnation, state: ArrayState) -> bool:
         """Whether the incarnation, even if frozen, still runs the array and is not locked out."""

@@ -1,17 +1,34 @@
 """The rules for clusters of many arrays, applied to the few arrays of a simulated run."""
 
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from unittest.mock import patch
 
 from mdcluster.core.leader.commit import _superblock_pacer
 from mdcluster.core.model._blank_slots import SlotRead
+from tests.sim.workload import Workload
+
+TURN_US = 5_000_000
 
 
 def limits_for(seed):
-    """Treat the cluster of every third seed as large, except for the fixed seeds of CI."""
-    if seed < 1000 or seed % 3:
-        return nullcontext()
-    return patch.multiple(_superblock_pacer, UNPACED_ARRAYS_MAX=0, WRITES_MAX=1)
+    """Treat the cluster of every fifth seed as large, except for the fixed seeds of CI."""
+    return nullcontext() if seed < 1000 or seed % 5 else as_large()
+
+
+@contextmanager
+def as_large():
+    """Lower the limits. Hosts also take turns at writing, or no bitmap slot would ever be blank."""
+    write = Workload._write
+
+    def write_in_turn(workload, host, array):
+        if (workload.world.now_us // TURN_US + host.index + ord(array.uuid[-1])) % 2:
+            write(workload, host, array)
+
+    with (
+        patch.multiple(_superblock_pacer, UNPACED_ARRAYS_MAX=0, WRITES_MAX=1),
+        patch.object(Workload, "_write", write_in_turn),
+    ):
+        yield
 
 
 def read_slot(host, effect):
@@ -25,5 +42,6 @@ def read_slot(host, effect):
         for disk in disks
     )
     world.event_counts["blank slots"] += is_blank
+    world.check.slots_read.add((effect.term, effect.array, effect.slot))
     delay_us = world.rng.choice((100, 1000, 100_000))
     host.later(delay_us, host.step_core, SlotRead(effect, is_blank))

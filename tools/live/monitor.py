@@ -18,6 +18,7 @@ from mdcluster.control.mdstat_text import mdstat
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.tools.cli.command import Command
+from mdcluster.tools.live._alerting.array_cache import ArrayCache
 from mdcluster.tools.live._alerting.reminders import Reminders
 from mdcluster.tools.live._courier import REPORT_INTERVAL_S, Courier
 from mdcluster.tools.live.alerts import Alert, AlertDetector, ClusterPoll, MonitorOptions, Outbox
@@ -34,7 +35,7 @@ MIN_POLL_S: Final = 1.0
 REBUILD_STEP_PERCENT: Final = 20
 _EVENT_KINDS: Final = (
     *("array_left", "committed", "node_down", "node_fenced", "node_up", "node_restarted"),
-    "health_changed",
+    *("changed", "health_changed"),
     *("sync_finished", "sync_moved", "sync_started", "writer_changed", "writer_lost"),
 )
 
@@ -89,6 +90,9 @@ class _Monitor:
         self._sender = AlertSender(channels, host_name(), self._mdstat_text, output)
         self._client = Client(socket_path, reconnect_timeout_s=0)
         self._last_poll: ClusterPoll | None = None
+        self._arrays = ArrayCache(
+            lambda: self._client.query(Verb.MDSTAT, NoArgs(), MdstatData).arrays
+        )
 
     def run_once(self) -> int:
         """Poll once and send the alerts. Raise ControlError if the daemon cannot be queried."""
@@ -115,6 +119,12 @@ class _Monitor:
             self._poll_and_alert(courier)
             quiet = self._last_poll is not None and bool(self._last_poll.status.writer)
             quiet = quiet and not courier.is_busy and not self._detector.has_pending_alert
+            if self._arrays.has_many:  # Their events never pause, and each poll is costly.
+                end_s = time.monotonic() + max(idle_s, MIN_POLL_S)
+                while (left_s := end_s - time.monotonic()) > 0:
+                    lines, _ = subscription.wait_for_events(left_s)
+                    self._arrays.on_events(line.event for line in lines)
+                continue
             lines, _ = subscription.wait_for_events(idle_s if quiet else min(idle_s, FAST_POLL_S))
             time.sleep(MIN_POLL_S)  # Let related events arrive, so that one poll covers them all.
             while lines:
@@ -136,8 +146,7 @@ class _Monitor:
 
     def _poll(self) -> ClusterPoll:
         status = self._client.query(Verb.STATUS, NoArgs(), ClusterStatus)
-        arrays = self._client.query(Verb.MDSTAT, NoArgs(), MdstatData).arrays
-        self._last_poll = ClusterPoll(status, arrays)
+        self._last_poll = ClusterPoll(status, self._arrays.get(status, boottime_ms()))
         return self._last_poll
 
     def _show(self, alerts: list[Alert]) -> None:

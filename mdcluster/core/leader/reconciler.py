@@ -78,6 +78,7 @@ class Reconciler:
         able = self._detector.candidates()
         if self._last_node_sets != (nodes := self._current_node_sets(able)):
             self._settled_arrays, self._last_node_sets = {}, nodes
+            self._read_fenced_slots()
         one = self._commits.pipelines.get(key)
         for pipeline in self._pipelines_to_check() if key == CLUSTER_KEY else filter(None, [one]):
             state = pipeline.committed.state if pipeline.committed else None
@@ -166,6 +167,12 @@ class Reconciler:
                 state, unowned=is_unowned(state, level)
             ):
                 self._commits.propose_internal(attempt)
+
+    def _read_fenced_slots(self) -> None:
+        """Begin these reads even for the arrays that `_pipelines_to_check` skips."""
+        for _, state in self._commits.committed_arrays():
+            for incarnation in filter(self._detector.fenced.__contains__, state.running):
+                self._commits.evaluator._blank_slots.awaits_read(state, incarnation)
 
     def _end_fenced_nodes(self, state: ArrayState) -> bool:
         """Propose the end of each fenced node. Return False while their slots are being read."""

@@ -163,6 +163,25 @@ def test_a_piece_that_reaches_etcd_amid_a_later_log_changes_nothing(etcd, delaye
     assert read(client).snapshot == new
 
 
+@pytest.mark.parametrize("has_landed", [False, True])
+def test_a_timeout_costs_a_new_log_only_if_the_write_could_land_later(connect, has_landed):
+    client, commits = connect(), large()
+    store(client, commits)
+
+    def time_out(*args):
+        del client.backend._write_piece
+        if has_landed:
+            client.backend._write_piece(*args)
+        raise WitnessError("timed out")
+
+    client.backend._write_piece = time_out
+    with pytest.raises(WitnessError, match="timed out"):
+        store(client, commits := commit(commits, 1))
+    logs = store(client, commits := commit(commits, 2)).snapshot_count
+    assert logs == (1 if has_landed or client.backend.kind == "etcd" else 2)
+    assert read(connect()).snapshot == commits
+
+
 def test_a_full_log_is_replaced_and_too_many_commits_leave_the_old_ones(disk, monkeypatch):
     client, commits = on_disk(disk), large()
     monkeypatch.setattr(_log, "SIZE_MAX_BYTES", store(client, commits).snapshot_bytes)

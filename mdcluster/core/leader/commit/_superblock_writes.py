@@ -15,6 +15,7 @@ from mdcluster.core.leader.commit.pipeline import (
 )
 from mdcluster.core.leader.write_paths import has_unrecorded_failure, must_await_member_path
 from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import EndIncarnation
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
@@ -62,8 +63,12 @@ class SuperblockWrites(Part):
         if late and pipeline.entry.state.released:
             pipeline.stall_reason = self._hooks.former_writers.fence_silent_writers(late)
             return
+        has_waited = self._pacer.is_waiting(pipeline.key)
         if not self._pacer.admit(pipeline, len(self._pipelines) - 1):
+            self._env.timers.cancel(("commit", pipeline.key))  # Hundreds would slow every step.
             return
+        if has_waited:
+            self._resends.set_timer(pipeline, restart=True)
         pipeline.rewrite_superblocks = False  # This write serves all requests so far.
         pipeline.writing_superblocks = True
         on_members = (
@@ -83,8 +88,24 @@ class SuperblockWrites(Part):
         )
 
     def on_queued(self, pipeline: Pipeline) -> None:
-        if self._pacer.is_waiting(pipeline.key) and pipeline.stage is Stage.WRITING_SUPERBLOCKS:
+        if not self._pacer.is_waiting(pipeline.key):
+            return
+        if pipeline.stage is not Stage.WRITING_SUPERBLOCKS:
+            return
+        if self._may_skip_recommit(pipeline):
+            # The caller advances the pipeline at once, which either commits or writes after all.
+            pipeline.stage, pipeline.entry, pipeline.rewrite_superblocks = Stage.IDLE, None, True
+        else:
             self.write(pipeline)  # The new proposal may be urgent.
+
+    def _may_skip_recommit(self, pipeline: Pipeline) -> bool:
+        """Return whether a dead node's end may be written and applied in place of the term's first
+        commit. That commit cannot finish earlier, because this node has yet to apply it."""
+        if len(pipeline.unapplied) != 1 or not isinstance(pipeline.queue[0].change, EndIncarnation):
+            return False
+        first = pipeline.unapplied[0]
+        is_unsent = first.proposal is None and not pipeline.sent_versions
+        return is_unsent and self._env.me in self._applied.lagging_nodes(pipeline, first)
 
     def on_gate_opened(self) -> None:
         for pipeline in list(self._pipelines.values()):
@@ -95,6 +116,7 @@ class SuperblockWrites(Part):
         for key in self._pacer.due_keys():
             pipeline = self._pipelines.get(key)
             if pipeline is not None and pipeline.stage is Stage.WRITING_SUPERBLOCKS:
+                self._resends.set_timer(pipeline, restart=True)
                 self.write(pipeline)
 
     def on_superblocks_written(self, ev: SuperblocksWritten) -> None:
