@@ -19,6 +19,7 @@ from mdcluster.config.flat_settings import changed_keys, cluster_wide_settings
 from mdcluster.config.settings import Settings
 from mdcluster.control import checkup
 from mdcluster.control.checkup import Finding, MemberPaths, PowerStatus, Topic, errors, warnings
+from mdcluster.core.model import _syncs
 from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
 from mdcluster.core.model.cures import DEVICE, mdcadm
 from mdcluster.core.view import NodeView
@@ -31,6 +32,7 @@ from mdcluster.fence.build import check_agent_node_names, systemd_property
 from mdcluster.fence.power import query_power_state
 from mdcluster.formatting import plural
 from mdcluster.members.discovery.registry import DeviceRegistry
+from mdcluster.status import _unfinished
 from mdcluster.status.views import array_states, node_names
 from mdcluster.version import VERSION
 from mdcluster.workers import IoTimeoutError, Workers
@@ -174,11 +176,15 @@ def _unlisted_voters(view: NodeView, file: ClusterFile) -> Iterator[Finding]:
 def _array_findings(state: ArrayState) -> Iterator[Finding]:
     """Yield warnings about faults that do not lower the array's health rating."""
     name, check = state.name, state.last_check
-    if check is not None and check.kind is SyncKind.CHECK and check.mismatched_sectors:
+    counted = check.mismatched_sectors if check and check.kind is SyncKind.CHECK else 0
+    if differing := counted or sum(x.hi_sectors - x.lo_sectors for x in state.mismatches):
         cure = mdcadm("--action=repair", name)
-        sectors = plural(check.mismatched_sectors, "sector")
+        sectors = plural(differing, "sector")
         text = f"{name}: its copies differ in {sectors}; run {cure}"
         yield from warnings(Topic.HEALTH, f"{text}, which keeps the majority or the first copy")
+    if state.scrub and state.scrub.phase is not _syncs.ScrubPhase.POSTPONED:
+        for wait in _unfinished.waits(state):
+            yield from warnings(Topic.HEALTH, f"{name}: {wait.reason}; this ends when {wait.ends}")
     faulty = (m for m in state.members if m.state is MemberState.FAULTY)
     for member in faulty if not state.degraded else ():
         cure = mdcadm(name, "--remove", str(member.number), "--add", DEVICE)

@@ -1986,7 +1986,13 @@ NAMES = {
         REPORTS=compat.commands: TEST_ERROR=EXIT_TEST_ERROR WAIT_ERROR=EXIT_WAIT_ERROR
         error_code=failure_exit_code
     """,
-    "tools.commands.scheduled_check": "DEFAULT_DAYS=DEFAULT_INTERVAL_DAYS",
+    "tools.commands.scheduled_check": """
+        DEFAULT_DAYS=DEFAULT_INTERVAL_DAYS DAY_S=tools.commands._check_run:
+        ArrayDetail=control.arrays: SyncState=control.arrays: ActionArgs=control.verbs:
+        ArrayArgs=control.verbs: SyncActionName=control.verbs: Verb=control.verbs:
+        new_proposal_id=tools.commands.changes: wait_for_sync=tools.commands.reports:
+        check_result_text=tools.render.detail:
+    """,
     "tools.commands.support_bundle": "FILES=FILES_PER_NODE",
     "tools.inspection.bitmaps": """
         EXTENTS_MAX=JSON_EXTENTS_MAX EXTENTS_PRINTED=TEXT_EXTENTS_MAX Slot=SlotBits

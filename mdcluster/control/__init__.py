@@ -20,8 +20,8 @@ __all__ = [
     "Reply", "ReplyState", "ResolveForkArgs", "Scope", "SectorRange", "ServiceFailure", "Setting",
     "Severity", "ShutdownArgs", "SiteInfo", "SnapshotInfo", "SplitArgs", "StartResult", "StopArgs",
     "StorageTestArgs", "SyncActionName", "SyncBudgetArgs", "SyncBudgetInfo", "SyncInfo",
-    "SyncKindName", "SyncSpeedArgs", "SyncState", "Topic", "Verb", "VolumeInfo", "WaitInfo",
-    "WaitResult", "WhyData", "WitnessInfo", "socket_path",
+    "SyncKindName", "SyncSpeedArgs", "SyncState", "Topic", "UnfinishedInfo", "UnfinishedState",
+    "Verb", "VolumeInfo", "WaitInfo", "WaitResult", "WhyData", "WitnessInfo", "socket_path",
 ]  # fmt: skip
 
 _MODULES = "client errors verbs protocol arrays status dry_run history checkup member_io _failover"

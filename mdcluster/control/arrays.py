@@ -103,6 +103,27 @@ class SyncInfo(NamedTuple):
     delayed: bool = False  # True if the sync is pending because other syncs go first
 
 
+class UnfinishedState(StrEnum):
+    INTERRUPTED = "interrupted"  # It continues as soon as it can.
+    POSTPONED = "postponed"  # The next scheduled check continues it.
+    ABANDONED = "abandoned"
+
+
+class UnfinishedInfo(NamedTuple):
+    """A check or repair by command that is neither running, complete nor cancelled."""
+
+    kind: SyncKindName
+    state: UnfinishedState
+    position_sectors: int
+    end_sectors: int
+    reason: str
+
+    @property
+    def text(self) -> str:
+        percent = self.position_sectors * 100 // max(self.end_sectors, 1)
+        return f"{self.kind} is {self.state} at {percent}%: {self.reason}"
+
+
 class BitmapInfo(NamedTuple):
     chunk_sectors: int
     chunks: int  # the number of bits in each bitmap slot
@@ -211,6 +232,7 @@ class ArrayDetail(NamedTuple):
     mismatches: tuple[MismatchInfo, ...] = ()  # found by the last check, and not yet repaired
     failures: tuple[FailureInfo, ...] = ()  # of the members that are faulty or have failed lately
     failover: FailoverInfo | None = None
+    unfinished: UnfinishedInfo | None = None
 
 
 class MdstatArray(NamedTuple):
@@ -242,6 +264,7 @@ class MdstatData(NamedTuple):
 
 class WaitResult(NamedTuple):
     waited: bool  # False if `mdcadm --wait` had nothing to wait for
+    unfinished: str | None = None  # why the work has stopped before it was complete
 
 
 class StartResult(NamedTuple):

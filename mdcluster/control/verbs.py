@@ -230,6 +230,8 @@ class ActionArgs(NamedTuple):
     action: SyncActionName
     trust: str = ""  # the member whose data a repair keeps, instead of the majority's
     listed_only: bool = False  # True repairs only the mismatches that `detail` lists.
+    until_s: int = 0  # the Unix time at which a check is postponed; 0 for never
+    resume: bool = False  # True continues the unfinished check.
 
 
 class GrowArgs(NamedTuple):

@@ -27,6 +27,7 @@ from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, NodeI
 from mdcluster.core.model.reasons import Reason, reason_of
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
+from mdcluster.handlers import _check_windows
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.health_monitor import HealthMonitor
 from mdcluster.handlers.node_access import NodeAccess
@@ -37,7 +38,7 @@ from mdcluster.requests.names import find_snapshot
 from mdcluster.runtime import observe
 from mdcluster.runtime.effects.snapshots import LocalSnapshots
 from mdcluster.runtime.wait_exchange import trim_to_fit_reply
-from mdcluster.status import health, views
+from mdcluster.status import _unfinished, health, views
 from mdcluster.status._node_states import NodeStates
 from mdcluster.status.mdstat_rows import MdstatRows
 from mdcluster.status.speed import SyncSpeeds
@@ -83,6 +84,7 @@ class Queries:
         self._node, self._health, self._peer_info = node, monitor, peer_info
         self._snapshots, self._forks, self._program_version = snapshots, forks, program_version
         self._failures = failures
+        self._check_windows = _check_windows.CheckWindows(node)
         self._speeds = SyncSpeeds()
         self._mdstat_cache = MdstatRows(self._speeds)
         self._idle_at_disconnect: set[NodeId] = set()
@@ -203,7 +205,8 @@ class Queries:
 
     async def wait(self, args: ArrayArgs, sink: ReplySink) -> None:
         state, waited = self._node.array(args.array), False
-        while sync := await self._awaited_sync(state.uuid, sink):
+        work = _unfinished.AwaitedWork()
+        while sync := await self._awaited_sync(state.uuid, sink, work):
             waited = True
             reasons = (
                 wait.reason
@@ -212,15 +215,19 @@ class Queries:
             )
             sink.waiting("; ".join(reasons), sync)
             await self._node.next_event()
-        sink.done("", WaitResult(waited))
+        level = self._node.view_without_waits().cluster.level
+        sink.done("", WaitResult(waited, work.why_unfinished(level, waited=waited)))
 
-    async def _awaited_sync(self, array: ArrayId, sink: ReplySink) -> SyncInfo | None:
+    async def _awaited_sync(
+        self, array: ArrayId, sink: ReplySink, work: _unfinished.AwaitedWork
+    ) -> SyncInfo | None:
         """Return the running or pending sync. Only the writer can confirm that there is none,
         because this node may have just started with an outdated state."""
         while True:
             view = self._node.view()
             views.record_progress(view, self._speeds, boottime_ms())
             known = next((s for s in views.array_states(view) if s.uuid == array), None)
+            work.see(known)
             if known is None:  # The array has been removed from the cluster.
                 return None
             if sync := views.awaited_sync(view, known, self._speeds):
@@ -232,6 +239,7 @@ class Queries:
                     raise
                 await self._node.next_event()  # Retry until there is a writer.
             else:
+                work.see(newest)
                 return views.awaited_sync(view, newest, self._speeds)
 
     async def _state_from_writer(self, array: ArrayId, sink: ReplySink) -> ArrayState:
@@ -270,6 +278,7 @@ class Queries:
         self._connection_times(view)
         self._commit_times(view)
         views.record_progress(view, self._speeds, boottime_ms())
+        self._check_windows.close_ended(view)
         cost_s = time.thread_time() - began_s
         self._refresh_delay_s = max(REFRESH_DELAY_S, cost_s / REFRESH_CPU_SHARE)
 

@@ -12,6 +12,7 @@ from mdcluster.core.rules.sync.bad_sectors import format_ranges, range_in_repair
 from mdcluster.core.rules.sync.crash_repair import is_repairing
 from mdcluster.formatting import sync_budget_text
 from mdcluster.metadata.superblock import SECTOR
+from mdcluster.status import _unfinished
 
 StateProperty = Callable[[ArrayState], object]
 
@@ -180,6 +181,7 @@ def _array_differences(
     for what, value_of in properties.items():
         yield from _property_difference(what, value_of, before, after)
     if before is not None:
+        yield from _unfinished.differences(before, after)
         yield from _property_difference("crash repair", _crash_repair_text, before, after)
         yield from _property_difference(
             "sectors to repair", lambda s: format_ranges(s.suspect_ranges) or "none", before, after

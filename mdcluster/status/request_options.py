@@ -38,6 +38,8 @@ def request_options(verb: Verb, args: ChangeArgs) -> str:
     words = [] if isinstance(args, ManageArgs | ActionArgs | SyncSpeedArgs) else [_option(verb)]
     if getattr(args, "clone", False):
         words = ["--import-clone"]
+    if isinstance(args, ActionArgs) and (args.until_s or args.resume):
+        return "--scheduled-check"
     for field, value in args._asdict().items():
         if field in _UNLISTED_FIELDS or (field == "name" and isinstance(args, CreateArgs)):
             continue

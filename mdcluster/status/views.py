@@ -70,6 +70,7 @@ from mdcluster.md.driver import ArrayStatus
 from mdcluster.members.discovery.registry import ClusterMember
 from mdcluster.mesh.roster import LinkStatus
 from mdcluster.metadata import bitmap
+from mdcluster.status import _unfinished
 from mdcluster.status._failover import groups
 from mdcluster.status.speed import SyncSpeeds
 
@@ -261,6 +262,7 @@ def named_waits(view: NodeView, array: ArrayId | None = None) -> tuple[WaitInfo,
     ]
     for state in (one for one in states if array is None or one.uuid == array):
         found += [*_paused_or_readonly_waits(state), *_migration_waits(state, names)]
+        found += _unfinished.waits(state)
     return (*found, *groups.waits(view, array))
 
 
@@ -432,6 +434,7 @@ def _detail(
         mismatched_sectors=state.mismatched_sectors,
         readonly=state.readonly,
         paused_s=state.paused_since_s,
+        unfinished=_unfinished.info(state),
         last_check=_last_check(state),
         crash_repair=_crash_repair_info(view, state, speeds),
         block_bytes=state.block_bytes,
@@ -614,7 +617,8 @@ def sync_info(view: NodeView, state: ArrayState, speeds: SyncSpeeds) -> SyncInfo
     if sync is None or sync.background:
         due = needs_sync(state)
         if due is None:
-            return None
+            work = _unfinished.info(state) if _unfinished.is_pending(state) else None
+            return work and SyncInfo(work.kind, SyncState.PENDING, work.position_sectors, end)
         return SyncInfo(
             SyncKindName(due.value), SyncState.PENDING, _sync_start_position(state, due), end
         )

@@ -33,6 +33,8 @@ TESTED_ELSEWHERE = {
     "failover": "cluster/test_failover_commands.py::test_a_failover_that_has_given_up",
     "moving": "cluster/test_failover_commands.py::test_daily_work",
     "maintenance": "cluster/test_failover_commands.py::test_daily_work",
+    "unfinished": "cluster/test_unfinished_checks.py::test_interrupted_work_is_reported",
+    "abandoned": "cluster/test_unfinished_checks.py::test_interrupted_work_is_reported",
     # These cases occur only with the kernel driver.
     "path": "vm/test_sites.py::test_an_outage_fails_no_member",
     "ungated": "vm/test_upgrade.py::test_running_arrays_get_error_gates_without_a_resync",

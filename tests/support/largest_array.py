@@ -71,7 +71,7 @@ def array(number: int) -> ArrayState:
         set_name="n" * 32,
         suspect_ranges=spans(SUSPECT_RANGES_MAX),
         unreadable=spans(UNREADABLE_RANGES_MAX),
-        scrub=Scrub(True, SECTORS, 1 << 31, MEMBERS_MAX, uuid(0), phase=ScrubPhase.OVERRULED),
+        scrub=Scrub(True, SECTORS, 1 << 31, MEMBERS_MAX, 1000, True, 1 << 31, ScrubPhase.OVERRULED),
         mismatches=tuple(
             Mismatch(*span, ((DEVICE_NUMBERS_MAX - 1,),) * (MEMBER_NUMBERS_MAX // MISMATCHES_MAX))
             for span in spans(MISMATCHES_MAX)

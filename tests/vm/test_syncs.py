@@ -75,6 +75,33 @@ def test_a_repair_undoes_the_damage_on_the_first_member(cluster, options, disks,
     run(cluster, f"mdcadm --release data && for d in {paths}; do mdcadm --zero-superblock $d; done")
 
 
+def test_a_check_and_a_repair_continue_after_a_pause_a_recovery_and_a_stop(cluster):
+    paths = "/dev/mapper/d1 /dev/mapper/d2"
+    run(cluster, f"mdcadm --sync-speed=max; mdcadm -CR data -l1 -n2 --bitmap-chunk=1M {paths}")
+    cluster.until_running("data", *cluster.daemons)
+    cluster.until_in_sync()
+    # A stop clears the bits of the resync, so that a re-add leaves the damage alone.
+    run(cluster, "mdcadm --stop data && mdcadm --assemble data")
+    before, start = run(cluster, SUM), superblock(cluster.image("d1")).data_offset_sectors
+    for sector in (8, 36_000):
+        run(cluster, f"printf oops | dd of=/dev/mapper/d1 seek={start + sector} conv=fsync")
+
+    for action, listed in (("check", [8, 36_000]), ("repair --trust=/dev/mapper/d2", [])):
+        run(cluster, f"mdcadm --sync-speed=1K && mdcadm --action={action} data")
+        run(cluster, "until mdcadm --why | grep -q pausing; do sleep 0.2; done", cluster.writer())
+        run(cluster, "mdcadm --pause data && mdcadm data --fail /dev/mapper/d1")
+        run(cluster, "mdcadm --stop data && mdcadm --assemble --run data && mdcadm --resume data")
+        assert 8 < cluster.detail().unfinished.position_sectors < 36_000
+        run(cluster, "mdcadm --sync-speed=max && mdcadm data --re-add /dev/mapper/d1")
+        run(cluster, "mdcadm --wait data || test $? = 1")
+        cluster.until_in_sync()
+        detail = cluster.detail()
+        assert action.startswith(detail.last_check.kind) and detail.mismatched_sectors
+        assert [one.start_sectors for one in detail.mismatches] == listed
+    assert scrub(cluster, "--action=check") == [] and run(cluster, SUM) == before
+    run(cluster, f"mdcadm --release data && for d in {paths}; do mdcadm --zero-superblock $d; done")
+
+
 def test_arrays_on_one_disk_take_turns_and_all_share_the_total_speed(cluster):
     def syncs():
         arrays = json.loads(run(cluster, "mdcadm --mdstat --json"))["arrays"]

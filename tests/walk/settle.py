@@ -2,7 +2,7 @@
 
 import time
 
-from mdcluster.control.arrays import ArrayDetail, MemberStateName
+from mdcluster.control.arrays import ArrayDetail, MemberStateName, UnfinishedState
 from mdcluster.control.verbs import ArrayArgs, Verb
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.model.waits import WaitCause
@@ -152,7 +152,13 @@ def _detail_if_idle(walk, array):
         return None
     if detail.bitmap and detail.bitmap.slots_dirty:
         return None
-    return detail if walk.admin.waits() == () else None
+    waits, lasting = walk.admin.waits(), (WaitCause.UNFINISHED, WaitCause.ABANDONED)
+    if waits is None or any(wait.cause not in lasting for wait in waits):
+        return None
+    is_whole = sum(m.state is MemberStateName.IN_SYNC for m in detail.members) == detail.raid_disks
+    if is_whole and detail.unfinished and detail.unfinished.state is UnfinishedState.INTERRUPTED:
+        raise Violation(f"{array.name} is whole and idle, but its {detail.unfinished.text}")
+    return detail
 
 
 def _verify(walk, array):

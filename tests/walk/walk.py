@@ -8,7 +8,7 @@ from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.verbs import HistoryArgs, NoArgs, Verb
 from mdcluster.core.model.reasons import Code
 from tests.timings import TIMEOUT_S
-from tests.walk import disasters, faults, services
+from tests.walk import disasters, faults, requested_work, services
 from tests.walk.admin import DONE, Admin
 from tests.walk.arrays import Array
 from tests.walk.checks import check_anytime
@@ -35,8 +35,8 @@ class Walk(ExitStack):
     def __init__(self, base, topology, seed, report, backend):
         super().__init__()
         self.report, self._seed = report, seed
-        self._has_failover = not backend.python
-        settings = SETTINGS + (services.install(base) if self._has_failover else "")
+        self._is_this_release = not backend.python
+        settings = SETTINGS + (services.install(base) if self._is_this_release else "")
         if backend.kernel:
             nodes = GuestNodes(base, topology, report, backend.kernel, settings, backend.python)
         else:
@@ -104,8 +104,12 @@ class Walk(ExitStack):
         if rng.random() < 0.15 or not self.report.counts["shutdown done"]:
             disasters.shutdown(self, rng)
             settle(self, rng)
+        scrub_rng = self._rng(self._epochs, "scrub")
+        is_due = scrub_rng.random() < 0.5 or not self.report.counts["interrupted scrubs"]
+        if is_due and self._is_this_release and not enough():
+            requested_work.interrupt_a_scrub(self, scrub_rng)
         is_due = rng.random() < 0.25 or not self.report.counts["failover done"]
-        if is_due and self._has_failover and self._epochs > 1 and not enough():
+        if is_due and self._is_this_release and self._epochs > 1 and not enough():
             disasters.fail_over(self, rng)
             settle(self, rng)
         if self.nodes.topology == TOPOLOGIES["pair"]:
@@ -129,11 +133,11 @@ class Walk(ExitStack):
         faults.revive(self.nodes, rng)
         if move := self._choose(array, rng, rare):
             self._inspect(array, move, rng)
-            self._run_move(array, move, rng, with_fault and self._may_inject_fault(rng))
+            self._run_move(array, move, rng, with_fault and self.may_inject_fault(rng))
         time.sleep(pause_s)
         check_anytime(self, array)
 
-    def _may_inject_fault(self, rng):
+    def may_inject_fault(self, rng):
         """Return whether to inject a fault. Overlapping faults are rare, to keep a quorum."""
         status = self.admin.status(self.nodes.awake_voters[0])
         self.writer = status.writer if status else ""

@@ -169,7 +169,7 @@ def _check_split(command: Command) -> None:
 def _check_misc_options(command: Command, action: str) -> None:
     for name, actions in (
         ("test", ("detail", "cluster")),
-        ("older-than", ("scheduled-check",)),
+        *((name, ("scheduled-check",)) for name in ("older-than", "duration")),
         ("config", ("check-timing", "test-fencing", "serve", "examine", "detail")),
         ("metadata", _DEVICE_ACTIONS),
         ("name", ("adopt", "import-clone", "split", "update-subarray", "setup")),
@@ -200,6 +200,7 @@ def _check_misc_options(command: Command, action: str) -> None:
             raise UsageError(f"--{name} is only meaningful with {fitting}")
     for name, check_value in (
         ("metadata", values.parse_metadata_version),
+        ("duration", values._duration_s),
         ("action", values.parse_sync_action),
     ):
         # `--examine` accepts any `--metadata`, as it can run the real mdadm, except with `--json`.

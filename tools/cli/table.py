@@ -170,6 +170,8 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
         "on the writer, check the arrays that are due, one at a time",
         note="other nodes do nothing"),
     _own_modifier("older-than", "a check is due after this many days (default 25)", "DAYS"),
+    _own_modifier("duration", "postpone checks after this time, such as 6h", "TIME",
+        note="the next --scheduled-check continues them"),
     _own_on_node("transfer", "make NODE the writer", "NODE"),
     _own_on_node("fence-ack", "declare NODE fenced; data may be corrupted if it can still write",
         "NODE"),

@@ -126,6 +126,14 @@ def parse_count(text: str, what: str, least: int, digits_max: int = 4) -> int:
     return int(text)
 
 
+def _duration_s(text: str) -> int:
+    """Parse a time such as 6h, or "6 hours" as for mdcheck."""
+    found = re.fullmatch(r"([1-9][0-9]{0,5}) ?(h|hours?|m|min|minutes?|s|seconds?)", text)
+    if found is None:
+        raise UsageError(f"invalid duration: {text}; expected a time such as 6h or 90min")
+    return int(found[1]) * {"h": 3600, "m": 60, "s": 1}[found[2][0]]
+
+
 def uuid(text: str) -> str:
     """Convert any UUID form that mdadm accepts to the canonical form (8-4-4-4-12)."""
     if _UUID.fullmatch(text) is None:

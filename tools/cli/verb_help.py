@@ -86,8 +86,8 @@ VERB_HELP: Final = {
     "query": _report("[--query] ARRAY...|DEVICE...", "--query /dev/sdb",
         codes="1 if a name is neither an array of the cluster nor a device that can be opened."),
     "wait": _report("--wait ARRAY...|--scan", "--wait /dev/md/data", options="scan",
-        codes="0 after waiting, 1 if there was nothing to wait for, 2 if the array is unknown or "
-        "the daemon cannot be reached."),
+        codes="0 after waiting, 1 if there was nothing to wait for, 2 if the sync has stopped "
+        "unfinished, the array is unknown or the daemon cannot be reached."),
     "wait-clean": _report("--wait-clean ARRAY...|--scan", "--wait-clean --scan", options="scan",
         codes="2 if the array is unknown or the daemon cannot be reached."),
 
@@ -171,8 +171,8 @@ VERB_HELP: Final = {
         "--serve /dev/md/vm --listen=192.0.2.1 --tls-creds=/etc/pki/nbd",
         options="listen tls-creds", text="--config names an mdcluster.toml.",
         codes="0 when it is stopped, also by Ctrl-C."),
-    "scheduled-check": _change("--scheduled-check [--older-than=DAYS]",
-        "--scheduled-check --older-than=6", options="older-than",
+    "scheduled-check": _change("--scheduled-check [--older-than=DAYS] [--duration=TIME]",
+        "--scheduled-check --older-than=6", options="older-than duration",
         codes="1 if a due array could not be checked; 0 even if a check finds mismatches."),
     "transfer": _change("--transfer NODE", "--transfer beta"),
     "fence-ack": _change("--fence-ack NODE", "--fence-ack gamma",

@@ -124,23 +124,31 @@ def why(command: Command, client: Client, output: Output) -> int:
 
 
 def wait(command: Command, client: Client, output: Output) -> int:
-    """Run `--wait`. Return 0 after waiting, 1 if an array had no sync, or 2 on an error."""
+    """Run `--wait`. Return 0 once the syncs are complete, 1 if an array had none, or else 2."""
     code, results = 0, []
     for name in _selected_arrays(command.steps, client):
         try:
-            waited = wait_for_sync(name, client, output)
+            waited, unfinished = _wait(name, client, output)
         except RefusedError as error:
             output.error(str(error))
             code |= EXIT_WAIT_ERROR
             continue
         results.append({"array": name, "waited": waited})
         code |= 0 if waited else 1
+        if unfinished:
+            output.error(f"{array_path(name)}: {unfinished}")
+            results[-1]["unfinished"] = unfinished
+            code |= EXIT_WAIT_ERROR if waited else 0
     if command.has("json"):
         output.print_json({"results": results})
     return code
 
 
 def wait_for_sync(name: str, client: Client, output: Output) -> bool:
+    return _wait(name, client, output).waited
+
+
+def _wait(name: str, client: Client, output: Output) -> WaitResult:
     from mdcluster.tools.render.progress import ProgressDisplay, make_progress  # noqa: PLC0415
 
     progress: ProgressDisplay | None = None
@@ -153,7 +161,7 @@ def wait_for_sync(name: str, client: Client, output: Output) -> bool:
         progress.show(sync, reply.text)
 
     try:
-        return client.query(Verb.WAIT, ArrayArgs(name), WaitResult, show).waited
+        return client.query(Verb.WAIT, ArrayArgs(name), WaitResult, show)
     finally:
         if progress is not None:
             progress.close()

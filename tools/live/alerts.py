@@ -43,7 +43,7 @@ _WARNING_EVENTS: Final = (
     *("Rebuild", "SparesMissing", "Waiting", "WriterChanged", "SlowMember"),
     "FailoverMoved",
 )
-_INTENDED_WAIT_CAUSES: Final = ("paused", "readonly", "clone", "maintenance")
+_INTENDED_WAIT_CAUSES: Final = ("paused", "readonly", "clone", "maintenance", "unfinished")
 """Causes of waits that an administrator has requested. They raise no `Waiting` alert."""
 _CAUSES_WITH_OWN_ALERT: Final = frozenset({"answer", "fencing", "writer", "fork", "slow"})
 """The causes of waits that have their own alert: NodeLost, NoWriter, Forked or SlowMember."""

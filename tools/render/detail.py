@@ -213,9 +213,15 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
     if array.unreadable:
         spans = (f"{first}-{first + count - 1}" for first, count in array.unreadable)
         yield _row("Unreadable", f"sectors {', '.join(spans)}")
+    yield from _check_rows(array)
+
+
+def _check_rows(array: ArrayDetail) -> Iterator[str]:
     if repair := array.crash_repair:
         percent = repair.position_sectors * 100 // max(repair.end_sectors, 1)
         yield _row("Crash Repair", f"{repair.state}, {percent}% done")
+    if array.unfinished:
+        yield _row("Unfinished", printable(array.unfinished.text))
     if check := array.last_check:
         yield _row("Last Check", f"{format_local(check.started_s)}, {check_result_text(check)}")
     if array.mismatched_sectors:

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar, Final
 
-from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.ids import ArrayId
 
 FEATURE_LEVEL: Final = 7
 
@@ -28,7 +28,7 @@ class Scrub:
     position_sectors: int
     started_s: int
     member_count: int  # the number of in-sync members that it compares
-    trusted: DeviceId | None = None
+    trusted_number: int | None = None  # a member's number, which takes less room than its UUID
     listed_only: bool = False
     until_s: int = 0  # the Unix time at which it is to be postponed; 0 for never
     phase: ScrubPhase = ScrubPhase.DUE

@@ -37,6 +37,8 @@ class WaitCause(StrEnum):
     QUEUED = "queued"  # a sync waits until other syncs leave room for it in the budget
     SYNC = "pass"  # a sync is queued, or is in a step other than copying
     RETRY = "retry"  # a sync has failed and will be retried
+    UNFINISHED = "unfinished"  # a check or repair is interrupted or postponed, and will continue
+    ABANDONED = "abandoned"  # a check or repair cannot continue
     HUNG = "md_hangs"  # md on this host no longer responds
     CATCHING_UP = "catching_up"  # a restarted daemon has not applied an array's latest commit
     UNKNOWN = "unknown"  # md runs a cluster array for which this node has no entry

@@ -81,7 +81,8 @@ class Copies:
         state = self.state
         is_overwritten = evidence is not None and evidence.finding is Finding.OVERWRITTEN
         lost_votes = (one for one in state.mismatches if _is_outvoted(member, one))
-        repair = state.scrub if state.scrub and state.scrub.is_open else state.sync
+        scrub = state.scrub
+        stays_trusted = bool(scrub and scrub.is_open and scrub.trusted_number == member.number)
         return Copy(
             member,
             Content.OVERWRITTEN if is_overwritten else _committed_content(state, member),
@@ -89,7 +90,7 @@ class Copies:
             unreadable=state.unreadable if member.role >= 0 else member.bad_sectors,
             disputed=self.disputed,
             outvoted=ranges.union((one.lo_sectors, one.hi_sectors) for one in lost_votes),
-            is_trusted=repair is not None and repair.trusted == member.device,
+            is_trusted=stays_trusted or bool(state.sync and state.sync.trusted == member.device),
         )
 
     def __iter__(self) -> Iterator[Copy]:

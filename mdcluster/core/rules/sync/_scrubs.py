@@ -10,7 +10,14 @@
 from dataclasses import replace
 
 from mdcluster.core.model._syncs import FEATURE_LEVEL, Scrub, ScrubPhase, SetCheckWindow
-from mdcluster.core.model.array import SCRUB_KINDS, ActiveSync, ArrayState, MemberState, SyncKind
+from mdcluster.core.model.array import (
+    SCRUB_KINDS,
+    ActiveSync,
+    ArrayState,
+    Member,
+    MemberState,
+    SyncKind,
+)
 from mdcluster.core.model.changes import AdoptArray, ArrayChange, BeginSync, CancelScrub, EndSync
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.reasons import Code, Reason
@@ -33,7 +40,8 @@ def request_of(state: ArrayState) -> Scrub | None:
 
 
 def _new_request(state: ArrayState, sync: ActiveSync, until_s: int = 0) -> Scrub:
-    repairs, options = sync.kind is SyncKind.REPAIR, (sync.trusted, sync.listed_only, until_s)
+    trusted = next((m.number for m in state.members if m.device == sync.trusted), None)
+    repairs, options = sync.kind is SyncKind.REPAIR, (trusted, sync.listed_only, until_s)
     return Scrub(repairs, sync.position_sectors, sync.started_s, len(state.in_sync), *options)
 
 
@@ -56,8 +64,13 @@ def resume(state: ArrayState) -> ArrayState:
     if scrub is None or state.sync is not None or not may_resume(state):
         return state
     sync = ActiveSync(serial, kind_of(scrub), scrub.position_sectors, scrub.started_s)
-    sync = replace(sync, trusted=scrub.trusted, listed_only=scrub.listed_only)
+    trusted = _trusted_member(state, scrub)
+    sync = replace(sync, trusted=trusted.device if trusted else None, listed_only=scrub.listed_only)
     return replace(state, sync=sync, last_sync_serial=serial)
+
+
+def _trusted_member(state: ArrayState, scrub: Scrub) -> Member | None:
+    return next((m for m in state.in_sync if m.number == scrub.trusted_number), None)
 
 
 def set_window(state: ArrayState, change: SetCheckWindow) -> ArrayState | str:
@@ -126,12 +139,12 @@ def _hazard(scrub: Scrub, before: ArrayState, after: ArrayState) -> ScrubPhase |
     has_crashed = before.repair_sectors is None and after.repair_sectors is not None
     first_wins = has_crashed or after.resync_sectors == 0
     orders = geometry.ordered_mirror_sets(after.level, after.layout, after.raid_disks)
-    if scrub.trusted:
-        roles = {member.device: member.role for member in after.in_sync}
-        if (role := roles.get(scrub.trusted)) is None:
+    if scrub.trusted_number is not None:
+        if (trusted := _trusted_member(after, scrub)) is None:
             return ScrubPhase.TRUSTED_LEFT
+        role, roles = trusted.role, {member.role for member in after.in_sync}
         earlier = {x for order in orders if role in order for x in order[: order.index(role)]}
-        return ScrubPhase.OVERRULED if first_wins and earlier & {*roles.values()} else None
+        return ScrubPhase.OVERRULED if first_wins and earlier & roles else None
     if all(len(order) <= 2 for order in orders):
         return None  # Two copies have no majority.
     recovers = any(member.state is MemberState.RECOVERING for member in after.members)

@@ -1,0 +1,107 @@
+"""Reports on a check or repair that a command has requested, and that is not complete."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from mdcluster.control.arrays import SyncKindName, UnfinishedInfo, UnfinishedState, WaitInfo
+from mdcluster.core.model._syncs import FEATURE_LEVEL, Scrub, ScrubPhase
+from mdcluster.core.model.array import ArrayState, SyncKind
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.labels import sync_label
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules.geometry import needs_sync, sync_end_sectors
+from mdcluster.core.rules.sync import _scrubs
+
+_HAZARDS: Final = {
+    ScrubPhase.TRUSTED_LEFT: "the trusted member has failed or left",
+    ScrubPhase.MEMBERS_CHANGED: "the members that it compared have changed",
+    ScrubPhase.OVERRULED: "after a crash, the first member's data is kept instead",
+}
+
+
+def info(state: ArrayState) -> UnfinishedInfo | None:
+    scrub = state.scrub
+    if scrub is None or scrub.phase is ScrubPhase.CANCELLED or _scrubs.running(state):
+        return None
+    if scrub.phase is ScrubPhase.DUE:
+        word, reason = UnfinishedState.INTERRUPTED, _obstacle(state)
+    elif scrub.phase is ScrubPhase.POSTPONED:
+        word, reason = UnfinishedState.POSTPONED, "its time window has ended"
+    else:
+        word, reason = UnfinishedState.ABANDONED, _HAZARDS[scrub.phase]
+    kind = SyncKindName(_scrubs.kind_of(scrub).value)
+    return UnfinishedInfo(kind, word, scrub.position_sectors, sync_end_sectors(state), reason)
+
+
+def _obstacle(state: ArrayState) -> str:
+    if state.sync_blocked:
+        return "the array is read-only" if state.readonly else "the array is paused"
+    if not (state.running or state.sync_only):
+        return "no node runs the array"
+    if kind := needs_sync(state):
+        return f"a {sync_label(kind)} goes first"
+    return "other work goes first" if _scrubs.is_due(state) else "a member is missing"
+
+
+def is_pending(state: ArrayState) -> bool:
+    """Return whether the request would run if the array were running, writable and not paused."""
+    return bool(state.scrub) and _scrubs.is_due(replace(state, readonly=False, paused_since_s=0))
+
+
+def waits(state: ArrayState) -> Iterator[WaitInfo]:
+    if (found := info(state)) is None:
+        return
+    cause, cancel = WaitCause.UNFINISHED, mdcadm("--action=idle", state.name)
+    if found.state is UnfinishedState.ABANDONED:
+        cause, check = WaitCause.ABANDONED, mdcadm("--action=check", state.name)
+        ends = Hint("you dismiss it with ", cancel, ", or compare the members anew with ", check)
+    elif found.state is UnfinishedState.POSTPONED:
+        ends = Hint("the next scheduled check continues it, or you cancel it with ", cancel)
+    else:
+        ends = Hint("it can continue, which is automatic, or you cancel it with ", cancel)
+    yield WaitInfo(state.name, f"the {found.text}", 0, cause.value, (), ends)
+
+
+def differences(before: ArrayState, after: ArrayState) -> Iterator[str]:
+    was, now = info(before), info(after)
+    if now and (was is None or was.state is not now.state):
+        yield f"the {now.text}"
+    elif was and after.scrub and after.scrub.phase is ScrubPhase.CANCELLED:
+        yield f"the {was.kind} is cancelled"
+
+
+class AwaitedWork:
+    """Follows the states that `--wait` sees, to tell complete work from work that only stopped."""
+
+    def __init__(self) -> None:
+        self._state: ArrayState | None = None
+        self._request: Scrub | None = None
+
+    def see(self, state: ArrayState | None) -> None:
+        self._state = state
+        if state and (_scrubs.running(state) or _scrubs.is_due(state)):
+            self._request = _scrubs.request_of(state)
+
+    def why_unfinished(self, level: int, *, waited: bool) -> str | None:
+        state, request = self._state, self._request
+        if state is None:
+            return "the array has left the cluster" if waited else None
+        if waited and (kind := needs_sync(replace(state, slots=()))):
+            return f"the {sync_label(kind)} is interrupted: {_obstacle(state)}"
+        if (found := info(state)) and (request or not waited):
+            return f"the {found.text}"
+        if request is None:
+            return None
+        if state.scrub or (level < FEATURE_LEVEL and not _has_result(state, request)):
+            return f"the {_scrubs.kind_of(request)} was cancelled"
+        return None
+
+
+def _has_result(state: ArrayState, request: Scrub) -> bool:
+    last = state.last_check
+    if last is None:
+        return not request.started_s  # Feature level 2 records no results.
+    if request.listed_only:
+        return last.kind is SyncKind.REPAIR
+    return (last.kind, last.started_s) == (_scrubs.kind_of(request), request.started_s)

@@ -1,0 +1,109 @@
+"""Checks and repairs that are interrupted, confined to a time window, or held up by stuck syncs."""
+
+import json
+
+import pytest
+
+from mdcluster.control.arrays import WaitResult
+from mdcluster.control.client import Client
+from mdcluster.control.verbs import ArrayArgs, Verb
+from mdcluster.tools.commands import _check_run
+from mdcluster.tools.mdcadm import main
+from tests.cluster.images import superblock
+from tests.cluster.traced import TracedCluster
+from tests.unit.tools import schemas
+
+pytestmark = pytest.mark.cluster
+
+
+class Host:
+    def __init__(self, cluster, capsys):
+        self.cluster, self._capsys = cluster, capsys
+
+    def run(self, line, code=0):
+        found = main([*line.split(), f"--socket={self.cluster.writer().socket}"])
+        printed = self._capsys.readouterr()
+        assert code in (None, found), printed
+        return printed.out if "--json" in line else " ".join("".join(printed).split())
+
+    def until_detail_has(self, text):
+        self.cluster.until(lambda: text in self.run("-D r"), text)
+
+    def scheduled(self, options="", code=0):
+        document = json.loads(self.run(f"--scheduled-check --json {options}", code))
+        schemas.check("scheduled-check", document)
+        return {result["array"]: result["state"] for result in document["results"]}
+
+    def wait_during(self, line):
+        """Run the command while a wait is in progress, and return what that leaves unfinished."""
+        lines = [line]
+        with Client(self.cluster.writer().socket) as client:
+            reply = client.query(
+                Verb.WAIT, ArrayArgs("r"), WaitResult, lambda _: lines and self.run(lines.pop())
+            )
+        return reply.unfinished
+
+
+@pytest.fixture
+def host(tmp_path, capsys):
+    """Two arrays whose syncs stand still after one window. The copies of r differ in sector 0."""
+    with TracedCluster(tmp_path, default_timings=True) as cluster:
+        for daemon in cluster.daemons.values():
+            daemon.start()
+        cluster.writer()
+        for name in "rs":
+            cluster.create(name, [cluster.image(f"{name}{leg}", 32) for leg in range(2)])
+            cluster.until_in_sync(name)
+        with (cluster.images / "r1").open("r+b") as image:
+            image.seek(superblock(cluster.images / "r1").data_offset_sectors * 512)
+            image.write(b"rot")
+        made = Host(cluster, capsys)
+        made.run("--sync-speed=1K")
+        yield made
+
+
+def test_interrupted_work_is_reported_and_continues(host):
+    host.run("--action=check r")
+    host.cluster.until(lambda: "speed limit" in host.run("--why"), "a window is checked")
+    assert "the array is paused" in host.wait_during("--pause r")
+    assert "check is interrupted" in host.run("--why r")
+    assert "check is interrupted" in host.run("--wait r", code=1)
+    doctor = host.run("--doctor", code=None)
+    assert "check is interrupted" in doctor and "its copies differ" in doctor
+    schemas.check("detail", json.loads(host.run("-D --json r")))
+    schemas.check("wait", json.loads(host.run("--wait --json r", code=1)))
+    host.run("--resume r")
+    assert host.wait_during("--sync-speed=max") is None
+    host.until_detail_has("1 sector differs")
+
+    host.run("--sync-speed=1K")
+    host.run("--action=check r")
+    assert host.wait_during("--action=idle r") == "the check was cancelled"
+    trusted = host.cluster.images / "r0"
+    host.run(f"--action=repair --trust={trusted} r")
+    assert "repair is abandoned" in host.wait_during(f"r --fail {trusted}")
+    assert "mdcadm --action=idle r" in host.run("--why r")
+    host.run("--action=idle r")
+    assert "abandoned" not in host.run("--why r")
+
+
+def test_a_scheduled_check_keeps_to_its_window_and_passes_a_stuck_sync(host, monkeypatch):
+    assert "such as 6h" in host.run("--scheduled-check --duration=soon", code=2)
+    host.cluster.until(
+        lambda: host.scheduled("--duration=1s") == {"r": "postponed", "s": "due"},
+        "a check has begun",
+    )
+    host.until_detail_has("check is postponed")
+    host.run(f"r --fail {host.cluster.images}/r1 --re-add {host.cluster.images}/r1")
+    host.cluster.until_in_sync("r")
+    assert "check is postponed" in host.run("--why r")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(_check_run, "STUCK_AFTER_S", 0)
+        assert host.scheduled(code=1) == {"r": "failed", "s": "failed"}
+    assert "checking" in host.run("-D s")
+    host.run("--pause r")
+    host.run("--sync-speed=max")
+    assert host.scheduled(code=1) == {"r": "failed", "s": "not_due"}
+    host.run("--resume r")
+    host.until_detail_has("Last Check")
