@@ -57,6 +57,7 @@ complete -c mdcadm -l listen -d 'address for --serve, required; the default port
 complete -c mdcadm -l tls-creds -d 'make --serve require TLS and authenticate clients' -r
 complete -c mdcadm -l scheduled-check -d 'on the writer, check the arrays that are due, one at a time'
 complete -c mdcadm -l older-than -d 'a check is due after this many days (default 25)' -r
+complete -c mdcadm -l duration -d 'postpone checks after this time, such as 6h' -r
 complete -c mdcadm -l transfer -d 'make NODE the writer' -r
 complete -c mdcadm -l fence-ack -d 'declare NODE fenced; data may be corrupted if it can still write' -r
 complete -c mdcadm -l fence-drill -d 'make NODE fall silent, and wait until it is fenced' -r
