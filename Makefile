@@ -231,7 +231,7 @@ uml-tools:
 vm-tools: uml-tools ## the tools of the vm tier, likewise
 	@tests/need-tools.sh qemu-system-x86_64:qemu-system-x86 systemctl:systemd \
 		/usr/lib/ocf/resource.d/heartbeat/Raid1:resource-agents \
-		mkfs.ocfs2:ocfs2-tools iscsistart:open-iscsi
+		mkfs.ocfs2:ocfs2-tools iscsistart:open-iscsi tgtd:tgt
 
 $(READY): setup.cfg pyproject.toml
 	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Python 3.11 or newer is needed: make PYTHON=python3.12")'

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from mdcluster.core.messages import Message
 from mdcluster.core.model import _blank_slots, _failover
+from mdcluster.core.model._blank import BlankSpace
 from mdcluster.core.model.array import LeaveRecord, Mismatch, SyncLimits
 from mdcluster.core.model.changes import Change, FailureKind
 from mdcluster.core.model.cluster import Witness
@@ -253,6 +254,7 @@ class SyncReached:
     write_count: int | None = None  # application writes so far on this node; None if unknown
     unreadable: Ranges = ()  # array sectors that no in-sync member could supply
     mismatches: tuple[Mismatch, ...] = ()  # where a check has found the copies to differ
+    blank: BlankSpace | None = None  # None unless a member is thin
 
 
 @dataclass(frozen=True, slots=True)

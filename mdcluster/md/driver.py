@@ -25,6 +25,7 @@ from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
 from mdcluster.blockdev import DiskIdentity
+from mdcluster.core.model._blank import BlankSpace
 from mdcluster.core.model.array import ArrayState, Member, Mismatch, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
@@ -115,6 +116,7 @@ class SyncStep:
     mismatched_sectors: int = 0
     unreadable: Ranges = ()
     mismatches: tuple[Mismatch, ...] = ()  # where a check has found the copies to differ
+    blank: BlankSpace | None = None  # None unless a member is thin
 
 
 class DriverEvents(Protocol):
@@ -339,7 +341,10 @@ class MdDriver(Protocol):
         """
 
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        """Durably set the bits of [lo, hi) in this node's bitmap slot on every writable member."""
+        """Durably set the bits of [lo, hi) in this node's bitmap slot on every writable member.
+
+        With thin members, the kernel driver may only note the range for its next sync.
+        """
 
     async def merge_bits(self, array: ArrayId, slot_offsets_sectors: tuple[int, ...]) -> None:
         """Durably merge these bitmap slots, from every member with a role, into this node's slot.

@@ -22,6 +22,7 @@ from functools import cached_property, partial
 from typing import Any, Final
 
 from mdcluster.blockdev import DiskIdentity
+from mdcluster.md._thin.survey import Query, Survey, survey_member
 from mdcluster.md.aio import Transfer
 from mdcluster.md.buffers import aligned_buffer
 from mdcluster.md.driver import DriverError
@@ -136,6 +137,18 @@ class MemberIo:
             IoRequest(_size_and_identity, self._fd, self.path)
         ).future
         self.size_bytes = max(self.size_bytes, size_bytes)
+
+    async def _survey(self, data_offset_sectors: int, query: Query) -> Survey:
+        def survey() -> Survey:
+            if self.identity[0]:
+                _check_image_file(self._fd, self.size_bytes, self.path)
+            return survey_member(self._fd, data_offset_sectors, query)
+
+        try:
+            found: Survey = await self._queue.submit(IoRequest(survey)).future
+        except OSError:
+            return Survey()  # The copy will show whether the member has failed.
+        return found
 
     def check_no_timed_out_writes(self) -> None:
         if late := self._settings.timed_out_writes.count(self.identity):

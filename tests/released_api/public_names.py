@@ -57,6 +57,8 @@ INTENDED = {
     "mdcluster.members.discovery.device_scan:DeviceScan.twin",
     "mdcluster.core.config:NodeConfig.feature_level_max",
     "mdcluster.core.effects:Apply.on_members",
+    "mdcluster.core.events:SyncReached.blank",
+    "mdcluster.md.driver:SyncStep.blank",
     "mdcluster.witness.client:Register.snapshot_is_log",
     "mdcluster.core.view:NodeView.level_held_by",
 }

@@ -137,6 +137,7 @@ MODULES_THAT_WRITE = {
     "mdcluster/metadata/device.py": "DeviceWriter: asks its check before each write",
     "mdcluster/md/member_io.py": "the data path: copying asks the gate, see embedded/sync.py",
     "mdcluster/md/kernel/device/block_size.py": "a loop device over an empty file in memory",
+    "mdcluster/md/kernel/_thin_copy.py": "copying asks the gate before each write",
     "mdcluster/md/kernel/linux/dm.py": "the control device of device-mapper",
     "mdcluster/md/kernel/device/takeover_file.py": "what a restarted daemon must know, below /run",
     "mdcluster/md/kernel/selftest_fixtures.py": "the self-test's own loop devices",

@@ -15,12 +15,16 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from mdcluster.core.model._blank import BlankSpace
 from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges, difference, union
 from mdcluster.core.rules._copies.permits import Permit
 from mdcluster.md._sector_sync import SectorSync
-from mdcluster.md.buffers import aligned_buffer, as_aligned
+from mdcluster.md._thin.blank import BlankFinder
+from mdcluster.md._thin.survey import Survey
+from mdcluster.md._thin.zeroes import has_gaps, parts_to_write
+from mdcluster.md.buffers import aligned_buffer, as_aligned, pooled_buffer
 from mdcluster.md.driver import DriverError, SyncStep
 from mdcluster.md.embedded.array import EmbeddedArray
 from mdcluster.md.embedded.members import AttachedMember, BadSectorError
@@ -63,6 +67,8 @@ class SyncCopier:
         self._copied_sectors = 0
         self._mismatched_sectors = 0
         self._unreadable_ranges: Ranges = ()
+        self._blank_finder = BlankFinder(array.name, array.geometry)
+        self._surveys: dict[AttachedMember, Survey] = {}
         array.resyncing = kind in BITMAP_SYNC_KINDS
 
     async def copy_up_to(self, hi_sectors: int) -> SyncStep:
@@ -107,8 +113,11 @@ class SyncCopier:
     async def _copy_to(self, hi_sectors: int) -> SyncStep:
         lo, hi = self._array.geometry.range_to_copy(self.position_sectors, hi_sectors)
         plan = list(self._extents_to_copy(lo, hi))
-        planned = sum(_batch_sectors(stretch) for stretch in self._batches(plan))
-        self._window_failed, self._copied_sectors, self._mismatched_sectors = False, 0, 0
+        self._refuse_if_failure_pending()
+        plan, blank = await self._skip_blank_space(plan, hi_sectors)
+        skipped = blank.skipped_sectors if blank else 0
+        planned = skipped + sum(_batch_sectors(stretch) for stretch in self._batches(plan))
+        self._window_failed, self._copied_sectors, self._mismatched_sectors = False, skipped, 0
         self._unreadable_ranges, self._sources = (), set()
         self.scrub.take_mismatches()  # A failed window may have left some.
         # Read the unreadable ranges first: ranges added during the copy may not get their poison.
@@ -142,7 +151,28 @@ class SyncCopier:
             self._mismatched_sectors,
             self._unreadable_ranges,
             self.scrub.take_mismatches(),
+            blank,
         )
+
+    async def _skip_blank_space(
+        self, extents: list[tuple[int, int]], hi_sectors: int
+    ) -> tuple[list[tuple[int, int]], BlankSpace | None]:
+        """Later local writes need no lock: they reach all members, so the copies stay equal."""
+        if self.kind in SCRUB_KINDS or not extents:
+            return extents, None
+        await self._array.writes.drain(extents[0][0], extents[-1][1])
+        members = [m for m in self._array.members if m.role >= 0 and not m.failed]
+        query = self._blank_finder.query(extents, hi_sectors)
+        surveys = await asyncio.gather(
+            *(m.io._survey(m.entry.data_offset_sectors, query) for m in members)
+        )
+        self._surveys = dict(zip(members, surveys, strict=True))
+        needed, blank = self._blank_finder.narrow(extents, hi_sectors, surveys)
+        if blank.skipped_sectors:  # Another program may have erased the source.
+            self._gate_check()
+            self._sources = {member.entry.device for member in members if member.in_sync}
+            await self._check_sources()
+        return list(needed), blank if any(one.unit_bytes for one in surveys) else None
 
     def _extents_to_copy(self, lo: int, hi: int) -> Iterator[tuple[int, int]]:
         if self.uses_bitmap:
@@ -229,7 +259,19 @@ class SyncCopier:
         data = await self._read(source, at, piece, buffer)
         await self._check_sources()
         targets = self._targets(piece)
-        await _gather_all(self._write(member, at, data, permit) for member, at in targets)
+        await _gather_all(self._update(member, at, data, permit) for member, at in targets)
+
+    async def _update(
+        self, member: AttachedMember, at: int, data: memoryview, permit: Permit
+    ) -> None:
+        """Write `data`, except for the zeroes that a thin member already has."""
+        parts, unit_bytes = [slice(0, len(data))], self._surveys.get(member, Survey()).unit_bytes
+        if has_gaps(unit_bytes, data):
+            with suppress(OSError):  # The write repairs a bad sector, or fails the member.
+                old = await member.io.read(at, pooled_buffer(len(data)), IoPurpose.COPY)
+                parts = parts_to_write(unit_bytes, data, old)
+        for part in parts:
+            await self._write(member, at + part.start // SECTOR, data[part], permit)
 
     async def _copies_are_equal(self, piece: Piece) -> bool:
         data = await self._read(*self._source(piece), piece)

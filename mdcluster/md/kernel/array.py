@@ -116,6 +116,7 @@ class KernelArray:
             md, table, takeover_state, admission, ranges, freezer, reads, bitmap, roles
         )
         self.link = NameLink(md)
+        self._thin_devices: set[DeviceId] = set()
         # After `inherit`, this is False until `quiesce` has suspended writes and stopped the sync.
         self.quiesced = True
 

@@ -31,6 +31,7 @@ from mdcluster.md._kernel_hooks import ForeignStopEvents
 from mdcluster.md.activity import ActivitySample, RequestCounts, _NeedsRestart
 from mdcluster.md.io_counters import IoCounters, disk_counters
 from mdcluster.md.kernel._deletion import restore_parameter
+from mdcluster.md.kernel._thin_copy import has_thin_target
 from mdcluster.md.kernel.array import CLOSE_RETRY_S, CLOSE_WAIT_S, METADATA_TYPE, KernelArray
 from mdcluster.md.kernel.array_watcher import ArrayWatcher, FailureCallback
 from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S, kernel_version, poll_delays_s
@@ -711,8 +712,12 @@ class KernelDriver:
         assert slot is not None
 
         def mark() -> None:
+            is_thin = has_thin_target(target, SyncKind.RESYNC)
             with target.roles.guard_bitmap_update():
-                slot.set(lo, hi)
+                slot._prepare_for_sync(is_thin=is_thin)
+                # md has marked new space only in memory, and a write there would set no bit.
+                may_have_grown = target.takeover.has_unsynced_growth or target.takeover.full_sync
+                (slot._set_without_md if is_thin and not may_have_grown else slot.set)(lo, hi)
                 target.bitmap.mark_chunks_md_will_copy()
 
         await self._run_in_worker(target, mark)
@@ -724,7 +729,9 @@ class KernelDriver:
         assert slot is not None
 
         def merge() -> None:
+            is_thin = has_thin_target(target, SyncKind.BITMAP)
             with target.roles.guard_bitmap_update():
+                slot._prepare_for_sync(is_thin=is_thin)
                 slot.merge(slot_offsets_sectors)
                 target.bitmap.mark_chunks_md_will_copy()
 

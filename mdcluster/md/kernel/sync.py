@@ -27,6 +27,7 @@ The driver copies in user space (`userspace_copy.py`) where md would go wrong:
 * At the end of a replacement, md would drop the old member while other nodes still read it. The
   driver therefore copies the last sectors itself, and calls `take_in` only after the commit.
 * md aborts a check or repair at a block that has a bad sector on every copy (sync_request_write).
+* md allocates all of a thin member (`_thin_copy.py`).
 * md only counts differences, so a check rereads each window that has any.
 * md can neither choose among disputed copies nor save one. Even its check overwrites a
   whole block of a member that has one bad sector (raid1.c, process_checks).
@@ -37,19 +38,21 @@ import os
 import select
 import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import cached_property, partial
 from typing import Final
 
 from mdcluster.core.local.suspensions import ALL_SECTORS
 from mdcluster.core.model.array import SCRUB_KINDS, Mismatch, RepairPolicy, SyncKind
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.model.ranges import Range, Ranges, difference, union
+from mdcluster.core.model.ranges import Range, Ranges, difference, total_sectors, union
 from mdcluster.core.rules._copies.permits import Permit
 from mdcluster.core.rules.sync.mismatches import MISMATCHES_MAX
 from mdcluster.errors import MdclusterError
 from mdcluster.md.driver import DriverError, SyncStep
 from mdcluster.md.kernel._bad_sectors.syncs import may_hold_old_copy, poison_garbage
+from mdcluster.md.kernel._thin_copy import ThinCopier, has_thin_target
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.linux.flush_all import flush_all
@@ -111,6 +114,7 @@ class KernelSync:
         self._finished = False
         # The members in use at the start of a user-space copy. It is empty if md does the copying.
         self._userspace_copy_members: frozenset[DeviceId] = frozenset()
+        self._thin_copier: ThinCopier | None = None
         self._copy_lock = threading.Lock()  # This is locked while the driver copies in user space.
 
     @property
@@ -132,7 +136,9 @@ class KernelSync:
         if self.kind is SyncKind.RECOVER and array.bitmap.slot is not None and self.uses_bitmap:
             with array.roles.guard_bitmap_update():
                 array.bitmap.slot.mark_dirty_for_resync()  # Make md copy what the members missed.
-        permit = None if self._needs_userspace_copy() else self._permit_for_md()
+        self._prepare_thin_copy()
+        in_userspace = self._thin_copier or self._needs_userspace_copy()
+        permit = None if in_userspace else self._permit_for_md()
         if self._would_copy_below_start(by_md=permit is not None):
             raise DriverError(
                 f"array {array.md.name}: the bitmap has dirty chunks below position "
@@ -147,6 +153,14 @@ class KernelSync:
         except DriverError:
             self.stop()
             raise
+
+    def _prepare_thin_copy(self) -> None:
+        array, slot = self._array, self._array.bitmap.slot
+        is_prepared = slot is not None and self.uses_bitmap and slot._is_for_thin_sync
+        if is_prepared or (self.kind not in SCRUB_KINDS and has_thin_target(array, self.kind)):
+            self._thin_copier = ThinCopier(array, self.kind, self._check_may_copy, self._scrub)
+            if slot is not None:
+                slot._prepare_for_sync(is_thin=True)
 
     def _needs_userspace_copy(self) -> bool:
         """Return whether the driver must copy instead of md. The file's header lists the cases."""
@@ -372,7 +386,12 @@ class KernelSync:
         if slot is not None and self.uses_bitmap:
             extents = list(slot.ranges_to_copy(*extents[0]))
         known_unreadable = self._array.bad_blocks.unreadable  # A commit may add ranges meanwhile.
-        copied, found, unreadable = self._copy_in_userspace(extents)
+        if self._thin_copier:
+            with self._copying((self._position_array_sectors, end_sectors)):
+                unreadable, blank = self._thin_copier.copy(extents, hi)
+            copied, found = total_sectors(tuple(extents)), 0
+        else:
+            (copied, found, unreadable), blank = self._copy_in_userspace(extents), None
         self._raise_if_stopped()
         self._raise_if_failure_pending()
         recovering = bool(self._array.table.recovering_members)
@@ -388,26 +407,35 @@ class KernelSync:
             self._array.bad_blocks._md_aborted_scrub = False
         self.position_sectors, self._position_array_sectors = hi, end_sectors
         mismatches = self._scrub.take_mismatches()
-        return SyncStep(hi, copied, copied, self.next_dirty(hi), found, unreadable, mismatches)
+        return SyncStep(
+            hi, copied, copied, self.next_dirty(hi), found, unreadable, mismatches, blank
+        )
 
     def _copy_in_userspace(self, extents: Sequence[Range]) -> tuple[int, int, Ranges]:
         """Copy `extents` in user space, with local writes suspended. The other nodes have suspended
-        the window. A member whose I/O fails is reported as failed, as md would do."""
+        the window."""
         array = self._array
         # A check or repair of a whole array takes hours, so it must not delay writes elsewhere.
         is_scrub = self.kind in SCRUB_KINDS and not array.table.recovering_members
         span = (extents[0][0], extents[-1][1]) if is_scrub else (0, ALL_SECTORS)
+        with self._copying(span):
+            rules = self._check_may_copy, self.kind, array.bad_blocks.unreadable, self._scrub
+            steps = [copy_range(array.table, extent, *rules) for extent in extents]
+        copied, found = sum(step[0] for step in steps), sum(step[1] for step in steps)
+        return copied, found, union(*(step[2] for step in steps))
+
+    @contextmanager
+    def _copying(self, span: Range) -> Iterator[None]:
+        """Suspend local writes to `span`, and report a member whose I/O fails, as md would do."""
+        array = self._array
         try:
             with array.ranges.also_suspended(span), self._copy_lock:
                 # While a failed write is blocked, the member that is read could lack its data.
                 self._raise_if_failure_pending()
-                rules = self._check_may_copy, self.kind, array.bad_blocks.unreadable, self._scrub
-                steps = [copy_range(array.table, extent, *rules) for extent in extents]
+                yield
         except MemberIoError as error:
             array.failures.report_io_error(error.member)
             raise DriverError(f"array {array.md.name}: the {self.kind}: {error}") from error
-        copied, found = sum(step[0] for step in steps), sum(step[1] for step in steps)
-        return copied, found, union(*(step[2] for step in steps))
 
     def _check_may_copy(self) -> None:
         self._raise_if_stopped()

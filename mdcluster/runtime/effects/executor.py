@@ -650,6 +650,7 @@ class Executor:
                 count,
                 step.unreadable,
                 step.mismatches,
+                step.blank,
             )
         )
 

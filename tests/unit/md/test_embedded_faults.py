@@ -471,6 +471,7 @@ async def test_a_range_marked_unreadable_during_a_step_is_copied_again(lab, monk
         await lab.driver.set_unreadable(ARRAY, lost)
 
     await lab.start(array().with_member(member(1, MemberState.RECOVERING)))
+    lab.put(device(0), 0, b"data")
     lab.add_hook(device(0), bad_sector, Direction.READ, IoPurpose.COPY)
     monkeypatch.setattr(SyncCopier, "_sync_by_sector", listed_afterwards)
     await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)

@@ -10,6 +10,7 @@
   its Nth metadata write from now.
 * The file `late` likewise makes the Nth call of the kernel driver time out, and finish later.
 * While the file `unsaved` holds a 1, nothing can be saved in `overwritten/`.
+* While the file `thin` holds a 1, block devices count as thin LUNs that cannot list mapped space.
 * While the file `rejects-IMAGE` is one folder up, writes fail from the offset that is its size.
 """
 
@@ -75,6 +76,17 @@ def install_failing_saves(folder):
         real_rename(old, new, **keywords)
 
     os.rename = rename
+
+
+def install_thin_luns(folder):
+    luns = sys.modules.get("mdcluster.md._thin.luns")  # Releases before 0.7 lack it.
+
+    def find_thin_lun(*_):
+        with suppress(FileNotFoundError):
+            return luns.ThinLun(BLOCK_BYTES) if int((folder / "thin").read_text()) else None
+
+    if luns:
+        luns.find_thin_lun = find_thin_lun
 
 
 def install(folder):
@@ -164,5 +176,6 @@ if __name__ == "__main__":
     install(marks := Path(sys.argv[sys.argv.index("--config") + 1]).parent)
     install_late_calls(marks)
     install_failing_saves(marks)
+    install_thin_luns(marks)
     faulthandler.register(signal.SIGUSR2, 2)
     sys.exit(main.main())

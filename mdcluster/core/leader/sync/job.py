@@ -116,8 +116,9 @@ class SyncJob:
         self._coordinator = SuspendCoordinator(
             env, term, state, self.serial, others, serial_suspend
         )
-        # A driver may suspend a scrub's window locally, and must then be the only one that moves.
-        self._moves_own_range = scrubs and serial_suspend(env.me)
+        # A driver suspends a scrub's or thin sync's window locally, and must then move alone.
+        self._moves_serially = serial_suspend(env.me)
+        self._moves_own_range = scrubs and self._moves_serially
         self._pacer = WindowPacer(env, limits, background=sync.background, is_scrub=scrubs)
         self._pacer.total_speed_kib = self._turn.rate.speed_kib
         self._write_activity = WriteActivity()
@@ -496,6 +497,7 @@ class SyncJob:
     def _start_copying(self) -> None:
         self._transition(SyncEvent.BITMAP_READY)
         self._preparation.requested_ms = None
+        self._pacer._note_blank_space(None)
         self._cursor.in_dirty_range = False
         self._cursor.synced_to = self._cursor.next_range()[0]
         if not self._cursor.at_end:
@@ -613,8 +615,11 @@ class SyncJob:
             return
         self._retries.forget_failures()
         dirty_from = max(lo, min(self._cursor.next_dirty, hi))
-        self._due_ms = self._pacer.on_copied(dirty_from, hi, event.copied_sectors)
-        self._turn.settle(event.copied_sectors)
+        self._moves_own_range |= self._moves_serially and event.blank is not None
+        self._pacer._note_blank_space(event.blank)
+        charged_sectors = self._pacer._charged_sectors(event.copied_sectors)
+        self._due_ms = self._pacer.on_copied(dirty_from, hi, charged_sectors)
+        self._turn.settle(charged_sectors)
         self._write_activity.sample(event.write_count, self._env.now_ms)
         self._update_array_idle()
         self._cursor.synced_to = hi

@@ -7,6 +7,7 @@ from statistics import median
 
 from mdcluster.core.env import Env
 from mdcluster.core.messages import SuspendedRangeReport
+from mdcluster.core.model._blank import BlankSpace
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, SyncLimits
 from mdcluster.core.rules.geometry import bitmap_chunk_period_sectors, sync_end_sectors
 
@@ -88,6 +89,7 @@ class WindowPacer:
         self.array_idle = False
         self.total_speed_kib = 0  # the limit of all syncs together, which also sizes the windows
         self._idle_window_sectors = 0
+        self._blank = BlankSpace()
         self._suspended_since_ms: dict[int, int] = {}  # time of the suspend request, by window end
         self.copy_started_ms = 0
         self._done_ms = 0  # when the last window was completed
@@ -127,7 +129,17 @@ class WindowPacer:
         elif self._is_size_trial_due:
             half = size >= 2 * limits.window_min_sectors
             size = size // 2 if half else min(2 * size, limits.window_max_sectors)
-        return window_end(state, lo_sectors, size, limits.window_max_sectors)
+        # Blank space takes no time. It stays in the window, as a write there may be in flight.
+        data_from = max(lo_sectors, self._blank.end_sectors)
+        return window_end(state, data_from, size, limits.window_max_sectors)
+
+    def _note_blank_space(self, blank: BlankSpace | None) -> None:
+        self._blank = blank or BlankSpace()
+
+    def _charged_sectors(self, copied_sectors: int) -> int:
+        """Return the amount that the last window counts as, given the blank space in it."""
+        read_sectors = copied_sectors - self._blank.skipped_sectors
+        return max(read_sectors, min(copied_sectors, SPARSE_WINDOW_MAX_SECTORS))
 
     def _effective_limits(self) -> SyncLimits:
         limits = self.limits

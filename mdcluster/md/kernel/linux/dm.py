@@ -78,6 +78,15 @@ class DmDevice:
         device = (os.major(number), os.minor(number))
         return DmStatus(device, bool(flags & _SUSPENDED), target.decode(), text.decode().split())
 
+    def _only_target(self) -> list[str]:
+        """Return the target's type and arguments, or nothing unless the table has one line."""
+        reply = _call(_STATUS, self.name, flags=_NOFLUSH | _TABLE)
+        start, targets = _HEADER.unpack_from(reply)[4:6]
+        if targets != 1:
+            return []
+        texts = _TARGET_SPEC.unpack_from(reply, start)[4], reply[start + _TARGET_SPEC.size :]
+        return [word for text in texts for word in text.partition(b"\0")[0].decode().split()]
+
     def exists(self) -> bool:
         try:
             self.status()

@@ -24,7 +24,8 @@ class Bitmap:
         assert self.slot is not None
         if not all(m.entry.bitmap_covered for m in self.table.recovering_members):
             return
-        if self.takeover.full_sync and not self.table.vacant_roles:
+        by_md = not self.slot._is_for_thin_sync
+        if by_md and self.takeover.full_sync and not self.table.vacant_roles:
             self.slot.set(0, self.md.geometry.array_sectors)
         elif self.table.was_degraded:
             self.slot.mark_dirty_for_resync()

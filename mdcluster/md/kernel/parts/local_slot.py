@@ -5,6 +5,9 @@ bitmap metadata), and follow md's own header since then (`metadata/bitmap_slot.p
 only the chunks that md has marked as *needed*: chunks that were set when the array started, or were
 set through `bitmap_set_bits`. An application's write sets a bit without marking it as needed.
 `LocalBitmapSlot._resync_bits` tracks the chunks that md is known to have marked.
+
+Only md's own sync removes a mark. The driver copies to thin members itself, so it keeps the range
+of a full sync from md. That range need not be durable, as the committed state implies it.
 """
 
 import logging
@@ -46,6 +49,8 @@ class LocalBitmapSlot:
         self._chunk_count = raw.chunk_count(self._array_sectors, self._chunk_sectors)
         self._size_bytes = array.md.state.slot_pages * BLOCK
         self._resync_bits = bytearray(self._size_bytes)
+        self._is_for_thin_sync = False  # md must not sync by these bits, as its marks differ.
+        self._withheld_bits = bytearray(self._size_bytes)  # chunks to copy that md is not told of
         self._header = b""
         if has_header:
             self._header = bitmap_slot.encode_slot_header(
@@ -63,7 +68,8 @@ class LocalBitmapSlot:
         before, self._array_sectors = self._chunk_count, self._array.md.geometry.array_sectors
         self._chunk_count = raw.chunk_count(self._array_sectors, self._chunk_sectors)
         raw.set_range(self._resync_bits, before, max(before, self._chunk_count))
-        raw.clear_range(self._resync_bits, self._chunk_count, 8 * self._size_bytes)
+        for bits in (self._resync_bits, self._withheld_bits):
+            raw.clear_range(bits, self._chunk_count, 8 * self._size_bytes)
 
     @property
     def size_sectors(self) -> int:
@@ -117,6 +123,17 @@ class LocalBitmapSlot:
         if chunks := raw.chunks_covering(lo_sectors, hi_sectors, self._chunk_sectors):
             self._set_bits_in_md([(chunks.start, chunks.stop)])
 
+    def _set_without_md(self, lo_sectors: int, hi_sectors: int) -> None:
+        if chunks := raw.chunks_covering(lo_sectors, hi_sectors, self._chunk_sectors):
+            raw.set_range(self._withheld_bits, chunks.start, chunks.stop)
+
+    def _prepare_for_sync(self, *, is_thin: bool) -> None:
+        """Before md syncs again after a thin sync, make its marks agree with `_resync_bits`."""
+        if self._is_for_thin_sync and not is_thin:
+            self._add_resync_bits(bytes(self._withheld_bits))
+            self.mark_dirty_for_resync()
+        self._is_for_thin_sync = is_thin
+
     def merge(self, offsets_sectors: Iterable[int]) -> None:
         """Set the bits of the given bitmap slots, from any member, in this node's slot. The caller
         erases those slots next, so wait until the bits are on disk. md itself does not wait for a
@@ -159,15 +176,17 @@ class LocalBitmapSlot:
         end = self._chunk_count if to_the_end else hi_sectors // self._chunk_sectors
         if first < end:
             raw.clear_range(self._resync_bits, first, end)
+            raw.clear_range(self._withheld_bits, first, end)
 
     def sectors_to_copy(self, lo_sectors: int, hi_sectors: int) -> int:
         return sum(hi - lo for lo, hi in self.ranges_to_copy(lo_sectors, hi_sectors))
 
     def ranges_to_copy(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
         hi = min(hi_sectors, self._array_sectors)
-        return raw.sector_extents(
-            bytes(self._resync_bits), hi, self._chunk_sectors, lo_sectors=lo_sectors
-        )
+        bits = bytes(self._resync_bits)
+        if self._is_for_thin_sync:
+            bits = raw.union((bits, bytes(self._withheld_bits)))
+        return raw.sector_extents(bits, hi, self._chunk_sectors, lo_sectors=lo_sectors)
 
     def next_sector_to_copy(self, from_sectors: int) -> int | None:
         return next((lo for lo, _ in self.ranges_to_copy(from_sectors, self._array_sectors)), None)

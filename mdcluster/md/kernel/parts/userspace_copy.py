@@ -1,7 +1,7 @@
 """Copying between the members of a kernel array in user space, where md cannot be used."""
 
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Final
@@ -61,16 +61,11 @@ def copy_range(
     ranges that no member could supply. Raise MemberIoError if a member's I/O fails.
     """
     written, scrub = table.members_with_role, scrub or Scrub()
-    targets = table.recovering_members if kind is SyncKind.RECOVER else written
     poisoned = ranges.union(known_unreadable, *(member._poisoned for member in written))
     copied = different = 0
     unreadable: Ranges = ()
     for piece in _split_pieces(table.geometry.pieces(*span)):
-        locations = [
-            (m, c.offset_sectors) for c in piece.copies for m in written if m.entry.role == c.role
-        ]
-        source = next((place for place in locations if place[0].committed_in_sync), None)
-        others = [place for place in locations if place is not source and place[0] in targets]
+        locations, source, others = _source_and_targets(piece, written, kind)
         if not others and kind is not SyncKind.REPAIR:  # REPAIR also reads data with one copy.
             continue
         if source is None:
@@ -89,6 +84,16 @@ def copy_range(
             unreadable = ranges.union(unreadable, result.unreadable)
         copied += piece.length_sectors
     return copied, different, unreadable
+
+
+def _source_and_targets(
+    piece: Piece, members: Collection[AttachedMember], kind: SyncKind
+) -> tuple[list[_CopyLocation], _CopyLocation | None, list[_CopyLocation]]:
+    """Return all copies of the piece, the copy that a sync reads, and those that it writes."""
+    every = [(m, c.offset_sectors) for c in piece.copies for m in members if m.entry.role == c.role]
+    in_sync = [place for place in every if place[0].committed_in_sync]
+    kept = in_sync if kind is SyncKind.RECOVER else in_sync[:1]
+    return every, next(iter(in_sync), None), [place for place in every if place not in kept]
 
 
 def is_readable(table: MemberTable, span: Range) -> bool:

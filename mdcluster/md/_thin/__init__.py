@@ -1,0 +1,1 @@
+"""Syncs that keep thin members thin, for both drivers (docs/adr/resync.md)."""

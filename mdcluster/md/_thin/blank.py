@@ -1,0 +1,55 @@
+"""The blank space that a sync skips unread: space that is unmapped on every member with a role.
+
+Space is skipped only inside a window, and by surveys made after all nodes have drained their writes
+there. The look beyond the window only sizes the next one, which is surveyed again.
+"""
+
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from mdcluster.core.model import ranges
+from mdcluster.core.model._blank import BlankSpace
+from mdcluster.core.model.ranges import Range, Ranges
+from mdcluster.md._thin.survey import Query, Survey
+from mdcluster.md.driver import DriverError
+from mdcluster.md.raid import Geometry
+
+LEAP_MIN_SECTORS: Final = 256 * 2048
+"""Less blank space than this takes only a few ordinary windows."""
+LEAP_DATA_MAX_SECTORS: Final = 256 * 2048
+"""A window over blank space is abandoned if it has more data, as writes would wait too long."""
+
+
+class BlankFinder:
+    """Turns the surveys of one sync's members into the array ranges that it has to copy."""
+
+    def __init__(self, name: str, geometry: Geometry) -> None:
+        self._name, self._geometry = name, geometry
+        self._announced_sectors = 0
+
+    def query(self, extents: Sequence[Range], hi_sectors: int) -> Query:
+        """Return the query for these array ranges, in a window that ends at this sync position."""
+        position, size = self._geometry.sync_position, self._geometry.size_sectors
+        reach = 2 * self._geometry.chunk_sectors or 1  # A raid10's copies wrap into the next row.
+        spans = ((position(lo), min(position(hi - 1) + reach, size)) for lo, hi in extents)
+        return Query(ranges.union(spans), (hi_sectors, size))
+
+    def narrow(
+        self, extents: Sequence[Range], hi_sectors: int, surveys: Collection[Survey]
+    ) -> tuple[Ranges, BlankSpace]:
+        """Return `extents` without the blank space, or raise DriverError to get a small window."""
+        geometry = self._geometry
+        whole = needed = ranges.union(extents)
+        maps = [one.mapped for one in surveys if one.mapped is not None]
+        if maps and len(maps) == len(surveys):
+            mapped = (geometry.range_to_suspend(*span) for span in ranges.union(*maps))
+            needed = ranges.intersection(mapped, whole)
+        surprise = ranges.intersection(
+            needed, (geometry.range_to_copy(0, self._announced_sectors),)
+        )
+        if ranges.total_sectors(surprise) > LEAP_DATA_MAX_SECTORS:
+            raise DriverError(f"array {self._name}: space that was blank may now hold data")
+        end = min((one.unmapped_to_sectors for one in surveys), default=0)
+        end = end if end - hi_sectors >= LEAP_MIN_SECTORS else 0
+        self._announced_sectors = max(self._announced_sectors, end)
+        return needed, BlankSpace(ranges.total_sectors(whole) - ranges.total_sectors(needed), end)

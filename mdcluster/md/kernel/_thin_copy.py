@@ -1,0 +1,173 @@
+"""Copying to thin members in user space, since md would write every sector and so allocate it.
+
+A piece that is disputed, may hold poison or meets an I/O error is left to `userspace_copy.py`.
+"""
+
+import os
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Final
+
+from mdcluster.core.model import ranges
+from mdcluster.core.model._blank import BlankSpace
+from mdcluster.core.model.array import SyncKind
+from mdcluster.core.model.ranges import Range, Ranges
+from mdcluster.core.rules._copies.permits import Permit
+from mdcluster.md._thin import luns
+from mdcluster.md._thin.blank import BlankFinder
+from mdcluster.md._thin.survey import Survey, survey_member
+from mdcluster.md._thin.zeroes import has_gaps, parts_to_write
+from mdcluster.md.buffers import pooled_buffer
+from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.parts.userspace_copy import (
+    MemberIoError,
+    _source_and_targets,
+    _split_pieces,
+    copy_range,
+)
+from mdcluster.md.member_io import _read_all, _write_all
+from mdcluster.md.raid import Piece
+from mdcluster.md.scrub import Scrub
+from mdcluster.metadata.device import _open, _open_without_udev
+from mdcluster.metadata.superblock import SECTOR
+
+THREADS: Final = 4
+
+
+def has_thin_target(array: KernelArray, kind: SyncKind) -> bool:
+    """A member stays thin in this answer, or md would fill it after an outage of its paths."""
+    targets = _targets(array, kind)
+    array._thin_devices &= array.table.members.keys()
+    array._thin_devices |= {m.device for m in targets if luns.find_thin_lun(*m.disk_number)}
+    return any(member.device in array._thin_devices for member in targets)
+
+
+def _targets(array: KernelArray, kind: SyncKind) -> list[AttachedMember]:
+    table = array.table
+    if kind is SyncKind.RECOVER:
+        return table.recovering_members
+    first = min(table.in_sync_members, key=lambda member: member.entry.role, default=None)
+    return [m for m in table.members_with_role if m is not first or table.geometry.level != 1]
+
+
+class ThinCopier:
+    """The copying of one sync. `check` runs before each write, and raises to prevent it."""
+
+    def __init__(
+        self, array: KernelArray, kind: SyncKind, check: Callable[[], None], scrub: Scrub
+    ) -> None:
+        self._array, self._kind, self._check, self._scrub = array, kind, check, scrub
+        self._rules = scrub._rules(kind)
+        self._finder = BlankFinder(array.md.name, array.md.geometry)
+        self._fds: dict[AttachedMember, int] = {}
+        self._surveys: dict[AttachedMember, Survey] = {}
+        self._salvage_lock = threading.Lock()
+        self._unreadable: Ranges = ()
+
+    def copy(self, extents: Sequence[Range], hi_sectors: int) -> tuple[Ranges, BlankSpace]:
+        """Durably copy these array ranges, which every node must have suspended. Return the
+        ranges that no member could supply. Raise MemberIoError if a member's I/O fails."""
+        table, targets = self._array.table, _targets(self._array, self._kind)
+        self._check()
+        with ExitStack() as stack:
+            self._fds = {
+                m: stack.enter_context(_opened(m, writes=m in targets))
+                for m in table.members_with_role
+            }
+            query = self._finder.query(extents, hi_sectors)
+            self._surveys = {
+                m: survey_member(fd, m.entry.data_offset_sectors, query)
+                for m, fd in self._fds.items()
+            }
+            needed, blank = self._finder.narrow(extents, hi_sectors, self._surveys.values())
+            self._unreadable = ()
+            pieces = (piece for span in needed for piece in table.geometry.pieces(*span))
+            _run_in_threads(self._copy_piece, _split_pieces(pieces))
+            for member, fd in self._fds.items():
+                # The source of a recovery may be worn out, and refuse a flush.
+                if member in targets or self._kind is not SyncKind.RECOVER:
+                    with _blaming(member, "flush"):
+                        os.fdatasync(fd)
+        return self._unreadable, blank
+
+    def _copy_piece(self, piece: Piece) -> None:
+        self._check()
+        span, listed = (piece.lo_sectors, piece.hi_sectors), self._array.bad_blocks.unreadable
+        poisoned = ranges.union(listed, *(member._poisoned for member in self._fds))
+        permit = None if ranges.overlaps(poisoned, *span) else self._rules.permit_copy(span)
+        _, source, targets = _source_and_targets(piece, self._fds, self._kind)
+        if not targets:
+            return
+        if permit and source:
+            with suppress(OSError):
+                data = self._read(*source, piece.length_sectors * SECTOR)
+                for member, at in targets:
+                    self._write(member, at, data, permit)
+                return
+        with self._salvage_lock:
+            rules = self._check, self._kind, listed, self._scrub
+            *_, unreadable = copy_range(self._array.table, span, *rules)
+            self._unreadable = ranges.union(self._unreadable, unreadable)
+
+    def _read(self, member: AttachedMember, at: int, length_bytes: int) -> memoryview:
+        data, start = pooled_buffer(length_bytes), (member.entry.data_offset_sectors + at) * SECTOR
+        _read_all(self._fds[member], data, start, member.path)
+        return data
+
+    def _write(self, member: AttachedMember, at: int, data: memoryview, _: Permit) -> None:
+        parts, unit_bytes = [slice(0, len(data))], self._surveys[member].unit_bytes
+        if has_gaps(unit_bytes, data):
+            parts = parts_to_write(unit_bytes, data, self._read(member, at, len(data)))
+        start = (member.entry.data_offset_sectors + at) * SECTOR
+        for part in parts:
+            self._check()
+            _write_all(self._fds[member], data[part], start + part.start, False, member.path)
+
+
+@contextmanager
+def _blaming(member: AttachedMember, action: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise MemberIoError(
+            f"{member.path}: cannot {action} it: {error.strerror}", member
+        ) from error
+
+
+@contextmanager
+def _opened(member: AttachedMember, *, writes: bool) -> Iterator[int]:
+    with _blaming(member, "open"):
+        path = member._io_path
+        fd, _ = _open_without_udev(path, os.O_RDWR) if writes else _open(path, os.O_RDONLY)
+    try:
+        yield fd
+    finally:
+        os.close(fd)
+
+
+def _run_in_threads(copy: Callable[[Piece], None], pieces: Iterable[Piece]) -> None:
+    """Stop at the first error, and raise it only when no thread can write any more."""
+    pending, lock = iter(pieces), threading.Lock()
+    errors: list[Exception] = []
+
+    def take() -> Piece | None:
+        with lock:
+            return None if errors else next(pending, None)
+
+    def work() -> None:
+        try:
+            while piece := take():
+                copy(piece)
+        except Exception as error:  # noqa: BLE001 - it is raised again below
+            errors.append(error)
+
+    with ExitStack() as running:
+        for _ in range(THREADS - 1):
+            # A hanging disk must not keep the process from exiting.
+            (thread := threading.Thread(target=work, daemon=True)).start()
+            running.callback(thread.join)
+        work()
+    if errors:
+        raise errors[0]
