@@ -7,6 +7,7 @@ from tests.bench.figures import Figure, progress
 from tests.bench.lab import BenchLab
 from tests.blocks import scattered_blocks
 from tests.cluster.fence_agent import AGENT
+from tests.cluster.images import fill_with_noise
 from tests.cluster.two_nodes import QuorumDisk
 from tests.cluster.workload import write_now
 from tests.etcd import Etcd
@@ -35,7 +36,9 @@ def _measure(base, settings):
     settings += "".join(f"[fence.agent.nodes.{x}]\nplug = '{base}/{x}.pid'\n" for x in "ab")
     with BenchLab(base, 2, settings=settings, default_timings=True) as cluster:
         cluster.start_all()
-        cluster.create_array("r", [cluster.image(f"m{leg}", 1024) for leg in range(2)], clean=False)
+        images = [cluster.image(f"m{leg}", 1024) for leg in range(2)]
+        fill_with_noise(images[0], 0)  # A resync of blank images would end at once.
+        cluster.create_array("r", images, clean=False)
         writes, resyncs = zip(*(_round(cluster, n) for n in range(ROUNDS)), strict=True)
     part, note = f"2 nodes, {base.name}", f"n={ROUNDS}"
     return [

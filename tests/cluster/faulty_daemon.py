@@ -10,6 +10,7 @@ $MDCLUSTER_FAULTS control it. A fault lasts while its file exists, unless noted 
   of milliseconds in the file.
 * `slow-copy`, `slow-journal`: each sync or journal write is delayed by the file's milliseconds.
 * `hold-copy`: a sync makes the number of writes in the file, then creates `copy-held` and waits.
+* `thin`: sparse images count as thin. Otherwise a sync writes every sector, which the trace shows.
 * `cut`: all messages from peers are dropped.
 * `refuse-stop`: a clean stop of an array fails, as if a client had just connected.
 * `refuse-sync`: starting a sync fails.
@@ -42,8 +43,9 @@ from mdcluster.core.local.responder import RoundResponder
 from mdcluster.core.model.array import SyncKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.daemon import main, startup
-from mdcluster.md import aio
+from mdcluster.md import aio, member_io
 from mdcluster.md import open as opening
+from mdcluster.md._thin.survey import Survey, survey_member
 from mdcluster.md.driver import ArrayBusyError, DriverError, HungError
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.faults import Direction, DiskAccess, FaultInjector, IoPurpose
@@ -251,6 +253,10 @@ def scan_candidates(patterns: Any, hints: Any, skip: Any = ()) -> tuple[str, ...
     return candidate_paths((), hints[:2], skip) if short else candidate_paths(patterns, hints, skip)
 
 
+def survey_if_thin(*arguments):
+    return survey_member(*arguments) if (RECORDER.directory / "thin").exists() else Survey()
+
+
 _OPEN = device._open
 _APPEND = Store.append
 
@@ -261,6 +267,7 @@ if __name__ == "__main__":
     setattr(Store, "append", slow_append)  # noqa: B010
     Runtime.message = message_unless_cut
     aio.Context.run = run_or_die
+    member_io.survey_member = survey_if_thin
     RoundResponder.on_abandon = abandon_unless_missed
     setattr(registry, "candidate_paths", scan_candidates)  # noqa: B010
     RECORDER.record("start", at_s=time.time())

@@ -15,6 +15,8 @@ TIB, START_BYTES = 1 << 40, 64 << 20
 @pytest.mark.parametrize(("level", "speed"), [(1, "max"), (10, "200M")])
 def test_create_over_data_and_replace(cluster, capsys, level, speed):
     mdcadm = mdcadm_runner(cluster, capsys)
+    for daemon in cluster.live_daemons:
+        daemon.set_fault("thin", "")
     images = old, mirror, new = [str(cluster.image(f"t{level}-{n}", 10 << 20)) for n in range(3)]
     places = [START_BYTES + at for at in (1 << 20, 3 * TIB + 4096, 9 * TIB)]
     with open_fd(old, os.O_WRONLY) as fd:
