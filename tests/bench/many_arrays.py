@@ -1,11 +1,14 @@
 """The time from the writer's death until hundreds of arrays are resynced, and where it goes."""
 
+import os
 import time
 from collections import Counter
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
 from mdcluster.control.verbs import NoArgs, Verb
+from mdcluster.daemon.resources import REALTIME_PRIORITY
 from mdcluster.handlers import _clone_monitor
 from tests.bench import scale
 from tests.bench.figures import Figure, progress
@@ -36,6 +39,11 @@ def with_disk(base: Path, arrays: int) -> list[Figure]:
 def with_etcd(base: Path, arrays: int) -> list[Figure]:
     base.mkdir()
     with Etcd(base / "server") as etcd:
+        # A real etcd has its own host. Here, the daemons' real-time threads would starve it.
+        for thread in os.listdir(f"/proc/{etcd.process.pid}/task"):
+            with suppress(PermissionError):
+                priority = os.sched_param(REALTIME_PRIORITY + 1)
+                os.sched_setscheduler(int(thread), os.SCHED_RR, priority)
         return _measure(base, 2, f"[quorum]\netcd = '{etcd.url}'\n", arrays)
 
 

@@ -10,9 +10,13 @@ from tests.sim.workload import Workload
 TURN_US = 5_000_000
 
 
-def limits_for(seed):
+def is_large(seed):
     """Treat the cluster of every fifth seed as large, except for the fixed seeds of CI."""
-    return nullcontext() if seed < 1000 or seed % 5 else as_large()
+    return seed >= 1000 and seed % 5 == 0
+
+
+def limits_for(seed):
+    return as_large() if is_large(seed) else nullcontext()
 
 
 @contextmanager

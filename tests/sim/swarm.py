@@ -134,6 +134,8 @@ def random_config(seed: int) -> RunConfig:
     quirks.reports_no_writes = Random(f"seems idle {seed}").random() < 0.3
     quirks.shares_disks = Random(f"one disk {seed}").random() < 0.25
     config.bad_sector_seed = seed
+    if large_clusters.is_large(seed):  # Slots are read only in arrays that need no sync.
+        config.arrays, config.assume_clean = 2, True
     if config.crash_loses_bits:
         config.settle_limit_us += 30 * SECOND_US  # repairs after crashes need more writer transfers
     return config

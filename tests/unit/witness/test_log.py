@@ -185,7 +185,8 @@ def test_a_timeout_costs_a_new_log_only_if_the_write_could_land_later(connect, h
 def test_a_full_log_is_replaced_and_too_many_commits_leave_the_old_ones(disk, monkeypatch):
     client, commits = on_disk(disk), large()
     monkeypatch.setattr(_log, "SIZE_MAX_BYTES", store(client, commits).snapshot_bytes)
-    assert store(client, commits := commit(commits, 1)).snapshot_count == 2
+    commits = commit(commits, 1)
+    assert store(client, commits).snapshot_count == 2
     with pytest.raises(WitnessError, match="do not fit"):
         store(client, large(130))
     assert read(on_disk(disk)).snapshot == commits
