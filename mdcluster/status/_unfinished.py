@@ -67,8 +67,11 @@ def differences(before: ArrayState, after: ArrayState) -> Iterator[str]:
     was, now = info(before), info(after)
     if now and (was is None or was.state is not now.state):
         yield f"the {now.text}"
-    elif was and after.scrub and after.scrub.phase is ScrubPhase.CANCELLED:
-        yield f"the {was.kind} is cancelled"
+    request = _scrubs.request_of(before)
+    if request is None or not request.is_open or now or _scrubs.running(after):
+        return
+    if after.scrub or not (before.scrub or _has_result(after, request)):
+        yield f"the {_scrubs.kind_of(request)} is cancelled"  # Below level 7, by any interruption.
 
 
 class AwaitedWork:

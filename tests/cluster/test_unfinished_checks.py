@@ -1,14 +1,13 @@
 """Checks and repairs that are interrupted, confined to a time window, or held up by stuck syncs."""
 
 import json
+from unittest.mock import patch
 
 import pytest
 
-from mdcluster.control.arrays import WaitResult
-from mdcluster.control.client import Client
-from mdcluster.control.verbs import ArrayArgs, Verb
 from mdcluster.tools.commands import _check_run
 from mdcluster.tools.mdcadm import main
+from mdcluster.tools.render import progress
 from tests.cluster.images import superblock
 from tests.cluster.traced import TracedCluster
 from tests.unit.tools import schemas
@@ -34,14 +33,16 @@ class Host:
         schemas.check("scheduled-check", document)
         return {result["array"]: result["state"] for result in document["results"]}
 
-    def wait_during(self, line):
-        """Run the command while a wait is in progress, and return what that leaves unfinished."""
-        lines = [line]
-        with Client(self.cluster.writer().socket) as client:
-            reply = client.query(
-                Verb.WAIT, ArrayArgs("r"), WaitResult, lambda _: lines and self.run(lines.pop())
-            )
-        return reply.unfinished
+    def wait_during(self, line, code=2):
+        """Run the command once `--wait` has begun to wait, and return the output of `--wait`."""
+
+        def interfere(*args):
+            self.run(line)
+            return make_progress(*args)
+
+        make_progress = progress.make_progress
+        with patch.object(progress, "make_progress", interfere):
+            return self.run("--wait r", code)
 
 
 @pytest.fixture
@@ -73,21 +74,23 @@ def test_interrupted_work_is_reported_and_continues(host):
     schemas.check("detail", json.loads(host.run("-D --json r")))
     schemas.check("wait", json.loads(host.run("--wait --json r", code=1)))
     host.run("--resume r")
-    assert host.wait_during("--sync-speed=max") is None
+    host.wait_during("--sync-speed=max", code=0)
     host.until_detail_has("1 sector differs")
 
     host.run("--sync-speed=1K")
     host.run("--action=check r")
-    assert host.wait_during("--action=idle r") == "the check was cancelled"
+    assert "the check was cancelled" in host.wait_during("--action=idle r")
     trusted = host.cluster.images / "r0"
     host.run(f"--action=repair --trust={trusted} r")
     assert "repair is abandoned" in host.wait_during(f"r --fail {trusted}")
     assert "mdcadm --action=idle r" in host.run("--why r")
     host.run("--action=idle r")
     assert "abandoned" not in host.run("--why r")
+    history = host.run("--history r")
+    assert history.count("check is cancelled") == 1 and "repair is abandoned" in history
 
 
-def test_a_scheduled_check_keeps_to_its_window_and_passes_a_stuck_sync(host, monkeypatch):
+def test_a_scheduled_check_keeps_to_its_window_and_passes_a_stuck_sync(host):
     assert "such as 6h" in host.run("--scheduled-check --duration=soon", code=2)
     host.cluster.until(
         lambda: host.scheduled("--duration=1s") == {"r": "postponed", "s": "due"},
@@ -98,8 +101,7 @@ def test_a_scheduled_check_keeps_to_its_window_and_passes_a_stuck_sync(host, mon
     host.cluster.until_in_sync("r")
     assert "check is postponed" in host.run("--why r")
 
-    with monkeypatch.context() as patch:
-        patch.setattr(_check_run, "STUCK_AFTER_S", 0)
+    with patch.object(_check_run, "STUCK_AFTER_S", 0):
         assert host.scheduled(code=1) == {"r": "failed", "s": "failed"}
     assert "checking" in host.run("-D s")
     host.run("--pause r")
