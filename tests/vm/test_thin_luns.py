@@ -140,6 +140,23 @@ def re_add(cluster, missed):
     cluster.until_in_sync(limit_s=40)
 
 
+def test_new_space_is_synced_and_covered_by_every_bitmap(cluster, lab):
+    write(follower(cluster), [DATA_OFFSET_BYTES + 300 * GIB], b"old", "/dev/mapper/d1")
+    create(cluster, 1, "100G")
+    run(cluster, "mdcadm --grow data --size=1T")
+    cluster.until(lambda: cluster.detail().array_sectors == TIB // 512, "the array grows")
+    cluster.until_in_sync(limit_s=40)
+    assert_equal_and_thin(lab, ("d1", "d2"), 1)
+
+    # The writer's own bits would cover the new space, and hide a gap in the follower's.
+    writer = lab[cluster.writer()]
+    writer.run(f"mdcadm --stop --local {ARRAY} && mdcadm --assemble --local {ARRAY}", timeout_s=40)
+    if cluster.writer() != writer.name:
+        run(cluster, f"mdcadm --transfer {writer.name}")
+    re_add(cluster, [500 * GIB])
+    assert_equal_and_thin(lab, ("d1", "d2"), 2)
+
+
 def test_create_over_data_then_re_add_and_crash(cluster, lab):
     other = follower(cluster)
     write(other, [DATA_OFFSET_BYTES + at for at in PLACES], b"old", "/dev/mapper/d1")
@@ -158,20 +175,3 @@ def test_create_over_data_then_re_add_and_crash(cluster, lab):
     cluster.until_running("data", *cluster.daemons)
     cluster.until_in_sync(limit_s=40)
     assert_equal_and_thin(lab, ("d1", "d2"), len(PLACES) + 3)
-
-
-def test_new_space_is_synced_and_covered_by_every_bitmap(cluster, lab):
-    write(follower(cluster), [DATA_OFFSET_BYTES + 300 * GIB], b"old", "/dev/mapper/d1")
-    create(cluster, 1, "100G")
-    run(cluster, "mdcadm --grow data --size=1T")
-    cluster.until(lambda: cluster.detail().array_sectors == TIB // 512, "the array grows")
-    cluster.until_in_sync(limit_s=40)
-    assert_equal_and_thin(lab, ("d1", "d2"), 1)
-
-    # The writer's own bits would cover the new space, and hide a gap in the follower's.
-    writer = lab[cluster.writer()]
-    writer.run(f"mdcadm --stop --local {ARRAY} && mdcadm --assemble --local {ARRAY}", timeout_s=40)
-    if cluster.writer() != writer.name:
-        run(cluster, f"mdcadm --transfer {writer.name}")
-    re_add(cluster, [500 * GIB])
-    assert_equal_and_thin(lab, ("d1", "d2"), 2)

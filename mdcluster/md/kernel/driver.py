@@ -715,9 +715,7 @@ class KernelDriver:
             is_thin = has_thin_target(target, SyncKind.RESYNC)
             with target.roles.guard_bitmap_update():
                 slot._prepare_for_sync(is_thin=is_thin)
-                # md has marked new space only in memory, and a write there would set no bit.
-                may_have_grown = target.takeover.has_unsynced_growth or target.takeover.full_sync
-                (slot._set_without_md if is_thin and not may_have_grown else slot.set)(lo, hi)
+                (slot._set_without_md if is_thin else slot.set)(lo, hi)
                 target.bitmap.mark_chunks_md_will_copy()
 
         await self._run_in_worker(target, mark)

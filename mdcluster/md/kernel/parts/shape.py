@@ -88,22 +88,25 @@ class ArrayShape:
     def _set_component_size(self, size_sectors: int) -> None:
         """Set `component_size`. md drains all I/O and keeps only the bits flagged for resync
         (md-bitmap.c, md_bitmap_resize), so a degraded array flags all its bits before a shrink."""
-        if size_sectors > self.md.state.size_sectors:
+        if grows := size_sectors > self.md.state.size_sectors:
             self.reload_gates()
             for member in self.table.members.values():
                 member.dir.write("size", size_sectors // 2)
         elif self.bitmap.slot is not None and self.table.was_degraded:
             self.bitmap.slot.mark_dirty_for_resync()
-        self.takeover.has_unsynced_growth = (
-            self.takeover.has_unsynced_growth or size_sectors > self.md.state.size_sectors
-        )
+        self.takeover.has_unsynced_growth |= grows
         self.takeover.save()
         with self.ranges.all_suspended():
             self.md.dir.write("component_size", size_sectors // 2)
-        self.md.state = replace(self.md.state, size_sectors=size_sectors)
-        self.md.geometry = geometry_of(self.md.state)
-        if self.bitmap.slot is not None:
-            self.bitmap.slot.resize()
+            self.md.state = replace(self.md.state, size_sectors=size_sectors)
+            self.md.geometry = geometry_of(self.md.state)
+            if (slot := self.bitmap.slot) is not None:
+                slot.resize()
+                if grows:
+                    # md takes the new chunks for dirty without writing their bits, so no write
+                    # there would set one (md-bitmap.c, md_bitmap_startwrite).
+                    with self.roles.guard_bitmap_update():
+                        slot.restore_resync_bits()
         self.reads.apply()
 
     def reload_gates(self) -> None:
