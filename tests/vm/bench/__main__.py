@@ -16,7 +16,20 @@ from types import FrameType
 
 from tests.bench.figures import Figure, show
 from tests.bench.figures import progress as on_terminal
-from tests.vm.bench import arrays, chunks, compare, cpu, gate, idle, machine, sites, takeover
+from tests.vm.bench import (
+    arrays,
+    chunks,
+    compare,
+    cpu,
+    failover,
+    follower,
+    gate,
+    idle,
+    layers,
+    machine,
+    sites,
+    takeover,
+)
 from tests.vm.bench.cluster import RunOptions
 from tests.vm.bench.rounds import Round, SavedRun, merge_documents, parse
 from tests.vm.bench.stacks import CLUSTERED, PLAIN
@@ -48,6 +61,12 @@ FAMILIES = {
         f"sites-{how}": Family(partial(sites.measure, how), partial(sites.table, how))
         for how in sites.TARGETS_S
     },
+    "services": Family(failover.measure, failover.table),
+    **{
+        f"layers-{how}": Family(partial(layers.measure, how), partial(layers.table, how))
+        for how in layers.DISK_KINDS
+    },
+    "follower": Family(follower.measure, follower.table),
     "chunks": Family(chunks.measure, chunks.table),
     "idle": Family(idle.measure, idle.table),
     "arrays": Family(arrays.measure, arrays.table),

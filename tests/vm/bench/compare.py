@@ -56,7 +56,7 @@ def measure(run: RunOptions) -> Iterator[Round]:
     order = [name for name in (PLAIN, OURS, CLUSTERED) if name in wanted]
     disks = [Disk(disk, writes.ARRAY_MIB + METADATA_MIB) for disk in MEMBERS]
     with Lab(nodes=2, disks=disks, kernel=run.kernel, udev=True) as lab:
-        _prepare(lab, max(one.written_mib for one in figures) + METADATA_MIB)
+        prepare(lab, max(one.written_mib for one in figures) + METADATA_MIB)
         stacks: dict[str, Stack]
         stacks = {PLAIN: PlainMd(lab), OURS: Mdcluster(lab), CLUSTERED: ClusteredMd(lab)}
         running = stacks[PLAIN]
@@ -89,7 +89,7 @@ def _measure(figure: Comparison, stack: Stack, run: RunOptions) -> dict[str, flo
         raise
 
 
-def _prepare(lab: Lab, size_mib: int) -> None:
+def prepare(lab: Lab, size_mib: int) -> None:
     if uses_uml():
         size_mib = writes.SPAN_MIB + METADATA_MIB
         lab.each(_fold_disks)

@@ -99,6 +99,7 @@ class Mdcluster:
 
 class PlainMd:
     tool = "mdadm"
+    disks = DISKS
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
@@ -120,7 +121,9 @@ class PlainMd:
 
     def _create(self, options: str) -> None:
         # An internal bitmap is mdadm's default above 100 GiB.
-        self._hosts[0].run(f"mdadm --create {DEVICE} --run -n2 --bitmap=internal {options} {DISKS}")
+        self._hosts[0].run(
+            f"mdadm --create {DEVICE} --run -n2 --bitmap=internal {options} {self.disks}"
+        )
 
     def wait_running(self) -> None:
         """Do nothing, because `mdadm --create` returns only when the array runs."""

@@ -62,9 +62,9 @@ def measure_stall(stack: Stack) -> dict[str, float]:
     for speed, size_mib in STALL_MIB.items():
         stack.create(size_mib, clean=False, speed_kib=speed * 10**6 // 1024)
         stack.wait_running()
-        began_s, began_mb = _read_mb(first)
+        began_s, began_mb = read_mb(first)
         (job,) = run_fio(follower, "--runtime=20 --name=stall")
-        ended_s, ended_mb = _read_mb(first)
+        ended_s, ended_mb = read_mb(first)
         stack.destroy()
         found |= {
             f"at{speed}_longest_ms": job["lat_ns"]["max"] / 1e6,
@@ -74,7 +74,7 @@ def measure_stall(stack: Stack) -> dict[str, float]:
     return found
 
 
-def _read_mb(guest: Guest) -> tuple[float, float]:
+def read_mb(guest: Guest) -> tuple[float, float]:
     """Return the guest's uptime in seconds, and the MB that it has read from the members."""
     files = f"$(stat -L -c /sys/dev/block/%Hr:%Lr/stat {DISKS})"
     uptime, *stats = guest.run(f"cat /proc/uptime {files}").lines

@@ -56,10 +56,12 @@ KillSignal=SIGKILL
 [Install]
 WantedBy=mdclusterd.service
 """
-CREATE = """
+MAKE_FILE_SYSTEM = """
 mdcadm --create /dev/md/data -R -l1 -n2 --assume-clean --exclusive --bitmap-chunk=1M /dev/mapper/d?
 udevadm settle; mkfs.ext4 -q -b4096 -m0 -N4096 -E nodiscard /dev/md_data
 mkdir -p /srv/data; mount /dev/md_data /srv/data
+"""
+CREATE = """
 pg_createcluster -d /srv/data/pg -p 5440 --locale=C {version} lab -- --wal-segsize=1 --no-sync
 cd /etc/postgresql/{version}/lab
 echo host all all 10.77.0.0/24 trust >>pg_hba.conf
@@ -77,6 +79,8 @@ tar cPf /tmp/settings.tar $PWD /var/log/postgresql/*-lab.log
 
 
 class DatabaseCluster(InstalledCluster):
+    prepare_script = PREPARE
+
     def __init__(self, lab, fencing):
         super().__init__(lab.without("node3"), watchdog_ms=10_000 * (fencing == "watchdog"))
         self._settings += sites.SITES
@@ -103,14 +107,17 @@ class DatabaseCluster(InstalledCluster):
                 "/etc/iscsi/initiatorname.iscsi": f"InitiatorName={sites.IQN}:{guest.name}\n",
                 "/etc/modprobe.d/softdog.conf": "options softdog nowayout=0\n",
                 "/etc/log-in": sites.LOG_IN,
-                "/etc/prepare": PREPARE,
+                "/etc/prepare": self.prepare_script,
                 "/etc/systemd/system/prepare.service": PREPARE_UNIT,
             }.items():
                 guest.write_text(path, text)
         self.each(SOFTDOG + "systemctl enable --now prepare")
         super().install()
+        self.create_failover()
+
+    def create_failover(self):
         first, second = self.lab.guests
-        shell(first, CREATE.format(version=self._version))
+        shell(first, MAKE_FILE_SYSTEM + CREATE.format(version=self._version))
         second.run("tar xPf -", stdin=first.read_bytes("/tmp/settings.tar"))
         self.each("sync")
         self.outside.run("sync")
