@@ -4,10 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.events import PeerDown
+from mdcluster.core.events import PeerDown, SuperblocksWritten
 from mdcluster.core.leader.commit import _blank_slots, _superblock_pacer
 from mdcluster.core.model._blank_slots import ReadSlot, SlotRead
 from mdcluster.core.model.array import Member, MemberState
+from mdcluster.core.model.changes import EndIncarnation
 from tests.support import writer_world
 from tests.support.writer_world import INCARNATIONS, array, elected
 
@@ -58,3 +59,23 @@ def test_hung_reads_are_limited_and_hold_up_no_array(world):
     world.run(world.now_ms + _blank_slots.SLOW_READ_MS + 500)
     assert len(reads(world)) == _blank_slots.READS_MAX
     assert all(world.node.stable_state.array(key).slot_of(DEAD).dirty for key in world.arrays)
+
+
+def test_a_first_commit_is_not_skipped_amid_its_write_once_the_cluster_is_small(monkeypatch):
+    monkeypatch.setattr(_superblock_pacer, "UNPACED_ARRAYS_MAX", 0)
+    world = writer_world.LargeWorld(_superblock_pacer.WRITES_MAX + 1, level=7)
+    step, held = world.step, []
+    world.step = lambda ev: held.append(ev) if isinstance(ev, SuperblocksWritten) else step(ev)
+    while not held:
+        world.run(world.now_ms + 1)
+    (waiting,) = set(world.arrays) - {ev.array for ev in held}
+    monkeypatch.undo()  # A release has the same effect.
+    term = world.node.term
+    term.commits.on_gate_opened()
+    term.detector.confirm_fence(DEAD)
+    term.commits.propose_internal(EndIncarnation(waiting, DEAD))
+    del world.step
+    world.events.extend(held)
+    world.run(world.now_ms + 1000)
+    assert DEAD not in world.node.stable_state.array(waiting).running
+    assert not term.commits.pipelines[waiting].unapplied

@@ -29,6 +29,7 @@ class SuperblockPacer:
     def admit(self, pipeline: Pipeline, arrays: int) -> bool:
         """Return whether the write may start. If not, `due_keys` yields its key later."""
         if arrays <= UNPACED_ARRAYS_MAX:
+            self._waiting.pop(pipeline.key, None)  # The cluster may just have shrunk.
             return True
         if self._has_room() or _is_urgent(pipeline):
             self._waiting.pop(pipeline.key, None)
