@@ -133,7 +133,8 @@ class QuorumDisk:
             return None  # The node that claimed this slot has never completed a write.
         if len({copy.record.node for copy in copies}) != 1:
             raise self._damage_error(f"slot {slot}")
-        return max(copies, key=lambda copy: copy.serial)
+        # A failed write of the first copy may land after its retry, which has the same serial.
+        return max(reversed(copies), key=lambda copy: copy.serial)
 
     def _damage_error(self, what: str) -> WitnessError:
         return WitnessError(

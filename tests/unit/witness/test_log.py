@@ -214,3 +214,22 @@ def test_format_1_is_read_and_shown(disk, capsys):
     assert read(on_disk(disk)).snapshot == commit(large(), 65)
     assert mdcinspect.main(["quorum-disk", disk]) == 0
     assert "r064: (term, seq) = (3, 2)" in capsys.readouterr().out
+
+
+def test_a_register_that_reaches_the_disk_after_its_retry_hides_no_commit(disk):
+    client, commits, late = on_disk(disk), large(), []
+    store(client, commits)
+
+    def time_out(offset, data):
+        if offset < MIB:
+            late.extend((offset, data))
+            raise WitnessError("timed out")
+        poke(disk, offset, data)
+
+    client.backend._write = time_out
+    with pytest.raises(WitnessError, match="timed out"):
+        store(client, commits := commit(commits, 1))
+    del client.backend._write
+    store(client, commits := commit(commits, 2))
+    poke(disk, *late)
+    assert read(on_disk(disk)).snapshot == commits
