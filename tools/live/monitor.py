@@ -120,10 +120,7 @@ class _Monitor:
             quiet = self._last_poll is not None and bool(self._last_poll.status.writer)
             quiet = quiet and not courier.is_busy and not self._detector.has_pending_alert
             if self._arrays.has_many:  # Their events never pause, and each poll is costly.
-                end_s = time.monotonic() + max(idle_s, MIN_POLL_S)
-                while (left_s := end_s - time.monotonic()) > 0:
-                    lines, _ = subscription.wait_for_events(left_s)
-                    self._arrays.on_events(line.event for line in lines)
+                _wait_for_change(subscription, self._arrays, idle_s)
                 continue
             lines, _ = subscription.wait_for_events(idle_s if quiet else min(idle_s, FAST_POLL_S))
             time.sleep(MIN_POLL_S)  # Let related events arrive, so that one poll covers them all.
@@ -158,6 +155,16 @@ class _Monitor:
         if self._last_poll is None:
             return "unknown: no daemon here\n"
         return mdstat(self._last_poll.arrays)
+
+
+def _wait_for_change(subscription: EventSubscription, arrays: ArrayCache, idle_s: float) -> None:
+    """End the wait soon after a change, because a failed member can be back within seconds."""
+    end_s = time.monotonic() + max(idle_s, MIN_POLL_S)
+    while (left_s := end_s - time.monotonic()) > 0:
+        kinds = {line.event for line in subscription.wait_for_events(left_s)[0]}
+        arrays.on_events(kinds)
+        if "changed" in kinds:
+            end_s = min(end_s, time.monotonic() + MIN_POLL_S)
 
 
 def _exit_now(command: Command) -> NoReturn:

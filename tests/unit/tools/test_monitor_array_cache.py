@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from mdcluster.tools.live import monitor
 from mdcluster.tools.live._alerting.array_cache import ArrayCache
 
 EVERY_POLL = [*range(0, 65, 5)]
@@ -35,3 +36,16 @@ def test_many_arrays_are_fetched_after_a_change(arrays, sync, event, problem, ex
             status.problems = (SimpleNamespace(key="slow"),) * problem
         assert len(cache.get(status, now_s * 1000)) == arrays
     assert fetched_s == expected_s
+
+
+@pytest.mark.parametrize(("event", "expected_s"), [("committed", 5), ("changed", 1.5)])
+def test_only_a_change_brings_the_next_poll_forward(monkeypatch, event, expected_s):
+    clock = SimpleNamespace(now_s=0, monotonic=lambda: clock.now_s)
+    monkeypatch.setattr(monitor, "time", clock)
+
+    def wait(_):
+        clock.now_s += 0.5
+        return [SimpleNamespace(event=event)], []
+
+    monitor._wait_for_change(SimpleNamespace(wait_for_events=wait), ArrayCache(tuple), 5)
+    assert clock.now_s == expected_s
