@@ -901,7 +901,14 @@ class KernelDriver:
     async def _run_in_worker(
         self, target: KernelArray, call: Callable[[], T], deadline_ms: int | None = None
     ) -> T:
-        key, extend = target.md.dir.name, _slow_disk_deadline_extender(target)
+        key, md_waits = target.md.dir.name, _slow_disk_deadline_extender(target)
+        running, end_s = self._arrays.get(target.md.state.uuid), time.monotonic() + DISK_TIMEOUT_S
+
+        def extend() -> bool:
+            # A copy in user space bypasses the error gates, so they do not show its slow requests.
+            stop_waits = bool(running and running.sync and running.sync._stop_awaits_copy)
+            return md_waits() or (stop_waits and time.monotonic() < end_s)
+
         return await self._workers.run(key, deadline_ms or self._deadline_ms, call, extend)
 
     async def _run_to_end(self, target: KernelArray, call: Callable[[], T]) -> T:

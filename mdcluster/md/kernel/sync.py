@@ -513,6 +513,10 @@ class KernelSync:
         with self._copy_lock:
             pass
 
+    @property
+    def _stop_awaits_copy(self) -> bool:
+        return self._stopping and self._copy_lock.locked()
+
     def stop(self) -> None:
         """Stop the sync and freeze the array. Nothing is copied after this returns."""
         self.interrupt()

@@ -5,7 +5,7 @@ import shutil
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -18,7 +18,7 @@ import pytest
 from mdcluster.core.model.array import MemberState, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.md.driver import DriverError, MemberStatus
+from mdcluster.md.driver import DriverError, HungError, MemberStatus
 from mdcluster.md.kernel import array_watcher as kernel_watch
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.array_watcher import ArrayWatcher
@@ -440,6 +440,31 @@ def test_every_host_marks_grown_space_for_resync(md: FakeMd, tmp_path: Path) -> 
     found.takeover.mark_resynced()
     notes = read_takeover_file(tmp_path / "run/md_data.json")
     assert notes is not None and not notes.full_sync and slot.next_sector_to_copy(0) is None
+
+
+@pytest.mark.parametrize("answers", [True, False])
+async def test_a_slow_copy_in_user_space_is_not_a_hung_md(md, tmp_path, monkeypatch, answers):
+    """HungError gets the writer fenced, so a disk has as long to answer as when md copies."""
+    found, deadlines = md.kernel_array(tmp_path), []
+    sync = KernelSync(found, SyncKind.RECOVER, 0, lambda: None)
+    sync._stopping = True
+    driver = KernelDriver(lambda: None, write_deadline_ms=10, suspend_deadline_ms=10)
+    driver._arrays[ARRAY] = _RunningArray(found, MagicMock(), sync)
+    monkeypatch.setattr(found.freezer, "freeze", lambda: None)
+
+    def md_waits(_):
+        deadlines.append(None)
+        if len(deadlines) == 3:
+            disk.close()
+        return len(deadlines) >= 3
+
+    monkeypatch.setattr(MemberTable, "waits_for_devices", property(md_waits))
+    monkeypatch.setattr("mdcluster.md.kernel.driver.DISK_TIMEOUT_S", TIMEOUT_S * answers)
+    with ExitStack() as disk, nullcontext() if answers else pytest.raises(HungError):
+        disk.enter_context(sync._copy_lock)
+        await driver.stop_sync(ARRAY)
+    await wait_until(lambda: not driver._workers.is_overdue("md_data"))
+    assert (driver._arrays[ARRAY].sync is None) == answers
 
 
 def test_merged_bits_are_waited_for(

@@ -442,7 +442,7 @@ async def test_a_stuck_stop_sync_raises_hung_error(in_use: KernelArray, tmp_path
         sysfs_root=tmp_path,
     )
     back = threading.Event()
-    sync = cast(KernelSync, SimpleNamespace(stop=back.wait))
+    sync = cast(KernelSync, SimpleNamespace(_stop_awaits_copy=False, stop=back.wait))
     driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None), sync)
     with pytest.raises(HungError, match="hung while stopping"):
         await driver.stop_sync(ARRAY)
