@@ -67,6 +67,9 @@ def differences(before: ArrayState, after: ArrayState) -> Iterator[str]:
     was, now = info(before), info(after)
     if now and (was is None or was.state is not now.state):
         yield f"the {now.text}"
+    if was and was.state is not UnfinishedState.ABANDONED and _scrubs.running(after):
+        how = "continues" if _scrubs.gives_way(after) else "is replaced by a new request"
+        yield f"the unfinished {was.kind} {how}"
     request = _scrubs.request_of(before)
     if request is None or not request.is_open or now or _scrubs.running(after):
         return

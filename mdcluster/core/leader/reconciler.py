@@ -224,7 +224,8 @@ class Reconciler:
             self._syncs.begun.add((state.uuid, state.last_sync_serial + 1))
             self._commits.propose_internal(changes.BeginSync(state.uuid, kind))
         elif state.sync is None and _scrubs.may_resume(state):
-            self._commits.propose_internal(_syncs.ResumeScrub(state.uuid))
+            if not self._memory.repairs._is_deferred(state.uuid):
+                self._commits.propose_internal(_syncs.ResumeScrub(state.uuid))
         elif state.sync is not None and state.uuid not in self._syncs.jobs:
             self._syncs.start(state)
 
@@ -252,6 +253,8 @@ class Reconciler:
         self._next_writer_search_ms = now_ms + 1  # one search per step covers all arrays
         states = [s for _, s in self._commits.committed_arrays() if self._detector.all_reported(s)]
         stuck = self._stuck_syncs.find(states, self._syncs.jobs)
+        # While md hangs here, a transfer would only keep the write gate closed until it times out.
+        stuck = {array for array in stuck if not self._replica.is_applying(array)}
         able = writers_for_urgent_sync(
             states,
             self._env.me.node,

@@ -32,6 +32,7 @@ class Scrub:
     listed_only: bool = False
     until_s: int = 0  # the Unix time at which it is to be postponed; 0 for never
     phase: ScrubPhase = ScrubPhase.DUE
+    resumed: bool = False
 
     @property
     def is_open(self) -> bool:

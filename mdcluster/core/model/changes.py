@@ -359,7 +359,7 @@ class CancelScrub:
 
     TAG: ClassVar[str] = "StopLooking"
     array: ArrayId
-    background: bool = added(False, since=7)  # only interrupt an automatic repair
+    background: bool = added(False, since=7)  # only interrupt a sync that began by itself
 
 
 @dataclass(frozen=True, slots=True)

@@ -129,7 +129,7 @@ def apply_change(
         refusal = snapshots.snapshot_refusal(state, change, force)
         # Some changes interrupt an automatic repair. Outside a dry run, it has already stopped.
         interrupts = Policy.REFUSED_DURING_SYNC in policy_of(change)
-        idle = crash_repair.interrupt_repair(state) if interrupts else state
+        idle = _scrubs.give_way(state) if interrupts else state
         result = refusal or _HANDLERS[type(change)](idle, change, context)
     if isinstance(result, str):
         return Refused(result)
@@ -765,7 +765,7 @@ _HANDLERS: dict[type, Callable[[ArrayState, Any, _ChangeContext], ArrayState | s
     changes.Checkpoint: lambda state, change, _: note_checkpoint(state, change),
     changes.EndSync: lambda state, change, _: end_sync(state, change),
     changes.CancelScrub: lambda state, change, _: (
-        crash_repair.interrupt_repair(state) if change.background else cancel_scrub(state)
+        _scrubs.give_way(state) if change.background else cancel_scrub(state)
     ),
     _syncs.ResumeScrub: lambda state, *_: _scrubs.resume(state),
     _syncs.SetCheckWindow: lambda state, change, _: _scrubs.set_window(state, change),

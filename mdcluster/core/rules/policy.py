@@ -34,7 +34,7 @@ class Policy(Flag):
     ALLOWED_IF_RELEASED = auto()
     """The change is accepted even while the array is being converted to plain md."""
     REFUSED_DURING_SYNC = auto()
-    """The change interrupts an automatic repair, and is refused during any other sync."""
+    """The change interrupts an automatic or resumed scrub, and is refused during any other sync."""
 
 
 def _pause_policy(change: changes.SetPaused) -> Policy:

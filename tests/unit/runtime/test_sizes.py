@@ -5,19 +5,21 @@ from dataclasses import replace
 from mdcluster.core.effects import Effect, Send
 from mdcluster.core.events import Event, ShutdownRequested
 from mdcluster.core.messages import DryRunReply, Vote
-from mdcluster.core.model.array import Snapshot
+from mdcluster.core.model.array import ActiveSync, CheckResult, Snapshot, SyncKind
 from mdcluster.core.model.changes import DryRunPlan, PlannedChange
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import (
     ARRAYS_MAX,
 )
 from mdcluster.core.quorum import vote_parts
+from mdcluster.core.rules.cluster.capacity import CLUSTER_MEMBERS_MAX
 from mdcluster.members.area import encode_ring_payload
 from mdcluster.metadata.rings import PAYLOAD_BYTES_MAX
 from mdcluster.runtime.loop import CODEC, TOO_MANY_CHANGES
 from tests.support.largest_array import (
     INCARNATIONS,
     RECENT,
+    SECTORS,
     VERSION,
     array,
     uuid,
@@ -36,6 +38,16 @@ def test_a_vote_for_the_largest_cluster_can_be_given() -> None:
     nodes = tuple(incarnation.node for incarnation in INCARNATIONS)
     snapshot = Snapshot(uuid(0), "n" * 32, uuid(0), 0, 1 << 31, readers=nodes)
     state = replace(array(0), stopped_on=nodes, snapshot=snapshot)
+    sync = ActiveSync(1 << 31, SyncKind.REPAIR, SECTORS, 1 << 31, False, (), uuid(0), True, True)
+    state = replace(
+        state,
+        sync=sync,
+        scrub=replace(state.scrub, resumed=True),
+        last_check=CheckResult(SyncKind.REPAIR, 1 << 31, SECTORS),
+        mismatched_sectors=SECTORS,
+        # The arrays of the first part have all the members that a cluster may have.
+        members=state.members[: CLUSTER_MEMBERS_MAX // (vote_parts.ENTRIES_PER_PART - 1) + 1],
+    )
     states = [replace(state, uuid=uuid(n)) for n in range(ARRAYS_MAX)]
     entries = [Entry(state.uuid, VERSION, state, RECENT) for state in states]
     entries.insert(0, cluster_entry())

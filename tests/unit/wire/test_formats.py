@@ -18,7 +18,7 @@ PROTOCOLS = {
     4: "0ff0b361f801",
     5: "1231650cb9d6",
     6: "cba01ab35471",
-    7: "ae4006c96714",
+    7: "fcacf8d5ac44",
 }
 JOURNALS = {
     2: "8eea1d36b1cd",
@@ -26,7 +26,7 @@ JOURNALS = {
     4: "b6bb560a80c2",
     5: "41b299308590",
     6: "e6652686531f",
-    7: "a8759784a2c4",
+    7: "4ff5e2c809ff",
 }
 """The fingerprint of the classes at each feature level. A released level must never change."""
 

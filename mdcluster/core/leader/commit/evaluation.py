@@ -72,6 +72,7 @@ from mdcluster.core.rules.forks import resolves_fork
 from mdcluster.core.rules.placement import is_only_node_started
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.snapshots import snapshot_conflict
+from mdcluster.core.rules.sync import _scrubs
 from mdcluster.core.rules.sync.crash_repair import is_repairing
 from mdcluster.core.rules.sync.unowned import must_start_for_scrub
 
@@ -542,11 +543,12 @@ def _why_await_bitmap_resync(state: ArrayState | None, change: Change) -> str:
 def _why_await_repair(state: ArrayState | None, change: Change) -> str:
     if (
         state is None
-        or not is_repairing(state)
+        or not _scrubs.gives_way(state)
         or Policy.REFUSED_DURING_SYNC not in policy_of(change)
     ):
         return ""
-    return f"{state.name}: interrupting the background repair"
+    work = "background repair" if is_repairing(state) else "resumed check or repair"
+    return f"{state.name}: interrupting the {work}"
 
 
 def committed_state(pipeline: Pipeline) -> ArrayState | ClusterState | None:

@@ -8,6 +8,8 @@ from mdcluster.core.leader.sync.job import SyncJob
 from mdcluster.core.leader.sync.writer_choice import due_sync
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId
+from mdcluster.core.rules.sync import _scrubs
+from mdcluster.core.rules.sync.crash_repair import may_start_crash_repair
 
 HELD_MAX_MS: Final = 30_000
 """A sync is also stuck if a change of its array has kept it from copying for this long."""
@@ -29,9 +31,14 @@ class StuckSyncs:
                 continue
             if job is not None and job._keeps_failing and not job.is_stalled:
                 stuck.add(state.uuid)
-            elif job is None or job._awaits_change:
+            elif job._awaits_change if job else not _awaits_repair_turn(state):
                 key = state.uuid, state.last_sync_serial, job.progress()[0] if job else 0
                 self._held_since_ms[key] = earlier.get(key, now_ms)
                 if now_ms - self._held_since_ms[key] >= HELD_MAX_MS:
                     stuck.add(state.uuid)
         return stuck
+
+
+def _awaits_repair_turn(state: ArrayState) -> bool:
+    """Repairs after a crash run one at a time. Another writer would have to wait as well."""
+    return may_start_crash_repair(state) and not _scrubs.may_resume(state)

@@ -1,6 +1,7 @@
 """A check or repair by command is completed, or `ArrayState.scrub` says why it is not.
 
 * Any rule may end the sync. `follow` runs after all of them and keeps the position and options.
+* Once interrupted, it gives way to commands, and a new request replaces it.
 * It continues only with as many members as it had, so that no sector is passed uncompared.
 * A repair is abandoned once it could keep other data than the command meant. A trusted member that
   was out is recovered from distrusted ones. A lost or recovered member changes a majority. And
@@ -19,9 +20,9 @@ from mdcluster.core.model.array import (
     SyncKind,
 )
 from mdcluster.core.model.changes import AdoptArray, ArrayChange, BeginSync, CancelScrub, EndSync
-from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules import geometry
+from mdcluster.core.rules.sync.crash_repair import is_repairing
 
 
 def kind_of(scrub: Scrub) -> SyncKind:
@@ -66,7 +67,7 @@ def resume(state: ArrayState) -> ArrayState:
     sync = ActiveSync(serial, kind_of(scrub), scrub.position_sectors, scrub.started_s)
     trusted = _trusted_member(state, scrub)
     sync = replace(sync, trusted=trusted.device if trusted else None, listed_only=scrub.listed_only)
-    return replace(state, sync=sync, last_sync_serial=serial)
+    return replace(state, sync=sync, last_sync_serial=serial, scrub=replace(scrub, resumed=True))
 
 
 def _trusted_member(state: ArrayState, scrub: Scrub) -> Member | None:
@@ -89,14 +90,13 @@ def set_window(state: ArrayState, change: SetCheckWindow) -> ArrayState | str:
     return replace(state, scrub=postponed, sync=None if running(state) else state.sync)
 
 
-def replacement_refusal(state: ArrayState, change: BeginSync) -> Reason | None:
-    """Refuse a new request unless it does all the work of the unfinished one."""
-    scrub, is_request = state.scrub, change.kind in SCRUB_KINDS and not change.background
-    if not (is_request and scrub and scrub.is_open and (scrub.repairs or change.listed_only)):
-        return None
-    cause = f"{state.name}: cannot start {change.kind}: a {kind_of(scrub)} is unfinished"
-    hint = Hint("let it finish, or cancel it with ", mdcadm("--action=idle", state.name))
-    return Reason(Code.BUSY, cause, hint)
+def gives_way(state: ArrayState) -> bool:
+    """Return whether the sync began by itself, and so must not get a command refused."""
+    return is_repairing(state) or bool(running(state) and state.scrub and state.scrub.resumed)
+
+
+def give_way(state: ArrayState) -> ArrayState:
+    return replace(state, sync=None) if gives_way(state) else state
 
 
 def cancel(state: ArrayState) -> ArrayState:

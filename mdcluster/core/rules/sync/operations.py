@@ -71,7 +71,7 @@ def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
     start = starts[change.kind]
     if start is None:
         return prefixed(refused, _why_no_sync(state, change))
-    if why := _why_invalid_repair(state, change) or _scrubs.replacement_refusal(state, change):
+    if why := _why_invalid_repair(state, change):
         return why
     serial = state.last_sync_serial + 1
     if change.kind in SCRUB_KINDS and not change.background:
