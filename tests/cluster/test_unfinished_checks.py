@@ -33,7 +33,7 @@ class Host:
         schemas.check("scheduled-check", document)
         return {result["array"]: result["state"] for result in document["results"]}
 
-    def wait_during(self, line, code=2):
+    def wait_during(self, line, code=2, options="--test"):
         """Run the command once `--wait` has begun to wait, and return the output of `--wait`."""
 
         def interfere(*args):
@@ -42,7 +42,7 @@ class Host:
 
         make_progress = progress.make_progress
         with patch.object(progress, "make_progress", interfere):
-            return self.run("--wait r", code)
+            return self.run(f"--wait {options} r", code)
 
 
 @pytest.fixture
@@ -69,6 +69,7 @@ def test_interrupted_work_is_reported_and_continues(host):
     assert "the array is paused" in host.wait_during("--pause r")
     assert "check is interrupted" in host.run("--why r")
     assert "check is interrupted" in host.run("--wait r", code=1)
+    host.run("--wait --test r", code=2)
     doctor = host.run("--doctor", code=None)
     assert "check is interrupted" in doctor and "its copies differ" in doctor
     schemas.check("detail", json.loads(host.run("-D --json r")))
@@ -78,8 +79,9 @@ def test_interrupted_work_is_reported_and_continues(host):
     host.until_detail_has("1 sector differs")
 
     host.run("--sync-speed=1K")
-    host.run("--action=check r")
-    assert "the check was cancelled" in host.wait_during("--action=idle r")
+    for line in ("--action=repair", "--pause", "--resume", "--action=check"):
+        host.run(f"{line} r")
+    assert "the check was cancelled" in host.wait_during("--action=idle r", code=0, options="")
     trusted = host.cluster.images / "r0"
     host.run(f"--action=repair --trust={trusted} r")
     assert "repair is abandoned" in host.wait_during(f"r --fail {trusted}")
@@ -87,6 +89,7 @@ def test_interrupted_work_is_reported_and_continues(host):
     host.run("--action=idle r")
     assert "abandoned" not in host.run("--why r")
     history = host.run("--history r")
+    assert "repair is replaced" in history and "check continues" in history
     assert history.count("check is cancelled") == 1 and "repair is abandoned" in history
 
 

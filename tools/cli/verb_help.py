@@ -85,9 +85,9 @@ VERB_HELP: Final = {
         codes="1 if a device has no superblock or cannot be read."),
     "query": _report("[--query] ARRAY...|DEVICE...", "--query /dev/sdb",
         codes="1 if a name is neither an array of the cluster nor a device that can be opened."),
-    "wait": _report("--wait ARRAY...|--scan", "--wait /dev/md/data", options="scan",
-        codes="0 after waiting, 1 if there was nothing to wait for, 2 if the sync has stopped "
-        "unfinished, the array is unknown or the daemon cannot be reached."),
+    "wait": _report("--wait [--test] ARRAY...|--scan", "--wait /dev/md/data", options="scan test",
+        codes="0 after waiting, 1 if there was nothing to wait for, 2 if the array is unknown or "
+        "the daemon cannot be reached. With --test, also 2 if the work has stopped unfinished."),
     "wait-clean": _report("--wait-clean ARRAY...|--scan", "--wait-clean --scan", options="scan",
         codes="2 if the array is unknown or the daemon cannot be reached."),
 

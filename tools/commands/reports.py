@@ -124,7 +124,7 @@ def why(command: Command, client: Client, output: Output) -> int:
 
 
 def wait(command: Command, client: Client, output: Output) -> int:
-    """Run `--wait`. Return 0 once the syncs are complete, 1 if an array had none, or else 2."""
+    """Run `--wait`. Return 0 after waiting, 1 if an array had no sync, or 2 on an error."""
     code, results = 0, []
     for name in _selected_arrays(command.steps, client):
         try:
@@ -134,11 +134,10 @@ def wait(command: Command, client: Client, output: Output) -> int:
             code |= EXIT_WAIT_ERROR
             continue
         results.append({"array": name, "waited": waited})
-        code |= 0 if waited else 1
+        code |= EXIT_WAIT_ERROR if unfinished and command.has("test") else int(not waited)
         if unfinished:
             output.error(f"{array_path(name)}: {unfinished}")
             results[-1]["unfinished"] = unfinished
-            code |= EXIT_WAIT_ERROR if waited else 0
     if command.has("json"):
         output.print_json({"results": results})
     return code
