@@ -8,7 +8,7 @@ from tests.vm.suite import run_pytest_in_guest
 LAB = {"nodes": 1, "memory_mib": 768}
 QUICK = (
     "no_write_in_flight or exactly_the_range or only_dirty_chunks or chunk_that_was_interrupted "
-    "or its_lead"
+    "or its_lead or interrupted_growth"
 )
 
 
@@ -18,7 +18,7 @@ def test_a_sample_of_the_driver_suite(lab: Lab, capsys: pytest.CaptureFixture[st
     suite = "tests/vm/guest/test_kernel.py"
     output = run_pytest_in_guest(lab["node1"], capsys, suite, "-k", QUICK, limit_s=240)
 
-    assert "6 passed" in output
+    assert "8 passed" in output
 
 
 @pytest.mark.fixed

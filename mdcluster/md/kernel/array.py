@@ -116,6 +116,7 @@ class KernelArray:
             md, table, takeover_state, admission, ranges, freezer, reads, bitmap, roles
         )
         self.link = NameLink(md)
+        self._size_before_resize_sectors = state.old_size_sectors
         self._thin_devices: set[DeviceId] = set()
         # After `inherit`, this is False until `quiesce` has suspended writes and stopped the sync.
         self.quiesced = True
@@ -445,6 +446,8 @@ class KernelArray:
         """Rebuild the driver's state of an array that is already running. Call `quiesce` next."""
         committed = self.md.state
         self._read_geometry()
+        if notes.full_sync:
+            self._forget_interrupted_growth()
         for member_dir in self.md.dir.members():
             if member_dir.name not in notes.members:
                 if member_dir.slot < 0:
@@ -507,6 +510,18 @@ class KernelArray:
             self.md.visible_sectors = whole
         else:
             self.md.visible_sectors = self.md.geometry.sync_position(2 * int(shown))
+
+    def _forget_interrupted_growth(self) -> None:
+        """Report the old size if the earlier daemon may have died before it set the bits of the new
+        space. `set_size` then runs again. Such a death leaves all writes suspended."""
+        md, old = self.md, self._size_before_resize_sectors
+        if old is None or not md.visible_sectors <= old < md.state.size_sectors:
+            return
+        lo, hi = md.dir.suspended_sectors
+        if lo == 0 and hi >= md.geometry.array_sectors_of(old):
+            self.shape._inherited_size_sectors = md.state.size_sectors
+            md.state = replace(md.state, size_sectors=old)
+            md.geometry = geometry_of(md.state)
 
     def _inherited_member(
         self, device: DeviceId, path: str, number: tuple[int, int], member_dir: MemberDir

@@ -711,18 +711,32 @@ async def test_a_running_unblock_also_covers_a_second_failed_member(
         first.result(TIMEOUT_S)
 
 
-def inherited_array(md, root, monkeypatch, notes=None):
+def inherited_array(md, root, monkeypatch, notes=None, state=None, shown="default"):
     """Return the array as the next daemon sees it after `inherit` and `quiesce`."""
     monkeypatch.setattr(ArrayDevice, "keep_open", lambda _: None)
-    shape = {"raid_disks": 2, "component_size": SIZE_SECTORS // 2, "array_size": "default"}
+    shape = {"raid_disks": 2, "component_size": SIZE_SECTORS // 2, "array_size": shown}
     for name, value in {**shape, "sync_completed": "none", "bitmap/metadata": "external"}.items():
         md.set_attribute(name, str(value))
     members = {str(number): ((7, number), device(number), "/dev/x") for number in (0, 1)}
-    found = KernelArray(array(), read_only=False, notes_dir=root / "run", root=root, dev=root)
-    found.inherit(notes or TakeoverFile(ARRAY, 64, False, members))
+    state = state or array()
+    found = KernelArray(state, read_only=False, notes_dir=root / "run", root=root, dev=root)
+    found.inherit(notes or TakeoverFile(ARRAY, 64, False, members, bool(state.old_size_sectors)))
     assert not found.quiesced
     found.quiesce()
     return found
+
+
+@pytest.mark.parametrize("interrupted", [True, False])
+def test_the_next_daemon_sets_the_bits_of_a_growth(md, tmp_path, monkeypatch, interrupted):
+    half, chunks = SIZE_SECTORS // 2, SIZE_SECTORS // CHUNK_SECTORS
+    for name, value in {"dev-0/slot": 0, "dev-1/slot": 1, "suspend_hi": half * interrupted}.items():
+        md.set_attribute(name, str(value))
+    state = replace(array(), old_size_sectors=half)
+    found = inherited_array(md, tmp_path, monkeypatch, state=state, shown=half // 2)
+    found.shape.set_size(SIZE_SECTORS, half)
+    steps = [x for x in md.written if x[0] in ("bitmap_set_bits", "component_size")]
+    assert steps == [("bitmap_set_bits", f"{chunks // 2}-{chunks - 1} ")] * interrupted
+    assert found.md.state.size_sectors == SIZE_SECTORS
 
 
 def test_a_daemon_takes_over_an_array_whose_failed_disk_was_pulled(

@@ -15,7 +15,9 @@ from mdcluster.core.model.array import ArrayState, BitmapMode, MemberState, Sync
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel.device.array_device import kernel_version
+from mdcluster.md.kernel.parts.local_slot import LocalBitmapSlot
 from mdcluster.md.kernel.selftest_fixtures import BLOCK, write
+from mdcluster.md.raid import geometry_of
 from mdcluster.workers import IoTimeoutError
 from tests.unit.md.absent_member_suite import AbsentMemberSuite
 from tests.unit.md.driver_suite import (
@@ -503,6 +505,24 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await inherit_with_new_driver(lab, ARRAY_NAMED_0, "md_0")
         await lab.driver.stop(ARRAY)
         assert not os.path.lexists("/dev/md/0")
+
+    @pytest.mark.parametrize("level", [1, 10])
+    async def test_an_interrupted_growth_gets_its_bits(self, lab, monkeypatch, level):
+        half, large = SIZE_SECTORS // 2, array(level=level)
+        await lab.start(replace(large, size_sectors=half))
+        await lab.driver.hold(ARRAY, 0, geometry_of(large).array_sectors_of(half))
+        with monkeypatch.context() as killed:
+            killed.setattr(LocalBitmapSlot, "restore_resync_bits", lambda _: None)
+            await lab.driver.set_size(ARRAY, SIZE_SECTORS, half)
+        await inherit_with_new_driver(lab, replace(large, old_size_sectors=half), "md_data")
+        assert lab.driver.status(ARRAY).size_sectors == half
+        await lab.driver.set_size(ARRAY, SIZE_SECTORS, half)
+        await lab.driver.set_size(ARRAY, SIZE_SECTORS, SIZE_SECTORS)
+        await lab.driver.activate(ARRAY)
+        await lab.driver.hold(ARRAY, 0, 0)
+        end, slot = geometry_of(large).array_sectors, lab.driver._arrays[ARRAY].array.bitmap.slot
+        await lab.write(end * SECTOR - BLOCK, DATA)
+        assert list(slot.dirty_ranges(0, end)) == [(end // 2, end)]
 
     async def test_a_spectator_shrinks_at_once_but_cannot_grow_while_running(
         self, lab: KernelLab
