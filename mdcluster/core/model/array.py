@@ -197,7 +197,7 @@ class ArrayState:
     slot_pages: int = 1  # 4 KiB pages per bitmap slot, fixed when the array is set up
     mismatched_sectors: int = 0  # md's `mismatch_cnt` for the latest check or repair, so far
     old_size_sectors: int | None = None  # the old component size, until all nodes have the new size
-    last_join_epoch: int = 0  # how many times an incarnation has joined the array
+    last_join_epoch: int = 0  # the highest `BitmapSlot.join_epoch` so far
     readonly: bool = False  # applications cannot write to the array on any node
     removed: tuple[Member, ...] = ()  # removed members that can still be re-added by the bitmaps
     set_name: str = ""  # the name in the superblocks, such as HOST:NAME, if it differs from `name`

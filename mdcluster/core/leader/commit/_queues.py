@@ -27,6 +27,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
 )
 from mdcluster.core.model.reasons import Code, reason_of
+from mdcluster.core.rules._join_epochs import numbered_in_term
 from mdcluster.core.rules.arrays import Refused
 from mdcluster.core.rules.old_copies import accept_old_copies, expire_old_copies
 from mdcluster.core.rules.policy import Policy, policy_of
@@ -144,6 +145,7 @@ class Queues(Part):
             result = replace(result, released_at=version)
         if isinstance(result, ArrayState):
             result = self._with_accepted_copies(result, proposal, version)
+            result = numbered_in_term(result, before, version.term)
         self._replication.replicate(
             pipeline, Entry(pipeline.key, version, result, recent), before, proposal
         )
