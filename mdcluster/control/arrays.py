@@ -265,6 +265,7 @@ class MdstatData(NamedTuple):
 class WaitResult(NamedTuple):
     waited: bool  # False if `mdcadm --wait` had nothing to wait for
     unfinished: str | None = None  # why the work has stopped before it was complete
+    was_requested: bool = False  # The awaited work included a check or repair.
 
 
 class StartResult(NamedTuple):

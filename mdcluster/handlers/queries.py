@@ -216,7 +216,8 @@ class Queries:
             sink.waiting("; ".join(reasons), sync)
             await self._node.next_event()
         level = self._node.view_without_waits().cluster.level
-        sink.done("", WaitResult(waited, work.why_unfinished(level, waited=waited)))
+        unfinished = work.why_unfinished(level, waited=waited)
+        sink.done("", WaitResult(waited, unfinished, work.was_requested))
 
     async def _awaited_sync(
         self, array: ArrayId, sink: ReplySink, work: _unfinished.AwaitedWork

@@ -89,6 +89,10 @@ class AwaitedWork:
         if state and (_scrubs.running(state) or _scrubs.is_due(state)):
             self._request = _scrubs.request_of(state)
 
+    @property
+    def was_requested(self) -> bool:
+        return self._request is not None
+
     def why_unfinished(self, level: int, *, waited: bool) -> str | None:
         state, request = self._state, self._request
         if state is None:

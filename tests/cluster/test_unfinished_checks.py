@@ -33,7 +33,7 @@ class Host:
         schemas.check("scheduled-check", document)
         return {result["array"]: result["state"] for result in document["results"]}
 
-    def wait_during(self, line, code=2, options="--test"):
+    def wait_during(self, line):
         """Run the command once `--wait` has begun to wait, and return the output of `--wait`."""
 
         def interfere(*args):
@@ -42,7 +42,7 @@ class Host:
 
         make_progress = progress.make_progress
         with patch.object(progress, "make_progress", interfere):
-            return self.run(f"--wait {options} r", code)
+            return self.run("--wait r", code=2)
 
 
 @pytest.fixture
@@ -81,7 +81,7 @@ def test_interrupted_work_is_reported_and_continues(host):
     host.run("--sync-speed=1K")
     for line in ("--action=repair", "--pause", "--resume", "--action=check"):
         host.run(f"{line} r")
-    assert "the check was cancelled" in host.wait_during("--action=idle r", code=0, options="")
+    assert "the check was cancelled" in host.wait_during("--action=idle r")
     trusted = host.cluster.images / "r0"
     host.run(f"--action=repair --trust={trusted} r")
     assert "repair is abandoned" in host.wait_during(f"r --fail {trusted}")

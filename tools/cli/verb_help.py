@@ -86,8 +86,9 @@ VERB_HELP: Final = {
     "query": _report("[--query] ARRAY...|DEVICE...", "--query /dev/sdb",
         codes="1 if a name is neither an array of the cluster nor a device that can be opened."),
     "wait": _report("--wait [--test] ARRAY...|--scan", "--wait /dev/md/data", options="scan test",
-        codes="0 after waiting, 1 if there was nothing to wait for, 2 if the array is unknown or "
-        "the daemon cannot be reached. With --test, also 2 if the work has stopped unfinished."),
+        codes="0 after waiting, 1 if there was nothing to wait for, 2 if the array is unknown, "
+        "the daemon cannot be reached, or a check or repair (with --test, any sync) has stopped "
+        "unfinished."),
     "wait-clean": _report("--wait-clean ARRAY...|--scan", "--wait-clean --scan", options="scan",
         codes="2 if the array is unknown or the daemon cannot be reached."),
 

@@ -128,13 +128,14 @@ def wait(command: Command, client: Client, output: Output) -> int:
     code, results = 0, []
     for name in _selected_arrays(command.steps, client):
         try:
-            waited, unfinished = _wait(name, client, output)
+            waited, unfinished, was_requested = _wait(name, client, output)
         except RefusedError as error:
             output.error(str(error))
             code |= EXIT_WAIT_ERROR
             continue
         results.append({"array": name, "waited": waited})
-        code |= EXIT_WAIT_ERROR if unfinished and command.has("test") else int(not waited)
+        has_failed = unfinished and ((waited and was_requested) or command.has("test"))
+        code |= EXIT_WAIT_ERROR if has_failed else int(not waited)
         if unfinished:
             output.error(f"{array_path(name)}: {unfinished}")
             results[-1]["unfinished"] = unfinished
