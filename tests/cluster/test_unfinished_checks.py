@@ -33,7 +33,7 @@ class Host:
         schemas.check("scheduled-check", document)
         return {result["array"]: result["state"] for result in document["results"]}
 
-    def wait_during(self, line):
+    def wait_during(self, line, code=2):
         """Run the command once `--wait` has begun to wait, and return the output of `--wait`."""
 
         def interfere(*args):
@@ -42,7 +42,7 @@ class Host:
 
         make_progress = progress.make_progress
         with patch.object(progress, "make_progress", interfere):
-            return self.run("--wait r", code=2)
+            return self.run("--wait r", code)
 
 
 @pytest.fixture

@@ -16,6 +16,7 @@ INTENDED = {
     "mdcluster.config.settings:Settings.failover",
     "mdcluster.control.checkup:Checkup.advice",
     *(f"mdcluster.control.arrays:{x}.unfinished" for x in ("ArrayDetail", "WaitResult")),
+    "mdcluster.control.arrays:WaitResult.was_requested",
     *(f"mdcluster.control.arrays:Unfinished{x}" for x in ("Info", "Info.text", "State")),
     *(f"mdcluster.control.arrays:UnfinishedInfo.{x}" for x in control.UnfinishedInfo._fields),
     *(f"mdcluster.control.arrays:UnfinishedState.{x.name}" for x in control.UnfinishedState),

@@ -1,6 +1,7 @@
 """PostgreSQL behind a floating address loses no acknowledged commit, with no command typed.
 
 Each test prints the client's longest wait, which includes PostgreSQL's own stop and start.
+Run `TestWatchdog` under QEMU, because User-Mode Linux logs a warning whenever softdog resets it.
 """
 
 import time

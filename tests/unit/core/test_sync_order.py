@@ -9,7 +9,9 @@ from mdcluster.core.model.ids import Incarnation
 
 
 def syncing(kind, nodes):
-    return SimpleNamespace(sync=ActiveSync(1, kind, 0), running=[Incarnation(n, "") for n in nodes])
+    return SimpleNamespace(
+        uuid="array", sync=ActiveSync(1, kind, 0), running=[Incarnation(n, "") for n in nodes]
+    )
 
 
 def next_writers(states, writer, turn_over=False):
