@@ -24,7 +24,7 @@ from collections.abc import Iterable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass, field
 
-from tests.sim import failover, gate_worlds, hiccups, site_worlds, witness_worlds
+from tests.sim import failover, gate_worlds, hiccups, shutdown_worlds, site_worlds, witness_worlds
 from tests.sim.cores import node_core
 from tests.sim.minimum_counts import MINIMUM_COUNTS
 from tests.sim.replay_log import ReplayLog
@@ -59,7 +59,9 @@ def config_for_seed(seed):
         return site_worlds.site_config(seed)
     if seed % gate_worlds.SEED_MODULUS == 0:
         return gate_worlds.error_gate_config(seed)
-    return failover.failover_config(seed) if has_failovers(seed) else None
+    if has_failovers(seed):
+        return failover.failover_config(seed)
+    return None if seed % shutdown_worlds.SEED_MODULUS else shutdown_worlds.shutdown_config()
 
 
 def has_failovers(seed):

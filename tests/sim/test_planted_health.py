@@ -9,28 +9,10 @@ from mdcluster.core.model.changes import FailMember
 from tests.sim import scenes
 from tests.sim.catching import assert_caught
 from tests.sim.planted import PlantedBug
+from tests.sim.shutdown_worlds import stays_down
 from tests.sim.world import Quirks
 
 KERNEL = Quirks(arrays_outlive_daemon=True)
-
-
-def stays_down(run):
-    """All daemons stop in turn. The last one stops without a quorum, and is never restarted."""
-    world = run.world
-    *others, last = world.hosts
-    world.workload.io_until_us = 0
-    for number, host in enumerate(world.hosts):
-        host.start_again = lambda: None
-        world.after_us(1_000_000 + number * 200_000, host.shut_down)
-
-    def check():
-        arrays = [array for host in others for array in host.md.arrays.values()]
-        if not last.md.arrays and not (arrays and all(array.started for array in arrays)):
-            world.check.fail("(9) a daemon that stopped cleanly is waited for")
-
-    for host in others:
-        world.after_us(6_000_000, run.boot, host)
-    world.after_us(11_000_000, check)
 
 
 def returns_before_its_record_is_read(run):
