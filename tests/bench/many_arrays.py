@@ -82,7 +82,7 @@ def _kill_writer(cluster: BenchLab, part: str, arrays: int) -> list[Figure]:
     new = cluster[others[0].until_event("writer_changed")["node"]]
     new.until_event("node_fenced")
     took_s = _await_resynced(new, len(others)) - killed_s
-    figures = [Figure(part, "all resynced after SIGKILL", took_s, "s", TARGET_S)]
+    figures = [Figure(part, "nothing left to do after SIGKILL", took_s, "s")]
     for daemon in others:
         what = f"CPU time of the {'new writer' if daemon is new else 'follower'}"
         figures.append(Figure(part, what, scale._cpu_s(daemon) - before_s[daemon.name], "s"))
@@ -121,7 +121,9 @@ def _timeline(part: str, writer: Daemon, killed_s: float) -> list[Figure]:
             continue
         at_s = datetime.fromisoformat(line["time"]).timestamp() - killed_s
         steps.setdefault(step, []).append(at_s)
-    return [
+    resynced = steps.pop("sync_finished")
+    assert len(resynced) >= WRITTEN_ARRAYS
+    return [Figure(part, "all resynced", resynced[-1], "s", TARGET_S)] + [
         Figure(part, f"last {step}", times[-1], "s", note=f"n={len(times)}, from {times[0]:.1f} s")
         for step, times in steps.items()
     ]

@@ -79,3 +79,16 @@ def test_a_first_commit_is_not_skipped_amid_its_write_once_the_cluster_is_small(
     world.run(world.now_ms + 1000)
     assert DEAD not in world.node.stable_state.array(waiting).running
     assert not term.commits.pipelines[waiting].unapplied
+
+
+def test_an_array_with_a_dirty_slot_overtakes_the_blank_ones(world, monkeypatch):
+    monkeypatch.setattr(_superblock_pacer, "WRITES_MAX", 1)
+    step, held = world.step, []
+    world.step = lambda ev: held.append(ev) if isinstance(ev, SuperblocksWritten) else step(ev)
+    first, second, third, dirty = reads(world)[:4]
+    for read in (first, second, third, dirty):
+        step(SlotRead(read, is_blank=read is not dirty))
+        world.run(world.now_ms + 1)
+    step(held[0])
+    world.run(world.now_ms + 1)
+    assert [ev.array for ev in held] == [first.array, dirty.array]

@@ -3,14 +3,15 @@
 A change of writer or a dead node causes commits for every array. Started all together, they would
 queue up in the daemons for seconds, ahead of any command or member failure. Every commit of an
 array passes the superblock writes, so a limit there keeps all those queues short. It only delays
-these writes, as a slow disk would.
+these writes, as a slow disk would. Arrays on which a dead node has left dirty chunks go first.
 """
 
 from collections.abc import Iterator
 
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commit.pipeline import Pipeline
-from mdcluster.core.model.changes import BumpEventCount, DeferFence, FailMember
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import BumpEventCount, DeferFence, EndSync, FailMember
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX
 
 TIMER = "superblock pacer"
@@ -24,7 +25,7 @@ class SuperblockPacer:
     def __init__(self, env: Env) -> None:
         self._env = env
         self._started_ms: dict[str, int] = {}
-        self._waiting: dict[str, None] = {}  # This is an ordered set.
+        self._waiting: dict[str, bool] = {}  # The value says whether the array goes first.
 
     def admit(self, pipeline: Pipeline, arrays: int) -> bool:
         """Return whether the write may start. If not, `due_keys` yields its key later."""
@@ -35,7 +36,7 @@ class SuperblockPacer:
             self._waiting.pop(pipeline.key, None)
             self._started_ms[pipeline.key] = self._env.now_ms
             return True
-        self._waiting[pipeline.key] = None
+        self._waiting[pipeline.key] = _goes_first(pipeline)
         self._set_timer()
         return False
 
@@ -48,7 +49,7 @@ class SuperblockPacer:
     def due_keys(self) -> Iterator[str]:
         """Yield the waiting arrays in order, for as long as there is room."""
         while self._waiting and self._has_room():
-            del self._waiting[key := next(iter(self._waiting))]
+            del self._waiting[key := max(self._waiting, key=self._waiting.__getitem__)]
             yield key
         if self._waiting:
             self._set_timer()
@@ -60,6 +61,14 @@ class SuperblockPacer:
         since_ms = self._env.now_ms - SLOW_WRITE_MS
         self._started_ms = {key: at for key, at in self._started_ms.items() if at > since_ms}
         return len(self._started_ms) < WRITES_MAX
+
+
+def _goes_first(pipeline: Pipeline) -> bool:
+    """Return whether the members may differ, or a sync's last window awaits this commit."""
+    state = pipeline.entry.state if pipeline.entry else None
+    if isinstance(state, ArrayState) and any(slot.dirty for slot in state.slots):
+        return True
+    return any(x.proposal and isinstance(x.proposal.change, EndSync) for x in pipeline.unapplied)
 
 
 def _is_urgent(pipeline: Pipeline) -> bool:
