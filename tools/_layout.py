@@ -18,6 +18,12 @@ _UUID: Final = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 _SHELL_WORD: Final = r"""(?:(?:'[^']*'|"'")+|[^\s;']*[^\s;,'])"""
 
 
+class CommandLine(str):
+    """An output line that holds one shell command, and so must not be wrapped like text."""
+
+    __slots__ = ()
+
+
 def terminal_width(stream: TextIO) -> int:
     """Return the columns of the stream's terminal, or 0 if it has none."""
     try:
@@ -57,7 +63,7 @@ def message_lines(
             yield from wrap(f"{lead}:", width, indent if is_started else prefix, indent)
         comment = f"  # on {cure.node}" if cure.node else ""
         for number in range(len(cure.commands)):
-            yield f"{indent}    {found[f'command{number}']}{comment}"
+            yield CommandLine(f"{indent}    {found[f'command{number}']}{comment}")
         is_started = True
     if text or not is_started:
         yield from wrap(text, width, indent if is_started else prefix, indent)

@@ -32,6 +32,8 @@ from mdcluster.control.protocol import EventLine
 from mdcluster.control.status import ClusterStatus, NodeInfo
 from mdcluster.core.model.labels import sync_label
 from mdcluster.formatting import human_size_brief, plural
+from mdcluster.tools._layout import CommandLine
+from mdcluster.tools.live._shell_lines import shell_lines
 from mdcluster.tools.live.latency import Latency
 from mdcluster.tools.output import array_path, one_line
 from mdcluster.tools.render._advice import causes_by_heading
@@ -48,7 +50,7 @@ _QUIT_HINT: Final = "q:quit"
 _WRAP_WIDTH_MIN: Final = 16
 """Text is cut instead of wrapped if it has fewer columns than this."""
 _CONSOLE: Final = Console()  # `Text.wrap` needs one, but prints nothing.
-_PATH: Final = re.compile(r"(?<!\S)/\S*[^\s,:;)]")
+_PATH: Final = re.compile(r"(?<![^\s(])/\S*[^\s,:;)]")
 _HIDDEN_EVENT_FIELDS: Final = (
     *("time", "on", "array", "array_uuid", "node", "node_uuid", "name", "by", "seq", "serial"),
 )
@@ -116,8 +118,11 @@ def layout_screen(state: WatchState, width: int, height: int) -> list[Text]:
 
 def _wrap(lines: LineGroup, width: int) -> LineGroup:
     """Break the lines that are wider than `width`, and indent their continuations."""
-    wrapped = []
+    wrapped: LineGroup = []
     for line in lines:
+        if line.no_wrap and line.cell_len > width:  # It is a command.
+            wrapped += map(Text, shell_lines(line.plain, width))
+            continue
         indent = len(line) - len(line.plain.lstrip())
         if line.cell_len <= width or width - indent - 2 < _WRAP_WIDTH_MIN:
             wrapped.append(line)
@@ -257,7 +262,7 @@ def _cause_lines(cause: Cause, paths: Container[str]) -> Iterator[Text]:
     )
     what, *more = cause_lines(Cause(root, tuple(effects)))
     yield Text(f"  {what}", "yellow")
-    yield from (Text(f"  {line}") for line in more)
+    yield from (Text(f"  {line}", no_wrap=isinstance(line, CommandLine)) for line in more)
 
 
 def _shorten(text: str, paths: Container[str]) -> str:

@@ -27,6 +27,7 @@ from mdcluster.control.protocol import EventLine, Request
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import NodeInfo, NodeRole, QuorumInfo
 from mdcluster.core.leader.waits import fencing_hint
+from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.tools.live import watch
 from mdcluster.tools.live.latency import Latency
@@ -513,3 +514,15 @@ def test_an_array_with_all_its_members_shows_its_rating(health):
         SCENE._replace(arrays=(array,), status=STATUS_WITHOUT_WAITS._replace(problems=(problem,)))
     )
     assert f"on 3 nodes  {health}" in text and "Problems: 1\n  data: requests fail" in text
+
+
+@pytest.mark.parametrize("width", [24, 33, 60, 200])
+def test_a_shell_accepts_a_command_from_a_window_of_any_width(width: int) -> None:
+    words = ("data", "--fail", "/dev/disk/by-id/wwn-0x6001405a0b1c2d3e", "/it's  my $lun #1/盘盘")
+    cure = mdcadm(*words, node="b")
+    wait = WaitInfo("data", "gone", 5000, "member", (), f"you run {cure}", (cure,))
+    scene = SCENE._replace(status=STATUS._replace(waiting=(wait,), problems=()), events=())
+    pasted = render_window(scene, width, 200).partition("run:\n")[2]
+    script = f'mdcadm() {{ printf "%s\\n" "$@"; }}\n{pasted}'
+    assert subprocess.check_output(["sh", "-ec", script], text=True).splitlines() == [*words]
+    assert "# on b" in pasted
