@@ -11,6 +11,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Final, NamedTuple
 
@@ -27,13 +28,16 @@ from mdcluster.status import views
 RECENT_S: Final = 30 * 86_400
 _ERROR_KEPT_S: Final = 600
 """An older error does not explain a failure, as the member has evidently survived it."""
+_SAME_INCIDENT_S: Final = 60
+"""Errors this soon after another are mostly its consequences, so the first one is kept."""
 _CAUSE_MAX_CHARS: Final = 300
 _TIMEOUT_S: Final = 1.0
 _METHOD: Final = "member_error"
 _EVENT_TEXT: Final = re.compile(r"member (\d+): (.*)", re.DOTALL)
 
 
-class Failure(NamedTuple):
+@dataclass(slots=True)
+class Failure:
     array: str
     number: int
     time_s: int
@@ -42,7 +46,11 @@ class Failure(NamedTuple):
 
 class _Error(NamedTuple):
     text: str
-    expiry_s: float
+    seen_s: float
+    was_fatal: bool = False  # It stays until the member returns, for peers that ask late.
+
+    def holds(self, age_max_s: float) -> bool:
+        return self.was_fatal or time.monotonic() - self.seen_s <= age_max_s
 
 
 class MemberFailures:
@@ -60,24 +68,34 @@ class MemberFailures:
         return tuple(summarize(state, self._failures, int(time.time())))
 
     def on_change(self, before: ArrayState, after: ArrayState, by: str) -> None:
+        """Note new failures. A node that was away sees the sum of many commits."""
         for old in before.members:
             new = after.member(old.device)
-            if new is None or (_is_failed(before, old) and not _is_failed(after, new)):
+            if new is None or (_is_failed(before, old) and not _is_same_failure(old, new)):
                 self._errors.pop(old.device, None)
-            elif _is_failed(after, new) and old.state is not MemberState.FAULTY:
-                task = asyncio.create_task(self._record(after.uuid, new, by))
-                self._tasks.add(task)
-                task.add_done_callback(self._tasks.discard)
+        for new in (member for member in after.members if _is_failed(after, member)):
+            was = before.member(new.device)
+            if was is None or not (_is_failed(before, was) and _is_same_failure(was, new)):
+                self._record(before, new, by)
 
-    async def _record(self, array: str, member: Member, by: str) -> None:
-        if "@" in by and not member.io_error:  # A user is USER@HOST, and a daemon is a node's name.
-            cause = f"requested by {by}"
-        else:
-            error = self._local_error(member.device) or await self._peer_error(member.device)
-            cause = error or _committed_cause(member)
-        self._failures.append(Failure(array, member.number, int(time.time()), cause))
-        what = f"member {member.number}: {cause}"
-        observe.notify("member_faulty", {"array": array, "device": member.device, "what": what})
+    def _record(self, before: ArrayState, member: Member, by: str) -> None:
+        """Record the failure at once, so that `--detail` never shows an earlier one's cause."""
+        cause = _intended_cause(before, member, by)
+        if not cause and (cause := self._local_error(member.device)):
+            self._errors[member.device] = self._errors[member.device]._replace(was_fatal=True)
+        now_s = int(time.time())
+        failure = Failure(before.uuid, member.number, now_s, cause or _committed_cause(member))
+        self._failures.append(failure)
+        if cause:
+            _announce(failure, member)
+            return
+        task = asyncio.create_task(self._ask_peers(failure, member))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _ask_peers(self, failure: Failure, member: Member) -> None:
+        failure.cause = await self._peer_error(member.device) or failure.cause
+        _announce(failure, member)
 
     async def _peer_error(self, device: str) -> str:
         view = self._view()
@@ -91,16 +109,21 @@ class MemberFailures:
 
     def _local_error(self, device: str) -> str:
         error = self._errors.get(device)
-        if error is None or time.monotonic() > error.expiry_s:
+        if error is None or not error.holds(_ERROR_KEPT_S):
             return ""
         return f"seen by {self._view().name}: {error.text}"
 
     def _on_event(self, kind: str, facts: observe.EventFields) -> None:
         if kind in ("member_failed", "superblock_failed"):
-            device, text = str(facts["device"]), str(facts["why"])[:_CAUSE_MAX_CHARS]
-            if self._local_error(device):  # Later errors are mostly consequences of the first.
-                text = self._errors[device].text
-            self._errors[device] = _Error(text, time.monotonic() + _ERROR_KEPT_S)
+            known = self._errors.get(device := str(facts["device"]))
+            if known is None or not known.holds(_SAME_INCIDENT_S):
+                text = str(facts["why"]).replace(device, "the disk")[:_CAUSE_MAX_CHARS]
+                self._errors[device] = _Error(text, time.monotonic())
+
+
+def _announce(failure: Failure, member: Member) -> None:
+    what = f"member {failure.number}: {failure.cause}"
+    observe.notify("member_faulty", {"array": failure.array, "device": member.device, "what": what})
 
 
 def recorded_failures(history: Iterable[HistoryEntry]) -> Iterator[Failure]:
@@ -125,6 +148,24 @@ def summarize(state: ArrayState, failures: Iterable[Failure], now_s: int) -> Ite
 
 def _is_failed(state: ArrayState, member: Member) -> bool:
     return member.state is MemberState.FAULTY and not state.is_snapshot_member(member.device)
+
+
+def _is_same_failure(old: Member, new: Member) -> bool:
+    return (old.state, old.version_at_failure) == (new.state, new.version_at_failure)
+
+
+def _intended_cause(before: ArrayState, member: Member, by: str) -> str:
+    """Return the cause of a failure that a command has brought about, or ''."""
+    if member.io_error:
+        return ""
+    if before.is_snapshot_member(member.device):
+        return "its snapshot has ended"
+    # A user is USER@HOST, and a daemon is a node's name.
+    if users := [name for name in by.split(", ") if "@" in name]:
+        return f"requested by {' or '.join(users)}"
+    old = before.member(member.device)
+    others = (m for m in before.members if old and m is not old and m.role == old.role)
+    return next((f"replaced by member {m.number}" for m in others if m.replacement), "")
 
 
 def _committed_cause(member: Member) -> str:

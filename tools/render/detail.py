@@ -252,7 +252,9 @@ def _node_rows(array: ArrayDetail) -> Iterator[str]:
 def _failure_rows(array: ArrayDetail, width: int) -> Iterator[str]:
     for number, cause, last_s, recent in array.failures:
         # This row has no path, as scripts grep for paths in the device table.
-        text = re.sub(r"(?<![^\s'(])/\S*[^\s:,;')]", "the disk", cause)
+        own = (m.path or m.former_path for m in array.members if m.number == number)
+        with_blanks = "".join(f"{re.escape(path)}|" for path in own if " " in path)
+        text = re.sub(with_blanks + r"(?<![^\s'(])/\S*[^\s:,;')]", "the disk", cause)
         if last_s:
             text = f"{format_local(last_s)} ({plural(recent, 'time')} in 30 days), {text}"
         label = _row(f"Member {number} Failure", "")

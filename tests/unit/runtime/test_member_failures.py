@@ -1,12 +1,28 @@
 """The failures that `--detail` derives from the history."""
 
+import asyncio
 from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
 
 from mdcluster.control.history import HistoryEntry
-from mdcluster.core.model.array import MemberState
+from mdcluster.core.model.array import MemberState, Snapshot
+from mdcluster.core.model.ids import CommitVersion
 from mdcluster.formatting import format_utc
-from mdcluster.handlers._member_failures import RECENT_S, recorded_failures, summarize
+from mdcluster.handlers import _member_failures
+from mdcluster.handlers._member_failures import (
+    RECENT_S,
+    MemberFailures,
+    recorded_failures,
+    summarize,
+)
+from mdcluster.runtime import observe
 from tests.support.largest_array import array
+from tests.unit.requests import kit
+
+GOOD = kit.mirror()
+DISK = GOOD.members[1]
 
 
 def test_old_failures_show_only_for_a_member_that_is_still_faulty():
@@ -32,3 +48,69 @@ def test_old_failures_show_only_for_a_member_that_is_still_faulty():
         (2, "old", 5, 0),
         (3, "an I/O error", 0, 0),
     ]
+
+
+def failed(io_error=True, seq=1):
+    fields = {"io_error": io_error, "version_at_failure": CommitVersion(1, seq)}
+    return GOOD.with_member(replace(DISK, state=MemberState.FAULTY, role=-1, **fields))
+
+
+class Node:
+    """One node's record of failures, with a fake clock and fake peers."""
+
+    def __init__(self):
+        self.now_s, self.methods, self.peer_answer = 1, {}, ""
+        self.failures = MemberFailures(self, kit.view, ())
+
+    async def call(self, *_):
+        return self.peer_answer
+
+    def see(self, why, after_s=0):
+        self.now_s += after_s
+        observe.notify("member_failed", {"device": DISK.device, "why": why})
+
+    def apply(self, before, after, by="n1"):
+        self.failures.on_change(before, after, by)
+        return [(one.cause, one.recent) for one in self.failures.of_array(after)]
+
+
+@pytest.fixture
+def node(monkeypatch):
+    made = Node()
+    clock = SimpleNamespace(time=lambda: made.now_s, monotonic=lambda: made.now_s)
+    monkeypatch.setattr(_member_failures, "time", clock)
+    return made
+
+
+async def test_the_first_error_of_the_last_incident_is_kept_until_the_member_returns(node):
+    node.see("survived")
+    node.see(f"{DISK.device} is gone", after_s=300)
+    node.see("a consequence", after_s=1)
+    cause, ask = "seen by n0: the disk is gone", node.methods["member_error"]
+    assert node.apply(GOOD, failed()) == [(cause, 1)]
+    node.see("a failed re-add", after_s=86_400)
+    assert await ask("n1", DISK.device) == cause
+    assert node.apply(failed(), GOOD) == [(cause, 1)]
+    assert await ask("n1", DISK.device) == ""
+
+
+async def test_a_second_failure_counts_even_if_this_node_missed_the_re_add(node):
+    node.see("first")
+    node.apply(GOOD, failed())
+    assert node.apply(failed(), failed(io_error=False)) == [("seen by n0: first", 1)]
+    node.peer_answer = "second"
+    assert node.apply(failed(), failed(seq=9)) == [("an I/O error", 2)]
+    await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+    assert node.failures.of_array(failed())[0].cause == "second"
+
+
+def test_an_intended_failure_is_not_blamed_on_an_error(node):
+    node.see("survived")
+    after = failed(io_error=False)
+    new = replace(DISK, device="new", number=2, state=MemberState.RECOVERING, replacement=True)
+    replacing = replace(GOOD, members=(*GOOD.members, new))
+    split = replace(after, snapshot=Snapshot("u", "s", DISK.device, 1, 0))
+    assert node.apply(GOOD, split, "root@b") == []
+    assert node.apply(split, after, "root@b") == [("its snapshot has ended", 1)]
+    assert node.apply(GOOD, after, "n1, root@b") == [("requested by root@b", 2)]
+    assert node.apply(replacing, after) == [("replaced by member 2", 3)]

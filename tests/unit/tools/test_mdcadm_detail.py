@@ -389,3 +389,6 @@ def test_failure_rows_have_no_path() -> None:
         "  Member 1 Failure : Thu Jan  1 00:01:00 1970 (2 times in 30 days), the disk: I/O error\n"
         "  Member 2 Failure : an I/O error\n"
     ) in detail.detail_text(DETAIL._replace(failures=failures))
+    members = (DETAIL.members[0]._replace(number=1, path="/my lun"),)
+    array = DETAIL._replace(members=members, failures=(FailureInfo(1, "/my lun: gone", 0, 0),))
+    assert "Failure : the disk: gone\n" in detail.detail_text(array)
