@@ -11,6 +11,7 @@ from mdcluster.control.status import WhyData
 from mdcluster.control.verbs import NoArgs
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.view import NodeView
+from mdcluster.handlers._advice_paths import with_paths_in_advice
 from mdcluster.handlers.error_gate_waits import error_gate_waits
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.node_access import NodeAccess
@@ -75,13 +76,18 @@ class HealthMonitor:
             observe.notify("health_changed", {"blocked": blocked, "degraded": degraded})
         return self.reports
 
-    def assess(self, view: NodeView, waits: tuple[WaitInfo, ...]) -> health.HealthAssessment:
+    def assess(
+        self, view: NodeView, waits: tuple[WaitInfo, ...], *, with_paths: bool = False
+    ) -> health.HealthAssessment:
+        """`--detail` does without paths, as scripts grep for them in its device table."""
+        registry = self._node.registry
+        paths = registry.former_paths | registry.paths if with_paths else None
         names, by_peer = (
             views.node_names(view),
             self._node.runtime.wait_exchange.peer_waits(view.up),
         )
         shared = {names[node]: health.waits_to_share(theirs) for node, theirs in by_peer.items()}
-        return health.HealthAssessment(view, waits, shared, self._node.registry.absent)
+        return health.HealthAssessment(view, waits, shared, registry.absent, paths)
 
     def local_waits(self) -> tuple[WaitInfo, ...]:
         return self.waits(self._node.view())
@@ -98,13 +104,15 @@ class HealthMonitor:
         names = views.node_names(view)
         own = self._local_why_reply(view := self._node.view())
         found = merge_waits(own, {names[node]: waits for node, waits in answers.items()})
-        assessment, states = self.assess(view, own.waiting), views.array_states(view)
+        assessment = self.assess(view, own.waiting, with_paths=True)
+        states = views.array_states(view)
         waits = health.without_own_fencing(found.waiting, view.name)
         found = found._replace(waiting=assessment.with_slow_members(waits, states))
         listed = {wait.key for wait in found.waiting}
         reports = assessment.rate_arrays(states).values()
         problems = dict.fromkeys(w for one in reports for w in one.problems if w.key not in listed)
-        sink.done("", found._replace(problems=tuple(problems)[: health.PROBLEMS_MAX]))
+        found = found._replace(problems=tuple(problems)[: health.PROBLEMS_MAX])
+        sink.done("", with_paths_in_advice(found, self._node.registry.paths))
 
     def _local_why_reply(self, view: NodeView) -> WhyData:
         driver, registry = self._node.driver, self._node.registry

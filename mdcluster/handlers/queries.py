@@ -28,6 +28,7 @@ from mdcluster.core.model.reasons import Reason, reason_of
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
 from mdcluster.handlers import _check_windows
+from mdcluster.handlers._advice_paths import with_paths_in_advice
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.health_monitor import HealthMonitor
 from mdcluster.handlers.node_access import NodeAccess
@@ -66,6 +67,8 @@ class PeerInfoSources:
 
 
 class Queries:
+    """Answers the read-only verbs, from the core's view and the facts that only this host has."""
+
     def __init__(
         self,
         node: NodeAccess,
@@ -96,7 +99,12 @@ class Queries:
         observe.notifications.connect(self._on_event)
 
     async def status(self, _args: NoArgs, sink: ReplySink) -> None:
-        sink.done("", self._cluster_status())
+        status = with_paths_in_advice(self._cluster_status(), self._node.registry.paths)
+        failovers = (
+            info._replace(problem=self._node.with_paths(info.problem)) if info.problem else info
+            for info in status.failovers
+        )
+        sink.done("", status._replace(failovers=tuple(failovers)))
 
     def _cluster_status(self) -> ClusterStatus:
         view, state = self._node.view(), self._local_state(())
@@ -105,7 +113,8 @@ class Queries:
         announced = self._node.runtime.wait_exchange.peer_waits(view.up).values()
         status = self._node_states.add_to(status, view, chain.from_iterable(announced))
         waits = health.without_own_fencing(self._health.waits(view), view.name)
-        assessment, states = self._health.assess(view, waits), views.array_states(view)
+        assessment = self._health.assess(view, waits, with_paths=True)
+        states = views.array_states(view)
         found = assessment.rate_cluster(status, states)
         waits = trim_to_fit_reply(assessment.with_slow_members(waits, states))
         return status._replace(waiting=waits, health=found.health, problems=found.problems)
@@ -208,12 +217,10 @@ class Queries:
         work = _unfinished.AwaitedWork()
         while sync := await self._awaited_sync(state.uuid, sink, work):
             waited = True
-            reasons = (
-                wait.reason
-                for wait in views.named_waits(self._node.view())
-                if wait.subject == state.name or wait.cause == WaitCause.WRITER
-            )
-            sink.waiting("; ".join(reasons), sync)
+            waits = views.named_waits(self._node.view())
+            reasons = [wait.reason for wait in waits if wait.cause == WaitCause.WRITER]
+            reasons += [wait.reason for wait in waits if wait.subject == state.name]
+            sink.waiting(self._node.with_paths("; ".join(reasons)) if reasons else "", sync)
             await self._node.next_event()
         level = self._node.view_without_waits().cluster.level
         unfinished = work.why_unfinished(level, waited=waited)

@@ -7,14 +7,16 @@ from typing import Final
 from mdcluster.control.arrays import SyncKindName, UnfinishedInfo, UnfinishedState, WaitInfo
 from mdcluster.core.model._syncs import FEATURE_LEVEL, Scrub, ScrubPhase
 from mdcluster.core.model.array import ArrayState, SyncKind
-from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.cures import Cure, Hint, mdcadm
 from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.rules.geometry import needs_sync, sync_end_sectors
+from mdcluster.core.rules._advice import with_syncs_allowed
+from mdcluster.core.rules.geometry import may_scrub, needs_sync, sync_end_sectors
 from mdcluster.core.rules.sync import _scrubs
+from mdcluster.status._members import absent_members_text
 
 _HAZARDS: Final = {
-    ScrubPhase.TRUSTED_LEFT: "the trusted member has failed or left",
+    ScrubPhase.TRUSTED_LEFT: "the trusted member {trusted} has failed or left",
     ScrubPhase.MEMBERS_CHANGED: "the members that it compared have changed",
     ScrubPhase.OVERRULED: "after a crash, the first member's data is kept instead",
 }
@@ -29,7 +31,8 @@ def info(state: ArrayState) -> UnfinishedInfo | None:
     elif scrub.phase is ScrubPhase.POSTPONED:
         word, reason = UnfinishedState.POSTPONED, "its time window has ended"
     else:
-        word, reason = UnfinishedState.ABANDONED, _HAZARDS[scrub.phase]
+        word = UnfinishedState.ABANDONED
+        reason = _HAZARDS[scrub.phase].format(trusted=scrub.trusted_number)
     kind = SyncKindName(_scrubs.kind_of(scrub).value)
     return UnfinishedInfo(kind, word, scrub.position_sectors, sync_end_sectors(state), reason)
 
@@ -41,7 +44,9 @@ def _obstacle(state: ArrayState) -> str:
         return "no node runs the array"
     if kind := needs_sync(state):
         return f"a {sync_label(kind)} goes first"
-    return "other work goes first" if _scrubs.is_due(state) else "a member is missing"
+    if _scrubs.is_due(state):
+        return "other work goes first"
+    return absent_members_text(state, {}) or "a member is missing"
 
 
 def is_pending(state: ArrayState) -> bool:
@@ -55,12 +60,21 @@ def waits(state: ArrayState) -> Iterator[WaitInfo]:
     cause, cancel = WaitCause.UNFINISHED, mdcadm("--action=idle", state.name)
     if found.state is UnfinishedState.ABANDONED:
         cause, check = WaitCause.ABANDONED, mdcadm("--action=check", state.name)
-        ends = Hint("you dismiss it with ", cancel, ", or compare the members anew with ", check)
+        anew = Hint("compare the members anew with ", check, ", or ") if may_scrub(state) else ""
+        ends = Hint("you ", anew, "dismiss it with ", cancel)
     elif found.state is UnfinishedState.POSTPONED:
         ends = Hint("the next scheduled check continues it, or you cancel it with ", cancel)
+    elif (needed := _commands_to_continue(state)).commands:
+        ends = Hint("you let it continue with ", needed, ", or cancel it with ", cancel)
     else:
         ends = Hint("it can continue, which is automatic, or you cancel it with ", cancel)
     yield WaitInfo(state.name, f"the {found.text}", 0, cause.value, (), ends)
+
+
+def _commands_to_continue(state: ArrayState) -> Cure:
+    starts_by_itself = state.active or state.exclusive
+    start = Cure(()) if starts_by_itself else mdcadm("--assemble", state.name)
+    return Cure((*start.commands, *with_syncs_allowed(state, Cure(())).commands))
 
 
 def differences(before: ArrayState, after: ArrayState) -> Iterator[str]:

@@ -29,6 +29,7 @@ from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_rang
 from mdcluster.core.rules.sync.unowned import is_unowned
 from mdcluster.core.view import NodeView
 from mdcluster.status._failover.cures import adapt_wait
+from mdcluster.status._members import absent_members_text
 from mdcluster.status.views import node_names
 from mdcluster.status.wait_ages import with_cures
 
@@ -116,6 +117,7 @@ class HealthAssessment:
     """Rates health from this node's waits (`local`) and from `peer_waits` (by node name).
 
     No recommended command uses the `missing_disks`, which this node no longer finds.
+    A member without an entry in `paths` is named only by its number.
     """
 
     def __init__(
@@ -124,8 +126,9 @@ class HealthAssessment:
         local: Iterable[WaitInfo],
         peer_waits: Mapping[str, Iterable[WaitInfo]],
         missing_disks: Container[DeviceId] = (),
+        paths: Mapping[DeviceId, str] | None = None,
     ) -> None:
-        self._missing_disks = missing_disks
+        self._missing_disks, self._paths = missing_disks, paths or {}
         self._view = view
         self._names = node_names(view)
         self._node_wide_waits: list[WaitInfo] = []
@@ -219,9 +222,10 @@ class HealthAssessment:
             if not node.alive or node.suspect:
                 text, ends = self._why_unheard(node)
                 yield WaitInfo(name, text, 0, WaitCause.ANSWER, (name,), ends)
-            elif not all(link.up for link in node.links):
-                ends = "that network is repaired; mdcadm --cluster names the link"
-                yield WaitInfo(name, "a link to it is down", 0, WaitCause.LINK, (name,), ends)
+            elif down := [link.remote for link in node.links if not link.up]:
+                text = f"a link to it is down: from {status.node} to {' and '.join(down)}"
+                ends = "that network is repaired"
+                yield WaitInfo(name, text, 0, WaitCause.LINK, (name,), ends)
         if warning := status.witness and status.witness.warning:
             yield WaitInfo("witness", warning, 0, WaitCause.WITNESS, (), "that is fixed")
 
@@ -276,7 +280,7 @@ class HealthAssessment:
         return found
 
     def _redundancy_problems(self, state: ArrayState) -> list[WaitInfo]:
-        weakness = _single_point_of_failure(state, self._view, self._missing_disks)
+        weakness = _single_point_of_failure(state, self._view, self._missing_disks, self._paths)
         if weakness is None:
             return []
         findings = self._findings_about(state.snapshot.name) if state.snapshot else ()
@@ -306,13 +310,15 @@ def _not_running_wait(state: ArrayState, node: str) -> WaitInfo:
 
 
 def _single_point_of_failure(
-    state: ArrayState, view: NodeView, absent: Container[DeviceId]
+    state: ArrayState, view: NodeView, absent: Container[DeviceId], paths: Mapping[DeviceId, str]
 ) -> WaitInfo | None:
     """Return why the array lacks redundancy, or None if it survives losing any member or site."""
     name, by = state.name, tuple[str, ...]()
     if state.degraded:
         count = f"{len(state.in_sync)} of {state.raid_disks}"
         text = f"the array is degraded: {count} members are in sync"
+        if members := absent_members_text(state, paths):
+            text += f"; {members}"
         ends = _degraded_advice(state, view, absent)
     elif state.raid_disks == 1:
         text = "the array has no mirror"

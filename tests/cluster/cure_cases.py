@@ -427,8 +427,8 @@ def only_an_outdated_member_is_left(admin):
     admin.legs[0].unlink()
     cluster.start_all()
     admin.until_all_show("blocked")
-    advice = "--stop r --all-nodes, then mdcadm --forget r, then mdcadm --adopt --force DEVICE"
-    cluster.until(lambda: advice in admin("b", "--why"), "the cure is named")
+    advice = "--stop r --all-nodes mdcadm --forget r mdcadm --adopt --force DEVICE"
+    cluster.until(lambda: advice in " ".join(admin("b", "--why").split()), "the cure is named")
     admin("b", "--stop", "r")
     admin("b", "--forget", "r")
     admin("b", "--adopt", "--force", admin.legs[1])

@@ -104,3 +104,13 @@ def test_a_change_is_logged_by_name_and_keeps_its_time_across_a_restart(cluster)
     node.start()
     node.until_event("daemon_started")
     assert cluster.detail("r", node).updated_s == 4_102_444_800
+
+
+def test_reports_name_the_failed_disk_but_detail_has_its_path_only_once(cluster):
+    node = cluster["a"]
+    path = cluster.detail("r", node).members[1].path
+    assert_succeeded(run_mdcadm(node, "r", "--fail", path))
+    for option in ("--why", "--cluster"):
+        assert f"member 1 ({path}) has failed" in run_mdcadm(node, option).stdout
+    detail = run_mdcadm(node, "--detail", "r").stdout
+    assert "member 1 has failed" in detail and detail.count(path) == 1

@@ -3,6 +3,7 @@
 from mdcluster.control.client import RefusedError
 from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import SplitArgs, SyncActionName, Verb
+from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.reasons import Code, prefixed
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Step
@@ -49,7 +50,7 @@ def split(runner: ChangeRunner) -> None:
         text += f"; writes paused for {pause_ms} ms."
         runner.report_done(Verb.SPLIT, reply, text, array=array)
         runner.results[-1]["snapshot"] = reply.data
-        runner.output.info(f"to read it, run mdcadm --assemble {name} on any node")
+        runner.output.info(Hint("to read it, run ", mdcadm("--assemble", name, node="any node")))
 
 
 def resolve_fork(runner: ChangeRunner, step: Step) -> None:

@@ -18,8 +18,10 @@ from mdcluster.control.arrays import (
     count_in_sync,
 )
 from mdcluster.control.status import ClusterStatus
+from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.tools.live._alerting.failovers import FailoverAlerts
 from mdcluster.tools.output import array_path
+from mdcluster.tools.render._advice import reasons_without_writer, root_reason
 
 NO_WRITER_ALERT_MS: Final = 30_000
 """Time without a writer before a NoWriter alert. An election takes only a second or two."""
@@ -126,7 +128,7 @@ class AlertDetector:
             else:
                 alerts += self._array_alerts(old.get(array.uuid), array)
         alerts += _new_wait_alerts(before, poll, new, "fork", "Forked")
-        alerts += self._blocked_alerts(new, poll.status.node, now_ms, first=before is None)
+        alerts += self._blocked_alerts(new, poll.status, now_ms, first=before is None)
         alerts += self._health_alerts(poll, new, now_ms, first=before is None)
         alerts += _new_wait_alerts(before, poll, new, "slow", "SlowMember")
         gone = set(old) - {array.uuid for array in poll.arrays}
@@ -177,7 +179,9 @@ class AlertDetector:
         for key, wait in long.items():
             if key not in self._waits_reported:
                 device = array_path(wait.subject) if wait.subject in arrays else name
-                yield Alert("Waiting", device, extra=wait.reason)
+                is_named = wait.subject in arrays or wait.subject == CLUSTER_KEY
+                text = wait.reason if is_named else f"{wait.subject}: {wait.reason}"
+                yield Alert("Waiting", device, extra=text)
         self._waits_reported = frozenset(long)
         if status.writer:  # Node alerts need a writer, or a new daemon would report all as lost.
             before, self._last_status_with_writer = self._last_status_with_writer, status
@@ -203,11 +207,10 @@ class AlertDetector:
             self._no_writer_since_ms = now_ms
         if not self._no_writer_reported and now_ms - self._no_writer_since_ms >= NO_WRITER_ALERT_MS:
             self._no_writer_reported = True
-            reasons = "; ".join(wait.reason for wait in status.waiting)
-            yield Alert("NoWriter", status.name, extra=reasons)
+            yield Alert("NoWriter", status.name, extra=reasons_without_writer(status))
 
     def _blocked_alerts(
-        self, arrays: list[MdstatArray], node: str, now_ms: int, *, first: bool
+        self, arrays: list[MdstatArray], status: ClusterStatus, now_ms: int, *, first: bool
     ) -> Iterator[Alert]:
         """Yield this node's Blocked and Unblocked alerts. The first poll does not wait for
         `BLOCKED_ALERT_MS`, because `--oneshot` polls only once."""
@@ -225,11 +228,13 @@ class AlertDetector:
             lasts = lasts or _URGENT_CAUSES.issuperset(array.causes or ("",))
             if array.uuid in blocked and lasts and array.uuid not in self._blocked_reported:
                 self._blocked_reported.add(array.uuid)
-                text = f"on {node}: {', '.join(array.causes)}; see mdcadm --why"
+                where = f"on {status.node}: {', '.join(array.causes)}"
+                why = root_reason(status, array.name, array.causes)
+                text = "; ".join(filter(None, (where, why, "see mdcadm --why")))
                 yield Alert("Blocked", device, extra=text, local=True)
             elif array.uuid not in blocked and array.uuid in self._blocked_reported:
                 self._blocked_reported.discard(array.uuid)
-                yield Alert("Unblocked", device, extra=f"on {node}", local=True)
+                yield Alert("Unblocked", device, extra=f"on {status.node}", local=True)
 
     def _health_alerts(
         self, poll: ClusterPoll, arrays: list[MdstatArray], now_ms: int, *, first: bool

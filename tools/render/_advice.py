@@ -1,10 +1,11 @@
-"""The order of problems in `--cluster`, `--detail`, `--why` and `--watch`."""
+"""The order of problems in `--cluster`, `--detail`, `--why`, `--watch` and alerts."""
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Final
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.status import ClusterStatus
+from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.tools.render.causes import Cause, group_by_cause
 
@@ -14,6 +15,7 @@ _CURED_BY_A_COMMIT: Final = (
     *(WaitCause.ANSWER, WaitCause.FENCING, WaitCause.DEGRADED, WaitCause.MEMBER),
     *(WaitCause.PAUSED, WaitCause.READONLY, WaitCause.TWO_OWNERS),
     *(WaitCause.FAILOVER, WaitCause.MOVING, WaitCause.MAINTENANCE),
+    *(WaitCause.UNFINISHED, WaitCause.ABANDONED, WaitCause.FORK, WaitCause.LEFT),
 )
 _NEEDS_A_WRITER: Final = "there is a writer again, and you follow the advice shown then"
 
@@ -37,6 +39,20 @@ def causes_by_heading(status: ClusterStatus, waiting: Iterable[WaitInfo]) -> dic
     for cause in group_by_cause(waits, has_writer=has_writer):
         found.setdefault("Waiting" if cause.root.key in keys else "Problems", []).append(cause)
     return found
+
+
+def reasons_without_writer(status: ClusterStatus) -> str:
+    return "; ".join(wait.reason for wait in sorted(status.waiting, key=_rank))
+
+
+def root_reason(status: ClusterStatus, array: str, causes: Container[str]) -> str:
+    """Return the reason that best explains the `causes` of an array's health, or ''."""
+    found = (
+        wait
+        for wait in sorted(status.problems, key=_rank)
+        if wait.cause in causes and wait.subject in (array, status.node, CLUSTER_KEY)
+    )
+    return next((wait.reason for wait in found), "")
 
 
 def _rank(wait: WaitInfo) -> tuple[bool, ...]:

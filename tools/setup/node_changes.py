@@ -126,7 +126,7 @@ def plan_remove(sessions: Sessions, name: str) -> SetupPlan:
     leaver = local if local.name == name else _connect_leaving_node(sessions, name, line, others)
     if leaver is None and line is None and listed is None:
         known = ", ".join(others)
-        raise SetupError(f"there is no node {name}{did_you_mean(name, others)}; there are {known}")
+        raise SetupError(f"there is no node {name}; there are {known}{did_you_mean(name, others)}")
     if leaver is None and listed is not None and listed.alive:
         raise SetupError(f"{name} is running, but ssh cannot reach it; make 'ssh {name}' work")
     if leaver is None or not leaver.survey.running:

@@ -52,8 +52,8 @@ def _parse_host(word: str) -> HostSpec:
         ):
             known = (*(f"{name}=" for name in _OPTIONS_WITH_VALUE), *_FLAGS, "fence.KEY=")
             raise UsageError(
-                f"{target}: bad option {key!r}{did_you_mean(key, known)}; a host takes "
-                f"{', '.join(known)}, and hosts are separated by spaces"
+                f"{target}: bad option {key!r}; a host takes "
+                f"{', '.join(known)}, and hosts are separated by spaces{did_you_mean(key, known)}"
             )
         elif key == "name":
             spec.name = value

@@ -131,7 +131,7 @@ def _command(
         return replace(group, mode=change.mode, failures=failures, target="", problem="")
     if cluster.voter_named(change.node) is None:
         return _unknown_node(cluster, change.node)
-    if change.node in cluster.drained:
+    if change.node in cluster.drained and change.node in (group.config.nodes or cluster.drained):
         hint = run_first("--undrain", change.node)
         return Reason(Code.CONFLICT, f"{change.node} is drained", hint)
     if not is_candidate(cluster, group, change.node):

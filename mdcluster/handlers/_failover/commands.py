@@ -104,6 +104,7 @@ class FailoverCommands:
         last_step, last_text, since_s = None, "", 0.0
         while not goal.is_reached(info := info_of(view := await self._committed_view(), array)):
             assert info is not None
+            info = info._replace(problem=self._node.with_paths(info.problem))
             if (step := (info.state, info.epoch, bool(info.problem))) != last_step:
                 last_step, since_s = step, time.monotonic()
             if time.monotonic() - since_s > _timeout_s(info):

@@ -116,9 +116,11 @@ def _end_of_problem(info: FailoverInfo, drained: tuple[str, ...]) -> str:
         return f"you end whatever still uses it on {info.owner}, or reboot that host"
     if info.mode == Mode.SUSPENDED:
         return Hint("you run ", mdcadm("--failover-resume", info.name))
+    who = " or ".join(node for node in info.candidates if node not in (info.owner, *drained))
+    taken = f"{who or 'a candidate'} can take it"
     if usable := [node for node in drained if node in (info.candidates or drained)]:
-        return Hint("a candidate can take it, or you run ", mdcadm("--undrain", usable[0]))
-    return "a candidate can take it; the writer keeps trying"
+        return Hint(taken, ", or you run ", mdcadm("--undrain", usable[0]))
+    return f"{taken}; the writer keeps trying"
 
 
 def group_differences(

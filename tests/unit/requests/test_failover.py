@@ -11,6 +11,7 @@ from mdcluster.control.verbs import FailoverArgs, Verb
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import Cause, FailoverConfig, Mode, Services, Stage, Volume
 from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.rules._failover import change_failover
 from mdcluster.handlers._failover.candidates import arguments
 from mdcluster.handlers._failover.goals import Goal
 from mdcluster.metrics.snapshot import metric_families
@@ -181,3 +182,11 @@ def test_the_monitor_reports_each_fault_once_and_no_planned_move():
         for alert in detector.on_poll(poll(group), 20_000 * number)
     ]
     assert alerts == [(2, "FailoverMoved"), (5, "FailoverStuck"), (7, "FailoverFailed")]
+
+
+def test_advice_names_only_the_candidates():
+    seen = view(model.Group(replace(PLAIN, nodes=("n0", "n1")), problem="none is ready"))
+    assert views.named_waits(seen)[0].ends.startswith("n0 or n1 can take it")
+    cluster = replace(seen.cluster, drained=("n2",))
+    refusal = change_failover(cluster, model.MoveFailover(DATA.uuid, "n2"), {DATA.uuid: DATA})
+    assert refusal == "data may run only on n0, n1"

@@ -323,3 +323,17 @@ def test_a_slow_member_raises_one_alert():
 def test_failing_requests_raise_an_alert_at_once_unless_a_failover_explains_them(causes, events):
     blocked = DATA._replace(health=Health.BLOCKED, causes=causes)
     assert [one[0] for one in last_alerts(poll_of(DATA), poll_of(blocked))] == ["Blocked"] * events
+
+
+def test_an_alert_gives_the_root_cause_and_names_its_node() -> None:
+    lease = WaitInfo("a", "no lease", WAITING_ALERT_MS, "lease")
+    waits = (lease, WaitInfo("cluster", "b and c are gone", 0, "writer"))
+    status = cluster(writer="")._replace(waiting=waits, problems=waits)
+    poll = poll_of(DATA._replace(health=Health.BLOCKED, causes=("lease", "writer")), status=status)
+    tracker = AlertDetector(ALL)
+    alerts = tracker.on_poll(poll, 0) + tracker.on_poll(poll, NO_WRITER_ALERT_MS)
+    assert {alert.event: alert.extra for alert in alerts} == {
+        "Waiting": "a: no lease",
+        "Blocked": "on a: lease, writer; b and c are gone; see mdcadm --why",
+        "NoWriter": "b and c are gone; no lease",
+    }

@@ -10,6 +10,7 @@ from mdcluster.control.status import WhyData
 from mdcluster.core.leader.waits import fencing_hint
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.handlers._advice_paths import with_paths_in_advice
 from mdcluster.requests.names import replace_uuids_with_paths
 from mdcluster.status.wait_ages import with_cures
 from mdcluster.tools._layout import message_lines
@@ -84,3 +85,11 @@ def test_a_problem_is_one_row_except_on_a_terminal():
     )
     lines = detail_text(array, width=80).splitlines()
     assert max(map(len, lines)) <= 80 and "mdcadm --fence-ack c" in map(str.strip, lines)
+
+
+@pytest.mark.parametrize(("paths", "word"), [({DISK: "/my lun"}, "'/my lun'"), ({}, DISK)])
+def test_the_command_of_a_wait_has_the_path_if_this_node_finds_the_disk(paths, word):
+    wait = with_cures(WaitInfo("r", "slow", 0, "member", (), run_first("r", "--fail", DISK)))
+    data = with_paths_in_advice(WhyData((wait,), "a", "a"), paths)
+    assert why_text(data).splitlines()[-1].strip() == f"mdcadm r --fail {word}"
+    assert data.waiting[0].cures == wait.cures

@@ -11,6 +11,7 @@ from mdcluster.tools.live.alerts import (
     ClusterPoll,
     MonitorOptions,
 )
+from mdcluster.tools.render._advice import reasons_without_writer
 
 INTERVAL_MS: Final = 86_400_000
 
@@ -44,7 +45,7 @@ class Reminders:
             return
         status = poll.status
         if not status.writer:
-            yield Alert("NoWriter", status.name, extra="; ".join(x.reason for x in status.waiting))
+            yield Alert("NoWriter", status.name, extra=reasons_without_writer(status))
         for node in status.nodes:
             if not node.alive and node.role is not NodeRole.SPECTATOR:
                 yield Alert("NodeLost", status.name, node.name)

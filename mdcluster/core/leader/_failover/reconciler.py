@@ -62,6 +62,8 @@ class _Progress:
 
 
 class FailoverReconciler:
+    """Proposes the next step of each failover group, on the writer."""
+
     def __init__(
         self,
         env: Env,

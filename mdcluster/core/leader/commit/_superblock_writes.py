@@ -169,9 +169,11 @@ class SuperblockWrites(Part):
             self._hooks.seek_write_path(state, ev.version)
             or must_await_member_path(pipeline, state, ev)
         ):
-            return "a member's failure cannot be recorded on any other member"
+            others = " or ".join(member.device for member in state.in_sync)
+            return f"a member's failure cannot be recorded on {others}"
         if self._seeks_deputy(state, ev):
-            return "a starting node could not tell a member from its clone"
+            missed = " or ".join(m.device for m in views.unproven_members(state, ev.written))
+            return f"a starting node could not tell {missed} from its clone"
         self._deputies.pop(state.uuid, None)
         return ""
 
