@@ -81,14 +81,29 @@ def test_a_first_commit_is_not_skipped_amid_its_write_once_the_cluster_is_small(
     assert not term.commits.pipelines[waiting].unapplied
 
 
-def test_an_array_with_a_dirty_slot_overtakes_the_blank_ones(world, monkeypatch):
-    monkeypatch.setattr(_superblock_pacer, "WRITES_MAX", 1)
+def answer_reads(world, blank, dirty):
+    """Answer the reads in no time, and return the superblock writes, whose ends are withheld."""
     step, held = world.step, []
     world.step = lambda ev: held.append(ev) if isinstance(ev, SuperblocksWritten) else step(ev)
-    first, second, third, dirty = reads(world)[:4]
-    for read in (first, second, third, dirty):
-        step(SlotRead(read, is_blank=read is not dirty))
-        world.run(world.now_ms + 1)
-    step(held[0])
-    world.run(world.now_ms + 1)
-    assert [ev.array for ev in held] == [first.array, dirty.array]
+    for read in (*blank, dirty):
+        world.events.append(SlotRead(read, is_blank=read is not dirty))
+        while world.events:
+            world.step(world.events.popleft())
+    return held
+
+
+def test_an_array_with_a_dirty_slot_overtakes_the_blank_ones(world, monkeypatch):
+    monkeypatch.setattr(_superblock_pacer, "WRITES_MAX", 1)
+    *blank, dirty = reads(world)[:4]
+    held = answer_reads(world, blank, dirty)
+    world.run(world.now_ms + 2000)
+    assert [ev.array for ev in held[:3]] == [blank[0].array, dirty.array, blank[1].array]
+
+
+def test_blank_arrays_leave_the_disks_to_the_reads_unless_those_hang(world, monkeypatch):
+    monkeypatch.setattr(_blank_slots, "READS_MAX", 1)
+    *blank, dirty = reads(world)[:7]
+    held = answer_reads(world, blank, dirty)
+    assert [ev.array for ev in held] == [blank[0].array, dirty.array]
+    world.run(world.now_ms + _blank_slots.SLOW_READ_MS + 100)
+    assert {ev.array for ev in held} >= {read.array for read in blank}

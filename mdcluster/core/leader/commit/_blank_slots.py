@@ -52,6 +52,11 @@ class BlankSlots:
         self._waiting.pop(key, None)
         return False
 
+    def has_backlog(self) -> bool:
+        """Return whether reads wait for their turn behind others that are not slow."""
+        since_ms = self._env.now_ms - SLOW_READ_MS
+        return bool(self._waiting) and min(self._started_ms.values()) > since_ms
+
     def _start_reads(self) -> None:
         while self._waiting and len(self._started_ms) < READS_MAX:
             key = next(iter(self._waiting))

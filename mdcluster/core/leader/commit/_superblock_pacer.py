@@ -4,9 +4,10 @@ A change of writer or a dead node causes commits for every array. Started all to
 queue up in the daemons for seconds, ahead of any command or member failure. Every commit of an
 array passes the superblock writes, so a limit there keeps all those queues short. It only delays
 these writes, as a slow disk would. Arrays on which a dead node has left dirty chunks go first.
+While the writer still reads the slots to find those arrays, the others are written one at a time.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commit.pipeline import Pipeline
@@ -22,8 +23,9 @@ SLOW_WRITE_MS = 500
 
 
 class SuperblockPacer:
-    def __init__(self, env: Env) -> None:
+    def __init__(self, env: Env, are_slots_unread: Callable[[], bool]) -> None:
         self._env = env
+        self._are_slots_unread = are_slots_unread
         self._started_ms: dict[str, int] = {}
         self._waiting: dict[str, bool] = {}  # The value says whether the array goes first.
 
@@ -32,11 +34,12 @@ class SuperblockPacer:
         if arrays <= UNPACED_ARRAYS_MAX:
             self._waiting.pop(pipeline.key, None)  # The cluster may just have shrunk.
             return True
-        if self._has_room() or _is_urgent(pipeline):
+        goes_first = _goes_first(pipeline)
+        if self._has_room(goes_first=goes_first) or _is_urgent(pipeline):
             self._waiting.pop(pipeline.key, None)
             self._started_ms[pipeline.key] = self._env.now_ms
             return True
-        self._waiting[pipeline.key] = _goes_first(pipeline)
+        self._waiting[pipeline.key] = goes_first
         self._set_timer()
         return False
 
@@ -48,7 +51,7 @@ class SuperblockPacer:
 
     def due_keys(self) -> Iterator[str]:
         """Yield the waiting arrays in order, for as long as there is room."""
-        while self._waiting and self._has_room():
+        while self._waiting and self._has_room(goes_first=any(self._waiting.values())):
             del self._waiting[key := max(self._waiting, key=self._waiting.__getitem__)]
             yield key
         if self._waiting:
@@ -57,10 +60,11 @@ class SuperblockPacer:
     def _set_timer(self) -> None:
         self._env.timers.set((TIMER,), min(self._started_ms.values()) + SLOW_WRITE_MS)
 
-    def _has_room(self) -> bool:
+    def _has_room(self, *, goes_first: bool) -> bool:
         since_ms = self._env.now_ms - SLOW_WRITE_MS
         self._started_ms = {key: at for key, at in self._started_ms.items() if at > since_ms}
-        return len(self._started_ms) < WRITES_MAX
+        limit = WRITES_MAX if goes_first or not self._are_slots_unread() else 1
+        return len(self._started_ms) < limit
 
 
 def _goes_first(pipeline: Pipeline) -> bool:

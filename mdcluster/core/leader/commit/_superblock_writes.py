@@ -5,6 +5,7 @@ from dataclasses import replace
 from mdcluster.core.effects import WriteSuperblocks
 from mdcluster.core.events import SuperblocksWritten
 from mdcluster.core.leader.commit import _superblock_pacer
+from mdcluster.core.leader.commit._blank_slots import BlankSlots
 from mdcluster.core.leader.commit._resends import Resends
 from mdcluster.core.leader.commit._shared import Part, Shared
 from mdcluster.core.leader.commit._unblocking import Unblocking
@@ -28,14 +29,16 @@ SUPERBLOCK_RETRY_MAX_MS = 8_000
 
 
 class SuperblockWrites(Part):
-    def __init__(self, shared: Shared, resends: Resends, unblocking: Unblocking) -> None:
+    def __init__(
+        self, shared: Shared, resends: Resends, unblocking: Unblocking, slots: BlankSlots
+    ) -> None:
         super().__init__(shared)
         self._resends = resends
         self._unblocking = unblocking
         self.outages = SuperblockOutages(shared.env)
         # For each array whose newest commit starts it on a node: the nodes that may write instead.
         self._deputies: dict[str, tuple[Incarnation, ...]] = {}
-        self._pacer = _superblock_pacer.SuperblockPacer(shared.env)
+        self._pacer = _superblock_pacer.SuperblockPacer(shared.env, slots.has_backlog)
 
     def note_commit(self, before: object, state: object) -> None:
         if isinstance(before, ArrayState) and isinstance(state, ArrayState):

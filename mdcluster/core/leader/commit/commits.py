@@ -111,7 +111,9 @@ class Commits:
         self._resends = Resends(shared)
         self._unblocking = Unblocking(shared, self._replies, self._resends, self.advance)
         self._catch_up = CatchUp(shared, self._resends, self._unblocking)
-        self._superblocks = SuperblockWrites(shared, self._resends, self._unblocking)
+        self._superblocks = SuperblockWrites(
+            shared, self._resends, self._unblocking, self.evaluator._blank_slots
+        )
         self._replication = Replication(shared, self._replies, self._resends, self._superblocks)
         self._queues = Queues(
             shared, self._replies, self._replication, self._superblocks, self.evaluator
