@@ -5,6 +5,7 @@ import platform
 import signal
 import sys
 import time
+import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, redirect_stdout
 from dataclasses import dataclass
@@ -67,6 +68,7 @@ FAMILIES = {
         for how in layers.DISK_KINDS
     },
     "follower": Family(follower.measure, follower.table),
+    "moves": Family(follower.measure_moves, follower.moves_table),
     "chunks": Family(chunks.measure, chunks.table),
     "idle": Family(idle.measure, idle.table),
     "arrays": Family(arrays.measure, arrays.table),
@@ -102,7 +104,7 @@ def _measure_all(options: argparse.Namespace, failures: Failures) -> SavedRun:
     facts = {
         "date": datetime.now(UTC).date().isoformat(),
         "command": "python -m tests.vm.bench " + " ".join(sys.argv[1:]),
-        "kernel": f"Debian's {options.kernel} in guests of one processor each",
+        "kernel": f"Debian's {options.kernel}",
         "machine": f"{_cpus()}, Linux {platform.release()}, Python {platform.python_version()}",
     }
     rounds: dict[str, list[Round]] = {}
@@ -145,6 +147,7 @@ def _family(name: str, run: RunOptions, wanted: int, failures: Failures) -> list
         failures.append(f"{name}: round {len(found) + 1}: {error}")
         raise
     except Exception as error:  # noqa: BLE001 - no error may stop the other families
+        traceback.print_exc()
         failures.append(f"{name}: round {len(found) + 1}: {type(error).__name__}: {error}")
     finally:
         source.close()  # type: ignore[attr-defined]  # Closing the generator closes its lab.

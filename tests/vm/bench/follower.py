@@ -1,19 +1,21 @@
 """Benchmark of a follower's random I/O during a resync, against the same with the resync paused.
 
-Each move of a window stops the follower's I/O for a grace period, which is longer with two CPUs.
+Each move of a window stops the follower's I/O for a grace period, whose length depends on the CPUs.
+`measure_moves` isolates that cost, on plain md in one guest with two CPUs.
 """
 
 from mdcluster.control.verbs import Verb
 from tests.vm.bench import compare, writes
-from tests.vm.bench.cluster import MEMBERS
+from tests.vm.bench.cluster import MEMBERS, program_command
 from tests.vm.bench.rounds import median_row, numbers, ratios
-from tests.vm.bench.stacks import Mdcluster
+from tests.vm.bench.stacks import SYSFS, Mdcluster, PlainMd
 from tests.vm.lab import Disk, Lab
 from tests.vm.lab.accelerator import uses_uml
 
 SPEED_MB_S = 40
 TARGET_RATIO = 0.85
 JOB = f"--name=mixed --rw=randrw --iodepth=8 --size={writes.SPAN_MIB}M --ramp_time=2 --runtime=8"
+WINDOWS_PER_S = (1, 4, 10)
 
 
 def measure(run):
@@ -49,4 +51,32 @@ def table(rounds):
         median_row(part, "against no resync", kept, "ratio", TARGET_RATIO, "at_least"),
         median_row(part, "longest write", numbers(rounds, "longest_ms"), "ms"),
         median_row(part, "actual resync speed", numbers(rounds, "mb_s"), "MB/s"),
+    ]
+
+
+def measure_moves(run):
+    disks = [Disk(disk, 256 + compare.METADATA_MIB) for disk in MEMBERS]
+    order = [0, *WINDOWS_PER_S]
+    with Lab(nodes=1, disks=disks, kernel=run.kernel, udev=True, cpus=2) as lab:
+        (guest,) = lab.guests
+        compare.prepare(lab, 256 + compare.METADATA_MIB)
+        PlainMd(lab).create(256, clean=True)
+        (folder,) = guest.run(f"echo {SYSFS}").lines
+        while True:
+            found = {}
+            for rate in order:
+                mover = guest.spawn("moves", program_command("moves", folder, str(rate)))
+                (job,) = writes.run_fio(guest, f"{JOB} --size=128M --ramp_time=1 --runtime=4")
+                assert mover.poll() is None, mover.output()
+                mover.kill()
+                found[str(rate)] = job["iops"]
+            run.progress(str(found))
+            yield found
+            order.reverse()
+
+
+def moves_table(rounds):
+    return [
+        median_row("I/O, two CPUs", f"{x} windows a second", ratios(rounds, str(x), "0"), "ratio")
+        for x in WINDOWS_PER_S
     ]

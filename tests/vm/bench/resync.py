@@ -19,30 +19,30 @@ from tests.vm.lab.accelerator import uses_uml
 
 SIZE_MIB = (28 if uses_uml() else 10) << 10
 """A resync of this size lasts over 20 s."""
-TARGET_RATIOS = {PLAIN: 0.9, CLUSTERED: 1.0}
+TARGET_RATIOS = {PLAIN: 0.95, CLUSTERED: 1.0}
 DMESG_TIME = r"\[ *(\d+\.\d+)\] "
 
 
-def measure(stack: Stack, size_mib: int = SIZE_MIB) -> dict[str, float]:
+def measure(stack: Stack) -> dict[str, float]:
     first = stack.lab.guests[0]
     first.run("dmesg --clear; date '+wall clock %s.%N' >/dev/kmsg")
     found = {}
     if isinstance(stack, Mdcluster):
-        found = _run_mdcluster_resync(stack, size_mib)
+        found = _run_mdcluster_resync(stack)
     else:
-        stack.create(size_mib, clean=False)
+        stack.create(SIZE_MIB, clean=False)
         first.run(f"mdadm --wait {DEVICE}", timeout_s=TIMEOUT_S, check=False)
     began_s, ended_s = copy_span_s(first.run("dmesg").out)
     stack.destroy()
-    return {"resync_mib_s": size_mib / (ended_s - began_s), **found}
+    return {"resync_mib_s": SIZE_MIB / (ended_s - began_s), **found}
 
 
-def _run_mdcluster_resync(stack: Mdcluster, size_mib: int) -> dict[str, float]:
+def _run_mdcluster_resync(stack: Mdcluster) -> dict[str, float]:
     first = stack.lab.guests[0]
     with EventListener(
         stack.cluster, [first.name], "sync_started", "sync_moved", "sync_finished"
     ) as ears:
-        stack.create(size_mib, clean=False)
+        stack.create(SIZE_MIB, clean=False)
         before = idle.sample(stack.cluster, first)
         ears.until(lambda one: one.kind == "sync_finished")
         after = idle.sample(stack.cluster, first)
