@@ -162,10 +162,22 @@ def test_clean_windows_do_not_grow_to_the_limit(idle):
         lo = hi
 
 
+def test_a_limited_sync_on_fast_disks_interrupts_the_nodes_about_once_a_second():
+    env = Env(NodeConfig(N1, "one", Timing(), seed=1))
+    pace = WindowPacer(env, SyncLimits(speed_max_kib=20480))
+    state, lo, starts_ms = replace(running_array(), size_sectors=1 << 40), 0, []
+    for _ in range(40):
+        starts_ms.append(env.now_ms)
+        hi = pace.window_end(state, lo)
+        pace.on_suspend_requested(lo, hi, env.now_ms)
+        pace.on_copy_started()
+        env.now_ms += 20 + 2 * (hi - lo) // MIB_SECTORS
+        env.now_ms, lo = pace.on_copied(lo, hi), hi
+    assert 800 <= (starts_ms[-1] - starts_ms[-21]) / 20 <= 1000
+
+
 def test_a_speed_limit_keeps_windows_small_whatever_the_bitmap_chunk():
-    pace = WindowPacer(
-        Env(NodeConfig(N1, "one", Timing(), seed=1)), SyncLimits(speed_max_kib=20480)
-    )
+    pace = WindowPacer(Env(NodeConfig(N1, "one", Timing(), seed=1)), SyncLimits(speed_max_kib=5120))
     pace.array_idle = True
     for chunk_mib in (1, 16, 64):
         assert (

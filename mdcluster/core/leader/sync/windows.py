@@ -24,7 +24,9 @@ IDLE_WINDOW_GROWTH_FACTOR = 8
 """While no node writes, a window may be up to this multiple of the amount last copied."""
 SPARSE_WINDOW_MAX_SECTORS = 16 * 2048
 """When window sizes are tuned, a mostly clean window counts as at most this size."""
-THROTTLED_WINDOW_MS = 250  # under a speed limit, longer windows would gain no speed
+THROTTLED_WINDOW_MS = 1000
+"""Under a speed limit, a window holds the data of at most this time. Windows should be rare, since
+md stops all of a node's I/O at the start and the end of each."""
 BUSY_ARRAY_PAUSE_FACTOR = 4  # while applications write, a background sync runs a fifth of the time
 _BUSY_CPU_PAUSE_FACTOR = 19  # while CPU time is scarce, a check or repair runs 5% of the time
 PAUSE_MAX_MS = 5_000
