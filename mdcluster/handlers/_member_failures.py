@@ -33,7 +33,7 @@ _SAME_INCIDENT_S: Final = 60
 _CAUSE_MAX_CHARS: Final = 300
 _TIMEOUT_S: Final = 1.0
 _METHOD: Final = "member_error"
-_EVENT_TEXT: Final = re.compile(r"member (\d+): (.*)", re.DOTALL)
+_EVENT_TEXT: Final = re.compile(r"member (\d+)( \(planned\))?: (.*)", re.DOTALL)
 
 
 @dataclass(slots=True)
@@ -42,6 +42,7 @@ class Failure:
     number: int
     time_s: int
     cause: str
+    is_planned: bool = False  # the end of a replacement or a snapshot, which is not counted
 
 
 class _Error(NamedTuple):
@@ -80,11 +81,14 @@ class MemberFailures:
 
     def _record(self, before: ArrayState, member: Member, by: str) -> None:
         """Record the failure at once, so that `--detail` never shows an earlier one's cause."""
-        cause = _intended_cause(before, member, by)
+        requested = _requested_cause(member, by)
+        planned = _planned_cause(before, member, is_requested=bool(requested))
+        cause = planned or requested
         if not cause and (cause := self._local_error(member.device)):
             self._errors[member.device] = self._errors[member.device]._replace(was_fatal=True)
         now_s = int(time.time())
         failure = Failure(before.uuid, member.number, now_s, cause or _committed_cause(member))
+        failure.is_planned = bool(planned)
         self._failures.append(failure)
         if cause:
             _announce(failure, member)
@@ -122,7 +126,8 @@ class MemberFailures:
 
 
 def _announce(failure: Failure, member: Member) -> None:
-    what = f"member {failure.number}: {failure.cause}"
+    mark = " (planned)" if failure.is_planned else ""
+    what = f"member {failure.number}{mark}: {failure.cause}"
     observe.notify("member_faulty", {"array": failure.array, "device": member.device, "what": what})
 
 
@@ -131,7 +136,7 @@ def recorded_failures(history: Iterable[HistoryEntry]) -> Iterator[Failure]:
         if entry.event == "member_faulty" and (found := _EVENT_TEXT.fullmatch(entry.text)):
             with suppress(ValueError):
                 time_s = int(datetime.fromisoformat(entry.time).timestamp())
-                yield Failure(entry.array_uuid, int(found[1]), time_s, found[2])
+                yield Failure(entry.array_uuid, int(found[1]), time_s, found[3], bool(found[2]))
 
 
 def summarize(state: ArrayState, failures: Iterable[Failure], now_s: int) -> Iterator[FailureInfo]:
@@ -139,7 +144,7 @@ def summarize(state: ArrayState, failures: Iterable[Failure], now_s: int) -> Ite
     of_array = [one for one in failures if one.array == state.uuid]
     for member in state.members:
         own = [one for one in of_array if one.number == member.number]
-        recent = sum(now_s - one.time_s < RECENT_S for one in own)
+        recent = sum(now_s - one.time_s < RECENT_S for one in own if not one.is_planned)
         if own and (recent or _is_failed(state, member)):
             yield FailureInfo(member.number, own[-1].cause, own[-1].time_s, recent)
         elif _is_failed(state, member):
@@ -154,15 +159,20 @@ def _is_same_failure(old: Member, new: Member) -> bool:
     return (old.state, old.version_at_failure) == (new.state, new.version_at_failure)
 
 
-def _intended_cause(before: ArrayState, member: Member, by: str) -> str:
-    """Return the cause of a failure that a command has brought about, or ''."""
+def _requested_cause(member: Member, by: str) -> str:
+    # A user is USER@HOST, and a daemon is a node's name.
+    users = [name for name in by.split(", ") if "@" in name]
+    return f"requested by {' or '.join(users)}" if users and not member.io_error else ""
+
+
+def _planned_cause(before: ArrayState, member: Member, *, is_requested: bool) -> str:
+    """Return why a sound member is no longer needed, or ''."""
     if member.io_error:
         return ""
     if before.is_snapshot_member(member.device):
         return "its snapshot has ended"
-    # A user is USER@HOST, and a daemon is a node's name.
-    if users := [name for name in by.split(", ") if "@" in name]:
-        return f"requested by {' or '.join(users)}"
+    if is_requested:  # `--fail` has cut any replacement short.
+        return ""
     old = before.member(member.device)
     others = (m for m in before.members if old and m is not old and m.role == old.role)
     return next((f"replaced by member {m.number}" for m in others if m.replacement), "")

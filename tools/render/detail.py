@@ -256,7 +256,8 @@ def _failure_rows(array: ArrayDetail, width: int) -> Iterator[str]:
         with_blanks = "".join(f"{re.escape(path)}|" for path in own if " " in path)
         text = re.sub(with_blanks + r"(?<![^\s'(])/\S*[^\s:,;')]", "the disk", cause)
         if last_s:
-            text = f"{format_local(last_s)} ({plural(recent, 'time')} in 30 days), {text}"
+            count = f" ({plural(recent, 'time')} in 30 days)" if recent else ""
+            text = f"{format_local(last_s)}{count}, {text}"
         label = _row(f"Member {number} Failure", "")
         yield from wrap(printable(text), width, label, " " * len(label))
 

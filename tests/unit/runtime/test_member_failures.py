@@ -41,10 +41,11 @@ def test_old_failures_show_only_for_a_member_that_is_still_faulty():
         entry(30, "member 0: latest"),
         entry(40, "member 0: of another array", "other"),
         entry(40, "damaged"),
+        entry(40, "member 0 (planned): replaced by member 5"),
         entry(40, "member 0: damaged")._replace(time="?"),
     ]
     assert list(summarize(state, recorded_failures(history), RECENT_S + 10)) == [
-        (0, "latest", 30, 2),
+        (0, "replaced by member 5", 40, 2),
         (2, "old", 5, 0),
         (3, "an I/O error", 0, 0),
     ]
@@ -111,6 +112,6 @@ def test_an_intended_failure_is_not_blamed_on_an_error(node):
     replacing = replace(GOOD, members=(*GOOD.members, new))
     split = replace(after, snapshot=Snapshot("u", "s", DISK.device, 1, 0))
     assert node.apply(GOOD, split, "root@b") == []
-    assert node.apply(split, after, "root@b") == [("its snapshot has ended", 1)]
-    assert node.apply(GOOD, after, "n1, root@b") == [("requested by root@b", 2)]
-    assert node.apply(replacing, after) == [("replaced by member 2", 3)]
+    assert node.apply(split, after, "root@b") == [("its snapshot has ended", 0)]
+    assert node.apply(GOOD, after, "n1, root@b") == [("requested by root@b", 1)]
+    assert node.apply(replacing, after) == [("replaced by member 2", 1)]
