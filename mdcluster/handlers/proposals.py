@@ -80,6 +80,8 @@ class Proposals:
             sink.refused(reply.text)
             return None
         plan = dry_run.describe_plan(changes, reply.plan, self._node.names())
+        if verb is Verb.ADOPT and requests[0].warning:
+            plan = plan._replace(risks=(*plan.risks, requests[0].warning))
         return plan._replace(waits=tuple(map(self._node.with_paths, plan.waits)))
 
     async def propose(self, verb: Verb, args: verbs.ChangeArgs, sink: ReplySink) -> None:

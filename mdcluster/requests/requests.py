@@ -71,6 +71,20 @@ class DeviceScanner(Protocol):
         """Return the path of every member that is currently visible on this node."""
 
 
+def _sharing_warning(adopted: ArrayState, scans: Iterable[DeviceScan]) -> str:
+    """Warn if the members' last commits show an exclusive array, since an adopted one is shared."""
+    stored = (seen.last_commit.state for seen in scans if seen.last_commit)
+    if not any(
+        isinstance(x, ArrayState) and x.uuid == adopted.uuid and x.exclusive for x in stored
+    ):
+        return ""
+    return (
+        f"{adopted.name} was exclusive, but an adopted array is shared by all nodes, and mounting "
+        "ext4 or XFS on two of them destroys it; before you mount it, run "
+        f"{mdcadm('--exclusive', adopted.name)}"
+    )
+
+
 class RequestBuilder:
     """Builds the changes for one daemon's requests. `view` returns the core's current state."""
 
@@ -317,7 +331,9 @@ class RequestBuilder:
         everywhere = [seen.stable_path or seen.path for seen in scans]
         change = await self._devices.adoption(everywhere, args.name, args.force)
         request = build.adopt(args, change, self._array_states())
-        notes = (f"{path} {survivors.STAND_IN_WARNING}" for path in _stand_in_paths(change, scans))
+        notes = [f"{path} {survivors.STAND_IN_WARNING}" for path in _stand_in_paths(change, scans)]
+        history = await self._devices.with_history({x.path: x for x in scans if x.header})
+        notes.append(_sharing_warning(change.state, history.values()))
         return (replace(request, warning="; ".join(filter(None, (request.warning, *notes)))),)
 
     async def _erase(self, _verb: Verb, args: verbs.EraseArgs) -> Changes:
