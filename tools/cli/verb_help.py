@@ -87,8 +87,8 @@ VERB_HELP: Final = {
         codes="1 if a name is neither an array of the cluster nor a device that can be opened."),
     "wait": _report("--wait [--test] ARRAY...|--scan", "--wait /dev/md/data", options="scan test",
         codes="0 after waiting, 1 if there was nothing to wait for, 2 if the array is unknown, "
-        "the daemon cannot be reached, or a check or repair (with --test, any sync) has stopped "
-        "unfinished."),
+        "the daemon cannot be reached, or a check or repair stops unfinished during the wait. "
+        "One that was already interrupted gives 1. With --test, any unfinished sync gives 2."),
     "wait-clean": _report("--wait-clean ARRAY...|--scan", "--wait-clean --scan", options="scan",
         codes="2 if the array is unknown or the daemon cannot be reached."),
 
