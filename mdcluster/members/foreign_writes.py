@@ -13,7 +13,7 @@ from uuid import UUID
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.ids import CommitVersion
-from mdcluster.core.rules._copies import views
+from mdcluster.core.rules._copies import overwritten, views
 from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
 from mdcluster.metadata.cluster_area import may_belong_to_member
@@ -80,6 +80,8 @@ def find_foreign_write(
         return None
     what = _describe_overwrite(seen, expected, has_magic=raw.startswith(_MAGIC_BYTES))
     why = what and f"{path} was overwritten outside the cluster: {what}"
+    if why and (seen.ids_if_overwritten or (seen.array, seen.device)) != expected[:2]:
+        return overwritten.Wiped(why)
     return views.OldCopy(why) if isinstance(what, views.OldCopy) else why
 
 

@@ -21,8 +21,10 @@ from mdcluster.core.model.cures import DEVICE, Hint, cures_of, mdcadm, start_arg
 from mdcluster.core.model.ids import ArrayId, DeviceId, NodeId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules._advice import with_syncs_allowed
+from mdcluster.core.rules._copies import overwritten
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules._copies.returns import Return, failed_by_errors
+from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.hints import add_mirror_command, restore_mirror_hint
 from mdcluster.core.rules.site_placement import mirrors_at_one_site
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
@@ -30,7 +32,7 @@ from mdcluster.core.rules.sync.unowned import is_unowned
 from mdcluster.core.view import NodeView
 from mdcluster.status._failover.cures import adapt_wait
 from mdcluster.status._members import absent_members_text
-from mdcluster.status.views import node_names
+from mdcluster.status.views import connected_nodes, node_names
 from mdcluster.status.wait_ages import with_cures
 
 PROBLEMS_MAX: Final = 64
@@ -171,10 +173,12 @@ class HealthAssessment:
         return self._rate(self._findings_about(name))
 
     def _serving_nodes(self, state: ArrayState) -> tuple[str, ...]:
-        live = (
-            incarnation for incarnation in state.running if incarnation not in self._view.silent
-        )
-        return tuple(sorted(self._node_name(incarnation.node) for incarnation in live))
+        view = self._view
+        live = [incarnation.node for incarnation in state.running if incarnation not in view.silent]
+        if view.writer in (None, view.me.node) or view.all_suspended:
+            # `silent` omits a node whose removal is stored here, but lacks a quorum.
+            live = [node for node in live if node in connected_nodes(view)]
+        return tuple(sorted(map(self._node_name, live)))
 
     def with_slow_members(
         self, waits: Iterable[WaitInfo], states: Iterable[ArrayState]
@@ -291,7 +295,15 @@ class HealthAssessment:
         ]
         if damage and state.degraded == 1:  # `--rejoin` would be refused.
             weakness = weakness._replace(ends="the snapshot's disk has rejoined, or is replaced")
+        if state.degraded and self._lacks_source(state):
+            weakness = weakness._replace(ends="the last copy is usable again, and gets a mirror")
         return [*damage, weakness]
+
+    def _lacks_source(self, state: ArrayState) -> bool:
+        """Return whether a last copy has a problem without a harmless cure, so no sync can run."""
+        waits = (with_cures(wait) for _, wait in self._findings_about(state.name))
+        grave = (wait for wait in waits if wait.cures and all(cure.risky for cure in wait.cures))
+        return not survives_without(state, *(DeviceId(one) for wait in grave for one in wait.by))
 
     def _findings_about(self, array: str) -> list[_Finding]:
         """Return the problems of an array, excluding those of a node with the same name."""
@@ -342,6 +354,9 @@ def _degraded_advice(state: ArrayState, view: NodeView, absent: Container[Device
         return Hint("you run ", with_syncs_allowed(state, mdcadm("--rejoin", state.snapshot.name)))
     if MemberState.RECOVERING in states or (state.sync_blocked and MemberState.SPARE in states):
         return Hint("the recovery has finished", _sync_prerequisite_text(state, level))
+    gone = (member.device for member in state.in_sync if member.device in absent)
+    if not (state.running or survives_without(state, *gone)):
+        return f"the last copy is found again, and gets a mirror; {overwritten.SEE_MANUAL}"
     if _count_automatic_re_adds(state, view) >= state.degraded:
         text = "the failed member returns and is re-added automatically; if you cannot wait, "
         return Hint(text, restore_mirror_hint(state, absent))

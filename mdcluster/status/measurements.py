@@ -9,6 +9,7 @@ from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.cures import Hint, mdcadm, start_arguments, stop_arguments
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules._copies import overwritten
 from mdcluster.core.rules._copies.ailments import Ailment, ailment_of
 from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
 from mdcluster.core.rules.arrays import last_copy_lost_hint
@@ -160,6 +161,8 @@ class ArrayMeasurements:
                 ends = Hint(ends, "; if the disk itself is lost, run ", cure)
             elif ailment is Ailment.LAST_COPY_WORN:
                 ends = _rescue_advice(state)
+            elif not (state.running or self._runs_here):
+                ends = f"{ends}; {overwritten.SEE_MANUAL}"
             elif self._runs_here:
                 ends = _last_copy_advice(state, is_back=device in reappeared)
                 yield WaitInfo(state.name, text, 0, WaitCause.PATH, (device,), ends)

@@ -37,10 +37,13 @@ def shell(request):
             yield second
 
 
-def follow(shell, page, heading, by_hand=None):
-    """Run the commands of each step. `by_hand` has, by step, what stands in for its prose."""
+def follow(shell, page, heading, by_hand=None, edit=str):
+    """Run the commands of each step. `by_hand` has, by step, what stands in for its prose.
+
+    `edit` replaces the example's values.
+    """
     section = (GUIDE / page).read_text().split(f"# {heading}\n")[1].split("\n#")[0]
-    steps = re.split(r"(?m)^\d\. ", section)[1:]
+    steps = re.split(r"(?m)^\d\. ", edit(section))[1:]
     assert steps
     for number, step in enumerate(steps, 1):
         shell.run((by_hand or {}).get(number, ""))
@@ -124,6 +127,35 @@ def test_the_last_copy_was_overwritten(shell, heading, value):
     wait_for(lambda: "disks/a" in shell.run("mdcadm --why"))
     follow(shell, "DISKS.md", heading)
     assert "read 1048576/" in shell.run(f"io read {value}")
+
+
+def wipe_the_last_copy(shell):
+    shell.run("mdcadm data --fail disks/b; io write 2")
+    shell.run("dd if=/dev/zero of=disks/a bs=1M count=1 conv=notrunc,fsync")
+    wait_for(lambda: "copy the data off" in shell.run("mdcadm --why"))
+
+
+@pytest.mark.soak
+def test_keep_the_data_without_any_metadata(shell):
+    wipe_the_last_copy(shell)
+    shell.run("mdcadm --stop --all-nodes data")
+    assert "it has no superblock" in shell.attempt("mdcadm --assemble --force data disks/a").stdout
+    wait_for(lambda: "Keep its data" in shell.run("mdcadm --why"))
+    offset = re.search(r"Data Offset : (\d+)", shell.run("mdcadm --examine disks/b"))[1]
+    heading = "Keep its data without any metadata"
+    follow(shell, "DISKS.md", heading, edit=lambda text: text.replace("264192", offset))
+    assert "read 1048576/" in shell.run("io read 2")
+
+
+@pytest.mark.soak
+@either_kind
+def test_the_advice_for_a_wiped_last_copy_keeps_its_data(shell):
+    wipe_the_last_copy(shell)
+    why = shell.run("mdcadm --why")
+    assert "--assemble" not in why and "--re-add" not in why
+    for command in re.findall(r"(?m)^ +(mdcadm .*)", why)[:3]:
+        shell.run(command.replace("DEVICE", "disks/a"))
+    assert "read 1048576/" in shell.run("io read 2")
 
 
 @pytest.mark.soak

@@ -37,6 +37,7 @@ from mdcluster.tools.live._shell_lines import shell_lines
 from mdcluster.tools.live.latency import Latency
 from mdcluster.tools.output import array_path, one_line
 from mdcluster.tools.render._advice import causes_by_heading
+from mdcluster.tools.render._nodes import shown_nodes
 from mdcluster.tools.render.causes import Cause, cause_lines
 from mdcluster.tools.render.cluster import STATE_COLOURS, link_endpoints, node_state
 from mdcluster.tools.render.history import describe_event, local_time
@@ -202,7 +203,7 @@ def _quorum_text(status: ClusterStatus) -> Text:
 def _sections(state: WatchState) -> Iterator[ScreenSection]:
     status = state.status
     if status is not None:
-        nodes = sorted(status.nodes, key=node_state, reverse=True)  # "alive" sorts last.
+        nodes = sorted(shown_nodes(status), key=node_state, reverse=True)  # "alive" sorts last.
         alive = sum(node.alive for node in nodes)
         title = f"Nodes: {alive} of {len(nodes)} alive"
         yield ScreenSection(

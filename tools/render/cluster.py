@@ -11,6 +11,7 @@ from mdcluster.formatting import format_local, sync_budget_text
 from mdcluster.tools._layout import terminal_width, wrap
 from mdcluster.tools.output import Output, one_line
 from mdcluster.tools.render._advice import causes_by_heading, in_order_of_action
+from mdcluster.tools.render._nodes import shown_nodes
 from mdcluster.tools.render.causes import cause_lines, group_by_cause, wait_facts
 
 _COLUMN_TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "VERSION", "LINKS")
@@ -18,6 +19,7 @@ STATE_COLOURS: Final = {
     "alive": "green",
     "suspect": "yellow",
     "stopped": "yellow",
+    "new": "yellow",
     "silent": "red",
     "fenced": "red",
 }
@@ -106,7 +108,7 @@ def _header_lines(status: ClusterStatus) -> Iterator[str]:
 
 def _node_table(status: ClusterStatus, output: Output) -> Iterator[str]:
     rows: list[tuple[str, ...]] = [_COLUMN_TITLES]
-    rows += [_node_row(node, status.node_uuid) for node in status.nodes]
+    rows += [_node_row(node, status.node_uuid) for node in shown_nodes(status)]
     if any(node.site for node in status.nodes):
         sites = ["SITE", *(one_line(node.site) or "-" for node in status.nodes)]
         rows = [(*row[:-1], site, row[-1]) for row, site in zip(rows, sites, strict=True)]

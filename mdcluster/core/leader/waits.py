@@ -20,7 +20,7 @@ from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.stable_state import StableState
-from mdcluster.core.rules._copies import verdicts, views
+from mdcluster.core.rules._copies import overwritten, verdicts, views
 from mdcluster.core.rules.arrays import last_copy_lost_hint, unused_slot_indexes
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.hints import forget_command
@@ -245,6 +245,7 @@ def _missing_member_waits(state: ArrayState, name: str, missing: MissingDevices)
         elif not survives_without(state, device):
             ends = Hint(
                 "the node can access the member, which has the last copy of some data; ",
+                f"{overwritten.SEE_MANUAL}; ",
                 last_copy_lost_hint(state.name),
             )
         elif not survives_without(state, *found):

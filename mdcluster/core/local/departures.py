@@ -44,11 +44,12 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.model.array import ArrayState, LeaveRecord, MemberState
 from mdcluster.core.model.changes import EndIncarnation, FailMember, FailureKind, RemoveRunningNode
-from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, start_arguments, stop_arguments
+from mdcluster.core.model.cures import Hint, mdcadm, start_arguments
 from mdcluster.core.model.ids import ARRAYS_MAX, ARRAYS_PER_MESSAGE_MAX, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.model.reasons import Code, reason_of
 from mdcluster.core.model.waits import Wait, WaitCause
+from mdcluster.core.rules._copies import overwritten
 from mdcluster.core.rules.data_loss import is_dispensable
 from mdcluster.core.rules.geometry import survives_without
 
@@ -379,13 +380,7 @@ class Departures:
             for device, why in found.items():
                 if state is not None and not is_dispensable(state, device, found):
                     text = f"a member may return wrong data, and has no intact copy: {why}"
-                    stop, name = mdcadm(*stop_arguments(state.name), risky=True), state.name
-                    ends = Hint(
-                        "you accept this member: ",
-                        stop.then("--assemble", "--force", name, DEVICE),
-                        "; or you go back to an older copy: ",
-                        stop.then("--forget", name).then("--adopt", "--force", DEVICE),
-                    )
+                    ends = overwritten.advice(state, device, why)
                     yield Wait(array, WaitCause.MEMBER, text, (device,), ends)
 
     def _io_error_wait(self, ev: events.MemberFailed) -> Wait:

@@ -1,5 +1,7 @@
 """What a node reports of itself and of others after restarts, transfers and replacements."""
 
+from dataclasses import replace
+
 import pytest
 
 from mdcluster.control.arrays import Health
@@ -8,6 +10,7 @@ from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.status import views
 from mdcluster.status.health import HealthAssessment
+from mdcluster.tools.render._nodes import shown_nodes
 from mdcluster.tools.render.cluster import why_text
 from mdcluster.tools.render.detail import detail_text
 from tests.unit.runtime.scenario_kit import PendingRequest
@@ -74,6 +77,8 @@ async def test_a_replaced_node_awaits_admission_and_is_not_called_silent(scenari
     assert WaitCause.VOTE in {wait.cause for wait in status.problems}
     silences = [wait.reason for wait in status.problems if wait.cause == WaitCause.ANSWER]
     assert silences == ["the node is connected, but with a new identity"] * (node == "a")
+    if node == "a":
+        assert (status.nodes[2].state, shown_nodes(status)[2].state) == ("stopped", "new")
 
 
 @pytest.mark.parametrize(
@@ -93,3 +98,9 @@ async def test_an_automatic_re_add_is_mentioned(scenario, before, after, is_auto
     assert ("re-added automatically" in degraded.ends) is is_automatic
     cure = mdcadm("--resume", "r0").then if "pause" in after else mdcadm
     assert degraded.cures == (cure("r0", "--re-add", "missing"), mdcadm("r0", "--add", "DEVICE"))
+
+
+def test_a_dead_node_does_not_serve_while_its_removal_lacks_a_quorum(scenario):
+    view = scenario(f"{MIRROR}kill b; kill c; advance 10000").hosts["a"].core.view()
+    assessment = HealthAssessment(replace(view, silent=frozenset()), (), {})
+    assert assessment.rate_array(*views.array_states(view)).serving == ("a",)

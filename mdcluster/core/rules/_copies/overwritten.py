@@ -1,0 +1,45 @@
+"""The advice for a last copy that another program has overwritten."""
+
+from typing import Final, final
+
+from mdcluster.core.model._sizes import size_option
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cures import DEVICE, Cure, Hint, mdcadm, stop_arguments
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.rules.hints import forget_command
+
+SEE_MANUAL: Final = 'if it was overwritten, see "Keep its data" in docs/guide/DISKS.md'
+"""For a last copy that is not found, which may be either wiped or out of reach."""
+
+
+@final
+class Wiped(str):
+    """The finding that no metadata names the member any more, so `--assemble` refuses its disk."""
+
+    __slots__ = ()
+
+
+def advice(state: ArrayState, device: DeviceId, finding: str) -> Hint:
+    """Complete "this ends when" for a running array, with the harmless step first."""
+    rescue = "you copy the data off while the array still runs, and then "
+    older = forget_command(state.name).then("--adopt", "--force", DEVICE)
+    go_back = Hint("you go back to an older copy: ", older)
+    if not isinstance(finding, Wiped):
+        stop = mdcadm(*stop_arguments(state.name), risky=True)
+        keep = stop.then("--assemble", "--force", state.name, DEVICE)
+        return Hint(rescue, "you accept this member: ", keep, "; or ", go_back)
+    if state.level != 1:
+        return Hint(rescue, "you restore the data to a new array; or ", go_back)
+    anew = "you create the array anew around this member's data: "
+    return Hint(rescue, anew, _create_around(state, device), "; or ", go_back)
+
+
+def _create_around(state: ArrayState, device: DeviceId) -> Cure:
+    member = state.member(device)
+    assert member is not None
+    kind = ("--exclusive",) if state.exclusive else ()
+    offset = f"--data-offset={member.data_offset_sectors}s"
+    size = f"--size={size_option(state.size_sectors)}"
+    return forget_command(state.name).then(
+        "--create", state.name, *kind, "-l1", "-n2", offset, size, DEVICE, "missing"
+    )

@@ -1,0 +1,50 @@
+"""The advice for an overwritten last copy, and the warning when a copy is adopted."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.control.verbs import AdoptArgs, Verb
+from mdcluster.core.model.ids import ZERO_VERSION
+from mdcluster.core.rules._copies import overwritten
+from mdcluster.members.foreign_writes import ExpectedMetadata, find_foreign_write
+from mdcluster.requests.requests import RequestBuilder
+from mdcluster.status.health import HealthAssessment
+from tests.unit.members import kit
+from tests.unit.requests.kit import view
+
+
+async def single_copy(folder):
+    host, path = kit.Host(folder), kit.image(folder, "a")
+    state = await host.create(kit.create_request(path, kit.image(folder, "b"), clean=True))
+    return host, replace(state, members=state.members[:1]), path
+
+
+@pytest.mark.parametrize(("kib", "option"), [(8, "--assemble"), (1024, "--create")])
+async def test_the_cures_depend_on_the_metadata_that_is_left(tmp_path, kib, option):
+    _, state, path = await single_copy(tmp_path)
+    state, device = replace(state, running=(view().me,)), state.members[0].device
+    with Path(path).open("r+b") as disk:
+        disk.write(bytes(kib * 1024))
+    why = find_foreign_write(
+        path, ExpectedMetadata(state.uuid, device, min_version=ZERO_VERSION, identity=None)
+    )
+    wait = WaitInfo(state.name, why, 0, "member", (device,), overwritten.advice(state, device, why))
+    assert wait.ends.startswith("you copy the data off")
+    problems = HealthAssessment(view(state), (wait,), {}).rate_array(state).problems
+    assert [cure.commands[-1][1] for x in problems for cure in x.cures] == [option, "--adopt"]
+    state = replace(state, running=(), active=False)
+    (degraded,) = HealthAssessment(view(state), (), {}, {device}).rate_array(state).problems
+    assert not degraded.cures
+
+
+@pytest.mark.parametrize("exclusive", [False, True])
+async def test_an_adoption_warns_if_the_array_was_exclusive(tmp_path, exclusive):
+    host, state, path = await single_copy(tmp_path)
+    host.set_entry(commit := kit.entry(replace(state, exclusive=exclusive), 3))
+    await host.members.write_superblocks(commit)
+    builder = RequestBuilder(kit.Host(tmp_path, 1).members, view)
+    (request,) = await builder.build_changes(Verb.ADOPT, AdoptArgs("p", (path,), "old", True))
+    assert request.warning.endswith("mdcadm --exclusive old") is exclusive
