@@ -1,9 +1,6 @@
 """`mdcadm --create` and `--adopt`, which give the cluster a new array."""
 
-import os
-
 from mdcluster.control.client import RefusedError
-from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import AdoptArgs, CreateArgs, Verb
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.tools.cli import values
@@ -72,20 +69,6 @@ def adopt(runner: ChangeRunner) -> None:
     name, devices = command.options.get("name"), " ".join(command.devices)
     args = AdoptArgs(new_proposal_id(), command.daemon_paths, name, command.has("force"))
     with runner.reporting_refusals(devices=devices):
-        _confirm_adoption(runner, args)
         reply = runner.send(Verb.ADOPT, args)
         text = "adopted." if reply.data is None or runner.dry_run else started_text("", reply)
         runner.report_done(Verb.ADOPT, reply, text, devices=devices)
-
-
-def _confirm_adoption(runner: ChangeRunner, args: AdoptArgs) -> None:
-    """Ask on a terminal if a dry run finds a risk, such as sharing a formerly exclusive array."""
-    is_attended = os.isatty(0) and runner.output.err.isatty() and not runner.command.has("json")
-    if runner.dry_run or not (args.force and is_attended):
-        return
-    from mdcluster.control.dry_run import DryRunData  # noqa: PLC0415
-
-    reply = runner.client.call(Verb.ADOPT, args, runner.report_waiting, dry_run=True)
-    risks = from_json(DryRunData, reply.data, "answer to a dry run", strict=False).risks
-    if risks and not runner.output.ask("; ".join(risks), "Adopt the array? "):
-        raise RefusedError(Verb.ADOPT, Reason(Code.NEEDS_CONFIRMATION, "nothing was adopted"))
