@@ -10,7 +10,7 @@ from mdcluster.md.kernel.array import UNTHROTTLED_SPEED_KIB
 from tests.vm.bench import compare, idle, writes
 from tests.vm.bench.cluster import MEMBERS, program_command
 from tests.vm.bench.rounds import format_number, median_row, numbers, ratios
-from tests.vm.bench.stacks import DISKS, PLAIN, RESYNC, SYSFS, Mdcluster, PlainMd
+from tests.vm.bench.stacks import DEVICE, DISKS, PLAIN, RESYNC, SYSFS, Mdcluster, PlainMd, _wipe
 from tests.vm.lab import Disk, Lab
 
 
@@ -68,9 +68,14 @@ class InWindows(OnGates):
 
 
 class NewCluster(Mdcluster):
+    def destroy(self):
+        """Stop the array, since a release would wait for the end of the resync."""
+        self.lab.guests[0].run(f"udevadm settle; mdcadm --stop {DEVICE}")
+
     def stop(self):
         super().stop()
         self.lab.each(lambda guest: guest.run("rm -rf /var/lib/mdcluster/* /run/mdcluster/*"))
+        _wipe(self.lab)
 
 
 STACKS = {
