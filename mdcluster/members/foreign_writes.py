@@ -80,9 +80,11 @@ def find_foreign_write(
         return None
     what = _describe_overwrite(seen, expected, has_magic=raw.startswith(_MAGIC_BYTES))
     why = what and f"{path} was overwritten outside the cluster: {what}"
+    if isinstance(what, views.OldCopy):
+        return views.OldCopy(why)
     if why and (seen.ids_if_overwritten or (seen.array, seen.device)) != expected[:2]:
         return overwritten.Wiped(why)
-    return views.OldCopy(why) if isinstance(what, views.OldCopy) else why
+    return why
 
 
 def _metadata_is_intact(
