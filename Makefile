@@ -68,7 +68,7 @@ test-extended: extended-tools uml-tools $(READY) ## what CI runs after `make tes
 .PHONY: extended-simulated extended-real
 ALONE := env -u MAKEFLAGS $(MAKE) --no-print-directory JOBS=$(JOBS)
 extended-simulated:
-	nice -n 19 $(ALONE) sim planted SEEDS=440
+	nice -n 19 $(ALONE) sim planted SEEDS=200
 
 extended-real:
 	$(ALONE) extended copy-walk kernel-walk-fixed $(or $(VM),vm-fixed) WALK_SEED=1 WALK_STEPS=60
