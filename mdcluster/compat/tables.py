@@ -640,6 +640,7 @@ NAMES = {
     "core.local.activity": "Activity=WriteActivity",
     "core.local.block_sizes": "BlockSizes.__init__(ledger=stable_state,asks=proposer)",
     "core.local.departures": """
+        DEVICE=core.model.cures: stop_arguments=core.model.cures:
         FAILED_TIMER=FAILURE_RETRY_TIMER LEFT_TIMER=DEPARTURE_RETRY_TIMER
         REFUSAL_SHOWN_MS=IO_ERROR_SHOWN_FOR_MS SHUTDOWN_MS=SHUTDOWN_TIMEOUT_MS STOPS=DAEMON_STOPPING
         Departures.__init__(holds=suspensions,asks=proposer,still=quiesce)
