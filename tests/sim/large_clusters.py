@@ -25,7 +25,9 @@ def as_large():
     write = Workload._write
 
     def write_in_turn(workload, host, array):
-        if (workload.world.now_us // TURN_US + host.index + ord(array.uuid[-1])) % 2:
+        now_us = workload.world.now_us
+        has_turn = (now_us // TURN_US + host.index + ord(array.uuid[-1])) % 2
+        if has_turn or now_us < workload.all_write_until_us:
             write(workload, host, array)
 
     with (

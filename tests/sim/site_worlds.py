@@ -219,6 +219,7 @@ class SiteFaults:
                 self.world.check.fail(f"(9) writes do not go on at {SITES[site]}")
 
         if self.run.in_fault_phase:
+            workload.all_write_until_us = self.world.now_us + SECOND_US
             self.world.after_us(SECOND_US, check, workload.last_value)
 
     def _restart_a_daemon(self, struck):

@@ -96,6 +96,7 @@ class Workload:
         self.outstanding: dict[tuple[ArrayId, int], int] = {}  # by block: the writing host's index
         self.undefined: set[tuple[ArrayId, int]] = set()  # blocks whose last write failed
         self.last_value = 0
+        self.all_write_until_us = 0  # A check expects writes until then, so no host may rest.
         self.commands: dict[str, Command] = {}
         self.devices = 0
         self.size_blocks = BLOCKS  # the size of new arrays, which can grow to `BLOCKS`
