@@ -22,7 +22,7 @@ from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules._copies import overwritten, verdicts, views
 from mdcluster.core.rules.arrays import last_copy_lost_hint, unused_slot_indexes
-from mdcluster.core.rules.geometry import survives_without
+from mdcluster.core.rules.geometry import has_redundancy, survives_without
 from mdcluster.core.rules.hints import forget_command
 from mdcluster.core.rules.site_placement import site_conflict
 from mdcluster.core.rules.snapshots import assignable_roles
@@ -148,7 +148,8 @@ class WriterWaits:
             text = f"a {sync} is due, and no node has activated this exclusive array"
             ends = f"the writer {self._env.name} has started it for the sync, which is automatic"
             yield Wait(state.uuid, WaitCause.SYNC, text, (self._env.name,), ends)
-        elif state.exclusive:
+        elif state.exclusive and (has_redundancy(state) or state.writable != state.in_sync):
+            # A last copy has nothing to be synced with, so an activation would gain nothing.
             text = f"a {sync} is due, but no node has activated this exclusive array"
             activate = Hint("you run ", mdcadm("--activate", state.name))
             yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (), activate)

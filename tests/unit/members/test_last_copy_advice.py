@@ -40,6 +40,14 @@ async def test_the_cures_depend_on_the_metadata_that_is_left(tmp_path, kib, opti
     assert not degraded.cures
 
 
+async def test_a_raid10_is_never_created_anew_around_one_wiped_member(tmp_path):
+    _, state, _ = await single_copy(tmp_path)
+    state, device = replace(state, level=10), state.members[0].device
+    advice = overwritten.advice(state, device, overwritten.Wiped("no superblock"))
+    assert [cure.commands[-1][1] for cure in advice.cures] == ["--adopt"]
+    assert "restore the data to a new array" in advice
+
+
 @pytest.mark.parametrize("exclusive", [False, True])
 async def test_an_adoption_warns_if_the_array_was_exclusive(tmp_path, exclusive):
     host, state, path = await single_copy(tmp_path)
