@@ -247,15 +247,16 @@ def test_a_failure_reaches_the_survivor_that_the_writer_cannot_reach(mirror):
 
 @pytest.mark.soak
 @exclusive
-def test_a_failure_that_the_owner_cannot_apply_says_why_it_waits(mirror):
+def test_a_spare_recovers_once_the_owner_reaches_the_last_copy_again(mirror):
     rig, (d0, d1, d2, *_) = mirror.rig, mirror.rig.disks
     mirror.must_succeed(Verb.ADD, d2)
     assert mirror.transfer()
     rig.lose_path(mirror.node, d0)
-    command = rig.send(mirror.node, Verb.FAIL, 0, device=str(d1.path))
-    rig.until("it says why", lambda: "the bitmap cannot be written" in command.waiting)
+    mirror.must_succeed(Verb.FAIL, d1)
+    rig.until("it says why", lambda: any(wait.cause == "path" for wait in rig.admin.waits()))
     rig.restore_paths()
-    rig.until("it is done", lambda: command.outcome == DONE)
+    rig.until("the spare is in sync", lambda: d2 in rig.members(rig.detail(), "in_sync"))
+    mirror.settle()
 
 
 @extended
