@@ -10,6 +10,7 @@ from mdcluster.core.leader.commit.evaluation import ProposalEvaluator
 from mdcluster.core.leader.commit.round_planner import RoundPlanner
 from mdcluster.core.leader.sync.runner import SyncRunner
 from mdcluster.core.local.departures import Departures
+from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.replica import Replica
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
@@ -39,6 +40,12 @@ def test_a_member_counted_as_unused_before_the_first_apply_is_caught(monkeypatch
     )
     with pytest.raises(ScenarioError):
         Runner(Path(__file__).with_name("re-add-after-restart.txt")).run()
+
+
+def test_a_second_failure_under_the_first_proposal_id_is_caught(monkeypatch):
+    monkeypatch.setattr(Proposer, "_renew", lambda *_: None)
+    with pytest.raises(ScenarioError):
+        Runner(Path(__file__).with_name("fails-again-unanswered.txt")).run()
 
 
 def test_a_join_without_stopping_the_fenced_array_is_caught(monkeypatch):

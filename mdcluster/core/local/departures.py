@@ -143,6 +143,11 @@ class Departures:
     # --- local member failures --------------------------------------------------------------
 
     def member_failed(self, ev: events.MemberFailed) -> None:
+        if not self._replica._is_blocking(ev.array, ev.device):
+            # An unanswered proposal may be from before a re-add, and the writer runs no ID twice.
+            self._proposer._renew(
+                lambda x: isinstance(x, FailMember) and (x.array, x.device) == (ev.array, ev.device)
+            )
         self._replica.note_failed(ev.array, ev.device)
         self._env.notify("member_failed", array=ev.array, device=ev.device, why=ev.why)
         if ev.kind is FailureKind.REFUSED:

@@ -76,6 +76,14 @@ class Proposer:
         proposal = f"{self._env.me.boot_id}:{self._start_number}:{self._proposal_count}"
         self._add(proposal, PendingProposal((change,), False, self._env.now_ms, outcome))
 
+    def _renew(self, matches: Callable[[Change], bool]) -> None:
+        """Give the daemon's matching proposals new IDs, so that no earlier answer settles them."""
+        for proposal, pending in list(self.pending.items()):
+            if pending.on_outcome is not None and matches(pending.changes[-1]):
+                del self.pending[proposal]
+                self._env.timers.cancel((TIMER, proposal))
+                self.propose_internal(pending.changes[-1], pending.on_outcome)
+
     def propose_for_client(
         self, proposal: str, changes: tuple[Change, ...], force: bool, *, dry_run: bool = False
     ) -> None:
