@@ -170,7 +170,16 @@ def lab(booted_lab: Lab, request: pytest.FixtureRequest) -> Iterator[Lab]:
     log = KernelLog(booted_lab)
     yield booted_lab
     provoked = [text for mark in request.node.iter_markers("kernel_logs") for text in mark.args]
-    assert not [line for line in log.new_problems() if not any(x in line for x in provoked)]
+    problems = [line for line in log.new_problems() if not any(x in line for x in provoked)]
+    assert not problems, "\n".join(map(_kernel_traces, booted_lab.guests))
+
+
+def _kernel_traces(guest: Guest) -> str:
+    """Return the call traces in the kernel's log, which the console's log level leaves out."""
+    try:
+        return guest.run("hostname; dmesg | grep -B6 -A25 'Call Trace' | tail -n 120").out
+    except LabError as error:
+        return str(error)
 
 
 @pytest.fixture
