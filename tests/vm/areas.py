@@ -62,7 +62,7 @@ AREAS = {
     ),
     "upgrade": Area(
         "upgrade",
-        "test_upgrade.py::test_rolling_upgrade_under_a_mounted_array[6.12-fc30869]",
+        "test_upgrade.py::test_rolling_upgrade_under_a_mounted_array[6.12-aeb0b32d]",
     ),
     "neighbours": Area(
         "ocfs2 on_top pacemaker libvirt",

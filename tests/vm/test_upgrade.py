@@ -26,8 +26,8 @@ TIMING = {
     "election_max_ms": 5600,
     "suspect_ms": 3000,
     "io_lease_ms": 5500,
-    "evict_ms": 60000,
-    **{f"{name}_deadline_ms": 70000 for name in ("apply", "prepare", "probe", "hold")},
+    "evict_ms": 120000,  # Under load, an emulated daemon can need 80 s to start.
+    **{f"{name}_deadline_ms": 130000 for name in ("apply", "prepare", "probe", "hold")},
 }
 FILES = """
 n=0; while [ ! -e /run/enough ]; do
@@ -66,7 +66,8 @@ def test_rolling_upgrade_under_a_mounted_array(lab, commit):  # noqa: PLR0915
     lab.fence.mode = FenceMode.FAILS  # A wrongly fenced guest then stays up, and keeps its log.
 
     def start(name, python):
-        cluster.command = [*python, "-m", "mdcluster.daemon.main"]
+        is_new = python == ["python"]
+        cluster.command = ["mdclusterd"] if is_new else [*python, "-m", "mdcluster.daemon.main"]
         cluster.start(name)
 
     def old_mdcadm(words):
