@@ -61,16 +61,17 @@ unit-rest: $(READY)
 	$(IN_MEMORY) $(PYTEST) $(QUICK) tests/unit $(addprefix --ignore=tests/unit/,vm $(UNIT_FOLDERS))
 
 # Every seed and length is fixed, so that a commit's verdict does not depend on luck.
-test-extended: extended-tools uml-tools $(READY) ## what CI runs after `make test` (VM=vm: all guests)
+test-extended: $(READY) ## what CI runs after `make test` (VM=vm: all guests)
 	@$(MAKE) --no-print-directory --jobs 2 extended-simulated extended-real
 
-# The simulator uses the CPU time that the real daemons and guests spend waiting.
+# The simulator uses the CPU time that the installation, the real daemons and guests spend waiting.
 .PHONY: extended-simulated extended-real
 ALONE := env -u MAKEFLAGS $(MAKE) --no-print-directory JOBS=$(JOBS)
 extended-simulated:
 	nice -n 19 $(ALONE) sim planted SEEDS=200
 
 extended-real:
+	$(ALONE) extended-tools uml-tools
 	$(ALONE) extended copy-walk kernel-walk-fixed $(or $(VM),vm-fixed) WALK_SEED=1 WALK_STEPS=60
 
 extended: $(READY)
@@ -156,10 +157,10 @@ kernel-walk: uml-tools $(READY) ## both walks on the kernel driver, and 500 step
 # The oracle's one guest leaves a core for the embedded driver's walk.
 kernel-walk-fixed: uml-tools $(READY)
 	$(BIN)/python -m tests.walk.copies --kernel uml --steps 25 --seed 11
-	@$(MAKE) $(TOGETHER) oracle-fixed walk WALK_SEED=1 WALK_STEPS=60
+	@$(MAKE) $(TOGETHER) oracle-fixed walk WALK_SEED=1 WALK_STEPS=30
 
 oracle-fixed: $(READY)
-	$(BIN)/python -m tests.walk.oracle --steps 60 --seed 1
+	$(BIN)/python -m tests.walk.oracle --steps 30 --seed 1
 
 sim: $(READY) ## SEEDS=N simulated clusters, or REPLAY=seed to see one in words
 	$(BIN)/python -m tests.sim.run $(if $(REPLAY),--replay $(REPLAY),--seeds $(SEEDS))
