@@ -149,7 +149,7 @@ class WriterWaits:
             ends = f"the writer {self._env.name} has started it for the sync, which is automatic"
             yield Wait(state.uuid, WaitCause.SYNC, text, (self._env.name,), ends)
         elif state.exclusive and (has_redundancy(state) or state.writable != state.in_sync):
-            # A last copy has nothing to be synced with, so an activation would gain nothing.
+            # An array with only one member gets no such advice, as its sync would copy nothing.
             text = f"a {sync} is due, but no node has activated this exclusive array"
             activate = Hint("you run ", mdcadm("--activate", state.name))
             yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (), activate)
