@@ -32,6 +32,7 @@ OVERLOADED = {
     "227e223": ("mdcluster.md.member_io:MemberIo(",),
     "fc30869": (),
     "aeb0b32d": ("mdcluster.md.member_io:MemberIo(",),
+    "a8d0b702": ("mdcluster.md.member_io:MemberIo(",),
 }
 """For each release, the constructors that the signature check skips. Releases disagree on their
 argument order, so no single signature fits. Separate tests below call them in both orders."""
@@ -83,7 +84,7 @@ def test_changed_methods_and_fields_are_noticed(monkeypatch):
 
 def test_a_name_that_a_module_only_imported_is_still_there():
     """Each line has a released module, a name that it imported, and the name's own module."""
-    rows = [row for path in FIXTURES.rglob("imported-names.txt.xz") for row in api.read(path)]
+    rows = {row for path in FIXTURES.rglob("imported-names.txt.xz") for row in api.read(path)}
     rows.remove("tools.inspection.verdicts Member core.model.array")  # An older `Member` hid it.
 
     def value(module, name):
@@ -91,7 +92,7 @@ def test_a_name_that_a_module_only_imported_is_still_there():
 
     broken = [
         f"{module}:{name}"
-        for module, name, origin in map(str.split, rows)
+        for module, name, origin in map(str.split, sorted(rows))
         if value(module, name) is None or value(module, name) != value(origin, name)
     ]
     assert len(rows) > 6000

@@ -39,6 +39,7 @@ LEVELS = {
     "level-6": 6,
     "aeb0b32d": 6,
     "level-7": 7,
+    "a8d0b702": 7,
 }
 
 

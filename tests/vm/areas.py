@@ -62,7 +62,7 @@ AREAS = {
     ),
     "upgrade": Area(
         "upgrade",
-        "test_upgrade.py::test_rolling_upgrade_under_a_mounted_array[6.12-aeb0b32d]",
+        "test_upgrade.py::test_rolling_upgrade_under_a_mounted_array[6.12-a8d0b702]",
     ),
     "neighbours": Area(
         "ocfs2 on_top pacemaker libvirt",
