@@ -150,7 +150,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     if opened_driver.has_error_gates:
         await owned.enter_async_context(failing_fast(settings, node.stable_state, disks.registry))
     if isinstance(driver, RaisesBlockSize):
-        disks._disks.md_raises_block_size = driver._raises_block_size()
+        disks._disks.md_raises_block_size = driver.raises_block_size()
     owned.push_async_callback(cleanup.write_leave_records, store, disks)
     owned.push_async_callback(cleanup.close_devices, driver, disks)
     journal = TimedJournal(store, str(store.path))
@@ -212,7 +212,7 @@ async def start_effect_handlers(
         inherited=core.inherited_arrays,
         reservations=reservations,
         header_poller=watch,
-        saver_for_repair=lambda array: saved._saver_for_sync(lambda: disks.state(array)),
+        saver_for_repair=lambda array: saved.saver_for_sync(lambda: disks.state(array)),
     )
     watch.expected_metadata = snapshots.expected_metadata
     owned.push_async_callback(runtime.close)

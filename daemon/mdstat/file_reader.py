@@ -34,7 +34,7 @@ class ChildReader:
         )
         self._is_reading = False
 
-    def _has_answer(self, timeout_s: float | None) -> bool:
+    def has_answer(self, timeout_s: float | None) -> bool:
         """Begin a read unless one is under way. Return whether `read` would return at once."""
         assert self._child.stdin is not None and self._child.stdout is not None
         if not self._is_reading:
@@ -46,7 +46,7 @@ class ChildReader:
 
     def read(self) -> bytes:
         assert self._child.stdout is not None
-        self._has_answer(None)
+        self.has_answer(None)
         self._is_reading = False
         header = self._child.stdout.read(LENGTH_PREFIX_BYTES)
         if len(header) < LENGTH_PREFIX_BYTES:

@@ -54,7 +54,7 @@ async def registering_new_paths(
                 reraise=True,
             ):
                 with attempt:
-                    await registrations._register_new_path(f"/dev/{request.name}", members())
+                    await registrations.register_new_path(f"/dev/{request.name}", members())
         except MdclusterError as error:
             log.warning("the new path %s has no reservation key yet: %s", request.name, error)
         finally:
@@ -112,7 +112,7 @@ async def holding_keyless_paths(
                 repeat_at_s[name] = time.monotonic() + REPEAT_S
 
     async def poll() -> None:
-        keyless = dict(registrations._keyless_paths)
+        keyless = dict(registrations.keyless_paths)
         if held or any(keyless.values()):
             try:
                 await workers.run("multipathd", DEADLINE_MS, partial(update, keyless, in_use()))

@@ -74,7 +74,7 @@ class Registrations:
         self._registered_paths: dict[str, set[str]] = {}
         self._queries = PathQueries()
         self._wwids: dict[str, str] = {}  # A map that has lost all its paths shows no WWID.
-        self._keyless_paths: dict[str, frozenset[str]] = {}  # names such as sdc, for each map
+        self.keyless_paths: dict[str, frozenset[str]] = {}  # names such as sdc, for each map
         self._takes_all_members = False
         self._unlisted_members: dict[str, str] = {}  # the `Lun.instance_id` of each device
         self.reserved_since_ms: dict[str, int] = {}
@@ -167,7 +167,7 @@ class Registrations:
 
         await self._run_on_lun(path, refresh)
 
-    async def _register_new_path(self, new: str, members: Collection[str]) -> None:
+    async def register_new_path(self, new: str, members: Collection[str]) -> None:
         """Register on a path that is in no map yet, if it leads to one of the `members`."""
         wwid, more = blockdev.wwid(new), [self._make_lun(new)]
         for path in (one for one in members if wwid and self._wwids.get(one) == wwid):
@@ -212,7 +212,7 @@ class Registrations:
             for one in registered:
                 _touch(self._key_marker(one))
             keyless = (Path(one.path).name for one in mapped if not self._key_marker(one).exists())
-            self._keyless_paths[os.path.realpath(lun.path)] = frozenset(keyless)
+            self.keyless_paths[os.path.realpath(lun.path)] = frozenset(keyless)
 
     def _key_marker(self, path: Lun) -> Path:
         assert self._marker_dir is not None

@@ -164,7 +164,7 @@ class Queries:
         await self._node.registry.verify_cached_paths()
         if split := find_snapshot(self._node.states(), args.array):
             view, local_state = self._node.view(), self._local_state((split[1].uuid,))
-            report = self._health.assess(view, self._health.waits(view))._rate_snapshot(
+            report = self._health.assess(view, self._health.waits(view)).rate_snapshot(
                 split[1].name
             )
             detail = views.snapshot_detail(view, local_state, split[0])

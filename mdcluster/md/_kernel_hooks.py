@@ -7,23 +7,23 @@ from mdcluster.core.model.ids import ArrayId
 
 @runtime_checkable
 class ForeignStopEvents(Protocol):
-    def _on_foreign_stop(self, array: ArrayId) -> None:
+    def on_foreign_stop(self, array: ArrayId) -> None:
         """Another program has stopped the array on this host."""
 
 
 @runtime_checkable
 class LateCalls(Protocol):
-    def _raise_if_call_is_late(self, array: ArrayId) -> None:
+    def raise_if_call_is_late(self, array: ArrayId) -> None:
         """Raise IoTimeoutError while a call that has timed out may still change the array."""
 
 
 @runtime_checkable
 class CheapRequestCounts(Protocol):
-    def _request_counts(self, array: ArrayId) -> tuple[list[int], list[int]]:
+    def request_counts(self, array: ArrayId) -> tuple[list[int], list[int]]:
         """Return the completed requests and those in flight, without the cost of `activity`."""
 
 
 @runtime_checkable
 class RaisesBlockSize(Protocol):
-    def _raises_block_size(self) -> bool:
+    def raises_block_size(self) -> bool:
         """Return whether a running array takes a member with larger blocks."""

@@ -16,5 +16,5 @@ class BitsOnlyOnTargetsError(DriverError):
 
 @runtime_checkable
 class AvoidsWritesToSources(Protocol):
-    def _note_unwritable(self, array: ArrayId, devices: Collection[DeviceId]) -> None:
+    def note_unwritable(self, array: ArrayId, devices: Collection[DeviceId]) -> None:
         """Record the members that have not taken the latest superblock write."""

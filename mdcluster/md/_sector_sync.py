@@ -67,7 +67,7 @@ class SectorSync:
         doubtful = ranges.union(self._listed, poisoned, *map(failed_ranges, read))
         if ranges.overlaps(doubtful, *self._span) or any(x != read[0] for _, x in sources):
             return self._plan_by_sector(sources, targets, poisoned)
-        save, new = self._scrub._save_loss, sources[0][1]
+        save, new = self._scrub.save_loss, sources[0][1]
         writes = [
             Write(index, 0, new, permit_after_saving(self._disputed_losses(*target, new), save))
             for index, target in enumerate(targets, len(sources))
@@ -120,7 +120,7 @@ class SectorSync:
                 ]
                 spans = ranges.difference([self._span], self._whole_units(lost) if is_scrub else ())
                 losses = self._target_losses(member, own, new, spans)
-            permit = permit_after_saving(losses, self._scrub._save_loss)
+            permit = permit_after_saving(losses, self._scrub.save_loss)
             writes += [Write(index, x[0] - lo, self._joined(new, x), permit) for x in spans]
         return SectorPlan(writes, lost, mismatched)
 

@@ -24,7 +24,7 @@ class Scrub:
     ) -> None:
         self.policy = policy or RepairPolicy()
         self._save = save if self.policy.saves else None
-        self._save_loss: SaveOverwritten = save or (lambda *_: None)
+        self.save_loss: SaveOverwritten = save or (lambda *_: None)
         self._copies: Copies | None = None
         self._found: tuple[Mismatch, ...] = ()
 

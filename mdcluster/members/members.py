@@ -168,7 +168,7 @@ class MemberDisks:
     async def zero_slot(self, state: ArrayState, index: int) -> str:
         return await self._writer.zero_slot(state, index)
 
-    async def _is_slot_blank(self, state: ArrayState, index: int) -> bool:
+    async def is_slot_blank(self, state: ArrayState, index: int) -> bool:
         return await is_slot_blank(self._disks, state, index)
 
     async def clear_own_slot(self, state: ArrayState, index: int) -> str:

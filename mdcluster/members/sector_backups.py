@@ -64,7 +64,7 @@ class SectorBackups:
         """Return the function with which one repair saves data. Several threads may call it."""
         return self._saver(array_name, tuple)
 
-    def _saver_for_sync(self, state: Callable[[], ArrayState]) -> SaveOverwritten:
+    def saver_for_sync(self, state: Callable[[], ArrayState]) -> SaveOverwritten:
         return self._saver(state().name, lambda: guarded_ranges(Copies(state())))
 
     def _saver(self, array_name: str, guarded: Callable[[], Ranges]) -> SaveOverwritten:

@@ -58,8 +58,8 @@ class HealthSampler:
             activity = self._activity_source.activity(array) if self._activity_source else None
         one = self._arrays[array] = self._arrays.get(array) or ArrayMeasurements()
         one.sample(state, probes, activity, boottime_ms())
-        one._note_evidence(evidence)
-        one._has_dropped_all = activity is not None and not self._driver.in_use_by(array)
+        one.note_evidence(evidence)
+        one.has_dropped_all = activity is not None and not self._driver.in_use_by(array)
         self._arrays_with_problems.pop(array, None)
         if one.has_problems:
             self._arrays_with_problems[array] = one
@@ -71,7 +71,7 @@ class HealthSampler:
         completed, in_flight = [0], [0]
         with suppress(DriverError):
             if self._counter:
-                completed, in_flight = self._counter._request_counts(array)
+                completed, in_flight = self._counter.request_counts(array)
             elif self._activity_source:
                 requests = self._activity_source.activity(array).requests
                 completed, in_flight = requests.completed, requests.in_flight
@@ -94,7 +94,7 @@ class HealthSampler:
             if one := self._arrays_with_problems.get(state.uuid):
                 yield from one.waits(state, node, self._registry.reappeared_members)
             if state.snapshot and (one := self._arrays_with_problems.get(state.snapshot.uuid)):
-                yield from one._snapshot_waits(
+                yield from one.snapshot_waits(
                     snapshot_array(state), node, self._registry.reappeared_members
                 )
 

@@ -169,7 +169,7 @@ class HealthAssessment:
         report = self._rate(self._findings(state, serving), serving)
         return report._replace(sync_is_queued=True) if state.name in self._queued_arrays else report
 
-    def _rate_snapshot(self, name: str) -> HealthReport:
+    def rate_snapshot(self, name: str) -> HealthReport:
         return self._rate(self._findings_about(name))
 
     def _serving_nodes(self, state: ArrayState) -> tuple[str, ...]:

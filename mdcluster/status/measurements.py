@@ -77,7 +77,7 @@ class ArrayMeasurements:
         self._counters: Mapping[DeviceId, IoCounters] = {}
         self._latencies = MemberLatencies()
         self._runs_here = False
-        self._has_dropped_all = False  # md runs the array here, but reads no member any more
+        self.has_dropped_all = False  # md runs the array here, but reads no member any more
         self._evidence: dict[DeviceId, Evidence] = {}
 
     def sample(
@@ -105,7 +105,7 @@ class ArrayMeasurements:
         self._request_health.sample(activity, now_ms)
         self._sample_latencies(state, probes, activity.members)
 
-    def _note_evidence(self, evidence: Mapping[DeviceId, Evidence]) -> None:
+    def note_evidence(self, evidence: Mapping[DeviceId, Evidence]) -> None:
         """Refine the last `sample`, whose probes only tell whether a disk had a problem."""
         self._evidence |= evidence
 
@@ -140,7 +140,7 @@ class ArrayMeasurements:
 
     @property
     def has_errors(self) -> bool:
-        return bool(self._failed_reads or self._request_health.problem or self._has_dropped_all)
+        return bool(self._failed_reads or self._request_health.problem or self.has_dropped_all)
 
     @property
     def has_problems(self) -> bool:
@@ -170,7 +170,7 @@ class ArrayMeasurements:
             yield WaitInfo(state.name, text, 0, WaitCause.MEMBER, (node, device), ends)
         yield from self._io_waits(state, node)
 
-    def _snapshot_waits(
+    def snapshot_waits(
         self, snapshot: ArrayState, node: str, reappeared: Container[DeviceId]
     ) -> Iterator[WaitInfo]:
         """Like `waits`, for the one-member array that stands for a snapshot."""
@@ -184,7 +184,7 @@ class ArrayMeasurements:
             ends = restart_advice if is_back else self._snapshot_advice(name, node, ailment)
             text = f"{node} cannot read the snapshot's disk {device}: {why}"
             yield WaitInfo(name, text, 0, cause, (node, device), ends)
-        if self._has_dropped_all and not self._failed_reads:
+        if self.has_dropped_all and not self._failed_reads:
             text = f"reads fail on {node}, which has stopped using the snapshot's disk"
             yield WaitInfo(name, text, 0, WaitCause.REQUESTS, (node,), restart_advice)
         else:

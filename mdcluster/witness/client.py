@@ -76,7 +76,7 @@ class _LogBackend(Protocol):
     """A witness's storage that can hold a snapshot as a log."""
 
     _block_bytes: int  # a torn write can damage every block that it touches
-    _refuses_late_writes: bool
+    refuses_late_writes: bool
 
     def _write_piece(self, register: Register, piece: _log.Piece) -> None:
         """Durably store `piece`, and `register` no earlier. Call `read` first."""
@@ -186,7 +186,7 @@ class WitnessClient:
                 "arrays, or use another voter instead of the witness"
             )
         self._logs = {log.sha256.digest(): log}
-        if old and backend._refuses_late_writes:  # Elsewhere, a retry must not use the same offset.
+        if old and backend.refuses_late_writes:  # Elsewhere, a retry must not use the same offset.
             self._logs[register.snapshot_digest] = old
         start_bytes = log.size_bytes - len(data)
         count = register.snapshot_count if start_bytes else register.snapshot_count + 1

@@ -66,7 +66,7 @@ def _snapshot_offset(slot: int, area: int) -> int:
 class QuorumDisk:
     kind = "disk"
     _block_bytes = BLOCK
-    _refuses_late_writes = False
+    refuses_late_writes = False
 
     def __init__(self, path: str) -> None:
         self.location = path

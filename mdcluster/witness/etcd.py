@@ -22,7 +22,7 @@ _NODES_PREFIX: Final = "state/nodes/"
 class EtcdWitness:
     kind = "etcd"
     _block_bytes = 1
-    _refuses_late_writes = True
+    refuses_late_writes = True
 
     def __init__(self, settings: QuorumSettings, cluster: str) -> None:
         self.location = settings.location

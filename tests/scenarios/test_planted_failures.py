@@ -43,7 +43,7 @@ def test_a_member_counted_as_unused_before_the_first_apply_is_caught(monkeypatch
 
 
 def test_a_second_failure_under_the_first_proposal_id_is_caught(monkeypatch):
-    monkeypatch.setattr(Proposer, "_renew", lambda *_: None)
+    monkeypatch.setattr(Proposer, "renew", lambda *_: None)
     with pytest.raises(ScenarioError):
         Runner(Path(__file__).with_name("fails-again-unanswered.txt")).run()
 

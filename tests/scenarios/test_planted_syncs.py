@@ -13,7 +13,7 @@ _CONTENDER = SyncJob.contender.fget
 
 BUGS = {
     "a repair trusts a recovered member": (_scrubs, "_hazard", lambda *_: None, "repair-continues"),
-    "a stuck sync keeps the writer role": (SyncJob, "_keeps_failing", False, "stuck-sync-yields"),
+    "a stuck sync keeps the writer role": (SyncJob, "keeps_failing", False, "stuck-sync-yields"),
     "a resumed repair blocks": (_scrubs, "gives_way", lambda _: False, "resumed-repair-gives-way"),
     "the role hurries back": (Reconciler, "_stuck_mark", lambda *_: None, "stuck-sync-yields"),
     "a command waits for its array's turn": (

@@ -12,7 +12,7 @@ BUGS = [
     (views, "misplaced_nodes", lambda *_: {}, "old-luns"),
     (views, "must_stop", lambda *_: None, "old-luns"),
     (views, "unproven_members", lambda *_: (), "old-luns-writer"),
-    (ReadLeases, "_note_old_copies", lambda *_: None, "old-luns-spectator"),
+    (ReadLeases, "note_old_copies", lambda *_: None, "old-luns-spectator"),
     (survivors, "target_refusal", lambda *_: None, "re-add-without-source"),
     (survivors, "forbids_forgetting", lambda *_: True, "re-add-without-source"),
 ]

@@ -10,6 +10,7 @@ import pytest
 
 from mdcluster import control, hostfiles
 from mdcluster.control.verbs import ARGS
+from tests import released
 from tests.released_api import api, public_names
 
 SLOW = ("check_attributes", "check_fields", "check_imports")
@@ -101,7 +102,7 @@ def test_each_kind_of_new_public_name_is_found(tmp_path, monkeypatch):
     for name in ("__init__", "_private"):
         (tmp_path / f"sample/{name}.py").write_text(SAMPLE)
     monkeypatch.syspath_prepend(tmp_path)
-    names = [name.removeprefix("sample:") for name in public_names.unintended("sample")]
+    names = [name.removeprefix("sample:") for name in sorted(public_names.unreleased("sample"))]
     assert names == ["Disk", "Disk.fd", "Disk.open", "Disk.size", "LIMIT"]
 
 
@@ -111,3 +112,25 @@ def test_the_recorder_can_record_this_code(tmp_path):
     lines = api.read(tmp_path / "api.txt.xz")
     assert "mdcluster.daemon.service:Service.run(self)" in lines
     assert not [line for line in lines if line.startswith("mdcluster.compat") or "._" in line]
+
+
+NAMES_THAT_EXIST = """
+import pkgutil, sys
+for name in sys.argv[1:]:
+    try:
+        pkgutil.resolve_name(name)
+    except (ImportError, AttributeError):
+        continue
+    print(name)
+"""
+
+
+@pytest.mark.extended
+def test_no_new_member_takes_a_name_that_compat_gives_another_meaning(tmp_path):
+    python = released.install(tmp_path, public_names.LATEST_RELEASE.name)
+    old_name = "mdcluster.write_gate:WriteGate.shut"
+    owners = {name: name.rpartition(".")[0] for name in public_names.INTENDED}
+    members = [x for x, owner in owners.items() if ":" in owner and owner not in owners]
+    command = [*python, "-c", NAMES_THAT_EXIST, old_name, *members]
+    env = os.environ | {"MDCLUSTER_COMPAT": "on"}
+    assert subprocess.check_output(command, env=env, text=True).split() == [old_name]

@@ -61,7 +61,7 @@ class ReAdder:
         self._backoffs: dict[DeviceId, _Backoff] = {}
         self._spares_away_ms: dict[DeviceId, int] = {}  # when each was last found unreachable
 
-    def _next_takeover(
+    def next_takeover(
         self, state: ArrayState, unwritten: Container[DeviceId]
     ) -> ReplaceMember | None:
         """Return the change that gives a held role to a spare, if one is due.

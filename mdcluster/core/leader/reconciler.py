@@ -152,7 +152,7 @@ class Reconciler:
         if pipeline.stage is not Stage.IDLE or pipeline.unapplied or pipeline.queue:
             return
         unwritten = dict(pipeline.superblock_errors)
-        if takeover := self._memory.re_adder._next_takeover(state, unwritten):
+        if takeover := self._memory.re_adder.next_takeover(state, unwritten):
             self._commits.propose_internal(takeover)
             return
         self._transfer_writer_for_spare(state, unwritten)
@@ -209,7 +209,7 @@ class Reconciler:
         stuck = (
             sync is not None and sync.unreadable_list_full and self._stable_state.cluster.level >= 6
         )
-        yields_turn = sync is not None and (sync._keeps_failing or sync.is_stalled)
+        yields_turn = sync is not None and (sync.keeps_failing or sync.is_stalled)
         step = self._memory.repairs.next_step(
             state, runs_here=runs_here, enabled=enabled, stuck=stuck, yields_turn=yields_turn
         )
@@ -224,7 +224,7 @@ class Reconciler:
             self._syncs.begun.add((state.uuid, state.last_sync_serial + 1))
             self._commits.propose_internal(changes.BeginSync(state.uuid, kind))
         elif state.sync is None and _scrubs.may_resume(state):
-            if not self._memory.repairs._is_deferred(state.uuid):
+            if not self._memory.repairs.is_deferred(state.uuid):
                 self._commits.propose_internal(_syncs.ResumeScrub(state.uuid))
         elif state.sync is not None and state.uuid not in self._syncs.jobs:
             self._syncs.start(state)

@@ -23,7 +23,7 @@ class OldCopyGuard:
     def on_members_overwritten(self, ev: MembersOverwritten) -> None:
         state, found = self.replica.newest_state(ev.array), dict(ev.members)
         old = frozenset(device for device, why in ev.members if isinstance(why, views.OldCopy))
-        self.read_leases._note_old_copies(ev.array, old)
+        self.read_leases.note_old_copies(ev.array, old)
         if state is not None and (why := views.must_stop(state, found)):
             self.leave(ev.array, why)
         else:
@@ -33,5 +33,5 @@ class OldCopyGuard:
         """Leave without failing a member. The writer refuses a join while the copy is old."""
         state = self.replica.newest_state(array)
         if state is not None and self.env.me in state.running and array not in self.departures.left:
-            self.proposer._fail_starts(array, f"{state.name} cannot run on {self.env.name}: {why}")
+            self.proposer.fail_starts(array, f"{state.name} cannot run on {self.env.name}: {why}")
             self.departures.leave(array, str(why), rejoin=Rejoin.AT_ONCE)

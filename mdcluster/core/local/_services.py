@@ -101,7 +101,7 @@ class LocalServices:
             for array in group.arrays if group.mode is Mode.AUTOMATIC else ():
                 self._keep_movable(group, array)
         self._report(groups, is_fit=not (strays or self._is_fenced))
-        self._departures._propose_held_departures()
+        self._departures.propose_held_departures()
 
     @property
     def _is_fenced(self) -> bool:

@@ -143,9 +143,9 @@ class Departures:
     # --- local member failures --------------------------------------------------------------
 
     def member_failed(self, ev: events.MemberFailed) -> None:
-        if not self._replica._is_blocking(ev.array, ev.device):
+        if not self._replica.is_blocking(ev.array, ev.device):
             # An unanswered proposal may be from before a re-add, and the writer runs no ID twice.
-            self._proposer._renew(
+            self._proposer.renew(
                 lambda x: isinstance(x, FailMember) and (x.array, x.device) == (ev.array, ev.device)
             )
         self._replica.note_failed(ev.array, ev.device)
@@ -330,7 +330,7 @@ class Departures:
         change = RemoveRunningNode if clean else EndIncarnation
         self._proposer.propose_internal(change(array, self._env.me, join_epoch), outcome)
 
-    def _propose_held_departures(self) -> None:
+    def propose_held_departures(self) -> None:
         held, self._held_departures = self._held_departures, {}
         for array, (join_epoch, clean) in held.items():
             self.propose_departure(array, join_epoch, clean=clean)

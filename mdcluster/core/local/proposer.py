@@ -76,7 +76,7 @@ class Proposer:
         proposal = f"{self._env.me.boot_id}:{self._start_number}:{self._proposal_count}"
         self._add(proposal, PendingProposal((change,), False, self._env.now_ms, outcome))
 
-    def _renew(self, matches: Callable[[Change], bool]) -> None:
+    def renew(self, matches: Callable[[Change], bool]) -> None:
         """Give the daemon's matching proposals new IDs, so that no earlier answer settles them."""
         for proposal, pending in list(self.pending.items()):
             if pending.on_outcome is not None and matches(pending.changes[-1]):
@@ -105,7 +105,7 @@ class Proposer:
                 why = Reason(Code.OUTCOME_UNKNOWN, "cancelled by --deactivate or --stop")
                 self._finish(proposal, "refused", why)
 
-    def _fail_starts(self, array: str, cause: str) -> None:
+    def fail_starts(self, array: str, cause: str) -> None:
         """Report that the array does not run here, although it may have started elsewhere."""
         for proposal, pending in list(self.pending.items()):
             start = pending.changes[-1]

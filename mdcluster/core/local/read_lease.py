@@ -151,7 +151,7 @@ class ReadLeases:
         lease.needs_reapply &= bool(lease.sources)
         self._allow_or_block_reads(array)
 
-    def _note_old_copies(self, array: ArrayId, devices: frozenset[DeviceId]) -> None:
+    def note_old_copies(self, array: ArrayId, devices: frozenset[DeviceId]) -> None:
         if lease := self._leases.get(array):
             lease.old_copies = devices
             self._allow_or_block_reads(array)

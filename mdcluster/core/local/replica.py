@@ -297,7 +297,7 @@ class Replica:
         """Return the array's newest stored state, which may be neither committed nor applied."""
         return self._stable_state.array(array)
 
-    def _is_blocking(self, array: ArrayId, device: DeviceId) -> bool:
+    def is_blocking(self, array: ArrayId, device: DeviceId) -> bool:
         return device in self._blocking_members.get(array, ())
 
     def note_failed(self, array: ArrayId, device: DeviceId) -> None:

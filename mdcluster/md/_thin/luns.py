@@ -42,7 +42,7 @@ def _find(device: Path, start_sectors: int) -> ThinLun | None:
         return None
     if disks != [device]:
         # Other targets move or change the data. For example, dm-crypt turns zeroes into noise.
-        match DmDevice(read_attribute(device, "dm/name"))._only_target():
+        match DmDevice(read_attribute(device, "dm/name")).only_target():
             case ["linear", below, offset]:
                 lower = (blockdev.SYS / "dev/block" / below).resolve()
                 return _find(lower, start_sectors + int(offset))

@@ -394,7 +394,7 @@ class EmbeddedArray:
         if entry.role < 0 or self._is_spectator:
             return
         try:
-            await self._copy_bitmap_to(member)
+            await self.copy_bitmap_to(member)
             await self.writes.drain()
             # A write from when the disk was last attached may have timed out during the drain.
             member.io.check_no_timed_out_writes()
@@ -497,7 +497,7 @@ class EmbeddedArray:
         done = await asyncio.gather(*(self._write_succeeded(m, one, what) for m, one in writes))
         self._require_good_copy("bitmap write", members, done)
 
-    async def _copy_bitmap_to(self, member: AttachedMember) -> bool:
+    async def copy_bitmap_to(self, member: AttachedMember) -> bool:
         """Write this node's bitmap to one member only, since a last copy may refuse writes."""
         at = self.slot_offset_sectors
         async with self.bitmap._frozen() as bits:

@@ -421,7 +421,7 @@ class EmbeddedDriver:
             except OSError as error:
                 refusal = error
         if refusal is not None:
-            copied = [await target._copy_bitmap_to(member) for member in target.members.recovering]
+            copied = [await target.copy_bitmap_to(member) for member in target.members.recovering]
             kind = BitsOnlyOnTargetsError if copied and all(copied) else DriverError
             raise kind(f"array {target.name}: bits cannot be merged: {refusal}") from refusal
 

@@ -39,9 +39,9 @@ THREADS: Final = 4
 def has_thin_target(array: KernelArray, kind: SyncKind) -> bool:
     """A member stays thin in this answer, or md would fill it after an outage of its paths."""
     targets = _targets(array, kind)
-    array._thin_devices &= array.table.members.keys()
-    array._thin_devices |= {m.device for m in targets if luns.find_thin_lun(*m.disk_number)}
-    return any(member.device in array._thin_devices for member in targets)
+    array.thin_devices &= array.table.members.keys()
+    array.thin_devices |= {m.device for m in targets if luns.find_thin_lun(*m.disk_number)}
+    return any(member.device in array.thin_devices for member in targets)
 
 
 def _targets(array: KernelArray, kind: SyncKind) -> list[AttachedMember]:
@@ -95,7 +95,7 @@ class ThinCopier:
     def _copy_piece(self, piece: Piece) -> None:
         self._check()
         span, listed = (piece.lo_sectors, piece.hi_sectors), self._array.bad_blocks.unreadable
-        poisoned = ranges.union(listed, *(member._poisoned for member in self._fds))
+        poisoned = ranges.union(listed, *(member.poisoned for member in self._fds))
         permit = None if ranges.overlaps(poisoned, *span) else self._rules.permit_copy(span)
         _, source, targets = _source_and_targets(piece, self._fds, self._kind)
         if not targets:
@@ -139,7 +139,7 @@ def _blaming(member: AttachedMember, action: str) -> Iterator[None]:
 @contextmanager
 def _opened(member: AttachedMember, *, writes: bool) -> Iterator[int]:
     with _blaming(member, "open"):
-        path = member._io_path
+        path = member.io_path
         fd, _ = _open_without_udev(path, os.O_RDWR) if writes else _open(path, os.O_RDONLY)
     try:
         yield fd

@@ -117,7 +117,7 @@ class KernelArray:
         )
         self.link = NameLink(md)
         self._size_before_resize_sectors = state.old_size_sectors
-        self._thin_devices: set[DeviceId] = set()
+        self.thin_devices: set[DeviceId] = set()
         # After `inherit`, this is False until `quiesce` has suspended writes and stopped the sync.
         self.quiesced = True
 
@@ -236,8 +236,8 @@ class KernelArray:
             )
         if self.md.visible_sectors:
             self.link.create()
-        with self.md._opened_briefly():  # The first open makes Linux read the partition table.
-            self.md._should_run = True
+        with self.md.opened_briefly():  # The first open makes Linux read the partition table.
+            self.md.should_run = True
 
     def _add_bitmap(self) -> None:
         """Add the bitmap, which needs a writable array. The caller must suspend all writes."""
@@ -312,14 +312,14 @@ class KernelArray:
         """Stop the array, and return whether no member failure was pending. Raise ArrayBusyError if
         the array is still open after `timeout_s`."""
         self.close_device()
-        is_foreign, should_run = self.md._was_stopped_by_others, self.md._should_run
-        self.md._should_run = False
+        is_foreign, should_run = self.md.was_stopped_by_others, self.md.should_run
+        self.md.should_run = False
         try:
             clean = self._retry_while_open(self._stop_device, timeout_s) and not is_foreign
         except ArrayBusyError:
             if not self.md.dir.exists():
                 return True
-            self.md._should_run = should_run
+            self.md.should_run = should_run
             raise
         self.link.remove()
         self.takeover.path.unlink(missing_ok=True)
@@ -355,7 +355,7 @@ class KernelArray:
             return False
         for member in self.table.members.values():
             if member.entry.role >= 0 and not member.failed and not member.has_path_outage:
-                flush_disk(member._io_path, member.disk_number)
+                flush_disk(member.io_path, member.disk_number)
         for member in self.table.members.values():
             member.failed = True
             if member.entry.role >= 0:
@@ -481,10 +481,10 @@ class KernelArray:
         self.quiesced = False
         if wrong := distrusted(Copies(committed)):  # Pinned reads could move to the damaged copy.
             self.reads.pinned = must_pin(committed, frozenset())
-            self.reads._distrusted_at_takeover = wrong
+            self.reads.distrusted_at_takeover = wrong
         if self.md.visible_sectors:
             self.link.create()
-        self.md._should_run = True
+        self.md.should_run = True
 
     def quiesce(self) -> None:
         """Suspend an inherited array's writes and stop its sync. Failed writes stay blocked."""
@@ -519,7 +519,7 @@ class KernelArray:
             return
         lo, hi = md.dir.suspended_sectors
         if lo == 0 and hi >= md.geometry.array_sectors_of(old):
-            self.shape._inherited_size_sectors = md.state.size_sectors
+            self.shape.inherited_size_sectors = md.state.size_sectors
             md.state = replace(md.state, size_sectors=old)
             md.geometry = geometry_of(md.state)
 

@@ -86,7 +86,7 @@ class ArrayWatcher:
         self._broken_check = BrokenCheck(array, self._poll_thread._failed_bitmap_writes)
         self._broken_job = _Job(f"broken {array.md.dir.name}", self._broken_check.attempt)
         self._last_failed_read_s = self._poll_until_s = 0.0
-        self._on_foreign_stop: Callable[[], None] = lambda: None
+        self.on_foreign_stop: Callable[[], None] = lambda: None
 
     def start(self) -> None:
         """Start watching the array. Calling this again only makes `PollThread` check it now."""
@@ -114,9 +114,9 @@ class ArrayWatcher:
             or bool(self._reported_failures or array.bad_blocks.unreadable)
             or array.link.is_name_taken
         )
-        if may_have_failed and array.md._was_stopped_by_others:
+        if may_have_failed and array.md.was_stopped_by_others:
             self.stop()
-            self._on_foreign_stop()
+            self.on_foreign_stop()
             return False
         logged = self._poll_thread._failed_reads
         has_failed_read = bool(logged) and logged[-1].at_s > self._last_failed_read_s
@@ -188,7 +188,7 @@ class ArrayWatcher:
     def _refreeze(self) -> None:
         with contextlib.suppress(DriverError):  # The next `check` restarts this job.
             self._array.freezer.refreeze()
-            self._array.admission._undo_foreign_read_only()
+            self._array.admission.undo_foreign_read_only()
 
     def report_failures(self) -> None:
         members = self._array.table.members
@@ -232,7 +232,7 @@ class ArrayWatcher:
         if (
             member.failed
             or member.transition_count != changes
-            or (status.faulty and self._array.md._was_stopped_by_others)
+            or (status.faulty and self._array.md.was_stopped_by_others)
         ):
             return "", FailureKind.NONE
         if errors and (not member.gate or status.faulty or member in self._rewrites.diverged):
@@ -263,7 +263,7 @@ class ArrayWatcher:
 
     def _has_only_failed_reads(self, member: AttachedMember) -> bool:
         """The status is read again, as another thread may have acknowledged the bad blocks."""
-        if self._array.table._unrepaired_reads(member):
+        if self._array.table.unrepaired_reads(member):
             return True
         status = status_of(member)
         return not (status.blocked or status.unacknowledged_errors)

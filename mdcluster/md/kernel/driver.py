@@ -202,7 +202,7 @@ class KernelDriver:
         """Suspend an inherited array's writes and stop its sync. If a slow disk causes a timeout,
         leave the rest to `stop_sync`: a long wait at startup could get this node fenced."""
         deadline_ms = self._suspend_deadline_ms
-        if target.table._has_closed_gate:  # Its I/O cannot drain before this daemon has started.
+        if target.table.has_closed_gate:  # Its I/O cannot drain before this daemon has started.
             deadline_ms = min(deadline_ms, _HELD_QUIESCE_MS)
         try:
             await self._workers.run(_quiesce_worker_key(target), deadline_ms, target.quiesce)
@@ -298,7 +298,7 @@ class KernelDriver:
             log.warning("array %s: another program has stopped it on this node", target.md.name)
             for listener in list(self._listeners):
                 if isinstance(listener, ForeignStopEvents):
-                    listener._on_foreign_stop(array)
+                    listener.on_foreign_stop(array)
 
         watcher = ArrayWatcher(
             target,
@@ -306,7 +306,7 @@ class KernelDriver:
             lambda *report: _call_in_loop(loop, partial(notify, *report)),
             self._poll_thread,
         )
-        watcher._on_foreign_stop = partial(_call_in_loop, loop, stopped)
+        watcher.on_foreign_stop = partial(_call_in_loop, loop, stopped)
         return watcher
 
     def _failure_callback(self, array: ArrayId) -> FailureCallback:
@@ -368,7 +368,7 @@ class KernelDriver:
             )
         if running.sync is not None:
             await self.stop_sync(array)
-        if force and not target.md._was_stopped_by_others:
+        if force and not target.md.was_stopped_by_others:
             await self._suspend_for_stop(running)
         retry_s = STOP_RETRY_S
         stop = partial(self._stop, running, 0 if force else self._close_wait_s)
@@ -442,7 +442,7 @@ class KernelDriver:
 
     # --- members -------------------------------------------------------------------------------
 
-    def _raises_block_size(self) -> bool:
+    def raises_block_size(self) -> bool:
         return kernel_version() < (6, 18)
 
     def postpone_gates(self, until: Callable[[], bool]) -> None:
@@ -452,7 +452,7 @@ class KernelDriver:
         if running := self._arrays.get(state.uuid):
             running.watcher._committed(state)
             running.is_crash_repair = is_repairing(state) and not range_in_repair(state)
-            running.array.bad_blocks._is_exclusive = state.exclusive
+            running.array.bad_blocks.is_exclusive = state.exclusive
             running.array.bad_blocks.repair_pending = bool(state.suspect_ranges)
             running.array.failures.close_dropped_members_gates(state)
 
@@ -518,7 +518,7 @@ class KernelDriver:
         if not (target.md.read_only or target.bad_blocks.repair_pending):
             due += [m for m in target.bad_blocks.members_with_stale_entries() if m not in due]
         attached = (m for m in target.table.members.values() if not m.failed and m not in due)
-        for member in (*due, *(m for m in attached if m in target.bad_blocks._disabled_spares)):
+        for member in (*due, *(m for m in attached if m in target.bad_blocks.disabled_spares)):
             busy = running.sync or target.table.recovering_members or target.table.has_path_outage
             if (
                 busy
@@ -677,7 +677,7 @@ class KernelDriver:
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
         target = self._running_array(array).array
-        target.reads.pinned, target.reads._distrusted_at_takeover = on, frozenset()
+        target.reads.pinned, target.reads.distrusted_at_takeover = on, frozenset()
         if target.md.dir.state != "inactive":
             await self._run_in_worker(target, target.reads.apply)
 
@@ -714,8 +714,8 @@ class KernelDriver:
         def mark() -> None:
             is_thin = has_thin_target(target, SyncKind.RESYNC)
             with target.roles.guard_bitmap_update():
-                slot._prepare_for_sync(is_thin=is_thin)
-                (slot._set_without_md if is_thin else slot.set)(lo, hi)
+                slot.prepare_for_sync(is_thin=is_thin)
+                (slot.set_without_md if is_thin else slot.set)(lo, hi)
                 target.bitmap.mark_chunks_md_will_copy()
 
         await self._run_in_worker(target, mark)
@@ -729,7 +729,7 @@ class KernelDriver:
         def merge() -> None:
             is_thin = has_thin_target(target, SyncKind.BITMAP)
             with target.roles.guard_bitmap_update():
-                slot._prepare_for_sync(is_thin=is_thin)
+                slot.prepare_for_sync(is_thin=is_thin)
                 slot.merge(slot_offsets_sectors)
                 target.bitmap.mark_chunks_md_will_copy()
 
@@ -737,7 +737,7 @@ class KernelDriver:
 
     # --- syncs -----------------------------------------------------------------------------------
 
-    def _note_unwritable(self, array: ArrayId, devices: Collection[DeviceId]) -> None:
+    def note_unwritable(self, array: ArrayId, devices: Collection[DeviceId]) -> None:
         if running := self._arrays.get(array):
             running.unwritable = devices
 
@@ -856,7 +856,7 @@ class KernelDriver:
                 errors = member.gate.path_errors if member.gate else 0
                 yield array, member.device, disk_counters(member.disk_number, errors)
 
-    def _request_counts(self, array: ArrayId) -> tuple[list[int], list[int]]:
+    def request_counts(self, array: ArrayId) -> tuple[list[int], list[int]]:
         return self._running_array(array).array.md.dir.request_counts
 
     def activity(self, array: ArrayId) -> ActivitySample:
@@ -868,7 +868,7 @@ class KernelDriver:
         counts, refusal = RequestCounts(*array_dir.request_counts, writes + reads, error), ""
         if not target.md.read_only and array_dir.state == "broken":
             refusal = _ARRAY_BROKEN_MESSAGE
-        elif not target.md.read_only and target.bad_blocks._hides_rewritten_sectors:
+        elif not target.md.read_only and target.bad_blocks.hides_rewritten_sectors:
             refusal = _STALE_BAD_BLOCKS_MESSAGE
         counters = {m.device: disk_counters(m.disk_number, 0) for m in members if not m.failed}
         return ActivitySample(counts, counters, refusal)
@@ -906,7 +906,7 @@ class KernelDriver:
 
         def extend() -> bool:
             # A copy in user space bypasses the error gates, so they do not show its slow requests.
-            stop_waits = bool(running and running.sync and running.sync._stop_awaits_copy)
+            stop_waits = bool(running and running.sync and running.sync.stop_awaits_copy)
             return md_waits() or (stop_waits and time.monotonic() < end_s)
 
         return await self._workers.run(key, deadline_ms or self._deadline_ms, call, extend)
@@ -922,7 +922,7 @@ class KernelDriver:
             continue
         return await self._workers.run(key, self._deadline_ms, call, keep_waiting)
 
-    def _raise_if_call_is_late(self, array: ArrayId) -> None:
+    def raise_if_call_is_late(self, array: ArrayId) -> None:
         device = self._running_array(array).array.md
         if self._workers.is_overdue(device.dir.name):
             raise IoTimeoutError(f"array {device.name}: an earlier change has not ended yet")

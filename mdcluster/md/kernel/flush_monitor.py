@@ -149,7 +149,7 @@ def _flush(member: AttachedMember) -> str:
     """Flush the disk directly, since a daemon that blocked in the error gate could not exit. Ignore
     path errors if the member has an error gate, which delays md's own flushes during an outage."""
     return flush_disk(
-        member._io_path,
+        member.io_path,
         member.disk_number,
         only_errnos=WRITE_REJECTED_ERRNOS if member.gate else None,
     )

@@ -156,17 +156,17 @@ class KernelSync:
 
     def _prepare_thin_copy(self) -> None:
         array, slot = self._array, self._array.bitmap.slot
-        is_prepared = slot is not None and self.uses_bitmap and slot._is_for_thin_sync
+        is_prepared = slot is not None and self.uses_bitmap and slot.is_for_thin_sync
         if is_prepared or (self.kind not in SCRUB_KINDS and has_thin_target(array, self.kind)):
             self._thin_copier = ThinCopier(array, self.kind, self._check_may_copy, self._scrub)
             if slot is not None:
-                slot._prepare_for_sync(is_thin=True)
+                slot.prepare_for_sync(is_thin=True)
 
     def _needs_userspace_copy(self) -> bool:
         """Return whether the driver must copy instead of md. The file's header lists the cases."""
         array = self._array
         has_policy = self._rules.policy != RepairPolicy() or self._rules.is_for_bad_sectors
-        if has_policy or (self.kind in SCRUB_KINDS and array.bad_blocks._md_aborted_scrub):
+        if has_policy or (self.kind in SCRUB_KINDS and array.bad_blocks.md_aborted_scrub):
             return True
         replaces = any(m.entry.replacement for m in array.table.recovering_members)
         if array.bad_blocks.has_bad_blocks or (replaces and array.md.geometry.level == 10):
@@ -320,9 +320,9 @@ class KernelSync:
     def _note_early_end(self) -> None:
         array = self._array
         if self.kind in SCRUB_KINDS:
-            array.bad_blocks._md_aborted_scrub = True
+            array.bad_blocks.md_aborted_scrub = True
             members = array.table.members.values()
-            array.bad_blocks._disabled_spares = tuple(m for m in members if m.entry.role < 0)
+            array.bad_blocks.disabled_spares = tuple(m for m in members if m.entry.role < 0)
 
     def _locate_mismatches(self, end_sectors: int) -> tuple[Mismatch, ...]:
         """Return the differences that md's check has counted in the current window."""
@@ -404,7 +404,7 @@ class KernelSync:
         if self.kind is SyncKind.RECOVER and hi == self._end_sectors:
             self._array.bad_blocks.recovery_source_failed = False
         if hi == self._end_sectors:
-            self._array.bad_blocks._md_aborted_scrub = False
+            self._array.bad_blocks.md_aborted_scrub = False
         self.position_sectors, self._position_array_sectors = hi, end_sectors
         mismatches = self._scrub.take_mismatches()
         return SyncStep(
@@ -514,13 +514,13 @@ class KernelSync:
             pass
 
     @property
-    def _stop_awaits_copy(self) -> bool:
+    def stop_awaits_copy(self) -> bool:
         return self._stopping and self._copy_lock.locked()
 
     def stop(self) -> None:
         """Stop the sync and freeze the array. Nothing is copied after this returns."""
         self.interrupt()
-        if self._array.md._was_stopped_by_others:
+        if self._array.md.was_stopped_by_others:
             return
         self._array.bad_blocks.clear_sync_read_errors()
         try:
@@ -587,9 +587,7 @@ class KernelSync:
             )
 
     def _flush(self) -> None:
-        if problem := flush_all(
-            [member._io_path for member in self._array.table.members_with_role]
-        ):
+        if problem := flush_all([member.io_path for member in self._array.table.members_with_role]):
             raise DriverError(f"array {self._array.md.name}: {problem}")
 
     # --- measuring progress -------------------------------------------------------------------

@@ -59,7 +59,7 @@ class DeviceRegistry:
         self._patterns = tuple(patterns)
         self._workers = workers
         self._deadline_ms = scan_deadline_ms
-        self._disks_in_use = disks_in_use
+        self.disks_in_use = disks_in_use
         self._paths: dict[DeviceId, str] = {}
         self._identities: dict[DeviceId, DiskIdentity] = {}
         self._cluster_members: tuple[ClusterMember, ...] = ()
@@ -127,7 +127,7 @@ class DeviceRegistry:
 
     def _evict_paths(self) -> None:
         """Forget up to half of the paths, sparing members in use. A scan finds them again."""
-        in_use = self._disks_in_use()
+        in_use = self.disks_in_use()
         idle = (device for device in self._paths if device not in in_use)
         for device in tuple(islice(idle, KNOWN_PATHS_MAX // 2)):
             self.forget(device)
@@ -220,7 +220,7 @@ class DeviceRegistry:
         """Return the members that md has open at a known path, except `devices` and `paths`."""
         return {
             device: identity
-            for device, identity in self._disks_in_use().items()
+            for device, identity in self.disks_in_use().items()
             if device not in devices
             and self._identities.get(device) == identity
             and self._paths.get(device) not in paths
@@ -238,7 +238,7 @@ class DeviceRegistry:
             }:
                 if device is not None:
                     seen.setdefault(device, []).append(one)
-        in_use = self._disks_in_use()
+        in_use = self.disks_in_use()
         self.absent = {*self._paths, *self._cached_paths} - seen.keys() - in_use.keys()
         self.reappeared_members = frozenset(
             device
@@ -279,7 +279,7 @@ class DeviceRegistry:
     async def _is_open_and_unreadable(self, device: DeviceId) -> bool:
         """Return whether the disk that md has open for the device fails a read. No other disk would
         be accepted in its place, so the retries during an outage need not scan all disks."""
-        path, identity = self._cached_paths.get(device), self._disks_in_use().get(device)
+        path, identity = self._cached_paths.get(device), self.disks_in_use().get(device)
         if path is None or identity is None:
             return False
         seen = await self._read(path, probe=False)

@@ -131,7 +131,7 @@ class Executor:
     def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None = None) -> None:
         self._feed(events.BadSectors(array, found, device))
 
-    def _on_foreign_stop(self, array: ArrayId) -> None:
+    def on_foreign_stop(self, array: ArrayId) -> None:
         self._feed(events.StoppedUncleanly(array))
 
     async def _is_preempted(self) -> bool:
@@ -414,7 +414,7 @@ class Executor:
         if adopted := [one for one in found if isinstance(one, verdicts.AdoptedElsewhere)]:
             self._on_adopted(ArrayId(entry.key), adopted[0])
         if isinstance(self._driver, AvoidsWritesToSources):
-            self._driver._note_unwritable(ArrayId(entry.key), dict(failed))
+            self._driver.note_unwritable(ArrayId(entry.key), dict(failed))
         if failed and await self._is_preempted():
             written, failed = (), ()
         state = entry.state
@@ -583,7 +583,7 @@ class Executor:
         self._feed(events.BitsSet(array, effect.serial, dirty, problem))
 
     async def _read_slot(self, effect: ReadSlot) -> SlotRead:
-        return SlotRead(effect, await self._disks._is_slot_blank(effect.state, effect.slot.index))
+        return SlotRead(effect, await self._disks.is_slot_blank(effect.state, effect.slot.index))
 
     async def _merge_bits(self, effect: effects.MergeBits) -> None:
         state = self._disks.state(effect.array)

@@ -67,7 +67,7 @@ class LocalArrays:
                 "visible here"
             )
         if here and wanted and isinstance(self._driver, LateCalls):
-            self._driver._raise_if_call_is_late(state.uuid)  # A plan would take its work for done.
+            self._driver.raise_if_call_is_late(state.uuid)  # A plan would take its work for done.
         slot_sectors = -1
         status = self._driver.status(state.uuid) if here else None
         adds_bitmap = status is not None and state.writes_bitmap and not status.has_bitmap

@@ -99,7 +99,7 @@ class MemberReservations:
         if (
             unseen
             and now_s >= self._next_search_s
-            and unseen - self._registry._disks_in_use().keys()
+            and unseen - self._registry.disks_in_use().keys()
         ):
             self._next_search_s = now_s + _POLL_MAX_S
             await self._registry.scan(only=unseen)

@@ -81,7 +81,7 @@ def test_a_reserved_disk_without_a_size_counts_as_locked(tmp_path, monkeypatch, 
 
 
 async def test_a_standby_searches_for_a_member_but_not_at_every_poll():
-    registry = SimpleNamespace(path_of={"d1": "/d1"}.get, _disks_in_use=dict, scan=AsyncMock())
+    registry = SimpleNamespace(path_of={"d1": "/d1"}.get, disks_in_use=dict, scan=AsyncMock())
     reservations = MemberReservations(AsyncMock(), registry)
     for members in ({"d1"}, {"d1", "d2"}, {"d1", "d2"}):
         await reservations._find_unseen(members)

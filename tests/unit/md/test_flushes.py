@@ -87,5 +87,5 @@ def test_no_flush_waits_at_an_error_gate(tmp_path, monkeypatch, number, counts):
         raise OSError(number, "failed")
 
     monkeypatch.setattr(os, "fsync", fsync)
-    member = SimpleNamespace(_io_path=str(disk), disk_number=(0, 0), gate=object())
+    member = SimpleNamespace(io_path=str(disk), disk_number=(0, 0), gate=object())
     assert bool(flush_monitor._flush(member)) == counts and flushed == [str(disk)]

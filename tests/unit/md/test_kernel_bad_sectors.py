@@ -53,7 +53,7 @@ def mirror(tmp_path, monkeypatch):
     array = SimpleNamespace(
         md=SimpleNamespace(geometry=MIRROR, state=state(), dir=Counter(name="md_a")),
         table=SimpleNamespace(members_with_role=members, in_sync_members=members),
-        bad_blocks=SimpleNamespace(sync_window=None, _counted_in_sync=set()),
+        bad_blocks=SimpleNamespace(sync_window=None, counted_in_sync=set()),
     )
     return rewrites.Rewrites(array, repairs.append), members[0], log, repairs
 
@@ -216,7 +216,7 @@ def test_a_busy_array_does_not_restart_the_repair_of_a_rewritten_sector(
     array, source, span = Mock(), Mock(), ((8, 16),)
     array.md.state = listed = replace(driver_suite.array(), unreadable=span)
     array.table.in_sync_members, array.table.geometry = [source], geometry_of(listed)
-    source._unmarked, source.entry.role = span, 0
+    source.unmarked, source.entry.role = span, 0
     probe = failed_reads.RewriteProbe(array)
     assert probe.readable_again() == span
 

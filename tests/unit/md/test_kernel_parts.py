@@ -140,7 +140,7 @@ async def test_a_disk_that_does_not_answer_keeps_no_daemon_from_starting(
     monkeypatch.setattr(KernelArray, "inherit", lambda found, _: setattr(found, "quiesced", False))
     monkeypatch.setattr(KernelArray, "quiesce", settle)
     monkeypatch.setattr(MemberTable, "waits_for_devices", waits)
-    monkeypatch.setattr(MemberTable, "_has_closed_gate", is_gate_closed)
+    monkeypatch.setattr(MemberTable, "has_closed_gate", is_gate_closed)
     deadline_ms = 3_600_000 if is_gate_closed else 50  # A closed gate cuts the wait short.
     driver = KernelDriver(
         lambda: None,
@@ -442,7 +442,7 @@ async def test_a_stuck_stop_sync_raises_hung_error(in_use: KernelArray, tmp_path
         sysfs_root=tmp_path,
     )
     back = threading.Event()
-    sync = cast(KernelSync, SimpleNamespace(_stop_awaits_copy=False, stop=back.wait))
+    sync = cast(KernelSync, SimpleNamespace(stop_awaits_copy=False, stop=back.wait))
     driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None), sync)
     with pytest.raises(HungError, match="hung while stopping"):
         await driver.stop_sync(ARRAY)

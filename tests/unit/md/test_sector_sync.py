@@ -114,7 +114,7 @@ def test_an_array_that_differs_everywhere_is_left_to_md():
 
 def test_listed_data_is_not_overwritten_while_the_folder_is_full(tmp_path, monkeypatch):
     monkeypatch.setattr(sector_backups, "REPAIR_BACKUPS_MAX_BYTES", 64 << 10)
-    save = sector_backups.SectorBackups(tmp_path)._saver_for_sync(lambda: mirror(2, TIE))
+    save = sector_backups.SectorBackups(tmp_path).saver_for_sync(lambda: mirror(2, TIE))
     for sector in (8, 9, 0):
         save("d", sector, b"x" * 512)
     assert sorted(x.name.split(".")[1] for x in tmp_path.glob("*/*")) == ["0", "8"]

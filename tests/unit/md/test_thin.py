@@ -193,5 +193,5 @@ def test_a_lun_is_thin_only_by_its_guarantee(tmp_path, monkeypatch, changes, tab
         (path := tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         path.symlink_to(tmp_path / content) if name in links else path.write_bytes(content)
     monkeypatch.setattr(blockdev, "SYS", tmp_path)
-    monkeypatch.setattr(DmDevice, "_only_target", lambda _: table.split())
+    monkeypatch.setattr(DmDevice, "only_target", lambda _: table.split())
     assert luns.find_thin_lun(253, 0) == expected

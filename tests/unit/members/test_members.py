@@ -828,16 +828,16 @@ async def test_slots_are_zeroed_one_at_a_time(host: Host, pair: tuple[str, str])
 
 async def test_a_slot_is_blank_only_if_every_member_in_use_shows_that(host, pair):
     state = await host.create(kit.create_request(*pair))
-    assert not await host.members._is_slot_blank(state, 1), "the disks could be clones"
+    assert not await host.members.is_slot_blank(state, 1), "the disks could be clones"
     host.runs_array = True
     at = slot_offset_sectors(state, 1) * SECTOR
     last = (state.size_sectors - 1) // state.bitmap_chunk_sectors
     patch(pair[1], at, (2 << last).to_bytes(4096, "little"))
-    assert await host.members._is_slot_blank(state, 1), "that bit is beyond the array"
+    assert await host.members.is_slot_blank(state, 1), "that bit is beyond the array"
     patch(pair[1], at, (1 << last).to_bytes(4096, "little"))
-    assert not await host.members._is_slot_blank(state, 1)
+    assert not await host.members.is_slot_blank(state, 1)
     patch(pair[1], 0, bytes(at + 4096))
-    assert not await host.members._is_slot_blank(state, 1), "the disk was erased"
+    assert not await host.members.is_slot_blank(state, 1), "the disk was erased"
 
 
 async def test_a_slot_that_does_not_exist(host: Host, pair: tuple[str, str]) -> None:

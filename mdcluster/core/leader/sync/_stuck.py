@@ -29,9 +29,9 @@ class StuckSyncs:
             job = jobs.get(state.uuid)
             if self._env.me not in state.running or due_sync(state) is None:
                 continue
-            if job is not None and job._keeps_failing and not job.is_stalled:
+            if job is not None and job.keeps_failing and not job.is_stalled:
                 stuck.add(state.uuid)
-            elif job._awaits_change if job else not _awaits_repair_turn(state):
+            elif job.awaits_change if job else not _awaits_repair_turn(state):
                 key = state.uuid, state.last_sync_serial, job.progress()[0] if job else 0
                 self._held_since_ms[key] = earlier.get(key, now_ms)
                 if now_ms - self._held_since_ms[key] >= HELD_MAX_MS:

@@ -187,11 +187,11 @@ class SyncJob:
         return is_late and not self.is_quiesced
 
     @property
-    def _keeps_failing(self) -> bool:
+    def keeps_failing(self) -> bool:
         return max(self._retries.failures, self._retries.suspend_timeouts) >= STUCK_AFTER_FAILURES
 
     @property
-    def _awaits_change(self) -> bool:
+    def awaits_change(self) -> bool:
         is_ending = self._phase in (SyncPhase.ENDING, SyncPhase.RESUMING_WRITES)
         return (is_ending or bool(self._pause_reasons)) and self.is_quiesced
 
@@ -497,7 +497,7 @@ class SyncJob:
     def _start_copying(self) -> None:
         self._transition(SyncEvent.BITMAP_READY)
         self._preparation.requested_ms = None
-        self._pacer._note_blank_space(None)
+        self._pacer.note_blank_space(None)
         self._cursor.in_dirty_range = False
         self._cursor.synced_to = self._cursor.next_range()[0]
         if not self._cursor.at_end:
@@ -616,8 +616,8 @@ class SyncJob:
         self._retries.forget_failures()
         dirty_from = max(lo, min(self._cursor.next_dirty, hi))
         self._moves_own_range |= self._moves_serially and event.blank is not None
-        self._pacer._note_blank_space(event.blank)
-        charged_sectors = self._pacer._charged_sectors(event.copied_sectors)
+        self._pacer.note_blank_space(event.blank)
+        charged_sectors = self._pacer.charged_sectors(event.copied_sectors)
         self._due_ms = self._pacer.on_copied(dirty_from, hi, charged_sectors)
         self._turn.settle(charged_sectors)
         self._write_activity.sample(event.write_count, self._env.now_ms)

@@ -24,7 +24,7 @@ class RepairScheduler:
         waiting = {key: at for key, at in self._deferred_until_ms.items() if at > now_ms}
         self._deferred_until_ms = waiting | {array: now_ms + 2 * self._env.timing.retry_max_ms}
 
-    def _is_deferred(self, array: ArrayId) -> bool:
+    def is_deferred(self, array: ArrayId) -> bool:
         return self._env.now_ms < self._deferred_until_ms.get(array, 0)
 
     def next_step(
@@ -39,7 +39,7 @@ class RepairScheduler:
         """Return the proposal that is due, if any. The array must have no pending change. `stuck`
         means that a recovery needs a repair to make room in `ArrayState.unreadable`.
         `yields_turn` means that the array's sync makes no progress, so other arrays go ahead."""
-        if self._is_deferred(state.uuid) and _scrubs.running(state) and _scrubs.gives_way(state):
+        if self.is_deferred(state.uuid) and _scrubs.running(state) and _scrubs.gives_way(state):
             return CancelScrub(state.uuid, background=True)
         if state.repair_sectors is None and not state.suspect_ranges:
             return None
@@ -48,7 +48,7 @@ class RepairScheduler:
         now_ms = self._env.now_ms
         cancel = CancelScrub(state.uuid, background=state.scrub is not None)
         interruption = cancel if is_repairing(state) else None
-        if self._is_deferred(state.uuid):
+        if self.is_deferred(state.uuid):
             return interruption
         if (
             runs_here

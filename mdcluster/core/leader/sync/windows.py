@@ -135,10 +135,10 @@ class WindowPacer:
         data_from = max(lo_sectors, self._blank.end_sectors)
         return window_end(state, data_from, size, limits.window_max_sectors)
 
-    def _note_blank_space(self, blank: BlankSpace | None) -> None:
+    def note_blank_space(self, blank: BlankSpace | None) -> None:
         self._blank = blank or BlankSpace()
 
-    def _charged_sectors(self, copied_sectors: int) -> int:
+    def charged_sectors(self, copied_sectors: int) -> int:
         """Return the amount that the last window counts as, given the blank space in it."""
         read_sectors = copied_sectors - self._blank.skipped_sectors
         return max(read_sectors, min(copied_sectors, SPARSE_WINDOW_MAX_SECTORS))

@@ -36,7 +36,7 @@ def acknowledge_unrepaired(array: KernelArray) -> Ranges:
     """Acknowledge the bad blocks that reads have left in md's lists, and return their sectors."""
     found: Ranges = ()
     for member in array.table.members_with_role:
-        if extents := array.table._unrepaired_reads(member):
+        if extents := array.table.unrepaired_reads(member):
             if not array.md.raid_thread_idle:
                 continue  # Until md has retried the read, the entry keeps suspended ranges still.
             array.blocked_writes.unblock(())  # md may hold its lock until writes go on.
@@ -54,7 +54,7 @@ def confirmed_on_last_copies(array: KernelArray, logged: Iterable[_FailedRead]) 
         starts = dict(devices_below(array.md.root / f"dev/block/{major}:{minor}"))
         time.sleep(OWN_RECORD_DELAY_S)
         # A repair's own failed reads must not lead to the next repair.
-        since_s = member._own_read_failed_s + OWN_RECORD_DELAY_S
+        since_s = member.own_read_failed_s + OWN_RECORD_DELAY_S
         extents = {
             ((one.sector - starts[name]) // 8 * 8, ASSUMED_READ_SECTORS)
             for one in logged
@@ -107,7 +107,7 @@ class RewriteProbe:
     @property
     def is_due(self) -> bool:
         members = self._array.table.in_sync_members
-        return any(m._unmarked for m in members) and time.monotonic() >= self._due_s
+        return any(m.unmarked for m in members) and time.monotonic() >= self._due_s
 
     def readable_again(self) -> Ranges:
         began_s, found = time.monotonic(), []
@@ -120,7 +120,7 @@ class RewriteProbe:
                 with suppress(BadSectorError):
                     if has_poison(span[0], _read(member, copy.offset_sectors, page.length_sectors)):
                         self._array.bad_blocks.add_to_all_members((span,))
-                        member._unmarked = ranges.difference(member._unmarked, (span,))
+                        member.unmarked = ranges.difference(member.unmarked, (span,))
                     else:
                         found.append(span)
         self._due_s += (time.monotonic() - began_s) * PROBE_PAUSE_FACTOR
@@ -129,6 +129,6 @@ class RewriteProbe:
     def _pages_to_probe(self) -> Iterator[tuple[AttachedMember, Piece]]:
         table, before = self._array.table, self._inputs
         members = list(filter(table.is_last_in_sync_copy, table.in_sync_members))
-        self._inputs = self._array.md.dir.write_count, [m._unmarked for m in members]
+        self._inputs = self._array.md.dir.write_count, [m.unmarked for m in members]
         for member in members if self._inputs != before or before[0] is None else ():
-            yield from ((member, page) for page in pages(table.geometry, member._unmarked))
+            yield from ((member, page) for page in pages(table.geometry, member.unmarked))

@@ -118,13 +118,13 @@ class Rewrites:
             return True
         member.dir.write("errors", 0)
         self._compared[member] = 0
-        self._array.bad_blocks._counted_in_sync.discard(member)
+        self._array.bad_blocks.counted_in_sync.discard(member)
         return self._new_rewrites_pass(member, 0)  # The reset may have dropped their count.
 
     def _new_rewrites_pass(self, member: AttachedMember, sectors: int) -> bool:
         bad_blocks, name = self._array.bad_blocks, member.dir.name
         # A sync counts its own rewrites too, without logging them. All writes are suspended there.
-        in_sync = bad_blocks.sync_window is not None or member in bad_blocks._counted_in_sync
+        in_sync = bad_blocks.sync_window is not None or member in bad_blocks.counted_in_sync
         newest, extents = self._logged(member)
         located = self._located.get(name, 0) + sum(length for _, length in extents)
         spans = array_ranges(self._array.md.geometry, member, extents)

@@ -31,8 +31,8 @@ def may_hold_old_copy(table: MemberTable, target: AttachedMember, from_sectors: 
                 if data == _read(target, at, PAGE_SECTORS):
                     return True
                 different += 1
-        target._held_other_data = different >= FOREIGN_PAGES_MIN
-        return not target._held_other_data
+        target.held_other_data = different >= FOREIGN_PAGES_MIN
+        return not target.held_other_data
     return True
 
 
@@ -54,7 +54,7 @@ def poison_garbage(array: KernelArray, check_write_gate: Callable[[], None]) -> 
             readable = [member for member in members if _can_read(member, page[0])]
             # If all can be read, another host has written the page since md listed it.
             for member in readable if readable != members else ():
-                member._poisoned = ranges.union(member._poisoned, (page,))
+                member.poisoned = ranges.union(member.poisoned, (page,))
                 _write(member, page[0], poison(*page), check_write_gate, REPLACES_NO_DATA)
 
 

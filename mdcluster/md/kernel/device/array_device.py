@@ -70,7 +70,7 @@ class ArrayDevice:
         self.handle: MdDevice | None = None
         self._should_stay_open = False
         self._open_lock = threading.Lock()
-        self._should_run = False
+        self.should_run = False
 
     @property
     def name(self) -> str:
@@ -100,10 +100,10 @@ class ArrayDevice:
         return (lo, hi) if lo < hi else (0, 0)
 
     @property
-    def _was_stopped_by_others(self) -> bool:
+    def was_stopped_by_others(self) -> bool:
         """Whether a program such as mdadm has stopped the array while no one had it open."""
         # The flag is read twice, since the driver may begin its own stop in between.
-        return self._should_run and self._is_stopped and self._should_run
+        return self.should_run and self._is_stopped and self.should_run
 
     @property
     def _is_stopped(self) -> bool:
@@ -155,7 +155,7 @@ class ArrayDevice:
         """Fail a member, preferably by ioctl, which needs no md lock. If the array cannot be opened
         at once, use sysfs: open(2) waits behind a sync(2) that may wait for this member."""
         try:
-            with self._opened_briefly() as opened:
+            with self.opened_briefly() as opened:
                 if opened is not None:
                     opened.set_disk_faulty(number)
                 else:
@@ -168,7 +168,7 @@ class ArrayDevice:
                 raise ArrayBusyError(str(error)) from None
 
     @contextmanager
-    def _opened_briefly(self) -> Iterator[MdDevice | None]:
+    def opened_briefly(self) -> Iterator[MdDevice | None]:
         """Yield the open device, or None if that takes long. The daemon must not keep it open:
         programs rely on Linux to write back and drop its page cache at their last close."""
         devices, has_tried, is_done = list[MdDevice](), threading.Event(), threading.Event()
@@ -192,7 +192,7 @@ class ArrayDevice:
     def keep_open(self) -> None:
         """Keep the device open, so that no other program can stop it or make it read-only
         (do_md_stop, md_set_readonly). An open that waits for sync(2) finishes in the background.
-        Only programs of earlier releases call this; see `_opened_briefly`."""
+        Only programs of earlier releases call this; see `opened_briefly`."""
 
         def open_device() -> None:
             try:

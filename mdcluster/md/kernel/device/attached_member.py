@@ -30,20 +30,20 @@ class AttachedMember:
     # True if md's `blocked` flag is set here only because raid10 ignores it on the failing member.
     blocked_for_other: bool = False
     # When a read in user space last met a bad sector, on the monotonic clock.
-    _own_read_failed_s: float = field(default=0.0, init=False)
+    own_read_failed_s: float = field(default=0.0, init=False)
     # Array sectors that may hold poison, although no commit lists them yet.
-    _poisoned: tuple[tuple[int, int], ...] = field(default=(), init=False)
-    _held_other_data: bool = field(default=False, init=False)  # by samples before its recovery
+    poisoned: tuple[tuple[int, int], ...] = field(default=(), init=False)
+    held_other_data: bool = field(default=False, init=False)  # by samples before its recovery
     # Unreadable array sectors that are left out of md's list for this member.
-    _unmarked: tuple[tuple[int, int], ...] = field(default=(), init=False)
+    unmarked: tuple[tuple[int, int], ...] = field(default=(), init=False)
     _node: str = field(default="", init=False)  # the disk under its kernel name, such as /dev/dm-3
 
     @property
-    def _io_path(self) -> str:
+    def io_path(self) -> str:
         """A path that leads to the disk now. `path` may have been renamed, or name another disk."""
-        return self._node if self._node and not self._is_at(self.path) else self.path
+        return self._node if self._node and not self.is_at(self.path) else self.path
 
-    def _is_at(self, path: str) -> bool:
+    def is_at(self, path: str) -> bool:
         try:
             return os.stat(path).st_rdev == os.makedev(*self.disk_number)
         except OSError:

@@ -69,7 +69,7 @@ class MemberTable:
         return self.has_path_outage or any(gate and gate.state.paused for gate in gates)
 
     @property
-    def _has_closed_gate(self) -> bool:
+    def has_closed_gate(self) -> bool:
         gates = (member.gate for member in self.members.values())
         return any(gate and gate.state.position is GatePosition.CLOSED for gate in gates)
 
@@ -110,7 +110,7 @@ class MemberTable:
                 return f"the failure of {member.path} is pending"
         return ""
 
-    def _unrepaired_reads(self, member: AttachedMember) -> tuple[tuple[int, int], ...]:
+    def unrepaired_reads(self, member: AttachedMember) -> tuple[tuple[int, int], ...]:
         """Return the member's new bad blocks, if only reads have caused them. md sets `write_error`
         before it lists a failed write. The driver clears that flag on a last copy."""
         with suppress(SysfsError):  # The member is being removed.
@@ -152,9 +152,9 @@ class MemberTable:
         member.dir.enable_iostats()
         with suppress(SysfsError):  # An inherited member may be gone.
             node = str(self.md.dev / block_name(member.disk_number, self.md.root))
-            member._node = node if member._is_at(node) else ""
+            member._node = node if member.is_at(node) else ""
         if member.gate is not None:
-            member.gate._probed_disk = member.disk
+            member.gate.probed_disk = member.disk
             member.gate.list_mirrors = partial(self._mirrors, member)
             member.gate.is_last_copy = partial(self._is_last_copy_in_md, member)
             member.gate.on_member_failing = lambda: self.on_member_failing()  # noqa: PLW0108 - late binding

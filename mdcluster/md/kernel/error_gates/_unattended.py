@@ -16,7 +16,7 @@ def park(gate: GateDevice) -> None:
     """Park the queued I/O. The gate stays closed. The caller must keep a daemon from starting."""
     # Suspending would wait for a retry in flight, and an error table would let flushes succeed.
     if spins(gate) and not gate.retry_in_flight:
-        if gate._blocking_device().status().target == "error":
+        if gate.blocking_device().status().target == "error":
             return
         gate.suspend_park_device()
         gate.park_queued_io()

@@ -102,7 +102,7 @@ class GateDevice:
         """Take over an earlier daemon's error gate, and return whether it is open, closed or
         failing I/O. `faulty` means that md has already failed the member."""
         self.load_device_numbers()
-        for device in (self._park, self._blocking_device()):
+        for device in (self._park, self.blocking_device()):
             device.clear_inactive_table()
         table = self._gate.status(table=True)
         queues = "queue_if_no_path" in table.fields
@@ -114,7 +114,7 @@ class GateDevice:
         elif not queues or self.failed_paths()[0]:
             self.close()
             self._gate.message("queue_if_no_path")
-            if self._blocking_device().status().target == "error":
+            if self.blocking_device().status().target == "error":
                 self._reset_park_device()
             return GatePosition.CLOSED
         self.open(retry=False)  # The earlier daemon may have died halfway through `open`.
@@ -182,7 +182,7 @@ class GateDevice:
 
     @property
     def retry_in_flight(self) -> bool:
-        return _has_io_in_flight(_major_minor(self._blocking_device().status().number))
+        return _has_io_in_flight(_major_minor(self.blocking_device().status().number))
 
     @property
     def is_idle(self) -> bool:
@@ -190,12 +190,12 @@ class GateDevice:
         return not _has_io_in_flight(_major_minor(self.major_minor))
 
     def suspend_park_device(self) -> None:
-        self._blocking_device().suspend()
+        self.blocking_device().suspend()
 
     def delay_parked_reads(self) -> None:
         """Make the park device accept read-ahead. Call `suspend_park_device` first. This raises
         DmError without dm-delay, or if the member has no shim and cannot be opened."""
-        if self._delays_reads():
+        if self.delays_reads():
             return
         self._hold.remove()  # An earlier daemon may have left it half built.
         try:
@@ -211,16 +211,16 @@ class GateDevice:
         hold = _major_minor(self._hold.status().number)
         self._park.set_table(self._sectors, "delay", f"{hold} 0 {_READ_DELAY_MS} {hold} 0 0")
 
-    def _delays_reads(self) -> bool:
+    def delays_reads(self) -> bool:
         return self._park.status().target == "delay"
 
-    def _blocking_device(self) -> DmDevice:
+    def blocking_device(self) -> DmDevice:
         """Return the device whose suspension keeps parked I/O from the member."""
-        return self._hold if self._delays_reads() else self._park
+        return self._hold if self.delays_reads() else self._park
 
     def _release_delayed_reads(self) -> None:
         """End the reads' delay. A thread reloads the table, since that waits for the member."""
-        if not self._delays_reads() or self._park.status().fields[0] == "0":
+        if not self.delays_reads() or self._park.status().fields[0] == "0":
             return
         earlier = self._read_release
 
@@ -240,7 +240,7 @@ class GateDevice:
 
     def prepare_for_no_daemon(self) -> None:
         """Prepare to run without a daemon: after a path error, I/O is parked and uses no CPU."""
-        if self._delays_reads() and not _has_io_in_flight(self._park_device_path):
+        if self.delays_reads() and not _has_io_in_flight(self._park_device_path):
             self._reset_park_device()  # A daemon of an older release would not know the hold.
         self.suspend_park_device()
         self.park_queued_io()
@@ -250,12 +250,12 @@ class GateDevice:
         self.resume_parked_io()
 
     def resume_parked_io(self) -> None:
-        self._blocking_device().resume()
+        self.blocking_device().resume()
         self._release_delayed_reads()
 
     def fail_parked_io(self) -> None:
         """Fail the requests that wait in the park device. Empty flushes succeed."""
-        if (device := self._blocking_device()).status().suspended:
+        if (device := self.blocking_device()).status().suspended:
             device.set_table(self._sectors or 1, "error")
         self._release_delayed_reads()
 
@@ -266,11 +266,11 @@ class GateDevice:
         self.load_table()
 
     @property
-    def _holds_reads(self) -> bool:
+    def holds_reads(self) -> bool:
         counts = read_attribute(_sysfs_dir(_major_minor(self.major_minor)), "inflight").split()
         return bool(counts) and counts[0] != "0"
 
-    def _retry_writes(self, may_go_on: Callable[[], bool]) -> bool:
+    def retry_writes(self, may_go_on: Callable[[], bool]) -> bool:
         """Let the parked writes reach the member while the reads stay delayed, and return whether
         all succeeded. Later writes are parked again."""
         self._hold.resume()
@@ -280,7 +280,7 @@ class GateDevice:
         self._hold.suspend()
         return may_go_on() and not self.failed_paths()[1]
 
-    def _pass_errors_and_close(self) -> None:
+    def pass_errors_and_close(self) -> None:
         """Like `retry_and_pass_errors`, but no later request reaches the member."""
         try:
             self._suspend_and_retry()
@@ -341,7 +341,7 @@ class GateDevice:
         _try_remove(self._hold)
 
     def load_table(self) -> None:
-        if self._blocking_device().status().target == "error":
+        if self.blocking_device().status().target == "error":
             self._reset_park_device()
         # dm-multipath would apply a SCSI device handler (ALUA) to both paths, and refuse the table.
         shim = self._linear_shim.exists() or _has_device_handler(self.disk_major_minor)

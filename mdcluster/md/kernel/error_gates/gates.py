@@ -135,7 +135,7 @@ class ErrorGate:
         self, disk: Disk, device: GateDevice, policy: GatePolicy, dm_position: GatePosition
     ) -> None:
         self.disk, self.device = disk, device
-        self._probed_disk = disk  # `MemberTable.add` gives it a path that survives a renaming.
+        self.probed_disk = disk  # `MemberTable.add` gives it a path that survives a renaming.
         self.state = GateState(policy, INITIAL_PHASE_BY_POSITION[dm_position])
         self.list_mirrors: ListMirrors = lambda: [[]]
         self.is_last_copy: Callable[[], bool] = lambda: False
@@ -304,17 +304,17 @@ class ErrorGate:
 
         self._read_passes.on_tried(monotonic_ms(), passed=False)
         self._park_queued_io()
-        if not (self._parked and self.device._holds_reads) or self.is_last_copy():
+        if not (self._parked and self.device.holds_reads) or self.is_last_copy():
             return
         self._park_read_ahead()
-        if not (self.device._delays_reads() and self.device._retry_writes(is_retrying)):
+        if not (self.device.delays_reads() and self.device.retry_writes(is_retrying)):
             return
         with self._lock:
             if not is_retrying():
                 return
             self._dm_position = GatePosition.PASS_ERRORS
         try:
-            self.device._pass_errors_and_close()
+            self.device.pass_errors_and_close()
         finally:
             with self._lock:
                 self._dm_position, self._parked = GatePosition.CLOSED, False
@@ -375,7 +375,7 @@ class ErrorGate:
         problem = ""
         self._probe = _Probe(self.disk, self.state.policy.retry_ms, self._on_probe_done)
         while True:
-            self._probe._disk = self._probed_disk
+            self._probe._disk = self.probed_disk
             self._wake.clear()
             phase = self.phase
             try:
@@ -455,7 +455,7 @@ class ErrorGate:
             if not self.state.should_propose_failure(monotonic_ms(), own, mirrors):
                 return
             answers = (now_ms := monotonic_ms()) - own.last_probe_ms < SLOW_PROBE_MS
-            if answers and self._read_passes.may_help(now_ms) and self.device._holds_reads:
+            if answers and self._read_passes.may_help(now_ms) and self.device.holds_reads:
                 return
             self.failure_report_count += 1
             self.state.failure_reported = True

@@ -78,7 +78,7 @@ class DmDevice:
         device = (os.major(number), os.minor(number))
         return DmStatus(device, bool(flags & _SUSPENDED), target.decode(), text.decode().split())
 
-    def _only_target(self) -> list[str]:
+    def only_target(self) -> list[str]:
         """Return the target's type and arguments, or nothing unless the table has one line."""
         reply = _call(_STATUS, self.name, flags=_NOFLUSH | _TABLE)
         start, targets = _HEADER.unpack_from(reply)[4:6]

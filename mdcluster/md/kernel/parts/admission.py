@@ -73,7 +73,7 @@ class WriteAdmission:
             if waits and not self.table.pending_failure():
                 self._unblock_writes()
 
-    def _undo_foreign_read_only(self) -> None:
+    def undo_foreign_read_only(self) -> None:
         """Undo `mdadm --readonly`, as md would refuse the cluster's next change on this host."""
         with self.activation_lock:
             is_foreign = self.md.dir.state == "readonly" and not self.md.rejects_writes

@@ -27,24 +27,24 @@ class BadBlocks:
     repair_pending: bool = False  # The committed state lists sectors that need a repair.
     recovery_source_failed: bool = False  # A trial read of a recovery's source has failed.
     # The members whose `errors` may come from a sync that has ended.
-    _counted_in_sync: set[AttachedMember] = field(default_factory=set, init=False)
-    _md_aborted_scrub: bool = field(default=False, init=False)
+    counted_in_sync: set[AttachedMember] = field(default_factory=set, init=False)
+    md_aborted_scrub: bool = field(default=False, init=False)
     # After that, md gives these spares no role until they are attached again (`recovery_disabled`).
-    _disabled_spares: tuple[AttachedMember, ...] = field(default=(), init=False)
-    _is_exclusive: bool = field(default=False, init=False)
+    disabled_spares: tuple[AttachedMember, ...] = field(default=(), init=False)
+    is_exclusive: bool = field(default=False, init=False)
     _unlisted: Ranges = field(default=(), init=False)  # sectors that have become readable again
     _failed_reads: int = field(default=0, init=False)  # how often a last copy's was confirmed
 
     def set_unreadable(self, unreadable: Ranges) -> None:
         new = ranges.difference(unreadable, self.unreadable)
         for member in self.table.members_with_role:
-            is_shared_last = not self._is_exclusive and self._is_only_copy(member)
-            if is_shared_last and not member._poisoned:
-                member._unmarked = ranges.union(member._unmarked, new)
+            is_shared_last = not self.is_exclusive and self._is_only_copy(member)
+            if is_shared_last and not member.poisoned:
+                member.unmarked = ranges.union(member.unmarked, new)
             else:
                 self._add_acknowledged_blocks(member, self._to_device_sectors(member, new))
-            member._unmarked = ranges.intersection(member._unmarked, unreadable)
-            member._poisoned = ranges.difference(member._poisoned, unreadable)
+            member.unmarked = ranges.intersection(member.unmarked, unreadable)
+            member.poisoned = ranges.difference(member.poisoned, unreadable)
         self._unlisted = ranges.difference(
             ranges.union(self._unlisted, self.unreadable), unreadable
         )
@@ -54,7 +54,7 @@ class BadBlocks:
         return member.gate is not None and self.table.is_last_in_sync_copy(member)
 
     @property
-    def _hides_rewritten_sectors(self) -> bool:
+    def hides_rewritten_sectors(self) -> bool:
         """Whether a last copy still lists sectors that another host has written since."""
         return bool(self._unlisted) and any(
             ranges.intersection(
@@ -93,7 +93,7 @@ class BadBlocks:
             (
                 m,
                 ranges.union(
-                    _extents_to_ranges(m.dir.bad_blocks), self._to_device_sectors(m, m._unmarked)
+                    _extents_to_ranges(m.dir.bad_blocks), self._to_device_sectors(m, m.unmarked)
                 ),
             )
             for m in self.table.members_with_role
@@ -123,7 +123,7 @@ class BadBlocks:
                 ):
                     member.dir.write("errors", 0)
                 elif member.dir.errors:
-                    self._counted_in_sync.add(member)
+                    self.counted_in_sync.add(member)
                 blocked = _extents_to_ranges(member.dir.unacknowledged_bad_blocks)
                 if blocked and "write_error" not in member.dir.flags:
                     in_window = ranges.intersection(

@@ -24,7 +24,7 @@ class Bitmap:
         assert self.slot is not None
         if not all(m.entry.bitmap_covered for m in self.table.recovering_members):
             return
-        by_md = not self.slot._is_for_thin_sync
+        by_md = not self.slot.is_for_thin_sync
         if by_md and self.takeover.full_sync and not self.table.vacant_roles:
             self.slot.set(0, self.md.geometry.array_sectors)
         elif self.table.was_degraded:
@@ -35,7 +35,7 @@ class Bitmap:
         self.slot = LocalBitmapSlot(self, slot_offset_sectors, has_header=has_header)
         for member in self.table.members.values():
             if not member.failed:
-                self.slot.convert_format_on_member(member._io_path, fresh=fresh)
+                self.slot.convert_format_on_member(member.io_path, fresh=fresh)
         if not has_header:
             put = self.md.dir.write
             put("bitmap/metadata", "external")

@@ -86,7 +86,7 @@ class BlockedWrites:
             m
             for m in others
             if not (self.table.is_last_in_sync_copy(m) or self._failed_on_every_copy(m))
-            and (m.gate_holds_io or not self.table._unrepaired_reads(m))
+            and (m.gate_holds_io or not self.table.unrepaired_reads(m))
         ]
         return (
             not self.table.pending_failure_of(others)

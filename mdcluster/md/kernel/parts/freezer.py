@@ -38,7 +38,7 @@ class Freezer:
         """Stop any sync, and keep md from starting another. md's sync thread may be waiting for a
         failed write (raid10.c, raise_barrier). This method unblocks writes that failed on an only
         copy, and `KernelDriver.hasten` unblocks other failed writes."""
-        if not self.md._was_stopped_by_others:
+        if not self.md.was_stopped_by_others:
             run_in_thread(self._freeze, self.blocked_writes.unblock_last_copy)
 
     def _freeze(self) -> None:

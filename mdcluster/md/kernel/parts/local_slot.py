@@ -49,7 +49,7 @@ class LocalBitmapSlot:
         self._chunk_count = raw.chunk_count(self._array_sectors, self._chunk_sectors)
         self._size_bytes = array.md.state.slot_pages * BLOCK
         self._resync_bits = bytearray(self._size_bytes)
-        self._is_for_thin_sync = False  # md must not sync by these bits, as its marks differ.
+        self.is_for_thin_sync = False  # md must not sync by these bits, as its marks differ.
         self._withheld_bits = bytearray(self._size_bytes)  # chunks to copy that md is not told of
         self._header = b""
         if has_header:
@@ -123,16 +123,16 @@ class LocalBitmapSlot:
         if chunks := raw.chunks_covering(lo_sectors, hi_sectors, self._chunk_sectors):
             self._set_bits_in_md([(chunks.start, chunks.stop)])
 
-    def _set_without_md(self, lo_sectors: int, hi_sectors: int) -> None:
+    def set_without_md(self, lo_sectors: int, hi_sectors: int) -> None:
         if chunks := raw.chunks_covering(lo_sectors, hi_sectors, self._chunk_sectors):
             raw.set_range(self._withheld_bits, chunks.start, chunks.stop)
 
-    def _prepare_for_sync(self, *, is_thin: bool) -> None:
+    def prepare_for_sync(self, *, is_thin: bool) -> None:
         """Before md syncs again after a thin sync, make its marks agree with `_resync_bits`."""
-        if self._is_for_thin_sync and not is_thin:
+        if self.is_for_thin_sync and not is_thin:
             self._add_resync_bits(bytes(self._withheld_bits))
             self.mark_dirty_for_resync()
-        self._is_for_thin_sync = is_thin
+        self.is_for_thin_sync = is_thin
 
     def merge(self, offsets_sectors: Iterable[int]) -> None:
         """Set the bits of the given bitmap slots, from any member, in this node's slot. The caller
@@ -184,7 +184,7 @@ class LocalBitmapSlot:
     def ranges_to_copy(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
         hi = min(hi_sectors, self._array_sectors)
         bits = bytes(self._resync_bits)
-        if self._is_for_thin_sync:
+        if self.is_for_thin_sync:
             bits = raw.union((bits, bytes(self._withheld_bits)))
         return raw.sector_extents(bits, hi, self._chunk_sectors, lo_sectors=lo_sectors)
 
@@ -229,7 +229,7 @@ class LocalBitmapSlot:
         """Return each member's copy of a bitmap slot, by path. Recovering members count too: if a
         host lost its in-sync members, its last writes and their bits may be on no other disk."""
         members = self._array.table.members.values()
-        paths = [m._io_path for m in members if m.entry.role >= 0 and not m.failed]
+        paths = [m.io_path for m in members if m.entry.role >= 0 and not m.failed]
         try:
             return {path: self._read_member_bits(path, offset_sectors) for path in paths}
         except MetadataError as error:

@@ -95,7 +95,7 @@ class MemberFailures:
             return
         if member.gate_phase is GatePhase.ISOLATED and member.entry.role >= 0:
             self.md.dir.write(
-                "max_read_errors", READ_ERRORS_MAX if self.reads._md_repairs_reads else 0
+                "max_read_errors", READ_ERRORS_MAX if self.reads.md_repairs_reads else 0
             )
             return
         if member.entry.role >= 0:

@@ -27,7 +27,7 @@ class ReadPolicy:
     avoided_members: frozenset[DeviceId] = frozenset()  # A raid1 reads these only as a last resort.
     blocked: bool = False  # A spectator's read lease has ended, so reads fail (`read_only.py`).
     # A restarted daemon also avoids these members, until the core has chosen where to read.
-    _distrusted_at_takeover: frozenset[DeviceId] = field(default=frozenset(), init=False)
+    distrusted_at_takeover: frozenset[DeviceId] = field(default=frozenset(), init=False)
 
     def apply(self) -> None:
         """Pin reads to the first in-sync member, or balance them over all members. A raid10 is
@@ -48,7 +48,7 @@ class ReadPolicy:
             good = [m for m in members if m.committed_in_sync and "in_sync" in m.dir.flags]
             first = min(good, key=lambda m: m.entry.role, default=None)
         all_write_mostly = self.uses_failfast
-        unwanted = self.avoided_members | self._distrusted_at_takeover
+        unwanted = self.avoided_members | self.distrusted_at_takeover
         avoided = unwanted if self.md.state.level == 1 and not self.pinned else ()
         wanted = {
             member: all_write_mostly
@@ -64,10 +64,10 @@ class ReadPolicy:
     @property
     def uses_failfast(self) -> bool:
         """Whether members have md's `failfast` flag, so that even a sync read error fails them."""
-        return self._ignores_max_read_errors and not self._md_repairs_reads
+        return self._ignores_max_read_errors and not self.md_repairs_reads
 
     @property
-    def _md_repairs_reads(self) -> bool:
+    def md_repairs_reads(self) -> bool:
         """Whether md rewrites a sector after a failed read. Behind error gates that is rare, and
         `_bad_sectors/rewrites.py` verifies it. Failing a last copy would make md refuse writes."""
         return all(m.gate for m in self.table.members_with_role) or self.table.lacks_redundancy
@@ -81,7 +81,7 @@ class ReadPolicy:
     def set_read_error_policy(self) -> None:
         """Without error gates, make a read error fail the member. md would answer each path error
         with a rewrite (raid1.c, fix_read_error), which could undo another host's write."""
-        repairs = self._md_repairs_reads
+        repairs = self.md_repairs_reads
         self.md.dir.write("max_read_errors", READ_ERRORS_MAX if repairs else 0)
         for member in self.table.members.values():
             # A faulty member keeps the `failfast` flag that `_disable_read_repair` has set.

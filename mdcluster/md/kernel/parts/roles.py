@@ -118,8 +118,8 @@ class MemberRoles:
             self._detach(member.dir, member.md_major_minor)
             self.table.remove(member.device)
             self.takeover.save()
-        self._wait_until_closed(member._io_path)
-        self.add(member.entry, member._io_path)
+        self._wait_until_closed(member.io_path)
+        self.add(member.entry, member.io_path)
 
     def _wait_until_closed(self, path: str) -> None:
         """Wait until md's work queue has closed a removed disk, so an error gate can open it."""
@@ -359,7 +359,7 @@ class MemberRoles:
         with self.ranges.all_suspended(), ExitStack() as detached:
             for spare in spares:
                 self._remove(spare)
-                detached.callback(self.attach, spare.entry, spare._io_path)
+                detached.callback(self.attach, spare.entry, spare.io_path)
             yield
 
     def _finish_recovery(self, members: Iterable[AttachedMember]) -> None:

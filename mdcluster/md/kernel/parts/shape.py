@@ -30,7 +30,7 @@ class ArrayShape:
     reads: ReadPolicy
     bitmap: Bitmap
     roles: MemberRoles
-    _inherited_size_sectors = 0  # the size that an interrupted growth has already given md
+    inherited_size_sectors = 0  # the size that an interrupted growth has already given md
 
     def set_raid_disks(self, raid_disks: int) -> None:
         """Change a raid1's number of roles, and close gaps between them (raid1.c, raid1_reshape).
@@ -98,9 +98,9 @@ class ArrayShape:
         self.takeover.has_unsynced_growth |= grows
         self.takeover.save()
         with self.ranges.all_suspended():
-            if size_sectors != self._inherited_size_sectors:  # Each resize drops bits.
+            if size_sectors != self.inherited_size_sectors:  # Each resize drops bits.
                 self.md.dir.write("component_size", size_sectors // 2)
-            self._inherited_size_sectors = 0
+            self.inherited_size_sectors = 0
             self.md.state = replace(self.md.state, size_sectors=size_sectors)
             self.md.geometry = geometry_of(self.md.state)
             if (slot := self.bitmap.slot) is not None:

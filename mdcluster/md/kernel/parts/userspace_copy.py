@@ -61,7 +61,7 @@ def copy_range(
     ranges that no member could supply. Raise MemberIoError if a member's I/O fails.
     """
     written, scrub = table.members_with_role, scrub or Scrub()
-    poisoned = ranges.union(known_unreadable, *(member._poisoned for member in written))
+    poisoned = ranges.union(known_unreadable, *(member.poisoned for member in written))
     copied = different = 0
     unreadable: Ranges = ()
     for piece in _split_pieces(table.geometry.pieces(*span)):
@@ -133,7 +133,7 @@ def _salvage_piece(
 ) -> SectorPlan:
     def old_data(member: AttachedMember, at: int) -> bytes | None:
         # md may have written garbage to a member that was found to hold none of the array's data.
-        is_wanted = sync.needs_target_data and not member._held_other_data
+        is_wanted = sync.needs_target_data and not member.held_other_data
         return _read_pages(member, at, piece, check) if is_wanted else None
 
     sources = [place for place in locations if place[0].committed_in_sync]
@@ -141,7 +141,7 @@ def _salvage_piece(
     plan = sync.plan(
         [(member.entry, _read_pages(member, at, piece, check)) for member, at in sources],
         [(member.entry, old_data(member, at)) for member, at in targets],
-        ranges.union(*(member._poisoned for member, _ in sources)),
+        ranges.union(*(member.poisoned for member, _ in sources)),
     )
     for index, offset_sectors, data, permit in plan.writes:
         member, at = (*sources, *targets)[index]
@@ -226,9 +226,7 @@ def _copy_from_failed_mirror(
         except MemberIoError:
             # The original write may have failed on the mirror too, which newer kernels do not
             # record for a faulty member. This error is then harmless if both copies are equal.
-            if _read(member, lo, hi - lo) != data or flush_disk(
-                member._io_path, member.disk_number
-            ):
+            if _read(member, lo, hi - lo) != data or flush_disk(member.io_path, member.disk_number):
                 raise
         member.copied_from_failed_mirror.append((lo, hi))
 
@@ -252,7 +250,7 @@ def _split_pieces(pieces: Iterable[Piece]) -> Iterator[Piece]:
 
 
 def _read(member: AttachedMember, offset_sectors: int, length_sectors: int) -> bytes:
-    with _as_member_error(member), DeviceReader(member._io_path) as reader:
+    with _as_member_error(member), DeviceReader(member.io_path) as reader:
         start = member.entry.data_offset_sectors + offset_sectors
         try:
             return reader.read(start * SECTOR, length_sectors * SECTOR)
@@ -263,7 +261,7 @@ def _read(member: AttachedMember, offset_sectors: int, length_sectors: int) -> b
                 and cause.errno in MEDIUM_ERRORS
                 and is_reachable(member.disk)
             ):
-                member._own_read_failed_s = time.monotonic()
+                member.own_read_failed_s = time.monotonic()
                 raise BadSectorError(str(error), member) from error
             raise
 
@@ -271,7 +269,7 @@ def _read(member: AttachedMember, offset_sectors: int, length_sectors: int) -> b
 def _write(
     member: AttachedMember, offset_sectors: int, data: bytes, check: Callable[[], None], _: Permit
 ) -> None:
-    with _as_member_error(member), DeviceWriter(member._io_path, check, bypass_udev=True) as writer:
+    with _as_member_error(member), DeviceWriter(member.io_path, check, bypass_udev=True) as writer:
         writer.write_sectors((member.entry.data_offset_sectors + offset_sectors) * SECTOR, data)
 
 
