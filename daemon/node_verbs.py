@@ -10,7 +10,7 @@ from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.control.member_io import MemberCounters, NodeCounters
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import Args, NodeArgs, SyncSpeedArgs
-from mdcluster.core.model._level_advice import steps_to_raise_level
+from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView

@@ -10,6 +10,8 @@ from typing import Final
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.control.json_records import from_json
+from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
+from mdcluster.core.events import ServicesObserved
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import Action, Readiness, ServiceState
 from mdcluster.core.model.ids import ArrayId, NodeId
@@ -40,7 +42,7 @@ class AgentLink:
         self._jobs = {job.group: job.escalated(least) for job in self._written.jobs}
         self._reboot_reason = self._written.reboot_reason
         self._agent: asyncio.StreamWriter | None = None
-        self._observed: model.ServicesObserved | None = None
+        self._observed: ServicesObserved | None = None
         self._is_needed, self._is_connected = asyncio.Event(), asyncio.Event()
         self._next_publish: asyncio.TimerHandle | None = None
         self._recent_checks = 0
@@ -55,9 +57,9 @@ class AgentLink:
 
         runtime.on_cluster_stored = on_cluster_stored
         runtime.remote_calls.methods["failover_check"] = self._on_check
-        runtime._effect_handlers[model.ControlServices] = self._on_order
-        runtime._effect_handlers[model.AllowServices] = self._on_lease
-        runtime._effect_handlers[model.RebootHost] = self._on_reboot
+        runtime._effect_handlers[ControlServices] = self._on_order
+        runtime._effect_handlers[AllowServices] = self._on_lease
+        runtime._effect_handlers[RebootHost] = self._on_reboot
         self.publish()
         self._tell_core()
         self._task = asyncio.create_task(self._stay_connected())
@@ -89,7 +91,7 @@ class AgentLink:
 
     # --- from the core to the agent --------------------------------------------------------
 
-    def _on_order(self, effect: model.ControlServices) -> None:
+    def _on_order(self, effect: ControlServices) -> None:
         order, job = effect.order, self._jobs.get(effect.order.group)
         if job is None or job.epoch != order.epoch:
             spec = _spec(order.services, order.array_names) if order.services else Spec()
@@ -97,7 +99,7 @@ class AgentLink:
         self._jobs[order.group] = job.escalated(order.action)
         self.publish()
 
-    def _on_lease(self, effect: model.AllowServices) -> None:
+    def _on_lease(self, effect: AllowServices) -> None:
         try:
             if not self._mailbox.directory.exists():
                 self._mailbox.create()
@@ -108,7 +110,7 @@ class AgentLink:
                 self._mailbox.revoke_lease()
         self._ring()
 
-    def _on_reboot(self, effect: model.RebootHost) -> None:
+    def _on_reboot(self, effect: RebootHost) -> None:
         log.critical("this host must reboot: %s", effect.why)
         self._reboot_reason = effect.why
         self.publish()
@@ -215,7 +217,7 @@ class AgentLink:
             model.ServiceStatus(ArrayId(run.job.group), run.job.epoch, run.state, run.detail)
             for run in self._report.runs
         )
-        if (observed := model.ServicesObserved(readiness, statuses)) != self._observed:
+        if (observed := ServicesObserved(readiness, statuses)) != self._observed:
             self._observed = observed
             self._runtime.feed(observed)
 

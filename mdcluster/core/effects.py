@@ -13,8 +13,8 @@
 from dataclasses import dataclass, field
 
 from mdcluster.core.messages import Message
-from mdcluster.core.model import _blank_slots, _failover
-from mdcluster.core.model.array import LeaveRecord, RepairPolicy, SyncKind
+from mdcluster.core.model import _failover
+from mdcluster.core.model.array import ArrayState, BitmapSlot, LeaveRecord, RepairPolicy, SyncKind
 from mdcluster.core.model.changes import AdoptArray, DeviceClaim, DryRunPlan, NewMember
 from mdcluster.core.model.cluster import Entry, HardState
 from mdcluster.core.model.ids import (
@@ -301,6 +301,19 @@ class MergeBits:
 
 
 @dataclass(frozen=True, slots=True)
+class ReadSlot:
+    """Read a bitmap slot from every in-sync member. This ends with `SlotRead`."""
+
+    term: int
+    state: ArrayState
+    slot: BitmapSlot
+
+    @property
+    def array(self) -> ArrayId:
+        return self.state.uuid
+
+
+@dataclass(frozen=True, slots=True)
 class ZeroSlot:
     """Clear the bitmap slot of a dead incarnation. This ends with `SlotZeroed`."""
 
@@ -400,6 +413,37 @@ class Notify:
     facts: tuple[tuple[str, str | int], ...]  # ordered (name, value) pairs
 
 
+# --- the failover agent ------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class ControlServices:
+    """Pass an order to the agent, even if the agent is restarting. It is emitted once.
+
+    The agent must answer `STOP` and `ABORT` with `DOWN`, even for an epoch that it never started.
+    """
+
+    order: _failover.Order
+
+
+@dataclass(frozen=True, slots=True)
+class AllowServices:
+    """Set the service lease, which may also shorten it. It must not wait for the journal.
+
+    From `until_ms`, even without a daemon, the agent starts nothing, drops the addresses and
+    freezes the units. It undoes that when the lease is renewed.
+    """
+
+    until_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class RebootHost:
+    """Reboot this host, whatever hangs."""
+
+    why: str
+
+
 Effect = (
     Send
     | PersistHardState
@@ -431,7 +475,7 @@ Effect = (
     | SetBits
     | MergeBits
     | ZeroSlot
-    | _blank_slots.ReadSlot
+    | ReadSlot
     | StartSync
     | LimitSync
     | StopSync
@@ -439,7 +483,7 @@ Effect = (
     | ClientReply
     | ShutdownComplete
     | Notify
-    | _failover.ControlServices
-    | _failover.AllowServices
-    | _failover.RebootHost
+    | ControlServices
+    | AllowServices
+    | RebootHost
 )

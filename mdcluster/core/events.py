@@ -1,10 +1,11 @@
 """Events: the inputs of the core. The current time is passed to `Node.step` separately."""
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
+from mdcluster.core.effects import ReadSlot
 from mdcluster.core.messages import Message
-from mdcluster.core.model import _blank_slots, _failover
-from mdcluster.core.model._blank import BlankSpace
+from mdcluster.core.model import _failover
 from mdcluster.core.model.array import LeaveRecord, Mismatch, SyncLimits
 from mdcluster.core.model.changes import Change, FailureKind
 from mdcluster.core.model.cluster import Witness
@@ -234,6 +235,13 @@ class MemberStatesSampled:
     what: str  # describes the failure that blocks writes, or ''
 
 
+class BlankSpace(NamedTuple):
+    """A driver's report on space that is unmapped on all members, and needs no copying."""
+
+    skipped_sectors: int = 0  # the part of the window's copied sectors that was skipped unread
+    end_sectors: int = 0  # the sync position up to which the next space seems blank, or 0
+
+
 @dataclass(frozen=True, slots=True)
 class SyncReached:
     """The sync has copied and flushed everything below `position_sectors`.
@@ -280,6 +288,12 @@ class BitsSet:
     serial: int  # the number of the sync operation
     next_dirty_sectors: int
     problem: str
+
+
+@dataclass(frozen=True, slots=True)
+class SlotRead:
+    request: ReadSlot
+    is_blank: bool  # every member was read, and none has a bit
 
 
 @dataclass(frozen=True, slots=True)
@@ -399,6 +413,17 @@ class LeaveRecordsRead:
     records: tuple[LeaveRecord, ...]
 
 
+# --- the failover agent ------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class ServicesObserved:
+    """The agent's state has changed. It lists each group's latest epoch on this host."""
+
+    readiness: _failover.Readiness
+    statuses: tuple[_failover.ServiceStatus, ...]
+
+
 Event = (
     PeerUp
     | PeerDown
@@ -410,7 +435,7 @@ Event = (
     | SitesFound
     | SharedDisksFound
     | LeaveRecordsRead
-    | _blank_slots.SlotRead
+    | SlotRead
     | TimingChanged
     | ChangeRequested
     | DryRunRequested
@@ -446,5 +471,5 @@ Event = (
     | MembersOverwritten
     | WritesCounted
     | Preempted
-    | _failover.ServicesObserved
+    | ServicesObserved
 )

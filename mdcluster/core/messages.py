@@ -347,6 +347,28 @@ class NodeProfile:
     timing: TimingValues
 
 
+# --- failover ----------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceReport:
+    """A node's answer to each heartbeat while there are groups. It is also sent on any change."""
+
+    SINCE: ClassVar[int] = 7
+    term: U32
+    readiness: _failover.Readiness
+    statuses: tuple[_failover.ServiceStatus, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class HostFenced:
+    """The writer's answer to the `ServiceReport` of a host that it has fenced."""
+
+    SINCE: ClassVar[int] = 7
+    term: U32
+    incarnation: Incarnation
+
+
 Message = (
     PreVote
     | PreVoteReply
@@ -376,7 +398,7 @@ Message = (
     | SuspendRangeAck
     | ConfirmFence
     | NodeProfile
-    | _failover.ServiceReport
-    | _failover.HostFenced
+    | ServiceReport
+    | HostFenced
 )
 MESSAGES: tuple[type, ...] = get_args(Message)

@@ -34,7 +34,6 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.responder import RoundResponder
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
-from mdcluster.core.model import _failover
 from mdcluster.core.model.array import ArrayState, LeaveRecord
 from mdcluster.core.model.changes import Change, FailureKind, NoteBadSectors, StartArray, StopArray
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone
@@ -269,8 +268,8 @@ class Node:
             messages.Probe: self.responder.on_probe,
             messages.SuspendRange: self.on_suspend_range,
             messages.NodeProfile: self.upgrade.on_profile,
-            _failover.ServicesObserved: self._services.on_observed,
-            _failover.HostFenced: self._services.on_fenced,
+            events.ServicesObserved: self._services.on_observed,
+            messages.HostFenced: self._services.on_fenced,
             election.TIMER: lambda _: self.election.on_timer(),
             "lease": lambda _: self.election.on_lease_timer(),
             witness.TIMER: lambda _: self.witness.on_timer(),

@@ -19,9 +19,9 @@ from mdcluster.core.events import PeerUp, TimingChanged
 from mdcluster.core.joint_timing import committed_values, effective_timing, with_committed_values
 from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.messages import NodeProfile
-from mdcluster.core.model._level_advice import steps_to_raise_level
 from mdcluster.core.model.changes import Change, Reconfigure
 from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL, required_level
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Reason

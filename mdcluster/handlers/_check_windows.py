@@ -6,7 +6,8 @@ from typing import Final
 from uuid import uuid4
 
 from mdcluster.core.events import ChangeRequested
-from mdcluster.core.model._syncs import ScrubPhase, SetCheckWindow
+from mdcluster.core.model._syncs import ScrubPhase
+from mdcluster.core.model.changes import SetCheckWindow
 from mdcluster.core.view import NodeView
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.status import views

@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
 from mdcluster.blockdev import DiskIdentity
-from mdcluster.core.model._blank import BlankSpace
+from mdcluster.core.events import BlankSpace
 from mdcluster.core.model.array import ArrayState, Member, Mismatch, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId

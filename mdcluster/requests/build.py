@@ -11,7 +11,7 @@ from uuid import UUID, uuid4
 from mdcluster.config.settings import SPEED_KIB_MAX
 from mdcluster.control import verbs
 from mdcluster.control.verbs import MISSING, AssembleArgs, GrowArgs, MemberArgs, Verb
-from mdcluster.core.model import _syncs, changes
+from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.changes import AddMember, FailMember, ReAddMember, RemoveMember, SetBitmap
 from mdcluster.core.model.cluster import ClusterState
@@ -215,7 +215,7 @@ def sync_action(
     if not 0 <= args.until_s < 1 << 40:
         raise RequestError(Reason(Code.INVALID, "until_s must be a Unix time in seconds, or 0"))
     if args.resume:
-        return ChangeRequest(_syncs.SetCheckWindow(array, args.until_s, is_open=True))
+        return ChangeRequest(changes.SetCheckWindow(array, args.until_s, is_open=True))
     if args.action is verbs.SyncActionName.IDLE:
         return ChangeRequest(changes.CancelScrub(array))
     kind = SyncKind(args.action.value)

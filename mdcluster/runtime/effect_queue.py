@@ -30,6 +30,7 @@ from mdcluster.core.effects import (
     AccessWitness,
     AllowFeeding,
     AllowReads,
+    AllowServices,
     ClientReply,
     CloseWriteGate,
     Effect,
@@ -38,10 +39,10 @@ from mdcluster.core.effects import (
     OpenWriteGate,
     PersistEntry,
     PersistHardState,
+    RebootHost,
     Send,
     SetTimer,
 )
-from mdcluster.core.model import _failover
 from mdcluster.core.model.ids import NodeId
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime.store import (
@@ -66,8 +67,8 @@ _IMMEDIATE_EFFECTS = (
     AllowReads,
     Notify,
     AccessWitness,
-    _failover.AllowServices,
-    _failover.RebootHost,
+    AllowServices,
+    RebootHost,
 )
 
 

@@ -10,8 +10,8 @@ from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.cures import Cure, Hint, mdcadm
 from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.rules._advice import with_syncs_allowed
 from mdcluster.core.rules.geometry import may_scrub, needs_sync, sync_end_sectors
+from mdcluster.core.rules.hints import with_syncs_allowed
 from mdcluster.core.rules.sync import _scrubs
 from mdcluster.status._members import absent_members_text
 

@@ -20,12 +20,11 @@ from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.cures import DEVICE, Hint, cures_of, mdcadm, start_arguments
 from mdcluster.core.model.ids import ArrayId, DeviceId, NodeId
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.rules._advice import with_syncs_allowed
 from mdcluster.core.rules._copies import overwritten
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules._copies.returns import Return, failed_by_errors
 from mdcluster.core.rules.geometry import survives_without
-from mdcluster.core.rules.hints import add_mirror_command, restore_mirror_hint
+from mdcluster.core.rules.hints import add_mirror_command, restore_mirror_hint, with_syncs_allowed
 from mdcluster.core.rules.site_placement import mirrors_at_one_site
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
 from mdcluster.core.rules.sync.unowned import is_unowned

@@ -16,6 +16,17 @@ from mdcluster.wire.codec import Codec
 from tests.fixtures.record_fields import ROOTS, by_name
 
 FOLDERS = {5: "fc30869", 6: "level-6", 7: "level-7"}
+# The fixture of level 7 names the private modules in which these classes were defined.
+MOVED = {
+    f"mdcluster.core.model.{old}:{name}": f"mdcluster.core.{new}:{name}"
+    for old, new, names in (
+        ("_failover", "messages", "ServiceReport HostFenced"),
+        ("_failover", "model.changes", "SetFailover SetFailoverMode MoveFailover"),
+        ("_failover", "model.changes", "SetDrained AdvanceFailover"),
+        ("_syncs", "model.changes", "ResumeScrub SetCheckWindow MarkSyncStuck"),
+    )
+    for name in names.split()
+}
 pytestmark = pytest.mark.parametrize("level", FOLDERS)
 
 
@@ -28,7 +39,7 @@ def recorded(name, level):
 def assert_same(value, expected):
     """Assert that `value` matches the fixture, which uses the released class and field names."""
     if isinstance(expected, dict):
-        assert type(value) is pkgutil.resolve_name(expected["class"])
+        assert type(value) is pkgutil.resolve_name(MOVED.get(expected["class"], expected["class"]))
         for name, item in expected["fields"].items():
             assert_same(getattr(value, name), item)
     elif isinstance(expected, list):

@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 from mdcluster.core.model import changes
-from mdcluster.core.model._syncs import SetCheckWindow
 from mdcluster.core.model.array import SyncKind
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.core.rules.creation import create as create_state
@@ -133,7 +132,7 @@ class Changes:
 
     def change_window(self, array, word):
         """`window r0 open|closed`"""
-        return SetCheckWindow(array, 0, word == "open")
+        return changes.SetCheckWindow(array, 0, word == "open")
 
     def change_idle(self, array: str) -> changes.Change:
         return changes.CancelScrub(ArrayId(array))

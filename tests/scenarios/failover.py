@@ -2,6 +2,7 @@
 
 from mdcluster.core.liveness.reservations import _standby_members, users_of
 from mdcluster.core.model import _failover as model
+from mdcluster.core.model.changes import MoveFailover, SetDrained, SetFailover, SetFailoverMode
 from tests.scenarios.script import ScenarioError
 
 POLL_MS = 50
@@ -77,13 +78,13 @@ class FailoverCommands:
         volumes = tuple(model.Volume(x) for x in words if "=" not in x and x != "reboot")
         preferred = tuple(options["prefer"].split(",")) if options else ()
         config = model.FailoverConfig(model.Services(volumes), (), preferred, "reboot" in words)
-        return model.SetFailover(config)
+        return SetFailover(config)
 
     def change_failover_mode(self, array, mode):
-        return model.SetFailoverMode(array, model.Mode(mode))
+        return SetFailoverMode(array, model.Mode(mode))
 
     def change_move(self, array, name):
-        return model.MoveFailover(array, name)
+        return MoveFailover(array, name)
 
     def change_drain(self, name, word="on"):
-        return model.SetDrained(name, word == "on")
+        return SetDrained(name, word == "on")

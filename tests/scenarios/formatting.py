@@ -9,7 +9,6 @@ from typing import Any
 
 from mdcluster.core import effects as fx
 from mdcluster.core import messages as msg
-from mdcluster.core.model import _blank_slots, _failover
 from mdcluster.core.model.array import ArrayState, BitmapSlot
 from mdcluster.core.model.changes import Change, DryRunPlan
 from mdcluster.core.model.cluster import ClusterState
@@ -159,9 +158,9 @@ _EFFECTS: dict[type, Callable[[Any], str]] = {
     fx.PersistEntry: _key_and_version,
     fx.OpenWriteGate: lambda e: f"term {e.term}",
     fx.CloseWriteGate: _no_details,
-    _failover.ControlServices: lambda e: f"{e.order.action} {e.order.group}",
-    _failover.AllowServices: _no_details,
-    _failover.RebootHost: lambda e: e.why,
+    fx.ControlServices: lambda e: f"{e.order.action} {e.order.group}",
+    fx.AllowServices: _no_details,
+    fx.RebootHost: lambda e: e.why,
     fx.ExtendWatchdog: lambda e: f"to {e.timeout_ms}",
     fx.AllowFeeding: lambda e: "for good" if e.until_ms == fx.ALWAYS else f"until {e.until_ms}",
     fx.WriteSuperblocks: _key_and_version,
@@ -187,7 +186,7 @@ _EFFECTS: dict[type, Callable[[Any], str]] = {
     fx.ProbeMember: lambda e: f"{e.array} {e.device}",
     fx.SetBits: lambda e: f"{e.array} {span(e.lo_sectors, e.hi_sectors)}",
     fx.MergeBits: lambda e: f"{e.array} of slots {' '.join(map(str, e.slots))}",
-    _blank_slots.ReadSlot: lambda e: f"{e.array} {e.slot.index}",
+    fx.ReadSlot: lambda e: f"{e.array} {e.slot.index}",
     fx.ZeroSlot: lambda e: f"{e.array} {e.index}={incarnation(e.incarnation)}",
     fx.StartSync: lambda e: f"{e.array} {e.kind} at {position(e.position_sectors)}{_policy(e)}",
     fx.LimitSync: lambda e: (
@@ -241,8 +240,8 @@ _MESSAGES: dict[type, Callable[[Any], str]] = {
     msg.SuspendRange: lambda m: f"{_suspended_range(m)}, complete {position(m.complete_sectors)}",
     msg.SuspendRangeAck: lambda m: f"{_suspended_range(m)}",
     msg.NodeProfile: _no_details,
-    _failover.ServiceReport: lambda m: m.readiness,
-    _failover.HostFenced: _no_details,
+    msg.ServiceReport: lambda m: m.readiness,
+    msg.HostFenced: _no_details,
     msg.ConfirmFence: lambda m: m.incarnation.node,
 }
 

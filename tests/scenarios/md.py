@@ -10,7 +10,7 @@ from typing import Any
 from mdcluster.core import effects as fx
 from mdcluster.core import events as ev
 from mdcluster.core.local.suspensions import ALL_SECTORS
-from mdcluster.core.model import _blank_slots, ranges
+from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, MemberState, Mismatch, SyncKind
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
@@ -262,9 +262,9 @@ class Md(HostBase):
             self.own_bits(effect.array).update(self.world.bits.get((effect.array, index), ()))
         return ev.BitsSet(effect.array, effect.serial, self._next_dirty(effect.array, 0), problem)
 
-    def _read_slot(self, effect: _blank_slots.ReadSlot, problem: str) -> ev.Event:
+    def _read_slot(self, effect: fx.ReadSlot, problem: str) -> ev.Event:
         bits = self.world.bits.get((effect.array, effect.slot.index))
-        return _blank_slots.SlotRead(effect, not (problem or bits))
+        return ev.SlotRead(effect, not (problem or bits))
 
     def _zero_slot(self, effect: fx.ZeroSlot, problem: str) -> ev.Event:
         if not problem:
@@ -348,7 +348,7 @@ EFFECT_HANDLERS: dict[type, Callable[[Any, Any, str], ev.Event | None]] = {
     fx.PinReads: Md._pin,
     fx.SetBits: Md._set_bits,
     fx.MergeBits: Md._merge_bits,
-    _blank_slots.ReadSlot: Md._read_slot,
+    fx.ReadSlot: Md._read_slot,
     fx.ZeroSlot: Md._zero_slot,
     fx.StartSync: Md._start_sync,
     fx.LimitSync: Md._limit_sync,

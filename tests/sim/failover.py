@@ -7,9 +7,16 @@ from dataclasses import replace
 from functools import partial
 from random import Random
 
+from mdcluster.core.effects import AllowServices
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import Mode, Readiness, Stage
-from mdcluster.core.model.changes import SetExclusive
+from mdcluster.core.model.changes import (
+    MoveFailover,
+    SetDrained,
+    SetExclusive,
+    SetFailover,
+    SetFailoverMode,
+)
 from mdcluster.core.model.ids import CLUSTER_KEY
 from tests.sim import site_worlds
 from tests.sim.faults import SECOND_US
@@ -51,7 +58,7 @@ class Failovers:
         self.agents[host] = ServiceAgent(host.clock_ms)
 
     def carry_out(self, host, effect):
-        if type(effect) is not model.AllowServices:
+        if type(effect) is not AllowServices:
             self.world.on_effect(host, effect)
         self.agents[host].carry_out(effect)
         self._check_never_two()
@@ -120,12 +127,12 @@ class Failovers:
     def _end_maintenance(self):
         for group in self.groups:
             if group.mode not in (Mode.AUTOMATIC, Mode.REMOVED):
-                self._submit(model.SetFailoverMode(group.key, Mode.AUTOMATIC))
+                self._submit(SetFailoverMode(group.key, Mode.AUTOMATIC))
         for host in self.agents:
             if host.up and host.core.io_lease.reboot_reason:
                 self._power_cycle(host)
         for name in self.cluster.drained if self.cluster else ():
-            self._submit(model.SetDrained(name, on=False))
+            self._submit(SetDrained(name, on=False))
 
     def _any_host(self):
         """Pick a host, with a bias towards the owners."""
@@ -141,21 +148,21 @@ class Failovers:
             chosen = self.rng.sample(volumes, self.rng.randint(1, len(volumes)))
             preferred = (self._any_host().name,) * self.rng.randrange(2)
             services, reboots = model.Services(tuple(chosen)), self.rng.random() < 0.5
-            self._submit(model.SetFailover(model.FailoverConfig(services, (), preferred, reboots)))
+            self._submit(SetFailover(model.FailoverConfig(services, (), preferred, reboots)))
 
     def move(self):
         target = self.rng.choice(self.world.hosts).name
-        self._submit(model.MoveFailover(self.rng.choice(self.groups).key, target))
+        self._submit(MoveFailover(self.rng.choice(self.groups).key, target))
 
     def drain(self):
         name = self._any_host().name
-        self._submit(model.SetDrained(name, name not in self.cluster.drained))
+        self._submit(SetDrained(name, name not in self.cluster.drained))
 
     def set_mode(self):
         group = self.rng.choice(self.groups)
         other = self.rng.choice((Mode.SUSPENDED, Mode.STOPPED, Mode.REMOVED))
         mode = other if group.mode is Mode.AUTOMATIC else Mode.AUTOMATIC
-        self._submit(model.SetFailoverMode(group.key, mode))
+        self._submit(SetFailoverMode(group.key, mode))
 
     # --- faults ---------------------------------------------------------------------------
 

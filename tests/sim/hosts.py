@@ -23,6 +23,7 @@ from mdcluster.core.effects import (
     AccessWitness,
     AllowFeeding,
     AllowReads,
+    AllowServices,
     ClientReply,
     CloseWriteGate,
     Effect,
@@ -33,6 +34,7 @@ from mdcluster.core.effects import (
     PersistEntry,
     PersistHardState,
     ReadLeaveRecords,
+    ReadSlot,
     Send,
     SetTimer,
     ShutdownComplete,
@@ -52,8 +54,6 @@ from mdcluster.core.events import (
 )
 from mdcluster.core.local.departures import SHUTDOWN_TIMEOUT_MS
 from mdcluster.core.messages import ApplyAck, ApplyEntry, Replicate, ReplicateAck
-from mdcluster.core.model._blank_slots import ReadSlot
-from mdcluster.core.model._failover import AllowServices
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
 from mdcluster.core.model.ids import CommitVersion, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import without_released

@@ -3,8 +3,8 @@
 from contextlib import contextmanager, nullcontext
 from unittest.mock import patch
 
+from mdcluster.core.events import SlotRead
 from mdcluster.core.leader.commit import _superblock_pacer
-from mdcluster.core.model._blank_slots import SlotRead
 from tests.sim.workload import Workload
 
 TURN_US = 5_000_000

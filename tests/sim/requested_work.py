@@ -1,8 +1,15 @@
 """A check or repair by command is done, pending or cancelled, and covers every sector."""
 
-from mdcluster.core.model._syncs import ScrubPhase, SetCheckWindow
+from mdcluster.core.model._syncs import ScrubPhase
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, SyncKind
-from mdcluster.core.model.changes import AdoptArray, BeginSync, CancelScrub, FailMember, SetPaused
+from mdcluster.core.model.changes import (
+    AdoptArray,
+    BeginSync,
+    CancelScrub,
+    FailMember,
+    SetCheckWindow,
+    SetPaused,
+)
 from tests.sim.layout import size_blocks
 
 

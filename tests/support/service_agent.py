@@ -1,15 +1,8 @@
 """A model of the agent that runs a host's failover services, for scenarios and the simulator."""
 
-from mdcluster.core.model._failover import (
-    Action,
-    AllowServices,
-    ControlServices,
-    Readiness,
-    RebootHost,
-    ServicesObserved,
-    ServiceState,
-    ServiceStatus,
-)
+from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
+from mdcluster.core.events import ServicesObserved
+from mdcluster.core.model._failover import Action, Readiness, ServiceState, ServiceStatus
 
 AGENT_EFFECTS = (ControlServices, AllowServices, RebootHost)
 

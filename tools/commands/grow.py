@@ -4,8 +4,7 @@ import os
 
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import GrowArgs, Verb
-from mdcluster.core.model._sizes import size_option
-from mdcluster.core.model.cures import Cure, mdcadm
+from mdcluster.core.model.cures import Cure, mdcadm, size_option
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values

@@ -6,7 +6,7 @@ from typing import Final
 from mdcluster.control._failover import summary
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
-from mdcluster.core.model._level_advice import steps_to_raise_level
+from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.formatting import format_local, sync_budget_text
 from mdcluster.tools._layout import terminal_width, wrap
 from mdcluster.tools.output import Output, one_line

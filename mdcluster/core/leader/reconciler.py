@@ -225,7 +225,7 @@ class Reconciler:
             self._commits.propose_internal(changes.BeginSync(state.uuid, kind))
         elif state.sync is None and _scrubs.may_resume(state):
             if not self._memory.repairs.is_deferred(state.uuid):
-                self._commits.propose_internal(_syncs.ResumeScrub(state.uuid))
+                self._commits.propose_internal(changes.ResumeScrub(state.uuid))
         elif state.sync is not None and state.uuid not in self._syncs.jobs:
             self._syncs.start(state)
 
@@ -273,10 +273,10 @@ class Reconciler:
             self._next_transfer_ms = self._env.now_ms + WRITER_TRANSFER_WAIT_MS
             self._commits.propose_internal(changes.TransferWriter(target))
 
-    def _stuck_mark(self, state: ArrayState) -> _syncs.MarkSyncStuck | None:
+    def _stuck_mark(self, state: ArrayState) -> changes.MarkSyncStuck | None:
         """Return the change that keeps the next writer from handing the role straight back."""
         sync, pipeline = state.sync, self._commits.pipelines[state.uuid]
         if sync is None or sync.stuck or self._stable_state.cluster.level < _syncs.FEATURE_LEVEL:
             return None
-        mark = _syncs.MarkSyncStuck(state.uuid, sync.serial)
+        mark = changes.MarkSyncStuck(state.uuid, sync.serial)
         return None if self._commits.is_pending(pipeline, mark) else mark

@@ -37,7 +37,7 @@ from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
-from mdcluster.core.model import _blank_slots, _failover, changes
+from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import (
@@ -134,7 +134,7 @@ class WriterTerm:
             events.NoncesWritten: rounds.on_nonces_written,
             events.Erased: rounds.on_erased,
             events.LeaveRecordsRead: self.leave_records.on_read,
-            _blank_slots.SlotRead: self._on_slot_read,
+            events.SlotRead: self._on_slot_read,
             events.BitsSet: lambda e: syncs.forward_to_job(e.array, lambda job: job.on_bits_set(e)),
             events.SlotZeroed: lambda e: syncs.forward_to_job(
                 e.array, lambda job: job.on_slot_zeroed(e)
@@ -151,7 +151,7 @@ class WriterTerm:
             messages.PrepareReply: rounds.on_prepare_reply,
             messages.ProbeReply: rounds.on_probe_reply,
             messages.SuspendRangeAck: syncs.on_suspend_ack,
-            _failover.ServiceReport: self._on_service_report,
+            messages.ServiceReport: self._on_service_report,
             "beat": self.on_heartbeat_timer,
             "fence": lambda k: detector.on_fence_timer(Incarnation(NodeId(k[1]), k[2])),
             "commit": lambda k: commits.on_timer(k[1]),
@@ -260,7 +260,7 @@ class WriterTerm:
         if not was_open and self._election.has_lease:
             self.commits.on_gate_opened()
 
-    def _on_service_report(self, sender: Incarnation, msg: _failover.ServiceReport) -> None:
+    def _on_service_report(self, sender: Incarnation, msg: messages.ServiceReport) -> None:
         if self._failovers.on_report(sender, msg) and self._election.ready:
             self._failovers.reconcile(CLUSTER_KEY)
 
@@ -287,7 +287,7 @@ class WriterTerm:
         self.commits.on_fenced()
         self.reconcile()
 
-    def _on_slot_read(self, ev: _blank_slots.SlotRead) -> None:
+    def _on_slot_read(self, ev: events.SlotRead) -> None:
         self.commits.evaluator._blank_slots.on_read(ev)
         self.reconcile(ev.request.array)
 

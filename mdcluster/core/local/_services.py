@@ -12,11 +12,13 @@ Two hosts never run a group's services at once, because they never both have its
 
 from collections.abc import Callable
 
+from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.env import Env
+from mdcluster.core.events import ServicesObserved
 from mdcluster.core.liveness.io_lease import IoLease
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.replica import Replica
-from mdcluster.core.model import _failover as model
+from mdcluster.core.messages import HostFenced, ServiceReport
 from mdcluster.core.model._failover import (
     Action,
     Cause,
@@ -54,18 +56,18 @@ class LocalServices:
         self._lease_until_ms = 0
         self._confirmed_io_lease_ms = 0  # the end of the I/O lease on which the service lease rests
         self._stalled_since_ms: dict[ArrayId, int] = {}  # md cannot start or stop these arrays
-        self._last_report: model.ServiceReport | None = None
+        self._last_report: ServiceReport | None = None
         self._fenced_in_term = -1
         self._is_rebooting = False
 
-    def on_observed(self, ev: model.ServicesObserved) -> None:
+    def on_observed(self, ev: ServicesObserved) -> None:
         self._readiness = ev.readiness
         self._statuses = {status.group: status for status in ev.statuses}
 
     def on_heartbeat(self) -> None:
         self._last_report = None
 
-    def on_fenced(self, _: Incarnation, msg: model.HostFenced) -> None:
+    def on_fenced(self, _: Incarnation, msg: HostFenced) -> None:
         if msg.incarnation == self._env.me:
             self._fenced_in_term = msg.term
 
@@ -185,7 +187,7 @@ class LocalServices:
         last = self._orders.get(order.group)
         if not last or last.epoch != order.epoch or _URGENCY[last.action] < _URGENCY[order.action]:
             self._orders[order.group] = order
-            self._env.emit(model.ControlServices(order))
+            self._env.emit(ControlServices(order))
 
     def _renew_lease(self, owned: list[tuple[Group, Ownership]], restart_window_ms: int) -> None:
         if self._is_fenced or self._readiness is None:
@@ -198,7 +200,7 @@ class LocalServices:
         extra_ms = rules.service_lease_extra_ms(self._env.timing, restart_window_ms)
         if (until_ms := self._confirmed_io_lease_ms + extra_ms) != self._lease_until_ms:
             self._lease_until_ms = until_ms
-            self._env.emit(model.AllowServices(until_ms))
+            self._env.emit(AllowServices(until_ms))
 
     def _is_confirmed_owner(self, group: Group, ownership: Ownership) -> bool:
         terms = {self._stable_state.version(key).term for key in (CLUSTER_KEY, *group.arrays)}
@@ -216,7 +218,7 @@ class LocalServices:
         else:
             return
         self._is_rebooting = True
-        self._env.emit(model.RebootHost(why))
+        self._env.emit(RebootHost(why))
 
     def _report(self, groups: tuple[Group, ...], *, is_fit: bool) -> None:
         writer = self._known_writer()
@@ -227,7 +229,7 @@ class LocalServices:
             readiness = Readiness.ABSENT
         mine = (one for one in groups if one.ownership and one.ownership.owner == self._env.me)
         statuses = tuple(self._statuses[one.key] for one in mine if one.key in self._statuses)
-        report = model.ServiceReport(self._stable_state.term, readiness, statuses)
+        report = ServiceReport(self._stable_state.term, readiness, statuses)
         if report != self._last_report:
             self._last_report = report
             self._env.send(writer, report)

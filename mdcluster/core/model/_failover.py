@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar, Final
 
-from mdcluster.core.model.ids import U32, ArrayId, Incarnation, Text
+from mdcluster.core.model.ids import ArrayId, Incarnation, Text
 
 GROUPS_MAX: Final = 32
 GROUP_ARRAYS_MAX: Final = 8
@@ -110,54 +110,6 @@ class Group:
         return tuple(volume.array for volume in self.config.services.volumes)
 
 
-# --- changes ---------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class SetFailover:
-    """Create a group, or replace its settings. `services` can change only while it is stopped."""
-
-    SINCE: ClassVar[int] = 7
-    config: FailoverConfig
-
-
-@dataclass(frozen=True, slots=True)
-class SetFailoverMode:
-    """Resume, suspend, stop or remove a group. `Mode.AUTOMATIC` also forgets its failures."""
-
-    SINCE: ClassVar[int] = 7
-    group: ArrayId  # any of its arrays
-    mode: Mode
-
-
-@dataclass(frozen=True, slots=True)
-class MoveFailover:
-    SINCE: ClassVar[int] = 7
-    group: ArrayId  # any of its arrays
-    node: str
-
-
-@dataclass(frozen=True, slots=True)
-class SetDrained:
-    """Move all groups off a node and keep them off, or make the node a candidate again."""
-
-    SINCE: ClassVar[int] = 7
-    node: str
-    on: bool
-
-
-@dataclass(frozen=True, slots=True)
-class AdvanceFailover:
-    """The writer's next step. It has no effect if a command has changed the group meanwhile."""
-
-    SINCE: ClassVar[int] = 7
-    before: Group
-    after: Group
-
-
-FailoverChange = SetFailover | SetFailoverMode | MoveFailover | SetDrained | AdvanceFailover
-
-
 # --- between the core and the agent that runs the services on each host ------------------------
 
 
@@ -199,61 +151,3 @@ class Readiness(StrEnum):
     READY = "ready"
     ABSENT = "absent"  # the node takes no group, but keeps those that it has
     LEAVING = "leaving"  # the host or its daemon is going down, so its groups must stop
-
-
-@dataclass(frozen=True, slots=True)
-class ServicesObserved:
-    """Event: the agent's state has changed. It lists each group's latest epoch on this host."""
-
-    readiness: Readiness
-    statuses: tuple[ServiceStatus, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class ControlServices:
-    """Effect: pass an order to the agent, even if the agent is restarting. It is emitted once.
-
-    The agent must answer `STOP` and `ABORT` with `DOWN`, even for an epoch that it never started.
-    """
-
-    order: Order
-
-
-@dataclass(frozen=True, slots=True)
-class AllowServices:
-    """Effect: set the service lease, which may also shorten it. It must not wait for the journal.
-
-    From `until_ms`, even without a daemon, the agent starts nothing, drops the addresses and
-    freezes the units. It undoes that when the lease is renewed.
-    """
-
-    until_ms: int
-
-
-@dataclass(frozen=True, slots=True)
-class RebootHost:
-    """Effect: reboot this host, whatever hangs."""
-
-    why: str
-
-
-# --- messages --------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class ServiceReport:
-    """A node's answer to each heartbeat while there are groups. It is also sent on any change."""
-
-    SINCE: ClassVar[int] = 7
-    term: U32
-    readiness: Readiness
-    statuses: tuple[ServiceStatus, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class HostFenced:
-    """The writer's answer to the `ServiceReport` of a host that it has fenced."""
-
-    SINCE: ClassVar[int] = 7
-    term: U32
-    incarnation: Incarnation

@@ -1,10 +1,8 @@
-"""The record of a check or repair that a command has requested, and changes that steer syncs."""
+"""The record of a check or repair that a command has requested."""
 
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar, Final
-
-from mdcluster.core.model.ids import ArrayId
 
 FEATURE_LEVEL: Final = 7
 
@@ -37,30 +35,3 @@ class Scrub:
     @property
     def is_open(self) -> bool:
         return self.phase in (ScrubPhase.DUE, ScrubPhase.POSTPONED)
-
-
-@dataclass(frozen=True, slots=True)
-class ResumeScrub:
-    """Begin a sync for the rest of an interrupted check or repair. The writer proposes this."""
-
-    SINCE: ClassVar[int] = FEATURE_LEVEL
-    array: ArrayId
-
-
-@dataclass(frozen=True, slots=True)
-class SetCheckWindow:
-    """Open or close the time window of an unfinished check."""
-
-    SINCE: ClassVar[int] = FEATURE_LEVEL
-    array: ArrayId
-    until_s: int  # the window's end, which also keeps a late closing from hitting the next window
-    is_open: bool
-
-
-@dataclass(frozen=True, slots=True)
-class MarkSyncStuck:
-    """Tell later writers that the role need not hurry back for this sync."""
-
-    SINCE: ClassVar[int] = FEATURE_LEVEL
-    array: ArrayId
-    serial: int

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar
 
-from mdcluster.core.model import _failover, _syncs
+from mdcluster.core.model import _failover
 from mdcluster.core.model.array import ArrayState, Mismatch, SyncKind
 from mdcluster.core.model.cluster import ClusterState, Restart, Witness
 from mdcluster.core.model.features import added
@@ -378,6 +378,33 @@ class RaiseBlockSize:
 
 
 @dataclass(frozen=True, slots=True)
+class ResumeScrub:
+    """Begin a sync for the rest of an interrupted check or repair. The writer proposes this."""
+
+    SINCE: ClassVar[int] = 7
+    array: ArrayId
+
+
+@dataclass(frozen=True, slots=True)
+class SetCheckWindow:
+    """Open or close the time window of an unfinished check."""
+
+    SINCE: ClassVar[int] = 7
+    array: ArrayId
+    until_s: int  # the window's end, which also keeps a late closing from hitting the next window
+    is_open: bool
+
+
+@dataclass(frozen=True, slots=True)
+class MarkSyncStuck:
+    """Tell later writers that the role need not hurry back for this sync."""
+
+    SINCE: ClassVar[int] = 7
+    array: ArrayId
+    serial: int
+
+
+@dataclass(frozen=True, slots=True)
 class BumpEventCount:
     """Commit an unchanged state, so that disk images from before now are detected as outdated."""
 
@@ -541,6 +568,49 @@ class Reconfigure:
     next_timing: TimingValues = ()
 
 
+@dataclass(frozen=True, slots=True)
+class SetFailover:
+    """Create or update a failover group. `services` can change only while it is stopped."""
+
+    SINCE: ClassVar[int] = 7
+    config: _failover.FailoverConfig
+
+
+@dataclass(frozen=True, slots=True)
+class SetFailoverMode:
+    """Resume, suspend, stop or remove a group. `Mode.AUTOMATIC` also forgets its failures."""
+
+    SINCE: ClassVar[int] = 7
+    group: ArrayId  # any of its arrays
+    mode: _failover.Mode
+
+
+@dataclass(frozen=True, slots=True)
+class MoveFailover:
+    SINCE: ClassVar[int] = 7
+    group: ArrayId  # any of its arrays
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
+class SetDrained:
+    """Move all groups off a node and keep them off, or make the node a candidate again."""
+
+    SINCE: ClassVar[int] = 7
+    node: str
+    on: bool
+
+
+@dataclass(frozen=True, slots=True)
+class AdvanceFailover:
+    """The writer's next step. It has no effect if a command has changed the group meanwhile."""
+
+    SINCE: ClassVar[int] = 7
+    before: _failover.Group
+    after: _failover.Group
+
+
+FailoverChange = SetFailover | SetFailoverMode | MoveFailover | SetDrained | AdvanceFailover
 ArrayChange = (
     CreateArray
     | AdoptArray
@@ -562,9 +632,9 @@ ArrayChange = (
     | Checkpoint
     | EndSync
     | CancelScrub
-    | _syncs.ResumeScrub
-    | _syncs.SetCheckWindow
-    | _syncs.MarkSyncStuck
+    | ResumeScrub
+    | SetCheckWindow
+    | MarkSyncStuck
     | BumpEventCount
     | SetRaidDisks
     | SetSize
@@ -595,7 +665,7 @@ ClusterChange = (
     | ForgetWriter
     | SetRestart
     | SetSyncBudget
-    | _failover.FailoverChange
+    | FailoverChange
 )
 Change = ArrayChange | ClusterChange
 

@@ -1,5 +1,6 @@
 """Cures: the commands that error messages recommend, kept as data."""
 
+from collections.abc import Collection, Sequence
 from typing import Annotated, Final, NamedTuple, Self
 
 DEVICE: Final = "DEVICE"
@@ -64,3 +65,22 @@ def cures_of(text: str) -> tuple[Cure, ...]:
 
 def from_wire(cures: WireCures) -> tuple[Cure, ...]:
     return tuple(Cure(*cure) for cure in cures)
+
+
+def size_option(sectors: int) -> str:
+    """Format a size exactly, in the largest unit that `--size` accepts, as in "100M"."""
+    kib = sectors // 2
+    for unit, factor in (("T", 1 << 30), ("G", 1 << 20), ("M", 1 << 10)):
+        if kib and kib % factor == 0:
+            return f"{kib // factor}{unit}"
+    return f"{kib}K"
+
+
+def steps_to_raise_level(behind: Sequence[str], holders: Collection[str]) -> str:
+    """`behind` names the nodes that keep the level down. The `holders` do so by a setting."""
+    steps = []
+    if outdated := ", ".join(name for name in behind if name not in holders):
+        steps.append(f"upgrade and start mdclusterd on {outdated}")
+    if holding := ", ".join(name for name in behind if name in holders):
+        steps.append(f"remove [policy] feature_level_max and restart mdclusterd on {holding}")
+    return "; ".join(steps)

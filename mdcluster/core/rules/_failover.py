@@ -85,19 +85,19 @@ def best_node(
 
 
 def change_failover(
-    cluster: ClusterState, change: model.FailoverChange, arrays: Arrays
+    cluster: ClusterState, change: changes.FailoverChange, arrays: Arrays
 ) -> ClusterState | Reason:
     match change:
-        case model.AdvanceFailover(before, after):
+        case changes.AdvanceFailover(before, after):
             return _with_group(cluster, after) if before in cluster.failovers else cluster
-        case model.SetDrained(node, on):
+        case changes.SetDrained(node, on):
             if on and cluster.voter_named(node) is None:
                 return _unknown_node(cluster, node)
             kept = (x for x in cluster.drained if x != node and cluster.voter_named(x))
             return replace(cluster, drained=(*kept, node) if on else tuple(kept))
-        case model.SetFailover(config):
+        case changes.SetFailover(config):
             result = _configure(cluster, config, arrays)
-        case model.SetFailoverMode() | model.MoveFailover():
+        case changes.SetFailoverMode() | changes.MoveFailover():
             result = _command(cluster, change, arrays)
         case _:
             assert_never(change)
@@ -121,12 +121,12 @@ def _unknown_node(cluster: ClusterState, node: str) -> Reason:
 
 
 def _command(
-    cluster: ClusterState, change: model.SetFailoverMode | model.MoveFailover, arrays: Arrays
+    cluster: ClusterState, change: changes.SetFailoverMode | changes.MoveFailover, arrays: Arrays
 ) -> Group | Reason:
     group, name = group_of(cluster, change.group), _name_of(change.group, arrays)
     if group is None:
         return Reason(Code.NOT_FOUND, f"{name} has no failover", "set it up with --failover")
-    if isinstance(change, model.SetFailoverMode):
+    if isinstance(change, changes.SetFailoverMode):
         failures = () if change.mode is Mode.AUTOMATIC else group.failures
         return replace(group, mode=change.mode, failures=failures, target="", problem="")
     if cluster.voter_named(change.node) is None:

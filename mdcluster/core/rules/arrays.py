@@ -20,7 +20,7 @@ from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from mdcluster.core.model import _syncs, changes
+from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState, SyncKind
 from mdcluster.core.model.cures import (
     DEVICE,
@@ -671,7 +671,7 @@ def _start_recovery(state: ArrayState, member: Member, role: int) -> ArrayState:
 
 
 def _mark_sync_stuck(
-    state: ArrayState, change: _syncs.MarkSyncStuck, context: _ChangeContext
+    state: ArrayState, change: changes.MarkSyncStuck, context: _ChangeContext
 ) -> ArrayState:
     if state.sync is None or state.sync.serial != change.serial or state.sync.stuck:
         return state
@@ -767,9 +767,9 @@ _HANDLERS: dict[type, Callable[[ArrayState, Any, _ChangeContext], ArrayState | s
     changes.CancelScrub: lambda state, change, _: (
         _scrubs.give_way(state) if change.background else cancel_scrub(state)
     ),
-    _syncs.ResumeScrub: lambda state, *_: _scrubs.resume(state),
-    _syncs.SetCheckWindow: lambda state, change, _: _scrubs.set_window(state, change),
-    _syncs.MarkSyncStuck: _mark_sync_stuck,
+    changes.ResumeScrub: lambda state, *_: _scrubs.resume(state),
+    changes.SetCheckWindow: lambda state, change, _: _scrubs.set_window(state, change),
+    changes.MarkSyncStuck: _mark_sync_stuck,
     changes.BumpEventCount: lambda state, *_: state,
     changes.RestoreSuperblocks: _restore_superblocks,
     changes.SetRaidDisks: lambda state, change, context: set_raid_disks(

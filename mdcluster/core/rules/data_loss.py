@@ -3,10 +3,9 @@
 from collections.abc import Container
 from dataclasses import replace
 
-from mdcluster.core.model._sizes import size_option
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import Change, ForgetArray, ReleaseArray, SetSize
-from mdcluster.core.model.cures import mdcadm
+from mdcluster.core.model.cures import mdcadm, size_option
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules._copies.records import Copies, Evidence, Finding

@@ -13,7 +13,6 @@ from mdcluster.core.model.cures import (
     stop_arguments,
 )
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.rules._advice import with_syncs_allowed
 from mdcluster.core.rules.geometry import survives_without
 
 
@@ -89,3 +88,10 @@ def restore_mirror_hint(state: ArrayState, absent: Container[DeviceId] | None = 
         return Hint("run ", add_mirror_command(state))
     again = mdcadm(state.name, "--re-add", device if absent is None else "missing")
     return Hint("run ", with_syncs_allowed(state, again), ", or ", add_mirror_command(state))
+
+
+def with_syncs_allowed(state: ArrayState, cure: Cure) -> Cure:
+    """Complete a cure that needs a sync, which a read-only or paused array does not run."""
+    needed = {"--readwrite": state.readonly, "--resume": state.paused_since_s}
+    first = (("mdcadm", option, state.name) for option, is_needed in needed.items() if is_needed)
+    return cure._replace(commands=(*first, *cure.commands))

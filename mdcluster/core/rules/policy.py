@@ -8,7 +8,7 @@ from collections.abc import Callable
 from enum import Flag, auto
 from typing import Any, Final
 
-from mdcluster.core.model import _failover, _syncs, changes
+from mdcluster.core.model import changes
 
 
 class Policy(Flag):
@@ -80,9 +80,9 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.Checkpoint: Policy.SAFE_TO_REPEAT,
     changes.EndSync: Policy.NONE,
     changes.CancelScrub: Policy.COMMIT_EVEN_IF_NOOP,
-    _syncs.ResumeScrub: Policy.SAFE_TO_REPEAT,
-    _syncs.SetCheckWindow: Policy.COMMIT_EVEN_IF_NOOP | Policy.SAVES_CHECKPOINT,
-    _syncs.MarkSyncStuck: Policy.SAFE_TO_REPEAT,
+    changes.ResumeScrub: Policy.SAFE_TO_REPEAT,
+    changes.SetCheckWindow: Policy.COMMIT_EVEN_IF_NOOP | Policy.SAVES_CHECKPOINT,
+    changes.MarkSyncStuck: Policy.SAFE_TO_REPEAT,
     changes.BumpEventCount: Policy.COMMIT_EVEN_IF_NOOP | Policy.SAFE_TO_REPEAT,
     changes.SetRaidDisks: _RESHAPE_POLICY,
     changes.SetSize: _RESHAPE_POLICY | Policy.WAITS_FOR_GROW,
@@ -114,11 +114,11 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.SetRestart: Policy.SAFE_TO_REPEAT,
     changes.SetSyncBudget: Policy.COMMIT_EVEN_IF_NOOP,
     changes.TransferWriter: Policy.NONE,
-    _failover.SetFailover: Policy.COMMIT_EVEN_IF_NOOP,
-    _failover.SetFailoverMode: Policy.COMMIT_EVEN_IF_NOOP,
-    _failover.MoveFailover: Policy.COMMIT_EVEN_IF_NOOP,
-    _failover.SetDrained: Policy.COMMIT_EVEN_IF_NOOP,
-    _failover.AdvanceFailover: Policy.SAFE_TO_REPEAT,
+    changes.SetFailover: Policy.COMMIT_EVEN_IF_NOOP,
+    changes.SetFailoverMode: Policy.COMMIT_EVEN_IF_NOOP,
+    changes.MoveFailover: Policy.COMMIT_EVEN_IF_NOOP,
+    changes.SetDrained: Policy.COMMIT_EVEN_IF_NOOP,
+    changes.AdvanceFailover: Policy.SAFE_TO_REPEAT,
 }
 
 

@@ -7,8 +7,8 @@ there. The look beyond the window only sizes the next one, which is surveyed aga
 from collections.abc import Collection, Sequence
 from typing import Final
 
+from mdcluster.core.events import BlankSpace
 from mdcluster.core.model import ranges
-from mdcluster.core.model._blank import BlankSpace
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.md._thin.survey import Query, Survey
 from mdcluster.md.driver import DriverError

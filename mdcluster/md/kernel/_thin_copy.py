@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
 
+from mdcluster.core.events import BlankSpace
 from mdcluster.core.model import ranges
-from mdcluster.core.model._blank import BlankSpace
 from mdcluster.core.model.array import SyncKind
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.rules._copies.permits import Permit

@@ -7,8 +7,15 @@ from typing import Final, TypeVar
 from mdcluster.control.verbs import ArrayModeArgs, FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import FailoverConfig, Mode, Services, Volume
-from mdcluster.core.model._level_advice import steps_to_raise_level
 from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import (
+    FailoverChange,
+    MoveFailover,
+    SetDrained,
+    SetFailover,
+    SetFailoverMode,
+)
+from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules._failover import change_failover, group_of
@@ -29,20 +36,20 @@ AnyFailoverArgs = FailoverArgs | FailoverMoveArgs | ArrayModeArgs | NodeArgs
 _T = TypeVar("_T")
 
 
-def failover_change(verb: Verb, args: AnyFailoverArgs, view: NodeView) -> model.FailoverChange:
+def failover_change(verb: Verb, args: AnyFailoverArgs, view: NodeView) -> FailoverChange:
     if isinstance(args, FailoverArgs):
-        return model.SetFailover(new_config(args, view))
+        return SetFailover(new_config(args, view))
     _require_level(view)
     if isinstance(args, NodeArgs):
-        return model.SetDrained(node_name(args.node, view), verb is Verb.DRAIN)
+        return SetDrained(node_name(args.node, view), verb is Verb.DRAIN)
     state = find_array(array_states(view), args.array)
     if isinstance(args, ArrayModeArgs):
-        return model.SetFailoverMode(state.uuid, MODE_BY_VERB[verb])
+        return SetFailoverMode(state.uuid, MODE_BY_VERB[verb])
     voter = view.cluster.voter_named(name := node_name(args.node, view))
     if voter and voter.node not in connected_nodes(view):
         cause = f"cannot move {state.name} to {name}, which is not connected"
         raise RequestError(Reason(Code.PREPARE_FAILED, cause, "see mdcadm --cluster"))
-    return model.MoveFailover(state.uuid, name)
+    return MoveFailover(state.uuid, name)
 
 
 def node_name(text: str, view: NodeView) -> str:
@@ -72,7 +79,7 @@ def new_config(args: FailoverArgs, view: NodeView) -> FailoverConfig:
         _given(args.reboot, old.reboots),
     )
     # The writer checks this too, but only after the candidates have been asked.
-    result = change_failover(view.cluster, model.SetFailover(config), {s.uuid: s for s in states})
+    result = change_failover(view.cluster, SetFailover(config), {s.uuid: s for s in states})
     if isinstance(result, Reason):
         raise RequestError(result)
     return config

@@ -22,7 +22,6 @@ from typing import Any, TypeVar
 
 from mdcluster.core import effects, events
 from mdcluster.core._backoff import doubled
-from mdcluster.core.model._blank_slots import ReadSlot, SlotRead
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId
@@ -187,8 +186,8 @@ class Executor:
                 e,
                 lambda why: events.SlotZeroed(e.array, e.incarnation, why),
             ),
-            ReadSlot: lambda e: self._queue_with_result(
-                ("slot", e.array), self._read_slot, e, lambda _: SlotRead(e, is_blank=False)
+            effects.ReadSlot: lambda e: self._queue_with_result(
+                ("slot", e.array), self._read_slot, e, lambda _: events.SlotRead(e, is_blank=False)
             ),
             effects.StartSync: self._in_array_queue(self._start_sync),
             effects.StopSync: self._begin_stop_sync,
@@ -582,8 +581,10 @@ class Executor:
             problem = error_text(error)
         self._feed(events.BitsSet(array, effect.serial, dirty, problem))
 
-    async def _read_slot(self, effect: ReadSlot) -> SlotRead:
-        return SlotRead(effect, await self._disks.is_slot_blank(effect.state, effect.slot.index))
+    async def _read_slot(self, effect: effects.ReadSlot) -> events.SlotRead:
+        return events.SlotRead(
+            effect, await self._disks.is_slot_blank(effect.state, effect.slot.index)
+        )
 
     async def _merge_bits(self, effect: effects.MergeBits) -> None:
         state = self._disks.state(effect.array)

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.events import PeerDown, SuperblocksWritten
+from mdcluster.core.effects import ReadSlot
+from mdcluster.core.events import PeerDown, SlotRead, SuperblocksWritten
 from mdcluster.core.leader.commit import _blank_slots, _superblock_pacer
-from mdcluster.core.model._blank_slots import ReadSlot, SlotRead
 from mdcluster.core.model.array import Member, MemberState
 from mdcluster.core.model.changes import EndIncarnation
 from tests.support import writer_world

@@ -5,7 +5,8 @@ from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import get_args
 
-from mdcluster.core import events, messages
+from mdcluster.core import effects, events, messages
+from mdcluster.core.model import changes
 from tests.support.writer_world import elected
 
 ROOT = Path(__file__).parents[3]
@@ -31,3 +32,14 @@ def test_a_writer_handles_every_event_and_message():
     node = elected(1).node
     inputs = {*get_args(events.Event), *get_args(messages.Message)}
     assert inputs - node._handlers.keys() - node.term.handlers.keys() == set()
+
+
+def test_four_files_define_the_whole_protocol():
+    unions = {
+        events: events.Event,
+        effects: effects.Effect,
+        messages: messages.Message,
+        changes: changes.Change,
+    }
+    for module, union in unions.items():
+        assert [cls for cls in get_args(union) if cls.__module__ != module.__name__] == []

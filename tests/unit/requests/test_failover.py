@@ -10,6 +10,7 @@ from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.verbs import FailoverArgs, Verb
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import Cause, FailoverConfig, Mode, Services, Stage, Volume
+from mdcluster.core.model.changes import MoveFailover
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.rules._failover import change_failover
 from mdcluster.handlers._failover.candidates import arguments
@@ -188,5 +189,5 @@ def test_advice_names_only_the_candidates():
     seen = view(model.Group(replace(PLAIN, nodes=("n0", "n1")), problem="none is ready"))
     assert views.named_waits(seen)[0].ends.startswith("n0 or n1 can take it")
     cluster = replace(seen.cluster, drained=("n2",))
-    refusal = change_failover(cluster, model.MoveFailover(DATA.uuid, "n2"), {DATA.uuid: DATA})
+    refusal = change_failover(cluster, MoveFailover(DATA.uuid, "n2"), {DATA.uuid: DATA})
     assert refusal == "data may run only on n0, n1"

@@ -20,6 +20,7 @@ from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.evaluation import committed_state
 from mdcluster.core.leader.commit.rounds import Rounds
 from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.messages import HostFenced, ServiceReport
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import (
     Cause,
@@ -32,7 +33,7 @@ from mdcluster.core.model._failover import (
     Stage,
 )
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.changes import StartArray, StopArray
+from mdcluster.core.model.changes import AdvanceFailover, StartArray, StopArray
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
@@ -77,15 +78,15 @@ class FailoverReconciler:
         self._detector = detector
         self._commits = commits
         self._rounds = rounds
-        self._reports: dict[str, tuple[Incarnation, model.ServiceReport]] = {}  # by node
+        self._reports: dict[str, tuple[Incarnation, ServiceReport]] = {}  # by node
         self._progress: dict[ArrayId, _Progress] = {}
         self._placement_count = 0
         self._is_reconciling = False
 
-    def on_report(self, sender: Incarnation, msg: model.ServiceReport) -> bool:
+    def on_report(self, sender: Incarnation, msg: ServiceReport) -> bool:
         """Store a node's report, and return whether it has changed."""
         if self._detector.is_fenced_or_preempted(sender):
-            self._env.send(sender.node, model.HostFenced(self._stable_state.term, sender))
+            self._env.send(sender.node, HostFenced(self._stable_state.term, sender))
         is_new = self._reports.get(sender.node) != (sender, msg)
         self._reports[sender.node] = sender, msg
         return is_new
@@ -97,11 +98,11 @@ class FailoverReconciler:
         groups = {group.key: group for group in self._cluster.failovers}
         self._progress = {one: notes for one, notes in self._progress.items() if one in groups}
         pending = (one.change for one in pending_proposals(self._commits.pipelines[CLUSTER_KEY]))
-        advancing = {one.before.key for one in pending if isinstance(one, model.AdvanceFailover)}
+        advancing = {one.before.key for one in pending if isinstance(one, AdvanceFailover)}
         for group in groups.values():
             is_due = key in (CLUSTER_KEY, *group.arrays) and group.key not in advancing
             if is_due and (after := self._next(group)) != group:
-                self._commits.propose_internal(model.AdvanceFailover(group, after))
+                self._commits.propose_internal(AdvanceFailover(group, after))
         self._is_reconciling = False
 
     @property
@@ -118,7 +119,7 @@ class FailoverReconciler:
     def _states(self, group: Group) -> list[ArrayState]:
         return [state for array in group.arrays if (state := self._state(array))]
 
-    def _report_of(self, node: Incarnation) -> model.ServiceReport | None:
+    def _report_of(self, node: Incarnation) -> ServiceReport | None:
         sender, report = self._reports.get(node.node, (None, None))
         return report if sender == node else None
 

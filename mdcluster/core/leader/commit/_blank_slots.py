@@ -13,10 +13,11 @@ If a read fails or is slow, the slot counts as dirty.
 
 from dataclasses import replace
 
+from mdcluster.core.effects import ReadSlot
 from mdcluster.core.env import Env
+from mdcluster.core.events import SlotRead
 from mdcluster.core.leader.commit import _superblock_pacer
 from mdcluster.core.leader.commit.pipeline import Pipeline
-from mdcluster.core.model._blank_slots import ReadSlot, SlotRead
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState

@@ -19,7 +19,6 @@ from mdcluster.core.leader.commit.pipeline import (
 )
 from mdcluster.core.leader.upgrade_reconciler import UpgradeReconciler
 from mdcluster.core.liveness.failure_detector import FailureDetector
-from mdcluster.core.model._failover import FailoverChange
 from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.changes import (
     AddRunningNode,
@@ -34,6 +33,7 @@ from mdcluster.core.model.changes import (
     EndSync,
     EraseDevice,
     FailMember,
+    FailoverChange,
     ForgetArray,
     ForgetWriter,
     Reconfigure,

@@ -6,8 +6,8 @@ from dataclasses import replace
 from statistics import median
 
 from mdcluster.core.env import Env
+from mdcluster.core.events import BlankSpace
 from mdcluster.core.messages import SuspendedRangeReport
-from mdcluster.core.model._blank import BlankSpace
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, SyncLimits
 from mdcluster.core.rules.geometry import bitmap_chunk_period_sectors, sync_end_sectors
 

@@ -11,11 +11,10 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules._advice import with_syncs_allowed
 from mdcluster.core.rules._copies.permits import Permit
 from mdcluster.core.rules._copies.records import Content, Copies
 from mdcluster.core.rules._copies.twins import Clone, Twin, naming_refusal
-from mdcluster.core.rules.hints import remove_member_hint
+from mdcluster.core.rules.hints import remove_member_hint, with_syncs_allowed
 from mdcluster.core.rules.site_loss import unfenced_problem
 
 

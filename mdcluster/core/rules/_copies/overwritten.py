@@ -2,9 +2,8 @@
 
 from typing import Final, final
 
-from mdcluster.core.model._sizes import size_option
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.cures import DEVICE, Cure, Hint, mdcadm, stop_arguments
+from mdcluster.core.model.cures import DEVICE, Cure, Hint, mdcadm, size_option, stop_arguments
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules.hints import forget_command
 

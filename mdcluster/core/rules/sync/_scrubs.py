@@ -10,7 +10,7 @@
 
 from dataclasses import replace
 
-from mdcluster.core.model._syncs import FEATURE_LEVEL, Scrub, ScrubPhase, SetCheckWindow
+from mdcluster.core.model._syncs import FEATURE_LEVEL, Scrub, ScrubPhase
 from mdcluster.core.model.array import (
     SCRUB_KINDS,
     ActiveSync,
@@ -19,7 +19,14 @@ from mdcluster.core.model.array import (
     MemberState,
     SyncKind,
 )
-from mdcluster.core.model.changes import AdoptArray, ArrayChange, BeginSync, CancelScrub, EndSync
+from mdcluster.core.model.changes import (
+    AdoptArray,
+    ArrayChange,
+    BeginSync,
+    CancelScrub,
+    EndSync,
+    SetCheckWindow,
+)
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules import geometry
 from mdcluster.core.rules.sync.crash_repair import is_repairing
