@@ -32,7 +32,7 @@ from mdcluster.fence.provider import FenceObserver
 from mdcluster.fence.registrations import Registrations, devices_matching
 from mdcluster.fence.reservation import ReservationFence
 from mdcluster.fence.stall import longest_stall_ms
-from mdcluster.md.driver import MdDriver
+from mdcluster.md._interface import Driver
 from mdcluster.members.discovery.device_scan import identity_of
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.errors import MembersError
@@ -106,7 +106,7 @@ async def start_fencing(
     owned: AsyncExitStack,
     settings: Settings,
     node: Node,
-    driver: MdDriver,
+    driver: Driver,
     registry: DeviceRegistry,
     feed: Callable[[Event], None],
     addresses: Callable[[str], Iterable[Address]] = lambda _: (),
@@ -185,7 +185,7 @@ def _connected_names(node: Node) -> set[str]:
     return {node.env.name_of(peer) for peer in node.connections.up - node.connections.suspects}
 
 
-def _paths_in_use(driver: MdDriver, patterns: Iterable[str]) -> list[str]:
+def _paths_in_use(driver: Driver, patterns: Iterable[str]) -> list[str]:
     found, in_use = [], set(driver.in_use.values())
     for path in devices_matching(patterns).values():
         with suppress(MembersError):  # The device has just been removed.
@@ -194,7 +194,7 @@ def _paths_in_use(driver: MdDriver, patterns: Iterable[str]) -> list[str]:
     return found
 
 
-def _with_unlisted(driver: MdDriver, listed: list[str]) -> list[str]:
+def _with_unlisted(driver: Driver, listed: list[str]) -> list[str]:
     """Add the other members in use. A new daemon must find them before it can read any."""
     numbers = (f"{os.major(number)}:{os.minor(number)}" for _, number in driver.in_use.values())
     names = (os.path.basename(os.path.realpath(f"/sys/dev/block/{one}")) for one in numbers)

@@ -10,7 +10,7 @@ from mdcluster.config.address import Address
 from mdcluster.core.node import Node
 from mdcluster.daemon.node_verbs import member_counters
 from mdcluster.handlers.queries import Queries
-from mdcluster.md.driver import MdDriver
+from mdcluster.md._interface import Driver
 from mdcluster.metrics.recorder import Recorder
 from mdcluster.metrics.server import MetricsServer
 from mdcluster.metrics.snapshot import metric_families
@@ -26,7 +26,7 @@ def start_metrics(
     runtime: Runtime,
     queries: Queries,
     journal: TimedJournal,
-    driver: MdDriver | None = None,
+    driver: Driver | None = None,
 ) -> None:
     recorder = Recorder(node.env.name)
     ProcessCollector(registry=recorder.registry)

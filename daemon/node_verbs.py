@@ -20,8 +20,7 @@ from mdcluster.daemon.checks.checkup import CHECK_TIMEOUT_MS, NodeChecker
 from mdcluster.errors import MdclusterError
 from mdcluster.handlers._monitor_reports import MonitorReports
 from mdcluster.handlers.fence_drill import FenceDrill
-from mdcluster.md.driver import MdDriver
-from mdcluster.md.io_counters import CountingDriver
+from mdcluster.md._interface import Driver
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_nodes
 from mdcluster.runtime.remote import CallRequest, RemoteCalls
@@ -34,11 +33,10 @@ CALL_TIMEOUT_S = 5.0
 COUNTERS_TIMEOUT_S = 0.5
 
 
-def member_counters(driver: MdDriver) -> tuple[MemberCounters, ...]:
-    found = driver.io_counters() if isinstance(driver, CountingDriver) else ()
+def member_counters(driver: Driver) -> tuple[MemberCounters, ...]:
     return tuple(
         MemberCounters(array, device, one.requests, round(one.time_ms, 3), one.errors)
-        for array, device, one in found
+        for array, device, one in driver.io_counters()
     )
 
 
@@ -52,7 +50,7 @@ class NodeVerbs:
         checker: NodeChecker,
         bundle: SupportBundle,
         fence_drill: FenceDrill,
-        driver: MdDriver,
+        driver: Driver,
         set_speed: Callable[[int | None], None],
     ) -> None:
         self._remote_calls = remote_calls

@@ -24,7 +24,7 @@ from mdcluster.core.view import NodeView
 from mdcluster.daemon.peers import Peers
 from mdcluster.errors import MdclusterError
 from mdcluster.files import read_bounded, sync_dir
-from mdcluster.md.driver import MdDriver
+from mdcluster.md._interface import Driver
 from mdcluster.status.views import node_names
 
 log = logging.getLogger(__name__)
@@ -104,7 +104,7 @@ class Revocations:
                 self._feed_event(ChangeRequested(proposal, TransferWriter(view.me.node)))
             await asyncio.sleep(POLL_S)
 
-    async def revoke_before_stop(self, clusterips: Path, peers: Peers, driver: MdDriver) -> None:
+    async def revoke_before_stop(self, clusterips: Path, peers: Peers, driver: Driver) -> None:
         """Revoke now the peers whose keys this node will reject after a restart. If one is the
         writer, the role must move first, since the restarted daemon could not reach that peer."""
         names = await _rejected_by_next_daemon(clusterips, peers, driver)
@@ -146,7 +146,7 @@ def rekeyed_nodes(old: ClusterFile, new: ClusterFile) -> set[str]:
     return {x.name for x in new.nodes if x.name in before and before[x.name].isdisjoint(x.keys)}
 
 
-async def _rejected_by_next_daemon(clusterips: Path, peers: Peers, driver: MdDriver) -> set[str]:
+async def _rejected_by_next_daemon(clusterips: Path, peers: Peers, driver: Driver) -> set[str]:
     """Return the peers to revoke before this daemon stops: those marked `key=revoked`. If arrays
     stay running, this node could be fenced while down, so add peers with a changed key or deleted
     line. Without running arrays, such edits may be part of a planned restart of all daemons."""
@@ -160,7 +160,7 @@ async def _rejected_by_next_daemon(clusterips: Path, peers: Peers, driver: MdDri
     return refused & revoked_names_in(file)
 
 
-async def _leaves_arrays_running(driver: MdDriver) -> bool:
+async def _leaves_arrays_running(driver: Driver) -> bool:
     for array in driver.arrays() if driver.outlives_daemon else ():
         with suppress(MdclusterError):  # The array has just stopped, or md is slow to answer.
             if await driver.why_in_use(array):

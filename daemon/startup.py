@@ -34,9 +34,8 @@ from mdcluster.daemon.revocation import Revocations
 from mdcluster.daemon.timings import current_hello, starting_timing, with_live_timing
 from mdcluster.fence.process import ProcessLock, is_only_daemon
 from mdcluster.fence.watchdog import NoWatchdog, Watchdog, configured_watchdog
-from mdcluster.md._kernel_hooks import RaisesBlockSize
-from mdcluster.md.driver import DriverError, MdDriver
-from mdcluster.md.error_gate_driver import ERROR_GATES_LEVEL, ErrorGateDriver
+from mdcluster.md._interface import ERROR_GATES_LEVEL, Driver
+from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel import _helper
 from mdcluster.md.open import OpenedDriver, may_lose_bits, open_driver
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE
@@ -80,7 +79,7 @@ class Core:
     runtime: Runtime
     journal: TimedJournal
     history: History
-    driver: MdDriver
+    driver: Driver
     disks: MemberDisks
     ownership: Ownership
     known_arrays: list[ArrayState]  # the arrays in the journal
@@ -131,8 +130,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
             config.feature_level_max,
             level,
         )
-    if isinstance(driver, ErrorGateDriver):
-        driver.postpone_gates(until=lambda: node.stable_state.cluster.level >= ERROR_GATES_LEVEL)
+    driver.postpone_gates(until=lambda: node.stable_state.cluster.level >= ERROR_GATES_LEVEL)
     disks: MemberDisks = MemberDisks(
         me.node,
         gate,
@@ -149,8 +147,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     )
     if opened_driver.has_error_gates:
         await owned.enter_async_context(failing_fast(settings, node.stable_state, disks.registry))
-    if isinstance(driver, RaisesBlockSize):
-        disks._disks.md_raises_block_size = driver.raises_block_size()
+    disks._disks.md_raises_block_size = driver.raises_block_size()
     owned.push_async_callback(cleanup.write_leave_records, store, disks)
     owned.push_async_callback(cleanup.close_devices, driver, disks)
     journal = TimedJournal(store, str(store.path))
@@ -295,7 +292,7 @@ def _refuse_cloned_state(config: DaemonConfig, me: NodeId, entries: Iterable[Ent
             )
 
 
-def _refuse_unknown_arrays(settings: Settings, driver: MdDriver) -> None:
+def _refuse_unknown_arrays(settings: Settings, driver: Driver) -> None:
     """Refuse to start if the kernel runs cluster arrays that are not in the journal. Other nodes
     rely on the watchdog to stop such arrays, but this daemon would keep feeding it."""
     if driver.strangers and settings.fence.watchdog is not None:
@@ -360,7 +357,7 @@ class _Cleanup:
         self.runtime: Runtime | None = None  # None if start-up fails before the runtime exists
         self._io_drained = True
 
-    async def close_devices(self, driver: MdDriver, disks: MemberDisks) -> None:
+    async def close_devices(self, driver: Driver, disks: MemberDisks) -> None:
         """Disconnect the driver's clients, and wait until no device I/O is in flight."""
         self._io_drained = False
         try:

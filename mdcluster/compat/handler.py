@@ -22,7 +22,7 @@ from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import Proposals
 from mdcluster.handlers.queries import PeerInfoSources, Queries
 from mdcluster.handlers.shutdown import Shutdown
-from mdcluster.md.driver import MdDriver
+from mdcluster.md._interface import Driver
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.mesh.roster import LinkStatus
 from mdcluster.requests.errors import RequestError
@@ -46,7 +46,7 @@ class HandlerContext:
     `flush_mdstat` waits until the mdstat copy shows the current state.
     """
 
-    driver: MdDriver
+    driver: Driver
     registry: DeviceRegistry
     links: Callable[[], list[LinkStatus]]
     spectators: Callable[[], frozenset[str]]

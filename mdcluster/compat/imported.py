@@ -11,6 +11,7 @@ DEFINED_IN = {
     "aliases": "forward_to",
     "blockdev": """
         GATE_PREFIX attribute command_timeout_ms duplicate_advice is_gate path_states sysfs_dir
+        DiskIdentity
     """,
     "config.address": "Address AddressError DEFAULT_PORT parse_address",
     "config.clusterips": """
@@ -156,6 +157,7 @@ DEFINED_IN = {
         SplitMember Stamp StartArray StopArray StopLooking SyncKind SyncLimits SyncPass TimingValues
         U32 Voter VoterChange Witness Words ZERO
     """,
+    "core.model.changes": "FailureKind",
     "core.node": "Node",
     "core.passes": """
         begin_pass end_pass end_vain_pass note_checkpoint recover_again stop_looking without_looking
@@ -260,6 +262,7 @@ DEFINED_IN = {
     "fence.watchdog": "NoWatchdog Watchdog WatchdogError watchdog_of",
     "files": "read_bounded sync_dir",
     "gate": "Gate GateShutError boottime_ms",
+    "md.activity": "SampledDriver",
     "md.buffers": "aligned aligned_buffer pooled_buffer release_free_buffers",
     "md.driver": """
         ArrayBusyError ArrayStatus BadSectorEvents DriverError DriverEvents GateCheck HungError
@@ -271,6 +274,7 @@ DEFINED_IN = {
     "md.embedded_bitmap": "PAGE_BYTES SlotBitmap",
     "md.embedded_sync": "BY_BITMAP Sync next_dirty",
     "md.embedded_writes": "Ticket Writes",
+    "md.error_gate_driver": "ErrorGateDriver",
     "md.faults": "Access Direction Faults Purpose",
     "md.gated": "GATES_LEVEL GatedDriver",
     "md.io_counters": "CountingDriver IoCounters disk_counters",
@@ -339,7 +343,11 @@ DEFINED_IN = {
     "md.open": "may_lose_bits open_md",
     "md.plan": "BeforeRun MissingMemberError Start carry_out plan",
     "md.raid": "Copy Geometry GeometryError Piece RAID10_NEAR2 differing_sectors geometry_of",
-    "md.salvage": "MEDIUM_ERRORS PAGE_SECTORS Salvage has_poison poison salvage",
+    "md.salvage": """
+        MEDIUM_ERRORS PAGE_SECTORS Salvage has_poison poison salvage SalvageResult failed_ranges
+        sector_versions
+    """,
+    "md.scrub": "Scrub",
     "md.selftest_bench": """
         BITMAP_CHUNK_SECTORS DATA_OFFSET_SECTORS Fault SLOT_SECTORS TrialDisks have read tool
         trial_state

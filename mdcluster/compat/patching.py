@@ -23,7 +23,9 @@ def add_old_names(module: ModuleType, rows: str) -> None:
         old, _, new = row.partition("=")
         if row.startswith("+"):
             continue  # The import hook loads the shims.
-        if "(" in row:
+        if "@" in row:
+            _decorate(module, *row.replace(":", "@").split("@"))
+        elif "(" in row:
             keywords.append(row[:-1].split("("))
         elif "." in old:
             owner, _, old = old.partition(".")
@@ -45,6 +47,13 @@ def add_old_names(module: ModuleType, rows: str) -> None:
     _add_lazy_names(module, moved)
     if "__all__" in vars(module):
         vars(module)["__all__"] = [*module.__all__, *names, *moved]
+
+
+def _decorate(module: ModuleType, path: str, shim: str, decorator: str) -> None:
+    cls, _, name = path.rpartition(".")
+    owner = getattr(module, cls) if cls else module
+    decorate = getattr(import_module(f"mdcluster.compat.{shim}"), decorator)
+    setattr(owner, name, decorate(getattr(owner, name)))
 
 
 def _restore_class_names(module: ModuleType, renamed: Mapping[str, str]) -> None:

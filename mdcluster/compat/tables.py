@@ -6,6 +6,7 @@ A row of `NAMES` belongs to the module's present path, and has one of these form
     old=other.module:new      one that moved; `new` is empty if the name is unchanged
     Class.old=new             a renamed attribute or field; `new` may be a dotted path
     Class.method(old=new)     renamed keywords of a method or function, separated by commas
+    Name@shim:decorator       a class, function or `Class.method` that the decorator adapts
     +shim                     a module of this package that adapts the module or its submodules
 
 Everything but `old` has its present name. `tests/released_api/` shows which rows are missing.
@@ -111,7 +112,8 @@ MODULES = {
     "md.embedded_members": "md.embedded.members",
     "md.embedded_sync": "md.embedded.sync",
     "md.embedded_writes": "md.embedded.writes",
-    "md.gated": "md.error_gate_driver",
+    "md.error_gate_driver": "compat.drivers",
+    "md.gated": "compat.drivers",
     "md.ioctl": "md.kernel.linux.ioctl",
     "md.kernel.admission": "md.kernel.parts.admission",
     "md.kernel.attached": "md.kernel.device.attached_member",
@@ -309,6 +311,11 @@ NAMES = {
         Writer.on_life_fenced=on_incarnation_fenced Writer.on_patrol_timer=on_refresh_timer
         Writer.on_vouched=on_fence_confirmed Writer.tend=reconcile
         Writer.try_give_word=try_complete_transfer
+    """,
+    "compat.drivers": """
+        ERROR_GATES_LEVEL=md._interface: GATES_LEVEL=md._interface:ERROR_GATES_LEVEL
+        GatedDriver=ErrorGateDriver DriverEvents.member_failed(doubt=kind)
+        MdDriver.set_size(shown_sectors=visible_sectors)
     """,
     "compat.handler": """
         NodeVerbHandler=PerNodeRequestHandler
@@ -1025,6 +1032,7 @@ NAMES = {
         CALL_S=CALL_TIMEOUT_S CHECKUP_S=CHECKUP_TIMEOUT_S COUNTERS_S=COUNTERS_TIMEOUT_S
         FILE_S=DIAGNOSTICS_TIMEOUT_S
         NodeVerbs.__init__(examiner=checker,remote=remote_calls,drill=fence_drill)
+        member_counters@drivers:adapting
     """,
     "daemon.peers": """
         LOOK_S=DEPARTURE_POLL_S cut_off=renamed_or_moved_peers line_of=peer_spec lines_of=peer_specs
@@ -1162,22 +1170,25 @@ NAMES = {
         FenceDrill.__init__(remote=remote_calls,fall_silent=drop_messages_for)
     """,
     "handlers.fork_monitor": "ForkMonitor.__init__(forks=detector)",
+    "handlers.node_access": "NodeAccess.__init__@drivers:adapting",
     "handlers.shutdown": """
         Shutdown.__init__(inquiry=wait_exchange) Shutdown.stop_here=stop_this_daemon
     """,
     "hostfiles": """
         SHARE=SHARE_DIR TARGETS=INSTALL_PATHS files=files_to_install links=symlinks_to_install
     """,
+    "md.activity": "SampledDriver=compat.drivers:",
     "md.aio": """
         Contexts=ContextPool ContextPool.give_back=release ContextPool.take=acquire
         Transfer.writes=is_write
     """,
     "md.buffers": "aligned=as_aligned",
     "md.driver": """
-        GateCheck=write_gate: Identity=DiskIdentity UNREADABLE_SLOT=UNREADABLE_SLOT_WARNING
-        DriverEvents.member_failed(doubt=kind) MdDriver.set_size(shown_sectors=visible_sectors)
+        GateCheck=write_gate: Identity=blockdev:DiskIdentity UNREADABLE_SLOT=UNREADABLE_SLOT_WARNING
         ArrayStatus.bitmap=has_bitmap ArrayStatus.shown_sectors=visible_sectors
-        ArrayStatus.shut=read_only
+        ArrayStatus.shut=read_only BadSectorEvents=compat.drivers: CheckedSync=compat.drivers:
+        DriverEvents=compat.drivers: MdDriver=compat.drivers: ScrubbingSync=compat.drivers:
+        SlidingSync=compat.drivers:
     """,
     "md.embedded": """
         DRAIN_S=md.embedded.driver:STOP_DRAIN_TIMEOUT_S EmbeddedDriver=md.embedded.driver:
@@ -1207,6 +1218,7 @@ NAMES = {
         DRAIN_S=STOP_DRAIN_TIMEOUT_S TELL_S=SLOW_STOP_WARNING_S
         EmbeddedDriver.__init__(faults=injector,alone=is_only_daemon)
         EmbeddedDriver.set_size(shown_sectors=visible_sectors)
+        EmbeddedDriver@drivers:with_released_calls
     """,
     "md.embedded.members": """
         Attached=AttachedMember REFUSAL_REPORT_MS=REJECTED_IO_REPORT_INTERVAL_MS
@@ -1233,12 +1245,12 @@ NAMES = {
         WriteTracker.pending=failure_pending WriteTracker.released=wait_until_unblocked
         WriteTracker.starting=awaiting_activation
     """,
-    "md.error_gate_driver": "GATES_LEVEL=ERROR_GATES_LEVEL GatedDriver=ErrorGateDriver",
     "md.faults": """
         Access=DiskAccess Action=FaultAction Faults=FaultInjector Freeze=compat.unused:
         Purpose=IoPurpose FaultInjector.before=add_hook FaultInjector.disappear=simulate_removal
         FaultInjector.lift=remove_rule FaultInjector.visit=run_rules Rule.times=times_left
     """,
+    "md.io_counters": "CountingDriver=compat.drivers:",
     "md.io_queue": """
         LateError=RequestTimeoutError THREADS=THREADS_MAX
         IoQueue.__init__(on_late_write=on_write_timeout)
@@ -1324,13 +1336,14 @@ NAMES = {
         TakeoverState.resynced=mark_resynced TakeoverState.set_copies_all=set_full_sync
     """,
     "md.kernel.driver": """
-        CloseWatch=md.kernel.linux.close_watch:
-        ADD_GATE_MS=REATTACH_DEADLINE_MS CALLS_MAX=THREADS_PER_ARRAY DRAIN_S=WRITE_DRAIN_TIMEOUT_S
-        LOOK_S=POLL_S STOP_AGAIN_MAX_S=STOP_RETRY_MAX_S STOP_AGAIN_S=STOP_RETRY_S
+        CloseWatch=md.kernel.linux.close_watch: ADD_GATE_MS=REATTACH_DEADLINE_MS
+        CALLS_MAX=THREADS_PER_ARRAY DRAIN_S=WRITE_DRAIN_TIMEOUT_S LOOK_S=POLL_S
+        STOP_AGAIN_MAX_S=STOP_RETRY_MAX_S STOP_AGAIN_S=STOP_RETRY_S
         SYNC_DEADLINE_MS=SYNC_STEP_DEADLINE_MS
         KernelDriver.__init__(hold_deadline_ms=suspend_deadline_ms,notes_dir=takeover_dir)
         KernelDriver.__init__(gate_check=check_write_gate,root=sysfs_root)
         KernelDriver.set_size(shown_sectors=visible_sectors)
+        KernelDriver@drivers:with_released_calls
     """,
     "md.kernel.error_gates.device": """
         BLOCKING_S=DM_SUSPEND_START_WAIT_S REMOVE_S=REMOVE_WAIT_S
@@ -1527,6 +1540,7 @@ NAMES = {
     "md.open": """
         Md=OpenedDriver open_md=open_driver may_lose_bits(life=incarnation)
         open_driver(alone=is_only_daemon) OpenedDriver.gated=has_error_gates
+        OpenedDriver.__init__@drivers:adapting
     """,
     "md.plan": """
         BeforeRun=BeforeRunHook Bitmap=SetBitmapStep RaidDisks=SetRaidDisksStep
@@ -1540,7 +1554,9 @@ NAMES = {
     """,
     "md.salvage": """
         SECTOR_BYTES=SECTOR Salvage=SalvageResult SalvageResult.writes=rewrites_per_copy
+        ranges_for_recovering_member=compat.scrub:
     """,
+    "md.scrub": "+scrub",
     "members": """
         Look=members.discovery.device_scan:DeviceScan Members=members.members:MemberDisks
         MembersError=members.errors: NewerFoundError=members.errors:NewerCommitError
@@ -1843,13 +1859,14 @@ NAMES = {
         held_by_failure=why_writes_stay_blocked
         Executor.__init__(members=disks,broken=on_fatal_error)
         Executor.__init__(reserving=reservations,ownership=header_poller)
-        Executor.member_failed(doubt=kind)
+        Executor.member_failed(doubt=kind) Executor.__init__@drivers:adapting
     """,
     "runtime.effects.header_poll": """
         BATCH_MS=BATCH_TIMEOUT_MS OwnershipWatch=HeaderPoller HeaderPoller.check=check_for_adoption
     """,
     "runtime.effects.local_arrays": """
         LocalArrays.__init__(members=disks,overwritten=sector_backups)
+        LocalArrays.__init__@drivers:adapting
     """,
     "runtime.effects.reservations": """
         PACE_S=POLL_PERIOD_PER_MEMBER_S Reserving=MemberReservations
@@ -1865,6 +1882,7 @@ NAMES = {
         BURST_MAX=UNTHROTTLED_QUEUES_MAX KEYS_MAX=QUEUE_COUNT_MAX QUEUE_MAX=QUEUE_LENGTH_MAX
         Queues=WorkQueues WorkQueues.__init__(broken=on_fatal_error) WorkQueues.idle=wait_idle
     """,
+    "runtime.health_samples": "HealthSampler.__init__@drivers:adapting",
     "runtime.history": """
         CLOSE_S=CLOSE_TIMEOUT_S KEPT_MAX=ENTRIES_MAX NUMBER_MAX=ENTRY_NUMBER_MAX
         REMEMBERED=RECENT_EVENTS_MAX WAITING_MAX=QUEUED_LINES_MAX History.after=entries_after

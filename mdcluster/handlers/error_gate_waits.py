@@ -5,12 +5,10 @@ from collections.abc import Iterable, Iterator
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.md.error_gate_driver import ErrorGateDriver
+from mdcluster.md._interface import Driver
 
 
-def error_gate_waits(
-    driver: ErrorGateDriver, states: Iterable[ArrayState], node: str
-) -> Iterator[WaitInfo]:
+def error_gate_waits(driver: Driver, states: Iterable[ArrayState], node: str) -> Iterator[WaitInfo]:
     names = {state.uuid: state.name for state in states}
     for array, device in driver.unreachable():
         text = f"I/O to {device} is failing on {node}"

@@ -15,7 +15,6 @@ from mdcluster.handlers._advice_paths import with_paths_in_advice
 from mdcluster.handlers.error_gate_waits import error_gate_waits
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.node_access import NodeAccess
-from mdcluster.md.error_gate_driver import ErrorGateDriver
 from mdcluster.mesh.roster import LinkState, LinkStatus
 from mdcluster.requests.names import replace_uuids_with_paths
 from mdcluster.runtime import observe
@@ -121,9 +120,8 @@ class HealthMonitor:
             view, problem, registry.cluster_members, driver.strangers, self._refused_links()
         )
         states = views.array_states(view)
-        if isinstance(driver, ErrorGateDriver):
-            gates = error_gate_waits(driver, states, view.name)
-            found = found._replace(waiting=(*found.waiting, *gates))
+        gates = error_gate_waits(driver, states, view.name)
+        found = found._replace(waiting=(*found.waiting, *gates))
         if self._sampler and (measured := tuple(self._sampler.waiting(states, view.name))):
             found = found._replace(waiting=merge_measured_waits(found.waiting, measured))
         naming = states, registry.paths, registry.former_paths

@@ -13,7 +13,8 @@ from mdcluster.core.events import ChangeRequested, DryRunRequested
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.view import NodeView
-from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver
+from mdcluster.md._interface import Driver
+from mdcluster.md.driver import ArrayStatus, DriverError
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.requests.names import find_array, replace_uuids_with_paths
 from mdcluster.runtime import observe
@@ -35,7 +36,7 @@ class NodeAccess:
         runtime: Runtime,
         view: Callable[[], NodeView],
         view_without_waits: Callable[[], NodeView],
-        driver: MdDriver,
+        driver: Driver,
         registry: DeviceRegistry,
         default_scope: Scope,
     ) -> None:

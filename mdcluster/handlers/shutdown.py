@@ -8,7 +8,8 @@ from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
-from mdcluster.md.driver import DriverError, MdDriver
+from mdcluster.md._interface import Driver
+from mdcluster.md.driver import DriverError
 from mdcluster.requests.errors import RequestError
 from mdcluster.runtime.wait_exchange import ShutdownRequest, WaitExchange
 from mdcluster.status import views
@@ -22,7 +23,7 @@ class Shutdown:
         self,
         wait_exchange: WaitExchange,
         view: Callable[[], NodeView],
-        driver: MdDriver,
+        driver: Driver,
         stop: Callable[[], None],
     ) -> None:
         self._wait_exchange = wait_exchange

@@ -1,11 +1,10 @@
 """The sync of a range with bad sectors or differences, sector by sector, for both drivers."""
 
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple, Protocol, runtime_checkable
+from typing import Final, NamedTuple
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, Member, SyncKind
-from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.rules._copies.permits import Permit
 from mdcluster.core.rules._copies.syncs import Loss, permit_after_saving
@@ -18,14 +17,6 @@ FOREIGN_PAGES_MIN: Final = 16
 
 _Column = Sequence[bytes | None]
 """One copy's sectors. None stands for a sector that is unreadable, or was not read."""
-
-
-@runtime_checkable
-class GuardedSync(Protocol):
-    async def _start_sync(
-        self, array: ArrayId, kind: SyncKind, position_sectors: int, scrub: Scrub
-    ) -> None:
-        """Like `start_sync`, but `scrub` resolves differences and saves overwritten data."""
 
 
 class Write(NamedTuple):
@@ -47,7 +38,7 @@ class SectorSync:
     def __init__(
         self, scrub: Scrub, kind: SyncKind, span: Range, unit_sectors: int, listed: Ranges
     ) -> None:
-        self._scrub, self._rules = scrub, scrub._rules(kind)
+        self._scrub, self._rules = scrub, scrub.rules(kind)
         self._span, self._unit_sectors, self._listed = span, unit_sectors, listed
 
     @property
@@ -101,7 +92,7 @@ class SectorSync:
         kept = [rules.choose(sector, row) for sector, row in enumerate(rows, lo)]
         lost = ranges.union((n, n + 1) for n, data in enumerate(kept, lo) if data is None)
         is_scrub = rules.kind in SCRUB_KINDS
-        mismatched = self._scrub._compare(lo, rows, rules.kind) if is_scrub else 0
+        mismatched = self._scrub.compare(lo, rows, rules.kind) if is_scrub else 0
         if targets and not is_scrub and ranges.difference(lost, self._listed):
             return SectorPlan((), lost, mismatched)  # Poison must be listed before it is written.
         writes: list[Write] = []

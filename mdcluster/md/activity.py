@@ -2,9 +2,8 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Protocol, runtime_checkable
 
-from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.io_counters import IoCounters
 
 
@@ -24,18 +23,8 @@ class RequestCounts:
         return RequestCounts([*self.completed], [*self.in_flight], self.failed, self.error)
 
 
-class _NeedsRestart(str):
-    """A `refusal_reason` that ends when the array is restarted on this node."""
-
-
 @dataclass(frozen=True, slots=True)
 class ActivitySample:
     requests: RequestCounts
     members: Mapping[DeviceId, IoCounters]
     refusal_reason: str = ""  # why the driver now rejects all requests without counting them
-
-
-@runtime_checkable
-class SampledDriver(Protocol):  # a driver that reports request counts
-    def activity(self, array: ArrayId) -> ActivitySample:
-        """Sample the counts without blocking. Raise DriverError if the array is not running."""

@@ -1,11 +1,8 @@
 """Per-member counters of requests, I/O time and errors on this node, for latency reports."""
 
-from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Protocol, runtime_checkable
 
 from mdcluster import blockdev
-from mdcluster.core.model.ids import ArrayId, DeviceId
 
 
 @dataclass(slots=True)
@@ -13,11 +10,6 @@ class IoCounters:
     requests: int = 0
     time_ms: float = 0
     errors: int = 0
-
-
-@runtime_checkable
-class CountingDriver(Protocol):  # a driver that reports per-member I/O counters
-    def io_counters(self) -> Iterator[tuple[ArrayId, DeviceId, IoCounters]]: ...
 
 
 def disk_counters(number: tuple[int, int], errors: int) -> IoCounters:

@@ -138,7 +138,7 @@ class MemberIo:
         ).future
         self.size_bytes = max(self.size_bytes, size_bytes)
 
-    async def _survey(self, data_offset_sectors: int, query: Query) -> Survey:
+    async def survey(self, data_offset_sectors: int, query: Query) -> Survey:
         def survey() -> Survey:
             if self.identity[0]:
                 _check_image_file(self._fd, self.size_bytes, self.path)
@@ -184,7 +184,7 @@ class MemberIo:
 
     def _read(self, offset_sectors: int, into: memoryview, purpose: IoPurpose) -> None:
         self._check_before_io(Direction.READ, purpose, offset_sectors, len(into))
-        _read_all(self._fd, into, offset_sectors * SECTOR, self.path)
+        read_all(self._fd, into, offset_sectors * SECTOR, self.path)
 
     async def write(
         self,
@@ -229,7 +229,7 @@ class MemberIo:
         if check is not None:
             check()
         self._check_before_io(Direction.WRITE, purpose, offset_sectors, len(data))
-        _write_all(self._fd, data, offset_sectors * SECTOR, durable, self.path)
+        write_all(self._fd, data, offset_sectors * SECTOR, durable, self.path)
 
     def start_punch(self, offset_sectors: int, length_sectors: int) -> IoRequest:
         """Submit a request that zeroes the range, by punching a hole if the device supports it."""
@@ -248,7 +248,7 @@ class MemberIo:
             zeroes = aligned_buffer(_ZERO_BUFFER_BYTES)
             for done in range(0, length_bytes, _ZERO_BUFFER_BYTES):
                 part = zeroes[: length_bytes - done]
-                _write_all(self._fd, part, offset_bytes + done, False, self.path)
+                write_all(self._fd, part, offset_bytes + done, False, self.path)
 
     async def flush(self, purpose: IoPurpose = IoPurpose.DATA) -> None:
 
@@ -368,7 +368,7 @@ def _open_unlocked(path: str, read_only: bool) -> _OpenedDevice:
             raise
         try:
             size_bytes, identity = _size_and_identity(fd, path)
-            align_bytes = _probe_align(fd) if direct else SECTOR
+            align_bytes = probe_align(fd) if direct else SECTOR
             if not align_bytes and identity[0] == 0:  # Only files may fall back to buffered I/O.
                 text = f"has blocks of more than {ALIGN_MAX_BYTES} bytes"
                 raise OSError(errno.EINVAL, text, path)
@@ -405,7 +405,7 @@ def _check_image_file(fd: int, size_bytes: int, path: str) -> None:
         raise OSError(errno.ENXIO, f"was truncated at byte {status.st_size}", path)
 
 
-def _probe_align(fd: int) -> int:
+def probe_align(fd: int) -> int:
     """Return the smallest alignment at which an O_DIRECT read succeeds, or 0 if none does."""
     buffer = aligned_buffer(2 * ALIGN_MAX_BYTES)
     for align_bytes in (SECTOR, ALIGN_MAX_BYTES):
@@ -419,7 +419,7 @@ def _probe_align(fd: int) -> int:
     return 0
 
 
-def _read_all(fd: int, buffer: memoryview, offset_bytes: int, path: str) -> None:
+def read_all(fd: int, buffer: memoryview, offset_bytes: int, path: str) -> None:
     done = 0
     while done < len(buffer):
         count = os.preadv(fd, [buffer[done:]], offset_bytes + done)
@@ -428,7 +428,7 @@ def _read_all(fd: int, buffer: memoryview, offset_bytes: int, path: str) -> None
         done += count
 
 
-def _write_all(fd: int, data: memoryview, offset_bytes: int, durable: bool, path: str) -> None:
+def write_all(fd: int, data: memoryview, offset_bytes: int, durable: bool, path: str) -> None:
     # A Python built against an old C library, such as conda-forge's, lacks RWF_DSYNC.
     flags = getattr(os, "RWF_DSYNC", None) if durable else 0
     done = 0

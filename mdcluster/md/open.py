@@ -9,7 +9,8 @@ from mdcluster.blockdev import DiskIdentity
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
 from mdcluster.core.model.ids import Incarnation
-from mdcluster.md.driver import DriverError, MdDriver
+from mdcluster.md._interface import Driver
+from mdcluster.md.driver import DriverError
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.kernel.driver import KernelDriver
 from mdcluster.md.kernel.error_gates.gates import ErrorGates, has_multipath
@@ -23,7 +24,7 @@ _UUID_VERSION_INDEX = 14
 
 @dataclass(frozen=True, slots=True)
 class OpenedDriver:
-    driver: MdDriver
+    driver: Driver
     boot_id: str
     has_error_gates: bool = False
 

@@ -21,7 +21,8 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.errors import MdclusterError
-from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver, MemberStatus
+from mdcluster.md._interface import Driver
+from mdcluster.md.driver import ArrayStatus, DriverError, MemberStatus
 
 
 class MissingMemberError(DriverError):
@@ -339,7 +340,7 @@ async def _no_hook(_: ArrayId) -> None:
 
 
 async def run_steps(
-    driver: MdDriver, steps: tuple[Step, ...], before_run: BeforeRunHook = _no_hook
+    driver: Driver, steps: tuple[Step, ...], before_run: BeforeRunHook = _no_hook
 ) -> None:
     """Make the planned driver calls. After an error, a new plan contains the remaining calls.
 
@@ -370,7 +371,7 @@ async def run_steps(
             await driver.take_in(step.array, step.devices)
 
 
-async def _start(driver: MdDriver, step: Start, before_run: BeforeRunHook) -> None:
+async def _start(driver: Driver, step: Start, before_run: BeforeRunHook) -> None:
     await driver.assemble(
         step.state, dict(step.paths), step.slot_offset_sectors, read_only=step.read_only
     )

@@ -7,7 +7,7 @@ committed state lists as unreadable. Anywhere else the same bytes are applicatio
 """
 
 import errno
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple, TypeVar
 
 from mdcluster.core.model import ranges
@@ -128,20 +128,6 @@ def sector_versions(
             for one, where in zip(versions, doubtful, strict=True)
         ]
         yield n, found
-
-
-def ranges_for_recovering_member(
-    lo_sectors: int, found: SalvageResult, kind: SyncKind, unit_sectors: int
-) -> Ranges:
-    """Return the ranges to write to a recovering member. A check or repair writes no poison."""
-    whole = ((lo_sectors, lo_sectors + len(found.data) // SECTOR),)
-    if kind not in SCRUB_KINDS:
-        return whole
-    return ranges.difference(whole, _align_outward(found.unreadable, lo_sectors, unit_sectors))
-
-
-def _align_outward(spans: Ranges, origin: int, unit: int) -> Iterable[tuple[int, int]]:
-    return ((lo - (lo - origin) % unit, hi + (origin - hi) % unit) for lo, hi in spans)
 
 
 def failed_ranges(copy: bytes) -> Ranges:

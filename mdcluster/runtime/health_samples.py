@@ -11,9 +11,8 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules._copies.records import Evidence
 from mdcluster.core.rules.snapshots import snapshot_array
-from mdcluster.md._kernel_hooks import CheapRequestCounts
-from mdcluster.md.activity import SampledDriver
-from mdcluster.md.driver import DriverError, MdDriver
+from mdcluster.md._interface import Driver
+from mdcluster.md.driver import DriverError
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.status.measurements import ArrayMeasurements, SuperblockProbe
 from mdcluster.write_gate import boottime_ms
@@ -27,12 +26,10 @@ class HealthSampler:
 
     def __init__(
         self,
-        driver: MdDriver,
+        driver: Driver,
         registry: DeviceRegistry,
         state_of: Callable[[ArrayId], ArrayState | None],
     ) -> None:
-        self._activity_source = driver if isinstance(driver, SampledDriver) else None
-        self._counter = driver if isinstance(driver, CheapRequestCounts) else None
         self._completed_requests: dict[ArrayId, int] = {}
         self._driver = driver
         self._registry = registry
@@ -42,23 +39,20 @@ class HealthSampler:
         self._arrays_with_problems: dict[ArrayId, ArrayMeasurements] = {}
         self._member_missing = asyncio.Event()
 
-    def record_poll(self, array: ArrayId, probes: Mapping[DeviceId, SuperblockProbe]) -> None:
-        self._record(array, probes, {})
-
-    def _record(
+    def record_poll(
         self,
         array: ArrayId,
         probes: Mapping[DeviceId, SuperblockProbe],
-        evidence: Mapping[DeviceId, Evidence],
+        evidence: Mapping[DeviceId, Evidence] | None = None,
     ) -> None:
         if (state := self._state_of(array)) is None:
             return
         activity = None
         with suppress(DriverError):  # The driver raises this if the array does not run here.
-            activity = self._activity_source.activity(array) if self._activity_source else None
+            activity = self._driver.activity(array)
         one = self._arrays[array] = self._arrays.get(array) or ArrayMeasurements()
         one.sample(state, probes, activity, boottime_ms())
-        one.note_evidence(evidence)
+        one.note_evidence(evidence or {})
         one.has_dropped_all = activity is not None and not self._driver.in_use_by(array)
         self._arrays_with_problems.pop(array, None)
         if one.has_problems:
@@ -66,15 +60,11 @@ class HealthSampler:
         if one.has_unreadable_members:
             self._member_missing.set()
 
-    def _was_used(self, array: ArrayId) -> bool:
+    def was_used(self, array: ArrayId) -> bool:
         """Return whether applications on this node have had requests since the previous call."""
         completed, in_flight = [0], [0]
         with suppress(DriverError):
-            if self._counter:
-                completed, in_flight = self._counter.request_counts(array)
-            elif self._activity_source:
-                requests = self._activity_source.activity(array).requests
-                completed, in_flight = requests.completed, requests.in_flight
+            completed, in_flight = self._driver.request_counts(array)
         before = self._completed_requests.get(array, 0)
         self._completed_requests[array] = sum(completed)
         return any(in_flight) or sum(completed) != before

@@ -40,7 +40,6 @@ from pathlib import Path
 from typing import Any
 
 from mdcluster.core.local.responder import RoundResponder
-from mdcluster.core.model.array import SyncKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.daemon import main, startup
 from mdcluster.md import aio, member_io
@@ -189,10 +188,10 @@ class TracedDriver(EmbeddedDriver):
         faults = None if (RECORDER.directory / "batches").exists() else TracedFaults()
         super().__init__(nbd_dir, gate.check_copy, injector=faults, **settings)
 
-    async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
+    async def begin_sync(self, array, kind, position_sectors, scrub):
         if (RECORDER.directory / "refuse-sync").exists():
             raise DriverError("Cannot allocate memory (injected)")
-        await super().start_sync(array, kind, position_sectors)
+        await super().begin_sync(array, kind, position_sectors, scrub)
         RECORDER.record("sync", kind=kind.value, position=position_sectors)
 
     async def hold(self, array, lo_sectors, hi_sectors):

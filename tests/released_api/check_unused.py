@@ -3,13 +3,17 @@
 import errno
 import struct
 import threading
+from types import SimpleNamespace
 
 import pytest
 
+from mdcluster.core.model.array import Mismatch, RepairPolicy, SyncKind
 from mdcluster.md import faults
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel import _helper, copy, ioctl
 from mdcluster.md.nbd import protocol
+from mdcluster.md.salvage import ranges_for_recovering_member
+from mdcluster.md.scrub import Scrub
 
 
 def test_ioctl_numbers_are_those_of_md_u_h():
@@ -59,6 +63,17 @@ def test_copy_raises_for_unreadable_sectors(monkeypatch):
     assert copy.copy(table, 0, 8, print, None) == (8, 1)
     with pytest.raises(DriverError, match="sector 4"):
         copy.copy(table, 0, 8, print, None)
+
+
+def test_a_scrub_merges_lists_and_saves():
+    saved, bad, good = [], b"x" * 512, b"g" * 512
+    scrub = Scrub(RepairPolicy(by_majority=True, saves=True), lambda *loss: saved.append(loss))
+    copies = [(SimpleNamespace(device=n, number=n), x) for n, x in enumerate((bad, good, good))]
+    scrub.merge(4, copies, SyncKind.CHECK, 1, ())
+    assert scrub.take_mismatches() == (Mismatch(4, 5, ((1, 2), (0,))),)
+    found = scrub.merge(4, copies, SyncKind.REPAIR, 1, ())
+    assert (found.data, saved) == (good, [(0, 4, bad)])
+    assert ranges_for_recovering_member(4, found, SyncKind.REPAIR, 1) == ((4, 5),)
 
 
 def test_a_freeze_blocks_until_it_is_thawed():

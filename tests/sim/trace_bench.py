@@ -15,14 +15,8 @@ from mdcluster.core import effects, events
 from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState, SyncKind
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
-from mdcluster.md.driver import (
-    ArrayBusyError,
-    ArrayStatus,
-    DriverError,
-    MdDriver,
-    MemberStatus,
-    SyncStep,
-)
+from mdcluster.md._interface import Driver
+from mdcluster.md.driver import ArrayBusyError, ArrayStatus, DriverError, MemberStatus, SyncStep
 from mdcluster.write_gate import WriteGateClosedError
 from tests.sim.bad_sectors import BadSectorModel
 from tests.sim.checkers import Checkers
@@ -100,8 +94,8 @@ class ModelBench:
             disk.device, disk.data = device(number), [0] * BLOCKS
 
     @property
-    def driver(self) -> MdDriver:
-        return cast(MdDriver, self)  # this class implements only the methods that scripts call
+    def driver(self) -> Driver:
+        return cast(Driver, self)  # this class implements only the methods that scripts call
 
     def _on_event(self, event: events.Event) -> None:
         if isinstance(event, events.RangeSuspended):
@@ -259,7 +253,7 @@ class ModelBench:
         slots = tuple(SLOT_SECTORS.index(offset) for offset in slot_offsets_sectors)
         self._run_effect(effects.MergeBits(array, 0, slots))
 
-    async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
+    async def begin_sync(self, array, kind, position_sectors, scrub):
         md = self._array
         self._refuse_while_copying()
         if md.recovering and kind not in KINDS_DURING_RECOVERY:

@@ -500,7 +500,7 @@ class EmbeddedArray:
     async def copy_bitmap_to(self, member: AttachedMember) -> bool:
         """Write this node's bitmap to one member only, since a last copy may refuse writes."""
         at = self.slot_offset_sectors
-        async with self.bitmap._frozen() as bits:
+        async with self.bitmap.frozen() as bits:
             write = member.io.start_write(at, as_aligned(bits), IoPurpose.BITMAP, durable=True)
             return await self._write_succeeded(member, write, f"bitmap write of sector {at}")
 

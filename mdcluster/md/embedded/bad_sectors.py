@@ -57,11 +57,11 @@ class BadSectors:
                 if member.readable:
                     at = member.sector_of(copy)
                     span = piece.lo_sectors, piece.hi_sectors
-                    data = await self._read(member, at, span, unit_sectors, purpose)
+                    data = await self.read_copy(member, at, span, unit_sectors, purpose)
                     found.append((member, at, data))
         return found
 
-    async def _read(
+    async def read_copy(
         self, member: AttachedMember, at: int, span: tuple[int, int], unit: int, purpose: IoPurpose
     ) -> bytes:
         """Read `span`. Failed reads are slow, so locate bad sectors by page, then by block."""
@@ -76,7 +76,7 @@ class BadSectors:
             return bytes(buffer)
         step = PAGE_SECTORS if hi - lo > PAGE_SECTORS else unit
         parts = [
-            await self._read(member, at + n - lo, (n, min(n + step, hi)), unit, purpose)
+            await self.read_copy(member, at + n - lo, (n, min(n + step, hi)), unit, purpose)
             for n in range(lo, hi, step)
         ]
         return PartialRead.joined(parts)

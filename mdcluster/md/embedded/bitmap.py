@@ -99,7 +99,7 @@ class SlotBitmap:
         await self._flush()
 
     @asynccontextmanager
-    async def _frozen(self) -> AsyncIterator[bytes]:
+    async def frozen(self) -> AsyncIterator[bytes]:
         """Yield every bit that is set or counts as durable, and delay bitmap writes meanwhile."""
         async with self._lock:
             yield raw.union((bytes(self._bits), bytes(self._durable_bits)))

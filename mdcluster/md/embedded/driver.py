@@ -1,6 +1,6 @@
 """The embedded driver, which runs arrays in user space on image files or block devices.
 
-It has the semantics of `mdcluster.md.driver`, but needs neither root nor a kernel module. Each
+It has the semantics of `mdcluster.md._interface`, but needs neither root nor a kernel module. Each
 running array is served over NBD on the Unix socket `<nbd_dir>/<array name>.sock`.
 """
 
@@ -21,15 +21,14 @@ from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.formatting import plural
-from mdcluster.md._rescue import BitsOnlyOnTargetsError
+from mdcluster.md._interface import BitsOnlyOnTargetsError, Listener
+from mdcluster.md._no_kernel import WithoutKernel
 from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.driver import (
     LAST_COPY_GONE_MESSAGE,
     ArrayBusyError,
     ArrayStatus,
-    BadSectorEvents,
     DriverError,
-    DriverEvents,
     SourceCheck,
     SyncStep,
 )
@@ -64,8 +63,8 @@ class _AssembledArray:
         return self.server.connections if self.server is not None else 0
 
 
-class EmbeddedDriver:
-    """The user-space implementation of `MdDriver`.
+class EmbeddedDriver(WithoutKernel):
+    """The user-space implementation of `Driver`.
 
     I/O threads call `gate_check` right before each write of a sync, and `before_write`, which may
     raise OSError, before every write. A bit is cleared `bitmap_clear_ms` after the last write to
@@ -94,7 +93,7 @@ class EmbeddedDriver:
         self._io_settings = IoSettings(
             write_deadline_ms, TimedOutWrites(), injector, is_only_daemon, before_write
         )
-        self._listeners: list[DriverEvents] = []
+        self._listeners: list[Listener] = []
         self._arrays: dict[ArrayId, _AssembledArray] = {}
         self._read_leases: dict[ArrayId, int] = {}
 
@@ -193,8 +192,7 @@ class EmbeddedDriver:
 
         def report_bad_sectors(found: Ranges) -> None:
             for listener in list(self._listeners):
-                if isinstance(listener, BadSectorEvents):
-                    listener.bad_sectors(state.uuid, found)
+                listener.bad_sectors(state.uuid, found)
 
         def report_refusal(device: DeviceId, why: str) -> None:
             for listener in list(self._listeners):
@@ -430,17 +428,9 @@ class EmbeddedDriver:
     def check_sources_with(self, find_foreign_write: SourceCheck) -> None:
         self._find_foreign_write = find_foreign_write
 
-    async def start_repair(self, array: ArrayId, position_sectors: int, scrub: Scrub) -> None:
-        await self._start_sync(array, SyncKind.REPAIR, position_sectors, scrub)
-
-    async def _start_sync(
+    async def begin_sync(
         self, array: ArrayId, kind: SyncKind, position_sectors: int, scrub: Scrub
     ) -> None:
-        await self.start_sync(array, kind, position_sectors)
-        if sync := self._get_array(array).sync:
-            sync.scrub = scrub
-
-    async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
         """Start a sync. Raise DriverError if read-only, already syncing or recovery is due."""
         assembled_array, target = self._get_array(array), self._writable_array(array)
         if assembled_array.sync is not None:
@@ -466,7 +456,9 @@ class EmbeddedDriver:
                 f"{position_sectors} of the {kind}"
             )
         find = self._find_foreign_write and partial(self._find_foreign_write, array)
-        assembled_array.sync = SyncCopier(target, kind, position_sectors, self._gate_check, find)
+        assembled_array.sync = SyncCopier(
+            target, kind, position_sectors, self._gate_check, find, scrub=scrub
+        )
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> SyncStep:
         sync = self._get_array(array).sync
@@ -521,7 +513,7 @@ class EmbeddedDriver:
         """Return the array as a `BlockBackend`, for I/O from this process without NBD."""
         return self._get_array(array).array
 
-    def listen(self, events: DriverEvents) -> None:
+    def listen(self, events: Listener) -> None:
         self._listeners.append(events)
 
     def _get_array(self, array: ArrayId) -> _AssembledArray:

@@ -50,8 +50,10 @@ class SyncCopier:
         position_sectors: int,
         gate_check: GateCheck,
         find_foreign_write: Callable[[Collection[DeviceId]], Awaitable[str]] | None = None,
+        *,
+        scrub: Scrub | None = None,
     ) -> None:
-        self.scrub = Scrub()
+        self.scrub = scrub or Scrub()
         self._find_foreign_write = find_foreign_write
         self._sources: set[DeviceId] = set()
         self._source_check_lock = asyncio.Lock()
@@ -164,7 +166,7 @@ class SyncCopier:
         members = [m for m in self._array.members if m.role >= 0 and not m.failed]
         query = self._blank_finder.query(extents, hi_sectors)
         surveys = await asyncio.gather(
-            *(m.io._survey(m.entry.data_offset_sectors, query) for m in members)
+            *(m.io.survey(m.entry.data_offset_sectors, query) for m in members)
         )
         self._surveys = dict(zip(members, surveys, strict=True))
         needed, blank = self._blank_finder.narrow(extents, hi_sectors, surveys)
@@ -215,7 +217,7 @@ class SyncCopier:
                 if self.kind in SCRUB_KINDS:
                     if await self._copies_are_equal(piece):
                         return
-                elif permit := self.scrub._rules(self.kind).permit_copy(span):
+                elif permit := self.scrub.rules(self.kind).permit_copy(span):
                     await self._copy(piece, buffer, permit)
                     return
         await self._sync_by_sector(piece)
@@ -235,7 +237,7 @@ class SyncCopier:
                     m for m in array.members.members_in_role(copy.role) if not m.in_sync
                 ):
                     at = member.sector_of(copy)
-                    read = partial(bad_sectors._read, member, at, span, unit, IoPurpose.COPY)
+                    read = partial(bad_sectors.read_copy, member, at, span, unit, IoPurpose.COPY)
                     targets.append((member, at, await read() if sync.needs_target_data else None))
         except OSError as error:
             raise DriverError(f"array {array.name}: read near sector {lo}: {error}") from error

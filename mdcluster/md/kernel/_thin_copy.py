@@ -27,7 +27,7 @@ from mdcluster.md.kernel.parts.userspace_copy import (
     _split_pieces,
     copy_range,
 )
-from mdcluster.md.member_io import _read_all, _write_all
+from mdcluster.md.member_io import read_all, write_all
 from mdcluster.md.raid import Piece
 from mdcluster.md.scrub import Scrub
 from mdcluster.metadata.device import _open, _open_without_udev
@@ -59,7 +59,7 @@ class ThinCopier:
         self, array: KernelArray, kind: SyncKind, check: Callable[[], None], scrub: Scrub
     ) -> None:
         self._array, self._kind, self._check, self._scrub = array, kind, check, scrub
-        self._rules = scrub._rules(kind)
+        self._rules = scrub.rules(kind)
         self._finder = BlankFinder(array.md.name, array.md.geometry)
         self._fds: dict[AttachedMember, int] = {}
         self._surveys: dict[AttachedMember, Survey] = {}
@@ -113,7 +113,7 @@ class ThinCopier:
 
     def _read(self, member: AttachedMember, at: int, length_bytes: int) -> memoryview:
         data, start = pooled_buffer(length_bytes), (member.entry.data_offset_sectors + at) * SECTOR
-        _read_all(self._fds[member], data, start, member.path)
+        read_all(self._fds[member], data, start, member.path)
         return data
 
     def _write(self, member: AttachedMember, at: int, data: memoryview, _: Permit) -> None:
@@ -123,7 +123,7 @@ class ThinCopier:
         start = (member.entry.data_offset_sectors + at) * SECTOR
         for part in parts:
             self._check()
-            _write_all(self._fds[member], data[part], start + part.start, False, member.path)
+            write_all(self._fds[member], data[part], start + part.start, False, member.path)
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""The `MdDriver` for the kernel's md, whose arrays appear as /dev/md/NAME.
+"""The `Driver` for the kernel's md, whose arrays appear as /dev/md/NAME.
 
 The parts of `KernelArray` do the blocking work. This module gives each call a thread and a
 deadline. The calls of one array run one at a time. Sync steps, error gates and suspended ranges are
@@ -27,8 +27,8 @@ from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules.sync.bad_sectors import range_in_repair
 from mdcluster.core.rules.sync.crash_repair import is_repairing
 from mdcluster.md import driver as md
-from mdcluster.md._kernel_hooks import ForeignStopEvents
-from mdcluster.md.activity import ActivitySample, RequestCounts, _NeedsRestart
+from mdcluster.md._interface import Listener, NeedsRestart
+from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.io_counters import IoCounters, disk_counters
 from mdcluster.md.kernel._deletion import restore_parameter
 from mdcluster.md.kernel._thin_copy import has_thin_target
@@ -70,8 +70,8 @@ STOP_RETRY_MAX_S: Final = 16.0
 MODULES: Final = ("md_mod", "raid1", "raid10")
 _WRITE_REFUSED_MESSAGE: Final = "the last copy has refused a write"
 _READ_FAILED_MESSAGE: Final = "the last copy has a bad sector"
-_STALE_BAD_BLOCKS_MESSAGE: Final = _NeedsRestart("md hides sectors that another node has rewritten")
-_ARRAY_BROKEN_MESSAGE: Final = _NeedsRestart("md has given up on the last copy")
+_STALE_BAD_BLOCKS_MESSAGE: Final = NeedsRestart("md hides sectors that another node has rewritten")
+_ARRAY_BROKEN_MESSAGE: Final = NeedsRestart("md has given up on the last copy")
 
 
 @dataclass(eq=False, slots=True)
@@ -85,7 +85,7 @@ class _RunningArray:
 
 
 class KernelDriver:
-    """The `MdDriver` for the kernel's md. It needs root, and belongs to one event loop.
+    """The `Driver` for the kernel's md. It needs root, and belongs to one event loop.
     `check_write_gate` is called before md may copy. `suspend_deadline_ms` limits the time to
     change a suspended range, and `write_deadline_ms` any other call. Both are extended, up to
     `DISK_TIMEOUT_S`, while md waits for a disk. `gates=None` disables error gates."""
@@ -110,7 +110,7 @@ class KernelDriver:
         self._discarding: set[ArrayId] = set()  # arrays whose assembly has timed out
         self._read_leases: dict[ArrayId, int] = {}
         self._unknown_arrays: tuple[ArrayDir, ...] = ()
-        self._listeners: list[md.DriverEvents] = []
+        self._listeners: list[Listener] = []
         self._unstarted_watchers: list[ArrayWatcher] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._poll_thread = PollThread()
@@ -291,14 +291,12 @@ class KernelDriver:
 
         def notify(found: Ranges, device: DeviceId | None) -> None:
             for listener in list(self._listeners):
-                if isinstance(listener, md.BadSectorEvents):
-                    listener.bad_sectors(array, found, device)
+                listener.bad_sectors(array, found, device)
 
         def stopped() -> None:
             log.warning("array %s: another program has stopped it on this node", target.md.name)
             for listener in list(self._listeners):
-                if isinstance(listener, ForeignStopEvents):
-                    listener.on_foreign_stop(array)
+                listener.on_foreign_stop(array)
 
         watcher = ArrayWatcher(
             target,
@@ -741,14 +739,11 @@ class KernelDriver:
         if running := self._arrays.get(array):
             running.unwritable = devices
 
-    async def start_repair(self, array: ArrayId, position_sectors: int, scrub: Scrub) -> None:
-        await self._start_sync(array, SyncKind.REPAIR, position_sectors, scrub)
+    def check_sources_with(self, find_foreign_write: md.SourceCheck) -> None:
+        """Do nothing: md reads and writes in one step, so only the check before a window runs."""
 
-    async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
-        await self._start_sync(array, kind, position_sectors, None)
-
-    async def _start_sync(
-        self, array: ArrayId, kind: SyncKind, position_sectors: int, scrub: Scrub | None
+    async def begin_sync(
+        self, array: ArrayId, kind: SyncKind, position_sectors: int, scrub: Scrub
     ) -> None:
         running, target = self._running_array(array), self._writable_array(array)
         if running.sync is not None:
@@ -876,7 +871,7 @@ class KernelDriver:
     def arrays(self) -> tuple[ArrayId, ...]:
         return tuple(self._arrays)
 
-    def listen(self, events: md.DriverEvents) -> None:
+    def listen(self, events: Listener) -> None:
         """Add a listener. Inherited arrays are watched only from now on, so no report is lost."""
         self._listeners.append(events)
         watchers, self._unstarted_watchers = self._unstarted_watchers, []

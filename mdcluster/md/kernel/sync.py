@@ -92,7 +92,7 @@ class KernelSync:
         scrub: Scrub | None = None,
     ) -> None:
         self._scrub = scrub or Scrub()
-        self._rules = self._scrub._rules(kind)
+        self._rules = self._scrub.rules(kind)
         self._action = _ACTIONS[kind]
         self._located_windows = 0
         self.kind = kind

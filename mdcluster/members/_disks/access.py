@@ -219,6 +219,6 @@ def _image_block_bytes(path: str) -> int:
     """Return the alignment that the embedded driver needs for an image file."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
     try:
-        return member_io._probe_align(fd)
+        return member_io.probe_align(fd)
     finally:
         os.close(fd)

@@ -11,7 +11,7 @@ from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Reason
 from mdcluster.core.rules._copies import survivors, views
 from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
-from mdcluster.md.driver import MdDriver
+from mdcluster.md._interface import Driver
 from mdcluster.members.foreign_writes import ExpectedMetadata, find_foreign_write
 from mdcluster.members.members import MemberDisks
 from mdcluster.metadata.device import DeviceReader
@@ -24,7 +24,7 @@ SAMPLES = 8
 
 @dataclass(frozen=True, slots=True)
 class CopyChecks:
-    driver: MdDriver
+    driver: Driver
     disks: MemberDisks
 
     @property

@@ -12,7 +12,7 @@ from mdcluster.core import events
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules.snapshots import snapshot_array
-from mdcluster.md.driver import MdDriver
+from mdcluster.md._interface import Driver
 from mdcluster.members.foreign_writes import ExpectedMetadata
 from mdcluster.members.members import MemberDisks
 from mdcluster.runtime.effects.array_records import EXPECTED_ERRORS
@@ -32,7 +32,7 @@ _DiskEvent = (
 class SnapshotWatch:
     def __init__(
         self,
-        driver: MdDriver,
+        driver: Driver,
         disks: MemberDisks,
         stored_array: Callable[[ArrayId], ArrayState | None],
         feed_core: Callable[[events.Event], None],

@@ -26,7 +26,7 @@ from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.errors import MdclusterError
-from mdcluster.md.driver import MdDriver
+from mdcluster.md._interface import Driver
 from mdcluster.runtime.effects.work_queues import Work
 from mdcluster.runtime.interfaces import Applier
 
@@ -82,7 +82,7 @@ class ArrayRecords:
     """What this node must restore when it starts an array again, and the stops it has prepared."""
 
     def __init__(
-        self, driver: MdDriver, applier: Applier, enqueue: Callable[[ArrayId, Work], None]
+        self, driver: Driver, applier: Applier, enqueue: Callable[[ArrayId, Work], None]
     ) -> None:
         self._driver = driver
         self._applier = applier

@@ -29,9 +29,7 @@ from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules._copies import verdicts, views
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.md import driver as md
-from mdcluster.md._rescue import AvoidsWritesToSources, BitsOnlyOnTargetsError
-from mdcluster.md._sector_sync import GuardedSync
-from mdcluster.md.error_gate_driver import ErrorGateDriver
+from mdcluster.md._interface import BitsOnlyOnTargetsError, Driver
 from mdcluster.md.scrub import SaveOverwritten, Scrub
 from mdcluster.members.errors import AdoptedByOtherClusterError
 from mdcluster.members.members import MemberDisks
@@ -62,7 +60,7 @@ class Executor:
 
     def __init__(
         self,
-        driver: md.MdDriver,
+        driver: Driver,
         disks: MemberDisks,
         applier: Applier,
         fencing: Fencing,
@@ -76,7 +74,6 @@ class Executor:
     ) -> None:
         self._saver_for_repair = saver_for_repair
         self._driver = driver
-        self._error_gate_driver = driver if isinstance(driver, ErrorGateDriver) else None
         self._disks = disks
         self._applier = applier
         self._copy_checks = CopyChecks(driver, disks)
@@ -95,8 +92,7 @@ class Executor:
             header_poller.on_polled = self._count_writes
             header_poller.expected_metadata = disks.expected_metadata
             self._queues.put(("ownership",), header_poller.poll)
-            if isinstance(driver, md.CheckedSync):
-                driver.check_sources_with(header_poller.find_foreign_write)
+            driver.check_sources_with(header_poller.find_foreign_write)
         for array in self._arrays_to_check_for_adoption:
             self._arrays.inherit(array)
         self._sync_start_errors: dict[ArrayId, str] = {}  # why the last `StartSync` failed
@@ -286,9 +282,9 @@ class Executor:
 
     def _begin_apply(self, effect: effects.Apply) -> None:
         state = effect.entry.state
-        if self._error_gate_driver and isinstance(state, ArrayState):
+        if isinstance(state, ArrayState):
             with self._logging_errors("close an error gate", state.uuid):
-                self._error_gate_driver.committed(state)
+                self._driver.committed(state)
         self._queues.put(effect.entry.key, partial(self._apply, effect))
 
     async def _apply(self, effect: effects.Apply) -> None:
@@ -317,9 +313,9 @@ class Executor:
         if self.on_applied is not None and isinstance(entry.state, ArrayState) and not problem:
             await self.on_applied(entry.state)
         self._feed(events.Applied(entry.key, entry.version, problem, lost, block_bytes))
-        if self._error_gate_driver and not problem and self._is_running(array):
+        if not problem and self._is_running(array):
             with self._logging_errors("add error gates", array):
-                await self._error_gate_driver.add_gates(array)
+                await self._driver.add_gates(array)
 
     async def _find_old_copy(self, effect: effects.Apply) -> views.OldCopy | None:
         state, version = effect.entry.state, effect.entry.version
@@ -412,8 +408,7 @@ class Executor:
             await self._check_for_adoption(ArrayId(entry.key))
         if adopted := [one for one in found if isinstance(one, verdicts.AdoptedElsewhere)]:
             self._on_adopted(ArrayId(entry.key), adopted[0])
-        if isinstance(self._driver, AvoidsWritesToSources):
-            self._driver.note_unwritable(ArrayId(entry.key), dict(failed))
+        self._driver.note_unwritable(ArrayId(entry.key), dict(failed))
         if failed and await self._is_preempted():
             written, failed = (), ()
         state = entry.state
@@ -453,15 +448,12 @@ class Executor:
         """Unblock members. Release the error gates in a separate queue, because work in the array's
         queue may be waiting for them."""
 
-        async def release_gates(driver: ErrorGateDriver) -> None:
+        async def release_gates() -> None:
             with self._logging_errors("release an error gate", effect.array):
                 if self._is_running(effect.array):
-                    await driver.release_gates(effect.array, effect.devices)
+                    await self._driver.release_gates(effect.array, effect.devices)
 
-        if self._error_gate_driver:
-            self._queues.put(
-                (effect.array, "gates"), partial(release_gates, self._error_gate_driver)
-            )
+        self._queues.put((effect.array, "gates"), release_gates)
         self._queues.put(effect.array, partial(self._unblock, effect))
 
     async def _unblock(self, effect: effects.UnblockMembers) -> None:
@@ -601,16 +593,9 @@ class Executor:
         await self._queues.wait_idle((effect.array, "sync"))
         self._sync_start_errors.pop(effect.array, None)
         try:
-            if isinstance(self._driver, GuardedSync):
-                scrub = Scrub(effect.repair, self._saver_for_repair(effect.array))
-                scrub = scrub._knowing(Copies(self._disks.state(effect.array)))
-                start = effect.array, effect.kind, effect.position_sectors
-                await self._driver._start_sync(*start, scrub)
-            elif effect.repair and isinstance(self._driver, md.ScrubbingSync):
-                scrub = Scrub(effect.repair, self._saver_for_repair(effect.array))
-                await self._driver.start_repair(effect.array, effect.position_sectors, scrub)
-            else:
-                await self._driver.start_sync(effect.array, effect.kind, effect.position_sectors)
+            copies = Copies(self._disks.state(effect.array))
+            scrub = Scrub(effect.repair, self._saver_for_repair(effect.array), copies)
+            await self._driver.begin_sync(effect.array, effect.kind, effect.position_sectors, scrub)
         except EXPECTED_ERRORS as error:
             log.error("array %s: cannot start the resync: %s", effect.array, error_text(error))
             self._sync_start_errors[effect.array] = error_text(error)
@@ -630,7 +615,7 @@ class Executor:
             self._feed(events.SyncReached(array, serial, 0, 0, 0, 0, why))
             return
         try:
-            if effect.lead_sectors and isinstance(self._driver, md.SlidingSync):
+            if effect.lead_sectors:
                 step = await self._driver.slide_sync(array, effect.hi_sectors, effect.lead_sectors)
             else:
                 step = await self._driver.limit_sync(array, effect.hi_sectors)

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules._copies.records import Evidence, Finding
-from mdcluster.md.driver import MdDriver
+from mdcluster.md._interface import Driver
 from mdcluster.members.discovery.device_scan import identity_of
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.errors import AdoptedByOtherClusterError, MembersError
@@ -67,7 +67,7 @@ class HeaderPoller:
     def __init__(
         self,
         ownership: Ownership,
-        driver: MdDriver,
+        driver: Driver,
         registry: DeviceRegistry,
         deadline_ms: int,
         health_sampler: HealthSampler | None = None,
@@ -89,7 +89,7 @@ class HeaderPoller:
             None
         )
         self.on_polled: Callable[[Sequence[ArrayId]], None] = lambda _arrays: None
-        was_used = health_sampler._was_used if health_sampler else lambda _array: False
+        was_used = health_sampler.was_used if health_sampler else lambda _array: False
         self._schedule = PollSchedule(POLL_S, ARRAYS_PER_POLL, was_used)
         self._slow_arrays: set[ArrayId] = set()  # an earlier poll still waits for their members
         self._overwritten_arrays: set[ArrayId] = set()  # as last reported to `on_overwritten`
@@ -135,7 +135,9 @@ class HeaderPoller:
         with self._schedule.counting_cost():
             self._report_overwritten(array, results.overwritten)
             if self._health_sampler:  # It gets copies, as a late read may still add its result.
-                self._health_sampler._record(array, {**results.header_reads}, {**results.evidence})
+                self._health_sampler.record_poll(
+                    array, {**results.header_reads}, {**results.evidence}
+                )
 
     async def check_for_adoption(self, array: ArrayId) -> None:
         """Check now whether another cluster has adopted a member, and call `on_adopted` if so."""

@@ -6,8 +6,8 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.model.ranges import difference
 from mdcluster.core.rules.geometry import survives_without
-from mdcluster.md._kernel_hooks import LateCalls
-from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver
+from mdcluster.md._interface import Driver
+from mdcluster.md.driver import ArrayStatus, DriverError
 from mdcluster.md.kernel.linux.page_cache import PageCaches
 from mdcluster.md.plan import BeforeRunHook, MissingMemberError, plan, run_steps
 from mdcluster.members.members import MemberDisks
@@ -19,7 +19,7 @@ class LocalArrays:
     def __init__(
         self,
         me: Incarnation,
-        driver: MdDriver,
+        driver: Driver,
         disks: MemberDisks,
         *,
         spectator: bool = False,
@@ -66,7 +66,7 @@ class LocalArrays:
                 f"array {state.name}: not found on this node: {', '.join(missing)}; make the disks "
                 "visible here"
             )
-        if here and wanted and isinstance(self._driver, LateCalls):
+        if here and wanted:
             self._driver.raise_if_call_is_late(state.uuid)  # A plan would take its work for done.
         slot_sectors = -1
         status = self._driver.status(state.uuid) if here else None

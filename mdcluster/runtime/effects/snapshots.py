@@ -18,7 +18,8 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.snapshots import snapshot_array
 from mdcluster.core.view import NodeView
-from mdcluster.md.driver import ArrayBusyError, MdDriver
+from mdcluster.md._interface import Driver
+from mdcluster.md.driver import ArrayBusyError
 from mdcluster.md.plan import Start, run_steps
 from mdcluster.members.members import MemberDisks
 from mdcluster.requests.errors import RequestError
@@ -34,7 +35,7 @@ COMMIT_TIMEOUT_S: Final = 20.0
 POLL_S: Final = 0.05
 
 
-async def inherit_arrays(driver: MdDriver, known: Sequence[ArrayState]) -> tuple[ArrayId, ...]:
+async def inherit_arrays(driver: Driver, known: Sequence[ArrayState]) -> tuple[ArrayId, ...]:
     """Have the driver take over running arrays and snapshots, and return only the arrays."""
     snapshots = {s.snapshot.uuid: snapshot_array(s) for s in known if s.snapshot}
     found = await driver.inherit([*known, *snapshots.values()])
@@ -42,7 +43,7 @@ async def inherit_arrays(driver: MdDriver, known: Sequence[ArrayState]) -> tuple
 
 
 class LocalSnapshots:
-    def __init__(self, driver: MdDriver, disks: MemberDisks, view: Callable[[], NodeView]) -> None:
+    def __init__(self, driver: Driver, disks: MemberDisks, view: Callable[[], NodeView]) -> None:
         self._driver = driver
         self._disks = disks
         self._view = view

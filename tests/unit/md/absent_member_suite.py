@@ -25,7 +25,7 @@ SPARE_IN_ROLE = member(3, MemberState.RECOVERING, role=1)
 
 
 async def recover(lab, entry):
-    await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+    await lab.start_sync(SyncKind.RECOVER, 0)
     steps = [await lab.driver.limit_sync(ARRAY, hi) for hi in (SIZE_SECTORS // 2, SIZE_SECTORS)]
     await lab.driver.stop_sync(ARRAY)
     await lab.driver.take_in(ARRAY, [entry.device])

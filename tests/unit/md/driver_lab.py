@@ -7,7 +7,9 @@ from typing import Generic, TypeVar
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.md.driver import MdDriver
+from mdcluster.core.rules._copies.records import Copies
+from mdcluster.md._interface import Driver
+from mdcluster.md.scrub import Scrub
 from mdcluster.write_gate import WriteGateClosedError
 from tests.unit.md.driver_suite import (
     ARRAY,
@@ -18,7 +20,7 @@ from tests.unit.md.driver_suite import (
     TIMEOUT_S,
 )
 
-D = TypeVar("D", bound=MdDriver)
+D = TypeVar("D", bound=Driver)
 
 
 class DriverLab(Generic[D]):
@@ -29,6 +31,7 @@ class DriverLab(Generic[D]):
 
     def __init__(self) -> None:
         self.gate_open = True
+        self.saved = []
         self._failures: list[tuple[DeviceId, str]] = []
         self._changed = asyncio.Event()
 
@@ -56,6 +59,16 @@ class DriverLab(Generic[D]):
         paths = {m.device: self.path(m.device) for m in state.members}
         offset = -1 if slot < 0 else SLOT_SECTORS[slot]
         await self.driver.assemble(state, paths, offset, read_only=read_only)
+        self.state = state
+
+    async def start_sync(self, kind, position_sectors, policy=None):
+        """Start a sync as the daemon does, with the records of `state` and a place to save data."""
+        scrub = Scrub(policy, lambda *loss: self.saved.append(loss), Copies(self.state))
+        await self.driver.begin_sync(ARRAY, kind, position_sectors, scrub)
+
+    def bad_sectors(self, array, found, device=None): ...
+
+    def on_foreign_stop(self, array): ...
 
     def member_failed(
         self, array: ArrayId, device: DeviceId, why: str, doubt: FailureKind = FailureKind.NONE

@@ -13,11 +13,18 @@ from typing import Protocol
 
 import pytest
 
-from mdcluster.core.model.array import ArrayState, Member, MemberState, RepairPolicy, SyncKind
+from mdcluster.core.model.array import (
+    ArrayState,
+    Member,
+    MemberState,
+    Mismatch,
+    RepairPolicy,
+    SyncKind,
+)
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.md.driver import DriverError, MdDriver
+from mdcluster.md._interface import Driver
+from mdcluster.md.driver import DriverError
 from mdcluster.md.raid import Geometry, geometry_of
-from mdcluster.md.scrub import Scrub
 from mdcluster.write_gate import WriteGateClosedError
 from tests.unit.limits import LIMIT_S
 from tests.unit.variants import extended_except
@@ -36,10 +43,13 @@ class Lab(Protocol):
     """A driver under test, with the means to do I/O, inject faults and inspect the members."""
 
     @property
-    def driver(self) -> MdDriver: ...
+    def driver(self) -> Driver: ...
 
     async def start(self, state: ArrayState, slot: int = 0) -> None:
         """Assemble, run and activate the array. `slot` is this node's bitmap slot."""
+
+    async def start_sync(self, kind, position_sectors, policy=None):
+        """Start a sync as the daemon does. The list `saved` gets the data that it saves."""
 
     async def write(self, offset_bytes: int, data: bytes) -> None: ...
 
@@ -366,7 +376,7 @@ class DriverSuite:
         assert not lab.driver.status(ARRAY).clean
         assert not held.done()
         with pytest.raises(DriverError, match="pending"):  # Either of the two calls may raise.
-            await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+            await lab.start_sync(SyncKind.REPAIR, 0)
             await lab.driver.limit_sync(ARRAY, 1024)
         await lab.driver.stop_sync(ARRAY)
         await lab.driver.fail(ARRAY, device(1))
@@ -380,14 +390,14 @@ class DriverSuite:
         await lab.start(state)
         lab.put(device(1), 0, os.urandom(SIZE_SECTORS * SECTOR))
         before = lab.data_of(device(1))
-        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
+        await lab.start_sync(SyncKind.RESYNC, 0)
         step = await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
         assert (step.planned_sectors, step.copied_sectors) == (0, 0)
         assert lab.data_of(device(1)) == before
         await lab.driver.set_bits(ARRAY, 1024, SIZE_SECTORS)
         assert lab.driver.next_dirty(ARRAY, 0) == 1024
-        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 1024)
+        await lab.start_sync(SyncKind.RESYNC, 1024)
         for hi in (2048, 2080, SIZE_SECTORS):
             step = await lab.driver.limit_sync(ARRAY, hi)
             assert step.position_sectors == step.next_dirty_sectors == hi
@@ -405,7 +415,7 @@ class DriverSuite:
         before = lab.data_of(device(1))
         await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
         for _ in range(12):
-            await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
+            await lab.start_sync(SyncKind.RESYNC, 0)
             await lab.driver.stop_sync(ARRAY)
         assert lab.data_of(device(1)) == before
 
@@ -415,8 +425,8 @@ class DriverSuite:
         await lab.driver.set_bits(ARRAY, 1024, SIZE_SECTORS)
         for kind in (SyncKind.RESYNC, SyncKind.BITMAP):
             with pytest.raises(DriverError, match="has dirty chunks below"):
-                await lab.driver.start_sync(ARRAY, kind, 2048)
-            await lab.driver.start_sync(ARRAY, kind, 1024)
+                await lab.start_sync(kind, 2048)
+            await lab.start_sync(kind, 1024)
             await lab.driver.stop_sync(ARRAY)
 
     @pytest.mark.parametrize("what", ["add", "fail"])
@@ -428,7 +438,7 @@ class DriverSuite:
         await self._fail_and_unblock(lab, 1)
         await lab.driver.remove(ARRAY, device(1))
         await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
-        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
+        await lab.start_sync(SyncKind.RESYNC, 0)
         await lab.driver.limit_sync(ARRAY, 1024)
         if what == "add":
             fresh = member(disks, MemberState.RECOVERING, role=1)
@@ -449,7 +459,7 @@ class DriverSuite:
         await lab.start(array())
         lab.put(device(1), 0, os.urandom(SIZE_SECTORS * SECTOR))
         await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
-        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
+        await lab.start_sync(SyncKind.RESYNC, 0)
         middle = 2 * CHUNK_SECTORS + 64
         step = await lab.driver.limit_sync(ARRAY, middle)
         assert step.position_sectors == step.next_dirty_sectors == middle
@@ -457,7 +467,7 @@ class DriverSuite:
         start = 2 * CHUNK_SECTORS
         assert lab.driver.next_dirty(ARRAY, start) == start
         lab.put(device(1), start, os.urandom(BLOCK))
-        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, start)
+        await lab.start_sync(SyncKind.RESYNC, start)
         step = await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         assert step.planned_sectors == step.copied_sectors
         await lab.driver.stop_sync(ARRAY)
@@ -476,7 +486,7 @@ class DriverSuite:
             lab.put(one, 0, os.urandom(SIZE_SECTORS * SECTOR))
         geometry = geometry_of(state)
         await lab.driver.set_bits(ARRAY, 0, geometry.array_sectors)
-        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
+        await lab.start_sync(SyncKind.RESYNC, 0)
         for hi in (SIZE_SECTORS // 2, SIZE_SECTORS):
             step = await lab.driver.limit_sync(ARRAY, hi)
             assert step.position_sectors == hi and step.planned_sectors == step.copied_sectors
@@ -500,7 +510,7 @@ class DriverSuite:
         await self._fail_and_unblock(lab, 1)
         lab.put(device(2), 0, os.urandom(SIZE_SECTORS * SECTOR))
         await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
-        await lab.driver.start_sync(ARRAY, SyncKind.BITMAP, 0)
+        await lab.start_sync(SyncKind.BITMAP, 0)
         for hi in (SIZE_SECTORS // 2, SIZE_SECTORS):
             await lab.driver.limit_sync(ARRAY, hi)
         await lab.driver.stop_sync(ARRAY)
@@ -518,7 +528,7 @@ class DriverSuite:
             lab.put(device(number), 0, os.urandom(SIZE_SECTORS * SECTOR))
         first, last = first_and_last_copies(lab, state)
         assert first != last
-        await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+        await lab.start_sync(SyncKind.REPAIR, 0)
         copied = 0
         for hi in range(512, SIZE_SECTORS + 1, 512):
             step = await lab.driver.limit_sync(ARRAY, hi)
@@ -544,7 +554,7 @@ class DriverSuite:
         first, last = first_and_last_copies(lab, state)
         await lab.driver.merge_bits(ARRAY, (SLOT_SECTORS[1], SLOT_SECTORS[2]))
         assert lab.slot_of(device(1)) == bytes(bits)
-        await lab.driver.start_sync(ARRAY, SyncKind.BITMAP, 0)
+        await lab.start_sync(SyncKind.BITMAP, 0)
         step = await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
         assert step.planned_sectors == step.copied_sectors == len(dirty) * CHUNK_SECTORS
@@ -568,7 +578,7 @@ class DriverSuite:
         lab.put(device(0), 0, data)
         lab.break_slot(device(0))
         await lab.driver.merge_bits(ARRAY, (SLOT_SECTORS[1],))
-        await lab.driver.start_sync(ARRAY, SyncKind.BITMAP, 0)
+        await lab.start_sync(SyncKind.BITMAP, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
         assert lab.data_of(fresh.device) == data
@@ -581,7 +591,7 @@ class DriverSuite:
         assert await lab.read(0, BLOCK) == bytes(BLOCK)
         assert lab.driver.next_dirty(ARRAY, 1) == 1
         assert lab.driver.next_dirty(ARRAY, CHUNK_SECTORS) == 2 * CHUNK_SECTORS
-        await lab.driver.start_sync(ARRAY, SyncKind.BITMAP, 0)
+        await lab.start_sync(SyncKind.BITMAP, 0)
         step = await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
         assert step.copied_sectors == 2 * CHUNK_SECTORS
@@ -612,22 +622,21 @@ class DriverSuite:
     async def test_a_check_locates_damage_that_a_repair_takes_from_the_trusted_member(
         self, lab, level, disks
     ):
-        state, saved = array(level, disks), []
+        state = array(level, disks)
         await lab.start(state)
         data = os.urandom(geometry_of(state).array_sectors * SECTOR)
         await lab.write(0, data)
         lab.put(device(0), 0, b"z" * SECTOR + data[SECTOR:BLOCK])
-        await lab.driver.start_sync(ARRAY, SyncKind.CHECK, 0)
+        await lab.start_sync(SyncKind.CHECK, 0)
         (found,) = (await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)).mismatches
         await lab.driver.stop_sync(ARRAY)
         assert (found.lo_sectors, found.hi_sectors) == (0, 1) and (0,) in found.groups
-        scrub = Scrub(RepairPolicy(trusted=device(1), saves=True), lambda *one: saved.append(one))
-        await lab.driver.start_repair(ARRAY, 0, scrub)
+        await lab.start_sync(SyncKind.REPAIR, 0, RepairPolicy(trusted=device(1), saves=True))
         for hi in (1024, SIZE_SECTORS):
             await lab.driver.limit_sync(ARRAY, hi)
         await lab.driver.stop_sync(ARRAY)
         assert first_and_last_copies(lab, state) == (data, data)
-        assert [(who, at, old[:SECTOR]) for who, at, old in saved] == [
+        assert [(who, at, old[:SECTOR]) for who, at, old in lab.saved] == [
             (device(0), 0, b"z" * SECTOR)
         ]
 
@@ -640,7 +649,7 @@ class DriverSuite:
     async def _count_mismatches(self, lab: Lab, kind: SyncKind) -> int:
         """Run a whole check or repair in windows, and return the number of mismatched sectors."""
         found = 0
-        await lab.driver.start_sync(ARRAY, kind, 0)
+        await lab.start_sync(kind, 0)
         for hi in range(1024, SIZE_SECTORS + 1, 1024):
             step = await lab.driver.limit_sync(ARRAY, hi)
             assert step.planned_sectors == step.copied_sectors > 0
@@ -651,7 +660,7 @@ class DriverSuite:
     async def test_shut_gate_stops_the_copying(self, lab: Lab) -> None:
         await lab.start(array())
         lab.put(device(1), 0, b"z" * BLOCK)
-        await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+        await lab.start_sync(SyncKind.REPAIR, 0)
         lab.shut_gate()
         with pytest.raises(WriteGateClosedError):
             await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
@@ -676,7 +685,7 @@ class DriverSuite:
         for _ in range(4):
             # Reads must avoid the new member, which is still empty at this offset.
             assert await lab.read(length // 2, BLOCK) == data[length // 2 :][:BLOCK]
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         for hi in range(1024, SIZE_SECTORS + 1, 1024):
             step = await lab.driver.limit_sync(ARRAY, hi)
             assert step.planned_sectors == step.copied_sectors > 0
@@ -704,7 +713,7 @@ class DriverSuite:
         await lab.driver.activate(ARRAY)
         await asyncio.wait_for(held, TIMEOUT_S)
         lab.heal(device(1))
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
         await lab.driver.take_in(ARRAY, [fresh.device])
@@ -726,8 +735,8 @@ class DriverSuite:
         await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
         for kind in (SyncKind.RESYNC, SyncKind.CHECK):
             with pytest.raises(DriverError, match="recover"):
-                await lab.driver.start_sync(ARRAY, kind, 0)
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+                await lab.start_sync(kind, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
         await lab.driver.take_in(ARRAY, [fresh.device])
@@ -747,7 +756,7 @@ class DriverSuite:
         await fail_and_remove(lab, device(0))
         fresh = member(disks, MemberState.RECOVERING, role=0)
         await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS // 2)
         await lab.driver.stop_sync(ARRAY)
         dirty = (1, 2, geometry.array_sectors // CHUNK_SECTORS - 2)
@@ -763,11 +772,11 @@ class DriverSuite:
             bits[chunk // 8] |= 1 << chunk % 8
             lab.put_slot(noted_by, 1, bytes(bits))
         await lab.driver.merge_bits(ARRAY, (SLOT_SECTORS[1],))
-        await lab.driver.start_sync(ARRAY, SyncKind.BITMAP, 0)
+        await lab.start_sync(SyncKind.BITMAP, 0)
         step = await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         assert step.planned_sectors == step.copied_sectors >= len(dirty) * CHUNK_SECTORS
         await lab.driver.stop_sync(ARRAY)
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, SIZE_SECTORS // 2)
+        await lab.start_sync(SyncKind.RECOVER, SIZE_SECTORS // 2)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
         await lab.driver.take_in(ARRAY, [fresh.device])
@@ -795,7 +804,7 @@ class DriverSuite:
         await lab.write(0, b"n" * 4 * BLOCK)
         for number in (0, disks):
             assert lab.data_of(device(number))[:BLOCK] == b"n" * BLOCK
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         for hi in range(1024, SIZE_SECTORS + 1, 1024):
             step = await lab.driver.limit_sync(ARRAY, hi)
             assert step.planned_sectors == step.copied_sectors > 0
@@ -824,7 +833,7 @@ class DriverSuite:
         new = replace(member(3, MemberState.RECOVERING, role=0), replacement=True)
         for entry in (spare, new):
             await lab.driver.add(ARRAY, entry, lab.path(entry.device))
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
         data[-BLOCK:] = b"l" * BLOCK
@@ -843,7 +852,7 @@ class DriverSuite:
         await fail_and_remove(lab, device(0))
         await lab.write(BLOCK, b"b" * BLOCK)
         assert await lab.read(0, BLOCK) == b"a" * BLOCK
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
         await lab.driver.take_in(ARRAY, [new.device])
@@ -861,7 +870,7 @@ class DriverSuite:
         await lab.driver.add(ARRAY, back, lab.path(back.device))
         for kind, start in ((SyncKind.REPAIR, SIZE_SECTORS // 2), (SyncKind.RECOVER, 0)):
             assert await lab.read(0, len(data)) == data
-            await lab.driver.start_sync(ARRAY, kind, start)
+            await lab.start_sync(kind, start)
             await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
             await lab.driver.stop_sync(ARRAY)
         await lab.driver.take_in(ARRAY, [back.device])
@@ -877,7 +886,7 @@ class DriverSuite:
         await lab.driver.remove(ARRAY, device(1))
         back = replace(member(1, MemberState.RECOVERING), bitmap_covered=True)
         await lab.driver.add(ARRAY, back, lab.path(back.device))
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         assert lab.driver.next_dirty(ARRAY, 0) == 5 * CHUNK_SECTORS
         step = await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
@@ -900,7 +909,7 @@ class DriverSuite:
         data = await lab.read(0, length)
         back = replace(member(0, MemberState.RECOVERING), bitmap_covered=True)
         await lab.driver.add(ARRAY, back, lab.path(back.device))
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         for eighth in range(1, 9):
             step = await lab.driver.limit_sync(ARRAY, eighth * SIZE_SECTORS // 8)
             assert step.copied_sectors == step.planned_sectors
@@ -926,7 +935,7 @@ class DriverSuite:
         lab.put_slot(device(0), 1, bytes([0b0101]))
         data = lab.data_of(device(0))
         await lab.driver.merge_bits(ARRAY, (SLOT_SECTORS[1],))
-        await lab.driver.start_sync(ARRAY, kind, 0)
+        await lab.start_sync(kind, 0)
         for hi in (*range(window_sectors, SIZE_SECTORS, window_sectors), SIZE_SECTORS):
             step = await lab.driver.limit_sync(ARRAY, hi)
             assert (step.position_sectors, step.copied_sectors) == (hi, step.planned_sectors)
@@ -944,7 +953,7 @@ class DriverSuite:
         await lab.write(BLOCK, b"b" * BLOCK)
         fresh = member(5, MemberState.RECOVERING, role=2)
         await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         with pytest.raises(DriverError):
             await lab.driver.set_raid_disks(ARRAY, 4)  # A sync is running.
@@ -975,7 +984,7 @@ class DriverSuite:
         await lab.driver.remove(ARRAY, spare.device)
         fresh = member(2, MemberState.RECOVERING, role=2 if vacant == "new" else 1)
         await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
         await lab.driver.take_in(ARRAY, [fresh.device])
@@ -1053,7 +1062,7 @@ class DriverSuite:
         await lab.driver.remove(ARRAY, device(0))
         back = replace(member(0, MemberState.RECOVERING), bitmap_covered=True)
         await lab.driver.add(ARRAY, back, lab.path(back.device))
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, size_sectors)
         await lab.driver.stop_sync(ARRAY)
         await lab.driver.take_in(ARRAY, [device(0)])
@@ -1061,7 +1070,7 @@ class DriverSuite:
     async def _resync(self, lab: Lab, lo_sectors: int) -> None:
         """Resync from `lo_sectors` to the end. Set the bits first, as the core does."""
         await lab.driver.set_bits(ARRAY, lo_sectors, SIZE_SECTORS)
-        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, lo_sectors)
+        await lab.start_sync(SyncKind.RESYNC, lo_sectors)
         step = await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         assert step.planned_sectors == step.copied_sectors > 0
         await lab.driver.stop_sync(ARRAY)
@@ -1091,13 +1100,28 @@ class DriverSuite:
         with pytest.raises(OSError):
             await lab.write(0, b"b" * BLOCK)
         with pytest.raises(DriverError):
-            await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+            await lab.start_sync(SyncKind.REPAIR, 0)
         assert await lab.read(0, BLOCK) == b"a" * BLOCK
         await lab.driver.set_read_only(ARRAY, False)
         assert not lab.driver.status(ARRAY).read_only
         await lab.write(0, b"c" * BLOCK)
         assert [lab.data_of(device(n))[:BLOCK] for n in (0, 1)] == [b"c" * BLOCK] * 2
         assert lab.failures() == []
+
+    @pytest.mark.parametrize("level", [1, THREE_COPIES])
+    @pytest.mark.parametrize("kind", [SyncKind.BITMAP, SyncKind.REPAIR])
+    async def test_a_sync_saves_and_replaces_an_outvoted_first_copy(self, lab, level, kind):
+        damage, good = b"x" * BLOCK, b"g" * BLOCK
+        for number, data in enumerate((damage, good, good)):
+            lab.put(device(number), 0, data)
+        await lab.start(replace(array(level, 3), mismatches=(Mismatch(0, 8, ((1, 2), (0,))),)))
+        if kind is SyncKind.BITMAP:
+            await lab.driver.set_bits(ARRAY, 0, 8)
+        await lab.start_sync(kind, 0, RepairPolicy(saves=kind is SyncKind.REPAIR))
+        await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
+        await lab.driver.stop_sync(ARRAY)
+        assert [lab.data_of(device(n))[:BLOCK] for n in range(3)] == [good] * 3
+        assert lab.saved == [(device(0), 0, damage)]
 
     async def test_refusals_change_nothing(self, lab: Lab) -> None:
         await lab.start(array())

@@ -48,7 +48,7 @@ async def start_failing_write(lab, broken):
 async def assert_failed_write_ends_recovery(lab):
     last, fresh = device(0), device(2)
     await lab.driver.add(ARRAY, member(2, MemberState.RECOVERING, role=1), lab.path(fresh))
-    await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+    await lab.start_sync(SyncKind.RECOVER, 0)
     await lab.driver.limit_sync(ARRAY, HALF)
     await lab.write(BLOCK, os.urandom(BLOCK))  # This sets the chunk's bit while the disk works.
     write = await start_failing_write(lab, last)
@@ -70,7 +70,7 @@ class NoBitmapSuite:
         data, quarter = os.urandom(SIZE_SECTORS * SECTOR), HALF // 2
         await lab.start(no_bitmap(level))
         lab.put(device(0), 0, data)
-        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, quarter)
+        await lab.start_sync(SyncKind.RESYNC, quarter)
         for lo, hi in ((quarter, HALF), (HALF, SIZE_SECTORS)):
             step = await lab.driver.limit_sync(ARRAY, hi)
             assert step.planned_sectors == step.copied_sectors == hi - lo
@@ -106,7 +106,7 @@ class NoBitmapSuite:
         await lab.write(0, data)
         await fail_and_remove(lab, device(1))
         await lab.driver.add(ARRAY, member(2, MemberState.RECOVERING, role=1), lab.path(device(2)))
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, HALF)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
@@ -122,7 +122,7 @@ class NoBitmapSuite:
             await lab.driver.set_bitmap(ARRAY, SLOT_SECTORS[0] if on else -1)
             assert lab.driver.status(ARRAY).has_bitmap == on
             assert await write_sets_bit(lab, chunk) == on
-        await lab.driver.start_sync(ARRAY, SyncKind.BITMAP, 0)
+        await lab.start_sync(SyncKind.BITMAP, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
         assert not any(lab.data_of(device(1))[HALF * SECTOR :]), "a clean chunk was copied"

@@ -29,6 +29,7 @@ from mdcluster.core.model.changes import (
     SetPaused,
 )
 from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.arrays import Refused, apply_change, is_resyncing_dead_nodes
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
@@ -36,6 +37,7 @@ from mdcluster.md.driver import DriverError
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.faults import Direction, DiskAccess, FaultInjector, IoPurpose
 from mdcluster.md.plan import Step, plan, run_steps
+from mdcluster.md.scrub import Scrub
 from tests.unit.md.driver_suite import ARRAY, BLOCK, SECTOR, wait_until
 from tests.unit.md.shared_disks import DataModel, Disks, content, numbers_in, slot_offset_sectors
 
@@ -91,7 +93,8 @@ class Host:
             now.on_slot_zeroed(SlotZeroed(ARRAY, effect.incarnation, ""))
         elif isinstance(effect, e.StartSync):
             with suppress(DriverError):  # The first `LimitSync` reports the error.
-                await driver.start_sync(ARRAY, effect.kind, effect.position_sectors)
+                scrub = Scrub(effect.repair, copies=Copies(state))
+                await driver.begin_sync(ARRAY, effect.kind, effect.position_sectors, scrub)
         elif isinstance(effect, e.LimitSync):
             now.on_sync_reached(await self._copy(effect))
 

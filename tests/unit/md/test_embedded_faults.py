@@ -394,7 +394,7 @@ async def test_stop_sync_waits_for_a_write_past_the_write_gate(lab: EmbeddedLab)
     await lab.start(array())
     lab.put(device(1), 0, b"z" * BLOCK)
     lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.COPY)
-    await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+    await lab.start_sync(SyncKind.REPAIR, 0)
     limit = asyncio.create_task(lab.driver.limit_sync(ARRAY, 1024))
     await wait_until_frozen(freeze)
     lab.shut_gate()
@@ -413,7 +413,7 @@ async def test_stop_sync_waits_for_a_late_copying_write(lab: EmbeddedLab) -> Non
     await lab.start(array())
     lab.put(device(1), 0, b"z" * BLOCK)
     lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.COPY, times=1)
-    await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+    await lab.start_sync(SyncKind.REPAIR, 0)
     limit = asyncio.create_task(lab.driver.limit_sync(ARRAY, 1024))
     await lab.time_out(freeze)
     with pytest.raises(DriverError, match="600000 ms"):
@@ -431,7 +431,7 @@ async def test_local_writes_stay_out_of_the_stretch_being_copied(lab: EmbeddedLa
     await lab.start(array())
     lab.put(device(1), 0, b"z" * BLOCK)
     lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.COPY, times=1)
-    await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+    await lab.start_sync(SyncKind.REPAIR, 0)
     limit = asyncio.create_task(lab.driver.limit_sync(ARRAY, 1024))
     await wait_until_frozen(freeze)
     inside = asyncio.create_task(lab.write(0, b"n" * BLOCK))
@@ -449,7 +449,7 @@ async def test_a_target_that_fails_ends_the_copying(lab: EmbeddedLab) -> None:
     await lab.start(array())
     lab.put(device(1), 0, b"z" * BLOCK)
     lab.faults.fail(lab.path(device(1)), Direction.WRITE, purpose=IoPurpose.COPY)
-    await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+    await lab.start_sync(SyncKind.REPAIR, 0)
     with pytest.raises(DriverError, match="Input/output"):
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
     assert lab.failures() == [device(1)]
@@ -474,7 +474,7 @@ async def test_a_range_marked_unreadable_during_a_step_is_copied_again(lab, monk
     lab.put(device(0), 0, b"data")
     lab.add_hook(device(0), bad_sector, Direction.READ, IoPurpose.COPY)
     monkeypatch.setattr(SyncCopier, "_sync_by_sector", listed_afterwards)
-    await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+    await lab.start_sync(SyncKind.RECOVER, 0)
     steps = [await lab.driver.limit_sync(ARRAY, 1024) for _ in range(2)]
     assert [(step.position_sectors, step.unreadable) for step in steps] == [(0, lost), (1024, lost)]
 
@@ -482,7 +482,7 @@ async def test_a_range_marked_unreadable_during_a_step_is_copied_again(lab, monk
 async def test_a_step_is_complete_only_when_flushed(lab: EmbeddedLab) -> None:
     await lab.start(array())
     lab.faults.fail(lab.path(device(1)), Direction.FLUSH, purpose=IoPurpose.COPY)
-    await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+    await lab.start_sync(SyncKind.REPAIR, 0)
     with pytest.raises(DriverError, match="flush"):
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
     assert lab.driver.status(ARRAY).sync_completed_sectors == 0
@@ -496,7 +496,7 @@ async def test_a_member_added_while_a_step_is_flushed_gets_what_it_missed(lab: E
     await lab.driver.remove(ARRAY, device(1))
     freeze = lab.freeze()
     lab.add_hook(device(0), freeze, Direction.FLUSH, IoPurpose.COPY, times=1)
-    await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
+    await lab.start_sync(SyncKind.RESYNC, 0)
     limit = asyncio.create_task(lab.driver.limit_sync(ARRAY, SIZE_SECTORS))
     await wait_until_frozen(freeze)
     back = replace(member(1, MemberState.RECOVERING), bitmap_covered=True)
@@ -505,7 +505,7 @@ async def test_a_member_added_while_a_step_is_flushed_gets_what_it_missed(lab: E
     with pytest.raises(DriverError, match="stopped"):
         await limit
     await lab.driver.stop_sync(ARRAY)
-    await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+    await lab.start_sync(SyncKind.RECOVER, 0)
     await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
     assert lab.data_of(device(1)) == lab.data_of(device(0))
 
@@ -514,7 +514,7 @@ async def test_sectors_that_differ_are_counted_exactly(lab: EmbeddedLab) -> None
     await lab.start(array())
     lab.put(device(1), 100, b"z" * 3 * SECTOR)
     for kind, found in ((SyncKind.CHECK, 3), (SyncKind.REPAIR, 3), (SyncKind.CHECK, 0)):
-        await lab.driver.start_sync(ARRAY, kind, 0)
+        await lab.start_sync(kind, 0)
         step = await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         assert step.mismatched_sectors == found
         await lab.driver.stop_sync(ARRAY)
@@ -523,7 +523,7 @@ async def test_sectors_that_differ_are_counted_exactly(lab: EmbeddedLab) -> None
 async def test_a_repair_writes_nothing_where_members_are_equal(lab: EmbeddedLab) -> None:
     await lab.start(array())
     lab.faults.fail(lab.path(device(1)), Direction.WRITE, purpose=IoPurpose.COPY)
-    await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+    await lab.start_sync(SyncKind.REPAIR, 0)
     step = await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
     assert step.planned_sectors == step.copied_sectors == SIZE_SECTORS
     assert lab.failures() == []
@@ -566,7 +566,7 @@ async def test_a_spectator_never_writes(lab: EmbeddedLab) -> None:
     assert await lab.read(0, BLOCK) == bytes(BLOCK)
     await lab.driver.backend(ARRAY).flush()
     with pytest.raises(DriverError, match="read-only"):
-        await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+        await lab.start_sync(SyncKind.REPAIR, 0)
     with pytest.raises(DriverError, match="read-only"):
         await lab.driver.set_bits(ARRAY, 0, 8)
     lab.break_reads(device(0))
@@ -619,7 +619,7 @@ async def test_a_disk_is_not_used_through_the_page_cache(
 ) -> None:
     """The cache would go stale when other hosts write to the disk."""
     monkeypatch.setattr(member_io, "_size_and_identity", lambda *_: (2**30, (0, 1)))
-    monkeypatch.setattr(member_io, "_probe_align", lambda _: 0)
+    monkeypatch.setattr(member_io, "probe_align", lambda _: 0)
     with pytest.raises(DriverError, match="more than 4096 bytes"):
         await lab.start(array())
 
@@ -662,7 +662,7 @@ async def test_a_recovering_member_does_not_keep_what_the_last_good_one_refused(
     await lab.fail_and_unblock(device(1))
     fresh = member(4, MemberState.RECOVERING, role=1)
     await lab.driver.add(ARRAY, fresh, lab.path(device(4)))
-    await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+    await lab.start_sync(SyncKind.RECOVER, 0)
     await lab.driver.limit_sync(ARRAY, SIZE_SECTORS // 2)
     lab.faults.fail(lab.path(device(0)), Direction.WRITE, purpose=IoPurpose.DATA, times=1)
     with pytest.raises(OSError, match=r"(no|every) good member"):
@@ -698,7 +698,7 @@ async def test_members_in_use_that_differ_are_made_equal_after_a_recovery(lab: E
     lab.heal(device(1))
     await lab.driver.remove(ARRAY, device(0))
     await lab.driver.add(ARRAY, member(5, MemberState.RECOVERING, role=0), lab.path(device(5)))
-    await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+    await lab.start_sync(SyncKind.RECOVER, 0)
     await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
     await lab.driver.stop_sync(ARRAY)
     await lab.driver.take_in(ARRAY, [device(5)])
@@ -758,7 +758,7 @@ async def test_a_replaced_faulty_member_does_not_keep_bits(lab: EmbeddedLab) -> 
     await lab.start(array())
     await lab.fail_and_unblock(device(1))
     await lab.driver.add(ARRAY, member(4, MemberState.RECOVERING, role=1), lab.path(device(4)))
-    await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+    await lab.start_sync(SyncKind.RECOVER, 0)
     await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
     await lab.driver.stop_sync(ARRAY)
     await lab.driver.take_in(ARRAY, [device(4)])
@@ -797,7 +797,7 @@ async def test_the_bit_of_a_torn_write_outlasts_a_recovery(lab):
     lab.heal(device(1))
     fresh = member(3, MemberState.RECOVERING, role=0)
     await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
-    await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+    await lab.start_sync(SyncKind.RECOVER, 0)
     await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
     await lab.driver.stop_sync(ARRAY)
     await lab.driver.take_in(ARRAY, [fresh.device])

@@ -121,7 +121,7 @@ async def test_fail_replace_and_recover_under_load(
     fresh = member(8, MemberState.RECOVERING, role=1)
     await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
     state = replace(state, members=(*state.members[:1], *state.members[2:], fresh))
-    await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+    await lab.start_sync(SyncKind.RECOVER, 0)
     for hi in range(512, SIZE_SECTORS + 1, 512):
         step = await asyncio.wait_for(lab.driver.limit_sync(ARRAY, hi), TIMEOUT_S)
         assert step.planned_sectors == step.copied_sectors
@@ -148,7 +148,7 @@ async def test_resync_under_load_loses_nothing(lab: EmbeddedLab) -> None:
     running = asyncio.ensure_future(load.run(10_000))
     for _ in range(3):
         await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
-        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
+        await lab.start_sync(SyncKind.RESYNC, 0)
         for hi in range(256, SIZE_SECTORS + 1, 256):
             await asyncio.wait_for(lab.driver.limit_sync(ARRAY, hi), TIMEOUT_S)
         await lab.driver.stop_sync(ARRAY)
@@ -180,7 +180,7 @@ async def test_the_shape_changes_under_load(lab: EmbeddedLab) -> None:
     await lab.driver.set_size(ARRAY, SIZE_SECTORS, half)
     await lab.driver.set_bits(ARRAY, half, SIZE_SECTORS)
     first = min(half, lab.driver.next_dirty(ARRAY, 0))  # Bits remain from the degraded period.
-    await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, first)
+    await lab.start_sync(SyncKind.RESYNC, first)
     step = await asyncio.wait_for(lab.driver.limit_sync(ARRAY, SIZE_SECTORS), TIMEOUT_S)
     assert half <= step.copied_sectors < SIZE_SECTORS + half
     await lab.driver.stop_sync(ARRAY)
@@ -196,7 +196,7 @@ async def test_the_shape_changes_under_load(lab: EmbeddedLab) -> None:
 async def recover(lab: EmbeddedLab, fresh: Member, size_sectors: int) -> None:
     """Add `fresh`, recover it in windows, and mark it in sync while all writes are suspended."""
     await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
-    await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+    await lab.start_sync(SyncKind.RECOVER, 0)
     for hi in range(256, size_sectors + 1, 256):
         step = await asyncio.wait_for(lab.driver.limit_sync(ARRAY, hi), TIMEOUT_S)
         assert step.planned_sectors == step.copied_sectors

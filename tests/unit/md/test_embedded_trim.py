@@ -29,7 +29,7 @@ async def test_trim_frees_exactly_its_range_on_every_copy(lab, monkeypatch, leve
         await client.trim(SECTOR, MIB)
     assert before - used_bytes() > 1.9 * MIB
     assert await lab.read(0, 2 * MIB) == b"x" * SECTOR + bytes(MIB) + b"x" * (MIB - SECTOR)
-    await lab.driver.start_sync(ARRAY, SyncKind.CHECK, 0)
+    await lab.start_sync(SyncKind.CHECK, 0)
     assert (await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)).mismatched_sectors == 0
 
 

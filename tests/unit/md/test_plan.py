@@ -12,7 +12,8 @@ from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberSta
 from mdcluster.core.model.changes import SetRaidDisks
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
 from mdcluster.core.rules.reshape import complete_resize, set_raid_disks
-from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver, MemberStatus
+from mdcluster.md._interface import Driver
+from mdcluster.md.driver import ArrayStatus, DriverError, MemberStatus
 from mdcluster.md.plan import (
     Add,
     Fail,
@@ -153,7 +154,7 @@ class FakeDriver:
 
     async def apply_state(self, state: ArrayState) -> None:
         await run_steps(
-            cast(MdDriver, self), plan(self.status(), state, ME, PATHS, slot_offset_sectors=SLOT)
+            cast(Driver, self), plan(self.status(), state, ME, PATHS, slot_offset_sectors=SLOT)
         )
 
 

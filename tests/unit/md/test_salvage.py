@@ -10,7 +10,6 @@ from mdcluster.md.salvage import (
     PartialRead,
     has_poison,
     poison,
-    ranges_for_recovering_member,
     salvage,
 )
 
@@ -72,14 +71,3 @@ def test_poison_outside_the_listed_ranges_is_data():
     )
     repaired = salvage(8, [PartialRead.all_poison(8, 10), data], SyncKind.CHECK, 1, unreadable=())
     assert (repaired.unreadable, repaired.rewrites_per_copy) == ((), [((8, 10),), ()])
-
-
-@pytest.mark.parametrize(
-    ("kind", "written"), [(SyncKind.RECOVER, ((8, 24),)), (SyncKind.REPAIR, ((16, 24),))]
-)
-def test_a_repair_brings_a_recovering_member_no_poison(kind, written):
-    copy = PartialRead.joined([bytes(512), PartialRead.all_poison(9, 10), bytes(14 * 512)])
-    assert (
-        ranges_for_recovering_member(8, salvage(8, [copy], kind, 8, unreadable=()), kind, 8)
-        == written
-    )

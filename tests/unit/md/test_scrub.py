@@ -1,67 +1,15 @@
-"""The choice among differing copies, the list of mismatches, and the backups of a repair."""
-
-from types import SimpleNamespace
+"""The list of mismatches, and the backups of a repair."""
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mdcluster.core.model import ranges
-from mdcluster.core.model.array import Mismatch, RepairPolicy, SyncKind
+from mdcluster.core.model.array import Mismatch
 from mdcluster.core.rules.sync.mismatches import MEMBER_NUMBERS_MAX, MISMATCHES_MAX, merged
 from mdcluster.md.driver import DriverError
-from mdcluster.md.salvage import PartialRead
-from mdcluster.md.scrub import Scrub
 from mdcluster.members import sector_backups
 from mdcluster.members.sector_backups import SectorBackups
-
-
-def merge(scrub, kind, *copies):
-    """Each copy has a letter for each sector; "?" is unreadable."""
-    data = [
-        PartialRead.joined(
-            [
-                PartialRead.all_poison(n, n + 1) if letter == "?" else letter.encode() * 512
-                for n, letter in enumerate(copy)
-            ]
-        )
-        for copy in copies
-    ]
-    members = [SimpleNamespace(device=f"d{n}", number=n) for n in range(len(copies))]
-    return scrub.merge(0, list(zip(members, data, strict=True)), kind, 1, ()).data[::512].decode()
-
-
-@pytest.mark.parametrize(
-    ("policy", "copies", "kept"),
-    [
-        (RepairPolicy(), ("xa", "aa", "aa"), "xa"),
-        (RepairPolicy(by_majority=True), ("xaa", "aya", "aaz"), "aaa"),
-        (RepairPolicy(by_majority=True), ("x", "y", "z"), "x"),
-        (RepairPolicy(by_majority=True), ("x", "y", "y", "x"), "x"),
-        (RepairPolicy(by_majority=True), ("?", "?", "a"), "a"),
-        (RepairPolicy(by_majority=True, trusted="d2"), ("xx", "xa", "a?"), "ax"),
-        (RepairPolicy(by_majority=True, trusted="elsewhere"), ("x", "a", "a"), "a"),
-    ],
-)
-def test_the_copy_that_a_repair_keeps(policy, copies, kept):
-    assert merge(Scrub(policy), SyncKind.REPAIR, *copies) == kept
-
-
-def test_a_check_lists_who_agrees():
-    merge(scrub := Scrub(), SyncKind.CHECK, "xxaa?a", "aaaya?", "aaaaaz")
-    assert scrub.take_mismatches() == (
-        Mismatch(0, 2, ((1, 2), (0,))),
-        Mismatch(3, 4, ((0, 2), (1,))),
-        Mismatch(5, 6, ((0,), (2,))),
-    )
-    assert scrub.take_mismatches() == ()
-
-
-def test_a_repair_saves_exactly_the_data_that_it_overwrites():
-    saved = []
-    scrub = Scrub(RepairPolicy(by_majority=True, saves=True), lambda *one: saved.append(one))
-    merge(scrub, SyncKind.REPAIR, "x?a", "aay", "aaa")
-    assert saved == [("d0", 0, b"x" * 512), ("d1", 2, b"y" * 512)]
 
 
 @settings(derandomize=True, max_examples=60)

@@ -8,7 +8,7 @@ import pytest
 
 import mdcluster
 from mdcluster.core.local.read_pinning import must_pin
-from mdcluster.core.model.array import ActiveSync, MemberState, Mismatch, SyncKind
+from mdcluster.core.model.array import ActiveSync, MemberState, Mismatch, RepairPolicy, SyncKind
 from mdcluster.core.rules._copies.reads import members_to_avoid
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.sync import mismatches
@@ -38,7 +38,12 @@ def sync(state, kind, *copies):
     scrub = Scrub(
         mismatches.repair_policy(state),
         lambda uuid, _, data: saved.update({state.member(uuid).number: data[::512].decode()}),
+        Copies(state),
     )
+    return copies_after(scrub, state, kind, copies), saved
+
+
+def copies_after(scrub, state, kind, copies, unit_sectors=1):
     read = [
         PartialRead.joined(
             [
@@ -49,11 +54,11 @@ def sync(state, kind, *copies):
         for copy in copies
     ]
     pairs, sources = list(zip(state.members, read, strict=True)), len(state.in_sync)
-    job = SectorSync(scrub._knowing(Copies(state)), kind, (0, len(copies[0])), 1, state.unreadable)
+    job = SectorSync(scrub, kind, (0, len(copies[0])), unit_sectors, state.unreadable)
     after = [bytearray(copy.encode()) for copy in copies]
     for index, at, data, _ in job.plan(pairs[:sources], pairs[sources:]).writes:
         after[index][at : at + len(data) // 512] = data[::512]
-    return [one.decode() for one in after], saved
+    return [one.decode() for one in after]
 
 
 @pytest.mark.parametrize(
@@ -84,6 +89,47 @@ def test_a_repair_keeps_the_trusted_copy_or_the_majority(trusted, kept):
     assert (after, saved[1]) == ([kept] * 3, "y")
 
 
+@pytest.mark.parametrize(
+    ("policy", "copies", "kept"),
+    [
+        (RepairPolicy(), ("xa", "aa", "aa"), "xa"),
+        (RepairPolicy(by_majority=True), ("xaa", "aya", "aaz"), "aaa"),
+        (RepairPolicy(by_majority=True), ("x", "y", "z"), "x"),
+        (RepairPolicy(by_majority=True), ("x", "y", "y", "x"), "x"),
+        (RepairPolicy(by_majority=True), ("?", "?", "a"), "a"),
+        (RepairPolicy(by_majority=True, trusted=device(2)), ("xx", "xa", "a?"), "ax"),
+        (RepairPolicy(by_majority=True, trusted="elsewhere"), ("x", "a", "a"), "a"),
+    ],
+)
+def test_the_copy_that_a_repair_keeps(policy, copies, kept):
+    assert set(copies_after(Scrub(policy), mirror(len(copies)), SyncKind.REPAIR, copies)) == {kept}
+
+
+def test_a_check_lists_who_agrees():
+    copies_after(scrub := Scrub(), mirror(3), SyncKind.CHECK, ("xxaa?a", "aaaya?", "aaaaaz"))
+    assert scrub.take_mismatches() == (
+        Mismatch(0, 2, ((1, 2), (0,))),
+        Mismatch(3, 4, ((0, 2), (1,))),
+        Mismatch(5, 6, ((0,), (2,))),
+    )
+    assert scrub.take_mismatches() == ()
+
+
+def test_a_repair_saves_exactly_the_data_that_it_overwrites():
+    saved = []
+    scrub = Scrub(RepairPolicy(by_majority=True, saves=True), lambda *one: saved.append(one))
+    copies_after(scrub, mirror(3), SyncKind.REPAIR, ("x?a", "aay", "aaa"))
+    assert saved == [(device(0), 0, b"x" * 512), (device(1), 2, b"y" * 512)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "target"), [(SyncKind.RECOVER, "amaa"), (SyncKind.REPAIR, "ooaa")]
+)
+def test_a_repair_brings_a_recovering_member_no_poison(kind, target):
+    state = mirror(2, last=NEW, unreadable=((1, 2),))
+    assert copies_after(Scrub(), state, kind, ("a?aa", "oooo"), unit_sectors=2)[1] == target
+
+
 def test_the_repair_of_a_bad_sector_leaves_its_neighbour():
     state = mirror(2, sync=ActiveSync(1, SyncKind.REPAIR, 0, background=True, span=((0, 2),)))
     assert sync(state, SyncKind.REPAIR, "?x", "aa") == (["ax", "aa"], {})
@@ -108,7 +154,7 @@ def test_an_array_that_differs_everywhere_is_left_to_md():
         (SyncKind.BITMAP, 1 << 30, True),
         (SyncKind.BITMAP, 400, False),
     ):
-        rules = Scrub()._knowing(Copies(replace(wide, mismatched_sectors=count)))._rules(kind)
+        rules = Scrub(copies=Copies(replace(wide, mismatched_sectors=count))).rules(kind)
         assert bool(rules.permit_copy((0, 8))) == is_blind
 
 

@@ -34,7 +34,7 @@ WINDOWS = [(lo, lo + 3 * MIB) for lo in range(0, SIZE, 3 * MIB)]
 async def embedded_sync(lab, state, kind):
     await lab.start(state)
     await lab.driver.set_bits(ARRAY, 0, SIZE)
-    await lab.driver.start_sync(ARRAY, kind, 0)
+    await lab.start_sync(kind, 0)
     steps = [await lab.driver.limit_sync(ARRAY, hi) for _, hi in WINDOWS]
     assert all(step.copied_sectors == step.planned_sectors for step in steps)
     return sum(step.blank.skipped_sectors for step in steps)

@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol
 from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.driver import ArrayStatus, DriverError, MemberLostError, MemberStatus, SyncStep
+from mdcluster.md.scrub import Scrub
 from mdcluster.write_gate import WriteGateClosedError
 from tests.unit.md.driver_suite import (
     ARRAY,
@@ -216,7 +217,7 @@ class Player:
         await self.bench.driver.merge_bits(ARRAY, offsets)
 
     async def _do_start_sync(self, kind: str, lo: str) -> None:
-        await self.bench.driver.start_sync(ARRAY, SyncKind(kind), int(lo) * BLOCK_SECTORS)
+        await self.bench.driver.begin_sync(ARRAY, SyncKind(kind), int(lo) * BLOCK_SECTORS, Scrub())
 
     async def _do_limit_sync(self, hi: str) -> SyncStep:
         return await self.bench.driver.limit_sync(ARRAY, int(hi) * BLOCK_SECTORS)

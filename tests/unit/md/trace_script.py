@@ -1,6 +1,6 @@
 """Scripts from which traces are recorded. `trace_player` runs them, one step per line.
 
-A step is a call of `MdDriver`, an application's I/O or a disk fault. Positions are in blocks of
+A step is a call of `Driver`, an application's I/O or a disk fault. Positions are in blocks of
 64 KiB. A member has 24 blocks, and a bitmap chunk has two. Disks are numbered. `write a 3` fills
 block 3 with the letter a in the background, and the letter also names that write. A call that is
 prefixed with `&` may block, so it runs in the background too.

@@ -171,7 +171,8 @@ class Walk:
         if sync.kind is SyncKind.BITMAP and not has_redundancy(self._state):
             at = SIZE_SECTORS  # No member has a second copy to update.
         else:
-            await driver.start_sync(ARRAY, sync.kind, at)
+            self._lab.state = self._state
+            await self._lab.start_sync(sync.kind, at)
         while at < SIZE_SECTORS and self.random.random() < 0.9:
             at = min(at + self.random.choice(WINDOWS_SECTORS), SIZE_SECTORS)
             step = await driver.limit_sync(ARRAY, at)

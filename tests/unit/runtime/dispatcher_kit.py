@@ -22,7 +22,7 @@ def dispatcher_of(runtime: Any, view: Callable[[], NodeView], devices: Any = Non
         paths=paths, former_paths={}, device_numbers={}, cluster_members=(), absent=()
     )
     registry.refresh = registry.verify_cached_paths = partial(asyncio.sleep, 0)
-    driver = SimpleNamespace(arrays=tuple, strangers=())
+    driver = SimpleNamespace(arrays=tuple, strangers=(), unreachable=list, ungated=list)
     node = NodeAccess(runtime, view, view, driver, registry, Scope.CLUSTER)
     monitor = HealthMonitor(node, list, lambda _name: (), None, None)
     queries = Queries(

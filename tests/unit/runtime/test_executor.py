@@ -55,11 +55,12 @@ from mdcluster.core.model.changes import DeviceClaim
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.errors import MdclusterError
+from mdcluster.md._interface import Listener
+from mdcluster.md._no_kernel import WithoutKernel
 from mdcluster.md.driver import (
     ArrayBusyError,
     ArrayStatus,
     DriverError,
-    DriverEvents,
     HungError,
     MemberStatus,
     SyncStep,
@@ -80,7 +81,7 @@ STATE = ArrayState(
 )
 
 
-class FakeDriver:
+class FakeDriver(WithoutKernel):
     """A driver that records its calls. A call named in `blockers` blocks until its event is set."""
 
     def __init__(self) -> None:
@@ -92,7 +93,7 @@ class FakeDriver:
         self.stops_clean = True
         self.reshape_refusal = ""
         self.last_args: dict[str, tuple[object, ...]] = {}  # the last arguments of each call
-        self.listener: DriverEvents | None = None
+        self.listener: Listener | None = None
         self.changed = asyncio.Event()
 
     async def _call(self, name: str) -> None:
@@ -104,9 +105,6 @@ class FakeDriver:
             raise self.errors[name]
 
     def __getattr__(self, name: str) -> object:
-        if name in ("committed", "_start_sync"):  # Only some drivers have these methods.
-            raise AttributeError(name)
-
         async def call(*args: object, **options: object) -> None:
             await self._call(name)
             self.last_args[name] = args[1:]
@@ -143,7 +141,7 @@ class FakeDriver:
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
         return from_sectors + 64
 
-    def listen(self, events: DriverEvents) -> None:
+    def listen(self, events: Listener) -> None:
         self.listener = events
 
 
@@ -201,9 +199,6 @@ class FakeFencing:
 
 
 class FakeGatedDriver(FakeDriver):
-    def postpone_gates(self, until):
-        """Since Python 3.12, a protocol check ignores `__getattr__`, so this must exist."""
-
     def committed(self, state):
         self.calls.append("committed")
 
@@ -212,11 +207,6 @@ class FakeGatedDriver(FakeDriver):
 
     async def add_gates(self, array):
         await self._call("add_gates")
-
-    def unreachable(self):
-        return []
-
-    ungated = unreachable
 
 
 class Rig:
@@ -439,7 +429,7 @@ async def test_a_copy_that_waits_for_an_unblock_does_not_delay_it(
     rig.start(StartSync(ARRAY, 8, SyncKind.BITMAP, 0))
     assert rig.events == []
     released.set()
-    await rig.wait_until(lambda: rig.driver.calls.count("start_sync") == 2)
+    await rig.wait_until(lambda: rig.driver.calls.count("begin_sync") == 2)
     assert rig.events == [SyncReached(ARRAY, 7, 64, 8, 8, 64, ""), SyncStopped(ARRAY, 7)]
 
 
@@ -703,10 +693,10 @@ async def test_a_cancelled_stop_does_not_restore_an_array_that_was_left(rig: Rig
 
 
 async def test_a_failed_sync_start_is_reported_by_the_first_limit(rig: Rig) -> None:
-    rig.driver.errors["start_sync"] = DriverError("another one is running")
+    rig.driver.errors["begin_sync"] = DriverError("another one is running")
     rig.start(StartSync(ARRAY, 7, SyncKind.RESYNC, 0), LimitSync(ARRAY, 7, 64))
     await rig.wait_for_events(SyncReached(ARRAY, 7, 0, 0, 0, 0, "another one is running"))
-    del rig.driver.errors["start_sync"]
+    del rig.driver.errors["begin_sync"]
     rig.start(StopSync(ARRAY, 7), StartSync(ARRAY, 8, SyncKind.RESYNC, 0), LimitSync(ARRAY, 8, 64))
     await rig.wait_for_events(SyncReached(ARRAY, 8, 64, 8, 8, 64, ""))
     assert rig.events.count(SyncStopped(ARRAY, 7)) == 1

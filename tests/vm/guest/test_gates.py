@@ -525,7 +525,7 @@ async def test_a_resync_waits_out_an_outage(lab, level):
     await started(lab, array(level))
     lab.put(member(1).device, 1024, DATA)
     await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
-    await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
+    await lab.start_sync(SyncKind.RESYNC, 0)
     lab.disks.set(1, "dead")
     copying = await assert_blocks(lab.driver.limit_sync(ARRAY, SIZE_SECTORS), 0.3)
     lab.disks.heal()

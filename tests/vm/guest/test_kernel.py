@@ -229,7 +229,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         lab.disks.substitutes[1] = scsi.path
         Path(f"/sys/block/{Path(scsi.path).name}/queue/iostats").write_text("0")
         await lab.start(array())
-        await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+        await lab.start_sync(SyncKind.REPAIR, 0)
         step = await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         assert step.copied_sectors == step.planned_sectors > 0
 
@@ -279,7 +279,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await fail_and_remove(lab, member(1).device)
         stranger = member(5).device
         attach(lab.path(stranger))
-        await lab.driver.start_sync(ARRAY, kind, 0)
+        await lab.start_sync(kind, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
         await lab.write(0, DATA)
@@ -331,7 +331,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         lab.put(second, 0, os.urandom(SIZE_SECTORS * SECTOR))
         before, wanted = lab.data_of(second), lab.data_of(first)
         await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
-        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
+        await lab.start_sync(SyncKind.RESYNC, 0)
         for hi in (1024, 2048):
             step = await lab.driver.slide_sync(ARRAY, hi, hi + 1024)
             assert step.position_sectors == step.next_dirty_sectors == hi
@@ -363,7 +363,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
             await asyncio.sleep(0.5)
         assert lab.data_of(second) == before
 
-        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
+        await lab.start_sync(SyncKind.RESYNC, 0)
         await lab.driver.limit_sync(ARRAY, 1024)
         with pytest.raises(PermissionError):
             action.write_text("idle")
@@ -380,7 +380,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         Suspending a range would then wait for the blocked writes."""
         await lab.start(array(level=level))
         await lab.write(0, b"a" * BLOCK)
-        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
+        await lab.start_sync(SyncKind.RESYNC, 0)
         await lab.driver.limit_sync(ARRAY, 1024)
         await lab.driver.pin_reads(ARRAY, False)
         await lab.driver.close()
@@ -407,7 +407,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         nodes have applied the commit that adds the device."""
         await lab.start(array(level=level))
         await lab.write(0, DATA)
-        await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+        await lab.start_sync(SyncKind.REPAIR, 0)
         await lab.driver.limit_sync(ARRAY, 1024)
         await inherit_with_new_driver(lab, array(level=level), "md_data")
         writing = asyncio.create_task(asyncio.to_thread(write, "/dev/md_data", 0, b"b" * BLOCK))
@@ -470,7 +470,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         """The writer stops its sync between these two calls, and no further `hasten` follows."""
         driver, broken = lab.driver, member(3).device
         await lab.start(array(level=10, disks=4))
-        await driver.start_sync(ARRAY, SyncKind.CHECK, 0)
+        await lab.start_sync(SyncKind.CHECK, 0)
         writes = await fail_writes_during_sync(lab, 3)
         await lab.wait_for_failure(broken)
         if by_md:
@@ -682,7 +682,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.start(array(level=level))
         await fail_and_remove(lab, member(0).device)
         await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         lab.break_writes(last)
         write = asyncio.create_task(lab.write(0, DATA))
@@ -703,7 +703,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         driver, old, broken = lab.driver, member(0).device, member(3).device
         fresh = member(4, MemberState.RECOVERING, role=0)
         changes: dict[str, Callable[[], Awaitable[None]]] = {
-            "start_sync": lambda: driver.start_sync(ARRAY, SyncKind.RECOVER, 0),
+            "start_sync": lambda: lab.start_sync(SyncKind.RECOVER, 0),
             "take_in": lambda: driver.take_in(ARRAY, [fresh.device]),
             "remove": lambda: driver.remove(ARRAY, old),
             "pin_reads": lambda: driver.pin_reads(ARRAY, False),
@@ -733,7 +733,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
             with suppress(DriverError):
                 await change
             await driver.stop_sync(ARRAY)
-            await driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+            await lab.start_sync(SyncKind.RECOVER, 0)
             return
         await change
         found = {m.device: m.in_sync for m in driver.status(ARRAY).members}
@@ -749,7 +749,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         thread. By then, all other nodes have stopped using the member."""
         driver, broken = lab.driver, member(3).device
         await lab.start(array(level=level, disks=4))
-        await driver.start_sync(ARRAY, SyncKind.CHECK, 0)
+        await lab.start_sync(SyncKind.CHECK, 0)
         writes = await fail_writes_during_sync(lab, 3)
         await lab.wait_for_failure(broken)
         await run_with_failure_applied(lab, broken, driver.stop_sync(ARRAY))
@@ -768,7 +768,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         state, broken = array(level=level, disks=4), member(3).device
         await lab.start(state)
         if copies:
-            await lab.driver.start_sync(ARRAY, SyncKind.CHECK, 0)
+            await lab.start_sync(SyncKind.CHECK, 0)
             writes = await fail_writes_during_sync(lab, 3)
         else:
             lab.disks.hang(3)
@@ -811,7 +811,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.start(array(level=10))
         await fail_and_remove(lab, member(0).device)
         await driver.add(ARRAY, fresh, lab.path(fresh.device))
-        await driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.start_sync(SyncKind.RECOVER, 0)
         writes = await fail_writes_during_sync(lab, 1)
         await lab.wait_for_failure(last)
         await driver.stop_sync(ARRAY)
@@ -827,6 +827,6 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         lab.put(first, 0, data)
         lab.break_slot(second)
         await lab.driver.merge_bits(ARRAY, (SLOT_SECTORS[1],))
-        await lab.driver.start_sync(ARRAY, SyncKind.BITMAP, 0)
+        await lab.start_sync(SyncKind.BITMAP, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         assert (lab.data_of(second), lab.failures()) == (data, [])

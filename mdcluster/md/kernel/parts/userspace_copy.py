@@ -76,7 +76,7 @@ def copy_range(
         is_done, sectors = False, (piece.lo_sectors, piece.hi_sectors)
         if not ranges.overlaps(poisoned, *sectors):
             with suppress(BadSectorError):
-                is_done = _copy_piece(piece, source, others, check, scrub._rules(kind))
+                is_done = _copy_piece(piece, source, others, check, scrub.rules(kind))
         if not is_done:
             sync = SectorSync(scrub, kind, sectors, PAGE_SECTORS, known_unreadable)
             result = _salvage_piece(piece, locations, check, sync)
