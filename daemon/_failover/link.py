@@ -57,9 +57,9 @@ class AgentLink:
 
         runtime.on_cluster_stored = on_cluster_stored
         runtime.remote_calls.methods["failover_check"] = self._on_check
-        runtime._effect_handlers[ControlServices] = self._on_order
-        runtime._effect_handlers[AllowServices] = self._on_lease
-        runtime._effect_handlers[RebootHost] = self._on_reboot
+        runtime.route(ControlServices, self._on_order)
+        runtime.route(AllowServices, self._on_lease)
+        runtime.route(RebootHost, self._on_reboot)
         self.publish()
         self._tell_core()
         self._task = asyncio.create_task(self._stay_connected())

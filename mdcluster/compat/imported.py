@@ -158,6 +158,7 @@ DEFINED_IN = {
         U32 Voter VoterChange Witness Words ZERO
     """,
     "core.model.changes": "FailureKind",
+    "core.model.ids": "ZERO_VERSION",
     "core.node": "Node",
     "core.passes": """
         begin_pass end_pass end_vain_pass note_checkpoint recover_again stop_looking without_looking
@@ -359,7 +360,10 @@ DEFINED_IN = {
     """,
     "members.disks": "is_covered is_path_of listed multipath_wwids name_everywhere",
     "members.erasing": "erase",
-    "members.errors": "AdoptedError MembersError NewerFoundError OldCopyError WrongDeviceError",
+    "members.errors": """
+        AdoptedError MembersError NewerFoundError OldCopyError WrongDeviceError
+        AdoptedByOtherClusterError
+    """,
     "members.forks": "ForkedMember Forks fork_reason forked_commit how_to_resolve refuse_fork",
     "members.leave_records": "LeaveRecordStore RECORDS_OFFSET_BYTES",
     "members.look": "Look candidates hold identity_of look",
@@ -452,6 +456,8 @@ DEFINED_IN = {
     "runtime.asking": "BY_MAX asker",
     "runtime.changes": "Changes",
     "runtime.drill": "Drill",
+    "runtime.effects.array_records": "ArrayRecords EXPECTED_ERRORS error_text",
+    "runtime.effects.work_queues": "WorkQueues",
     "runtime.executor": "Executor",
     "runtime.fence_ack": "confirm_fencing dead_nodes",
     "runtime.forks": "ForkMonitor",
@@ -529,7 +535,7 @@ DEFINED_IN = {
     "witness.initialize": "check_device initialize",
     "witness.port": "Backend CODEC Contents Register WitnessClient WitnessError load_snapshot",
     "witness.service": "Witnesses",
-    "workers": "AccessLateError Workers told_of_threads",
+    "workers": "AccessLateError Workers told_of_threads IoTimeoutError",
 }
 
 HOMONYMS = {

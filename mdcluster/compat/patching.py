@@ -42,8 +42,8 @@ def add_old_names(module: ModuleType, rows: str) -> None:
         add_old_members(getattr(module, owner), renamed)
     vars(module).update({old: getattr(module, new) for old, new in names.items()})
     _restore_class_names(module, names)
-    if names:
-        _forward_assignments(module, names)
+    if names or moved:
+        _forward_assignments(module, names | moved)
     _add_lazy_names(module, moved)
     if "__all__" in vars(module):
         vars(module)["__all__"] = [*module.__all__, *names, *moved]
@@ -71,7 +71,8 @@ def _forward_assignments(module: ModuleType, renamed: Mapping[str, str]) -> None
         def __setattr__(self, name: str, value: object) -> None:
             super().__setattr__(name, value)
             if name in renamed and not isinstance(value, ModuleType):
-                super().__setattr__(renamed[name], value)
+                home, _, new = renamed[name].rpartition(":")
+                vars(import_module(f"mdcluster.{home}") if home else self)[new or name] = value
 
     module.__class__ = Forwarding
 

@@ -1853,13 +1853,24 @@ NAMES = {
         ArrayRecords.void_stops=discard_stop_rounds
     """,
     "runtime.effects.executor": """
-        E=EffectT Feed=EventCallback INSIST_MAX_S=RETRY_MAX_S INSIST_MIN_S=RETRY_MIN_S
-        STOP_AGAIN_MAX_S=STOP_RETRY_MAX_S STOP_AGAIN_MIN_S=STOP_RETRY_MIN_S
-        THREAD_LOOKS=MD_IDLE_POLLS_MAX THREAD_LOOK_S=MD_IDLE_POLL_INTERVAL_S
-        held_by_failure=why_writes_stay_blocked
+        E=runtime.effects._executor.runner:EffectT Feed=EventCallback
+        INSIST_MAX_S=runtime.effects._executor.runner:RETRY_MAX_S
+        INSIST_MIN_S=runtime.effects._executor.runner:RETRY_MIN_S
+        STOP_AGAIN_MAX_S=runtime.effects._executor.syncs:STOP_RETRY_MAX_S
+        STOP_AGAIN_MIN_S=runtime.effects._executor.syncs:STOP_RETRY_MIN_S
+        THREAD_LOOKS=runtime.effects._executor.suspensions:MD_IDLE_POLLS_MAX
+        THREAD_LOOK_S=runtime.effects._executor.suspensions:MD_IDLE_POLL_INTERVAL_S
+        held_by_failure=runtime.effects._executor.commits:why_writes_stay_blocked
         Executor.__init__(members=disks,broken=on_fatal_error)
         Executor.__init__(reserving=reservations,ownership=header_poller)
         Executor.member_failed(doubt=kind) Executor.__init__@drivers:adapting
+        log=runtime.effects._executor.runner: EffectT=runtime.effects._executor.runner:
+        RETRY_MIN_S=runtime.effects._executor.runner: RETRY_MAX_S=runtime.effects._executor.runner:
+        STOP_RETRY_MIN_S=runtime.effects._executor.syncs:
+        STOP_RETRY_MAX_S=runtime.effects._executor.syncs:
+        MD_IDLE_POLLS_MAX=runtime.effects._executor.suspensions:
+        MD_IDLE_POLL_INTERVAL_S=runtime.effects._executor.suspensions:
+        why_writes_stay_blocked=runtime.effects._executor.commits:
     """,
     "runtime.effects.header_poll": """
         BATCH_MS=BATCH_TIMEOUT_MS OwnershipWatch=HeaderPoller HeaderPoller.check=check_for_adoption

@@ -142,6 +142,10 @@ class Runtime:
             effects.ShutdownComplete: self._on_stopped,
         }
 
+    def route(self, kind: type[effects.Effect], start: Callable[..., None]) -> None:
+        """Send the effects of this kind to a service that starts later, not to the executor."""
+        self._effect_handlers[kind] = start
+
     def attach(self, mesh: PeerMesh, executor: EffectStarter) -> None:
         self._mesh, self._executor = mesh, executor
 

@@ -214,6 +214,8 @@ def test_renamed_fields_work_as_keywords_attributes_and_patterns():
 def test_an_assignment_to_an_old_name_takes_effect(monkeypatch):
     monkeypatch.setattr("mdcluster.workers.SPARE_MAX", 1)
     assert import_module("mdcluster.workers").IDLE_THREADS_MAX == 1
+    monkeypatch.setattr("mdcluster.runtime.effects.executor.RETRY_MIN_S", 7)
+    assert import_module("mdcluster.runtime.effects._executor.runner").RETRY_MIN_S == 7
 
 
 def test_an_override_of_an_old_name_is_called():
