@@ -85,7 +85,9 @@ class NodeChecker:
         found = [*of_host, *of_witness, *of_members, *self._live_findings()]
         found += (finding for findings in more for finding in findings)
         found += _unlisted_voters(self._view(), config.cluster_file)
-        found += (one for state in array_states(self._view()) for one in _array_findings(state))
+        for state in array_states(self._view()):
+            found += _array_findings(state)
+            advice += _unfinished_check_advice(state)
         found += errors(Topic.FENCING, *of_agent)
         settings = cluster_wide_settings(config.running) | {
             "clusterips": _checksum(config.cluster_file)
@@ -182,14 +184,19 @@ def _array_findings(state: ArrayState) -> Iterator[Finding]:
         sectors = plural(differing, "sector")
         text = f"{name}: its copies differ in {sectors}; run {cure}"
         yield from warnings(Topic.HEALTH, f"{text}, which keeps the majority or the first copy")
-    if state.scrub and state.scrub.phase is not _syncs.ScrubPhase.POSTPONED:
-        for wait in _unfinished.waits(state):
-            yield from warnings(Topic.HEALTH, f"{name}: {wait.reason}; this ends when {wait.ends}")
     faulty = (m for m in state.members if m.state is MemberState.FAULTY)
     for member in faulty if not state.degraded else ():
         cure = mdcadm(name, "--remove", str(member.number), "--add", DEVICE)
         text = f"{name}: member {member.number} is faulty, so it is no spare; run {cure}"
         yield from warnings(Topic.HEALTH, text)
+
+
+def _unfinished_check_advice(state: ArrayState) -> Iterator[Finding]:
+    if state.scrub and state.scrub.phase is not _syncs.ScrubPhase.POSTPONED:
+        for wait in _unfinished.waits(state):
+            yield from warnings(
+                Topic.HEALTH, f"{state.name}: {wait.reason}; this ends when {wait.ends}"
+            )
 
 
 def _path_findings(state: ArrayState, member: str, paths: dict[str, bool]) -> list[Finding]:

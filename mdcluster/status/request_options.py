@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
+from mdcluster.control._later_fields import field_names
 from mdcluster.control.verbs import (
     ActionArgs,
     ChangeArgs,
@@ -40,7 +41,8 @@ def request_options(verb: Verb, args: ChangeArgs) -> str:
         words = ["--import-clone"]
     if isinstance(args, ActionArgs) and (args.until_s or args.resume):
         return "--scheduled-check"
-    for field, value in args._asdict().items():
+    for field in field_names(args):
+        value = getattr(args, field)
         if field in _UNLISTED_FIELDS or (field == "name" and isinstance(args, CreateArgs)):
             continue
         if field == "speed_max_kib" or value != args._field_defaults.get(field):

@@ -79,6 +79,13 @@ def test_a_shrink_asks_on_a_terminal_and_prints_the_way_back(cluster):
     assert "r shrank from 8M to 100K" in assert_succeeded(run_mdcadm(cluster["a"], *words[1:]))
 
 
+def test_a_shrink_to_a_size_with_a_unit_does_not_ask(cluster):
+    words = [f"--socket={cluster['a'].socket}", "--grow", "r", "--size=64K"]
+    with Terminal([sys.executable, "-m", "mdcluster.tools.mdcadm", *words]) as terminal:
+        terminal.press(b"n\n")
+        assert (terminal.wait_exit(), cluster.detail("r").size_sectors) == (0, 128)
+
+
 def test_a_disk_in_use_gets_harmless_advice_first_and_a_quoted_command(cluster):
     path = cluster.detail("r", cluster["a"]).members[0].path
     for words in (("-CR", "x", "-l1", "-n2", path, "missing"), ("r", "--remove", path)):

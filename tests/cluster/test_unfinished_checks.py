@@ -72,6 +72,9 @@ def test_interrupted_work_is_reported_and_continues(host):
     host.run("--wait --test r", code=2)
     doctor = host.run("--doctor", code=None)
     assert "check is interrupted" in doctor and "its copies differ" in doctor
+    diagnosis = json.loads(host.run("--doctor --json", code=None))
+    assert "interrupted" in str(diagnosis["advice"])
+    assert "interrupted" not in str(diagnosis["findings"])
     schemas.check("detail", json.loads(host.run("-D --json r")))
     schemas.check("wait", json.loads(host.run("--wait --json r", code=1)))
     host.run("--resume r")

@@ -335,7 +335,7 @@ _GEOMETRY_OPTIONS: Final = (
         modes=_GEOMETRY_MODES, letter="z", support=_CLUSTER,
         note="--grow can raise or lower it. Shrink the file system before lowering it, and check "
         "it afterwards; a larger --size restores access to the truncated data. On a terminal, a "
-        "shrink asks first, unless --force is given"),
+        "shrink to a size without a unit asks first, unless --force is given"),
     Option("array-size", "size of the array as seen by applications", "SIZE", modes=_GROW,
         letter="Z", support=_REFUSED,
         note="use --size instead: it does not erase the truncated data, and a larger --size (or "
@@ -443,6 +443,8 @@ _MONITOR_OPTIONS: Final = (
     Option("syslog", "also report events to syslog", modes=_MONITOR, letter="y", support=_DIFFERS,
         note="normally only the writer's node does so"),
     _own_modifier("everywhere", "send alerts from every node, not only the writer", modes=_MONITOR),
+    _own_modifier("retry-on-error", "repeat a fault's alert if the program exits with any error",
+        modes=_MONITOR),
     Option("no-sharing", "do not move spares between arrays", required_mode=Mode.MONITOR,
         support=_IGNORED, note="spares never move, and spare-group= has no effect"),
 )
@@ -502,6 +504,9 @@ OPTIONS_BY_RELEASE: Final = (
     "add-node doctor fence-agent fence-drill keep remove-node report resolve-fork run-after-wait "
     "setup shutdown sites sync-speed witness yes",
     "listed-only max-syncs same-disk sync-budget total-speed trust",
+    "address candidates drain duration failover failover-move failover-remove failover-resume "
+    "failover-stop failover-suspend fix import-clone interface mount mount-options no-reboot "
+    "pull-cables reboot test-storage undrain unit with-array",
 )
 """The options added by each release. An ambiguous abbreviation selects the oldest option."""
 

@@ -41,7 +41,7 @@ def grow(runner: ChangeRunner) -> None:
 
 
 def _confirm_shrink(runner: ChangeRunner, args: GrowArgs) -> Cure | None:
-    """Ask on a terminal before a shrink, as a unit is easily forgotten. Return the way back."""
+    """Ask on a terminal before a shrink whose unit may be forgotten. Return the way back."""
     is_attended = os.isatty(0) and runner.output.err.isatty() and not runner.command.has("json")
     if args.size_sectors is None or runner.dry_run or not is_attended:
         return None
@@ -52,7 +52,8 @@ def _confirm_shrink(runner: ChangeRunner, args: GrowArgs) -> Cure | None:
         f"this shrinks {array_path(array.name)} from {size_option(array.size_sectors)} to "
         f"{size_option(args.size_sectors)} per member, and cuts off the data beyond that"
     )
-    if not (args.force or runner.output.ask(warning, "Shrink the array? ")):
+    lacks_unit = runner.command.options["size"].isdigit()
+    if lacks_unit and not args.force and not runner.output.ask(warning, "Shrink the array? "):
         raise RefusedError(Verb.GROW, Reason(Code.NEEDS_CONFIRMATION, "the size is unchanged"))
     return mdcadm("--grow", array.name, f"--size={size_option(array.size_sectors)}")
 

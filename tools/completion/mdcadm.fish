@@ -141,6 +141,7 @@ complete -c mdcadm -l oneshot -d 'check once and exit'
 complete -c mdcadm -l pid-file -d 'file for the process id' -r
 complete -c mdcadm -l syslog -d 'also report events to syslog'
 complete -c mdcadm -l everywhere -d 'send alerts from every node, not only the writer'
+complete -c mdcadm -l retry-on-error -d 'repeat a faults alert if the program exits with any error'
 complete -c mdcadm -l no-sharing -d 'do not move spares between arrays'
 complete -c mdcadm -l brief -d 'ARRAY lines only'
 complete -c mdcadm -l export -d 'KEY=value lines'

@@ -42,8 +42,15 @@ class AlertSender:
     """Delivers alerts. `get_mdstat_text` supplies the array status for the end of each mail."""
 
     def __init__(
-        self, channels: AlertChannels, host: str, get_mdstat_text: Callable[[], str], output: Output
+        self,
+        channels: AlertChannels,
+        host: str,
+        get_mdstat_text: Callable[[], str],
+        output: Output,
+        *,
+        retry_on_error: bool = False,
     ) -> None:
+        self._retry_on_error = retry_on_error
         self._channels = channels
         self._host = host
         self._get_mdstat_text = get_mdstat_text
@@ -115,7 +122,16 @@ class AlertSender:
         except (OSError, ValueError) as error:  # A NUL byte from mdadm.conf raises ValueError.
             why = error.strerror if isinstance(error, OSError) else error
             return Failure(f"cannot run {words[0]}: {why}")
-        return exit_failure(channel, alert.event, words[0], done.returncode)
+        code = done.returncode
+        failure = exit_failure(
+            channel, alert.event, words[0], code, retry_on_error=self._retry_on_error
+        )
+        if code and failure is None:
+            self._output.error(
+                f"{alert.event} on {alert.device}: {words[0]} exited with code {code}; "
+                "the alert counts as delivered"
+            )
+        return failure
 
 
 def alert_text(alert: Alert) -> str:

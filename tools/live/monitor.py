@@ -87,7 +87,13 @@ class _Monitor:
         )
         self._detector, self._reminders = AlertDetector(self._options), Reminders(self._options)
         self._everywhere = command.has("everywhere")
-        self._sender = AlertSender(channels, host_name(), self._mdstat_text, output)
+        self._sender = AlertSender(
+            channels,
+            host_name(),
+            self._mdstat_text,
+            output,
+            retry_on_error=command.has("retry-on-error"),
+        )
         self._client = Client(socket_path, reconnect_timeout_s=0)
         self._last_poll: ClusterPoll | None = None
         self._arrays = ArrayCache(

@@ -56,7 +56,7 @@ class World:
         self.runner.run(self.daemons[name].answer(args, ReplySink(1, replies.append, caller)))
         return from_json(MonitorsData, replies[0].data, "reply")
 
-    def start(self, name, channels=PROGRAM, options=ALL, caller=ROOT, everywhere=False):
+    def start(self, name, channels=PROGRAM, **setup):
         def deliver(_channel, _alert):
             if name in self.broken:
                 return retries.Failure("no relay")
@@ -65,6 +65,9 @@ class World:
 
         sender = AlertSender(channels, name, str, None)
         sender._deliver = deliver
+        self.start_with(name, sender, **setup)
+
+    def start_with(self, name, sender, options=ALL, caller=ROOT, everywhere=False):
         client = SimpleNamespace(query=lambda _verb, args, _type: self.ask(name, args, caller))
         self.monitors[name] = _courier.Courier(
             sender, client, options, self.warnings.append, everywhere=everywhere
@@ -218,20 +221,32 @@ def test_a_bad_report_is_refused(world, text):
 
 
 @pytest.mark.parametrize(
-    ("channel", "event", "code", "attempts"),
+    ("channel", "event", "code", "by_default", "on_request"),
     [
-        (Channel.PROGRAM, "Fail", 0, None),
-        (Channel.PROGRAM, "NewArray", 1, None),
-        (Channel.PROGRAM, "Fail", 1, 3),
-        (Channel.PROGRAM, "NewArray", 75, 12),
-        (Channel.PROGRAM, "Fail", 127, 12),
-        (Channel.PROGRAM, "Fail", -9, 12),
-        (Channel.MAIL, "Fail", 1, 12),
+        (Channel.PROGRAM, "Fail", 0, None, None),
+        (Channel.PROGRAM, "NewArray", 1, None, None),
+        (Channel.PROGRAM, "Fail", 1, None, 3),
+        (Channel.PROGRAM, "NewArray", 75, 12, 12),
+        (Channel.PROGRAM, "Fail", 127, None, 12),
+        (Channel.PROGRAM, "Fail", -9, 12, 12),
+        (Channel.MAIL, "Fail", 1, 12, 12),
     ],
 )
-def test_exit_codes(channel, event, code, attempts):
-    failure = retries.exit_failure(channel, event, "program", code)
-    assert (failure and failure.attempts_max) == attempts
+def test_exit_codes(channel, event, code, by_default, on_request):
+    for retry, attempts in ((False, by_default), (True, on_request)):
+        failure = retries.exit_failure(channel, event, "program", code, retry_on_error=retry)
+        assert (failure and failure.attempts_max) == attempts
+
+
+@pytest.mark.parametrize("retry", [False, True])
+def test_a_program_that_ends_with_a_false_test_is_repeated_only_on_request(world, retry):
+    channels, output = AlertChannels(program="false"), SimpleNamespace(error=world.warnings.append)
+    for name in "abc":
+        world.start_with(name, AlertSender(channels, name, str, output, retry_on_error=retry))
+    world.senders_of_an_alert()
+    world.settle()
+    assert ["code 1;" in text for text in world.warnings] == [True] * (9 if retry else 1)
+    assert bool(world.advice()) == retry
 
 
 def test_each_lasting_fault_is_repeated_daily():

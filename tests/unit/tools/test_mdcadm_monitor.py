@@ -122,7 +122,7 @@ def test_oneshot_reports_a_failed_program_and_still_succeeds(
     path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert call(path, "-F", "-1", "data", "-p", "false") == 0
-    assert capsys.readouterr().err == "mdcadm: false failed with exit code 1\n"
+    assert "DegradedArray on /dev/md/data: false exited with code 1" in capsys.readouterr().err
 
 
 def test_refusals(path: Path, capsys: pytest.CaptureFixture[str]) -> None:

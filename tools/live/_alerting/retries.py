@@ -24,14 +24,20 @@ class Failure(NamedTuple):
         return doubled(FIRST_DELAY_MS, DELAY_MAX_MS, attempts - 1)
 
 
-def exit_failure(channel: Channel, event: str, program: str, code: int) -> Failure | None:
-    """Interpret an exit code. mdadm ignores that of a PROGRAM, so many return an error for events
-    that they skip. Such a code counts only for a fault, and earns few retries."""
+def exit_failure(
+    channel: Channel, event: str, program: str, code: int, *, retry_on_error: bool
+) -> Failure | None:
+    """Interpret an exit code. mdadm ignores that of a PROGRAM, so many return an error after they
+    have done their work. Such a code counts only on request, and earns a fault few retries."""
     if code == 0:
         return None
     if code < 0:
         return Failure(f"{program} was killed by signal {-code}")
     text = f"{program} failed with exit code {code}"
-    if channel is Channel.MAIL or code in (os.EX_TEMPFAIL, *_CANNOT_EXECUTE_CODES):
+    if channel is Channel.MAIL or code == os.EX_TEMPFAIL:
+        return Failure(text)
+    if not retry_on_error:
+        return None
+    if code in _CANNOT_EXECUTE_CODES:
         return Failure(text)
     return Failure(text, ATTEMPTS_IN_DOUBT_MAX) if event in MAILED_EVENTS else None
