@@ -216,7 +216,7 @@ fuzz: $(READY) ## atheris on our parsers (FUZZ_S=600 seconds in all; TARGET=wire
 		|| $(BIN)/pip install --disable-pip-version-check --quiet --editable '.[fuzz]'
 	$(BIN)/python -m tests.fuzz $(if $(FUZZ_S),--seconds $(FUZZ_S)) $(TARGET)
 
-tools: ## the tools of `make test`: installed if root, named if not
+tools: ## the tools of `make test`: installed as root or through sudo, else named
 	@tests/need-tools.sh mdadm:mdadm nbdinfo:libnbd-bin strace:strace man:man-db cpio:cpio
 
 extended-tools: tools ## those of the tests that are marked `extended`, likewise
@@ -235,7 +235,8 @@ vm-tools: uml-tools ## the tools of the vm tier, likewise
 		mkfs.ocfs2:ocfs2-tools iscsistart:open-iscsi tgtd:tgt
 
 $(READY): setup.cfg pyproject.toml
-	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Python 3.11 or newer is needed: make PYTHON=python3.12")'
+	@$(if $(filter python3 /usr/bin/python3,$(PYTHON)),tests/need-tools.sh $(PYTHON):python3-venv)
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Python 3.11 or newer is needed: make PYTHON=python3.12")'
 	@$(PYTHON) -c 'import ensurepip' 2>/dev/null || tests/need-tools.sh ensurepip:python3-venv
 	@# A second Python over the first would mix their libraries.
 	test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)

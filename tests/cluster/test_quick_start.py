@@ -1,4 +1,4 @@
-"""The README's quick start, run word for word from a wheel installed outside the checkout."""
+"""The README's demo, and its sandbox, run word for word from a wheel outside the checkout."""
 
 import json
 import re
@@ -15,6 +15,7 @@ import pytest
 from mdcluster import hostfiles
 from tests.cluster.polling import is_listening, wait_for
 from tests.cluster.user_shell import UserShell
+from tests.timings import TIMEOUT_S
 from tests.unit.tools import schemas
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
@@ -75,11 +76,23 @@ def test_a_sandbox_loses_a_site_and_gets_it_back():
             )
 
 
+def test_the_demo_prints_the_lines_that_the_readme_shows():
+    def without_figures_and_nodes(text):
+        return [re.sub(r"\b(\d+\.\d+|[abc])\b", "_", line).strip() for line in text.splitlines()]
+
+    shown = re.search(r"```text\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)[1]
+    command = ["timeout", str(2 * TIMEOUT_S), sys.executable, "-m", "tests.demo"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    printed = iter(without_figures_and_nodes(done.stdout))
+    assert all(line in printed for line in without_figures_and_nodes(shown)), done.stdout
+
+
 def test_quick_start(home):
     check_host_files(home)
     blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
-    start = blocks[0].splitlines()[-1]
-    setup, create, write, replace, read, watch = blocks[1].splitlines()
+    start = blocks[1].splitlines()[-1]
+    setup, create, write, replace, read, watch = blocks[2].splitlines()
     first = UserShell(home, "cd source; . ~/mdcluster-env/bin/activate")
     second = UserShell(home, setup)
     root = home / "sandbox"
