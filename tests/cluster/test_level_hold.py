@@ -52,11 +52,11 @@ def test_one_node_holds_the_level_until_it_restarts_without_the_setting(tmp_path
         cluster.mdcadm(CURRENT_PYTHON, "c", *budget)
 
 
-OLDER = [pytest.param(commit, marks=pytest.mark.soak) for commit in ("227e223", "fc30869")]
+OLDER = [pytest.param(x, marks=pytest.mark.soak) for x in ("227e223", "fc30869", "aeb0b32d")]
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("commit", [*OLDER, "aeb0b32d"])
+@pytest.mark.parametrize("commit", [*OLDER, "a8d0b702"])
 def test_upgrade_with_the_level_held_then_back_then_forward(tmp_path, commit):
     version, level = released.RELEASES[commit]
     old = released.install(tmp_path / "old", commit)

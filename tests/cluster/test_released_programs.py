@@ -31,7 +31,8 @@ def assert_still_works(old, *command, lines_min):
 
 @pytest.mark.extended
 @pytest.mark.parametrize(
-    "commit", [pytest.param(x, marks=[pytest.mark.soak] * (x == "227e223")) for x in COMMITS]
+    "commit",
+    [pytest.param(x, marks=[pytest.mark.soak] * (x in ("227e223", "fc30869"))) for x in COMMITS],
 )
 def test_programs_of_a_release(tmp_path, commit):
     old = released.install(tmp_path / "old", commit)

@@ -29,7 +29,9 @@ pytestmark = pytest.mark.cluster
 FIXTURES = Path(__file__).parents[1] / "fixtures"
 
 
-@pytest.fixture(params=["227e223", "fc30869", "aeb0b32d", "a8d0b702"])
+@pytest.fixture(
+    params=["227e223", pytest.param("fc30869", marks=pytest.mark.soak), "aeb0b32d", "a8d0b702"]
+)
 def recorded(request, tmp_path):
     archive = FIXTURES / request.param / "two-nodes.tar.xz"
     subprocess.run(["tar", "-xof", archive, "-C", tmp_path], check=True)
