@@ -22,7 +22,6 @@ from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.node import Node
 from mdcluster.daemon.timings import with_live_timing
 from mdcluster.fence._path_admission import holding_keyless_paths, registering_new_paths
-from mdcluster.fence._unlisted_members import UnlistedMembers
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.agent_metadata import AgentMetadata
 from mdcluster.fence.build import build_providers
@@ -77,7 +76,7 @@ class ReloadableFenceChain(FenceChain):
         if self._reservation_fence and self._registrations:
             self._reservation_fence.abort = fence.preempt_abort
             self._registrations.device_patterns = fence.reservations
-            self._registrations._takes_all_members = fence.reserve_all_members
+            self._registrations.reserve_all_members = fence.reserve_all_members
         if before is not None and (before.agent, before.order) == (fence.agent, fence.order):
             return
         self.close()
@@ -120,7 +119,7 @@ async def start_fencing(
         def in_use() -> list[str]:
             assert registrations is not None
             listed = _paths_in_use(driver, registrations.device_patterns)
-            return _with_unlisted(driver, listed) if registrations._takes_all_members else listed
+            return _with_unlisted(driver, listed) if registrations.reserve_all_members else listed
 
         def with_lease() -> set[DeviceId]:
             # `mdcadm --release` stops md and clears the keys before this node applies the commit,
@@ -134,10 +133,11 @@ async def start_fencing(
             None if node.election.spectator else settings.paths.run_dir / "registered",
             members_in_use=in_use,
             knows_writer=lambda: node.election.is_writer or node.known_writer() is not None,
+            reserve_all_members=settings.fence.reserve_all_members,
         )
-        registrations._takes_all_members = settings.fence.reserve_all_members
-        reservations = MemberReservations(registrations, registry)
-        reservations._unlisted = UnlistedMembers(registrations, lambda: node.stable_state.cluster)
+        reservations = MemberReservations(
+            registrations, registry, cluster=lambda: node.stable_state.cluster
+        )
         reservation = ReservationFence(
             registrations,
             partial(preemption_targets, node),

@@ -28,6 +28,16 @@ def tune_process() -> None:
     _use_realtime_scheduling()
 
 
+def tune_failover_agent() -> None:
+    """Be on time on a busy host, but pass none of the daemon's privileges on to the services."""
+    os.umask(0o022)
+    _lock_memory()
+    ctypes.CDLL(None).prctl(_PR_SET_IO_FLUSHER, *[ctypes.c_ulong(0)] * 4)
+    with suppress(OSError):
+        priority = os.sched_param(REALTIME_PRIORITY)
+        os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, priority)
+
+
 @contextmanager
 def lower_priority() -> Iterator[None]:
     """Lower this thread's priority for background work, so that other threads need not wait for

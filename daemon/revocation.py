@@ -8,7 +8,6 @@ is cut, and last the core removes the revoked node's vote (`core/quorum/revocati
 import asyncio
 import json
 import logging
-import os
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -23,7 +22,7 @@ from mdcluster.core.rules.cluster.witness_votes import next_step
 from mdcluster.core.view import NodeView
 from mdcluster.daemon.peers import Peers
 from mdcluster.errors import MdclusterError
-from mdcluster.files import read_bounded, sync_dir
+from mdcluster.files import read_bounded, sync_dir, write_synced
 from mdcluster.md._interface import Driver
 from mdcluster.status.views import node_names
 
@@ -209,10 +208,7 @@ def _load_names(path: Path) -> dict[NodeId, str]:
 def _save_names(path: Path, names: dict[NodeId, str]) -> None:
     new = path.with_suffix(".new")
     try:
-        with new.open("w", encoding="utf-8") as file:
-            file.write(json.dumps(names, indent=1, sort_keys=True) + "\n")
-            file.flush()
-            os.fsync(file.fileno())
+        write_synced(new, (json.dumps(names, indent=1, sort_keys=True) + "\n").encode())
         new.replace(path)
         sync_dir(path.parent)
     except OSError as error:

@@ -144,10 +144,10 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
         member_on=driver.member_on,
         ownership=ownership,
         version_on_members=node.stable_state.version_on_members,
+        md_raises_block_size=driver.raises_block_size(),
     )
     if opened_driver.has_error_gates:
         await owned.enter_async_context(failing_fast(settings, node.stable_state, disks.registry))
-    disks._disks.md_raises_block_size = driver.raises_block_size()
     owned.push_async_callback(cleanup.write_leave_records, store, disks)
     owned.push_async_callback(cleanup.close_devices, driver, disks)
     journal = TimedJournal(store, str(store.path))

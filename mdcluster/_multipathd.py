@@ -1,9 +1,9 @@
 """Commands to multipathd, which would undo a change made to its maps in any other way."""
 
 import shutil
-import subprocess
 from pathlib import Path
 
+from mdcluster._programs import run_program
 from mdcluster.blockdev import read_attribute
 
 
@@ -14,8 +14,4 @@ def is_map(device: Path) -> bool:
 def run(*words: str, timeout_s: float = 10) -> bool:
     """Return whether multipathd has carried out the command."""
     command = [shutil.which("multipathd") or "/sbin/multipathd", *words]
-    try:
-        done = subprocess.run(command, capture_output=True, timeout=timeout_s, check=False)
-    except (OSError, subprocess.SubprocessError):
-        return False
-    return done.returncode == 0
+    return run_program(command, timeout_s).returncode == 0

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
+from mdcluster.compat import nbd_codec
 from mdcluster.md.nbd import protocol as proto
 from mdcluster.md.nbd.protocol import (
     Command,
@@ -33,7 +34,6 @@ from mdcluster.md.nbd.protocol import (
     Request,
 )
 from mdcluster.md.nbd.socket import StreamSocket
-from tests import nbd_codec
 from tests.timings import TIMEOUT_S
 
 _INFO_REPLIES_MAX: Final = 64

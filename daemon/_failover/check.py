@@ -6,6 +6,7 @@ import re
 from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Final
 
+from mdcluster._mounts import unescape
 from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover import systemd
 from mdcluster.daemon._failover.cgroups import unified_hierarchy
@@ -14,7 +15,6 @@ from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.names import mount_unit_name, spec_problems
 from mdcluster.daemon._failover.parts import FloatingAddress, PartError
 from mdcluster.daemon._failover.records import HostSetup, Spec, Volume
-from mdcluster.daemon._shutdown_guard.users import _unescape
 
 _STARTERS: Final = ("WantedBy", "RequiredBy", "BoundBy", "UpheldBy", "TriggeredBy")
 _BOOT_TARGETS: Final = {"default.target", "multi-user.target", "graphical.target", "basic.target"}
@@ -50,7 +50,7 @@ def _file_problems(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
 
 def _fstab_problems(host: Host, volume: Volume, device: str) -> Iterator[str]:
     for line in read_attribute(host.root, "etc/fstab").splitlines():
-        source, point, _, options, *_ = *map(_unescape, line.split()), "", "", "", ""
+        source, point, _, options, *_ = *map(unescape, line.split()), "", "", "", ""
         is_ours = source in (device, f"/dev/md/{volume.array}")
         is_ours |= os.path.normpath(point) == volume.mount_point
         is_manual = "noauto" in options.split(",") and "x-systemd.automount" not in options

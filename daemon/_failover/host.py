@@ -5,11 +5,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from mdcluster._mounts import mounts_of
 from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.network import Network
 from mdcluster.daemon._failover.records import HostSetup, Mailbox, Spec
-from mdcluster.daemon._shutdown_guard.users import _mounts_of
 from mdcluster.devnames import kernel_names
 
 
@@ -43,6 +43,6 @@ class Host:
     def mount_points(self, device: str) -> tuple[set[str], set[str]]:
         """Return the device's mount points, and all others. This never waits for held I/O."""
         number = read_attribute(self.root / "sys/block" / os.path.basename(device), "dev")
-        mounts = {*_mounts_of(self.root / "proc/self").values()}
+        mounts = {*mounts_of(self.root / "proc/self").values()}
         own = {one for one in mounts if one.number == number or one.source == device}
         return {str(one.point) for one in own}, {str(one.point) for one in mounts - own}

@@ -1,7 +1,6 @@
 """`mdclusterd --run-failover`: the agent's process."""
 
 import asyncio
-import ctypes
 import fcntl
 import logging
 import os
@@ -39,7 +38,7 @@ def main(run_dir: Path = UNIT_RUN_DIR) -> int:
         (mailbox.directory / "pid").write_text(f"{os.getpid()}\n")
     stamp = "" if mailbox.plan().setup.has_systemd else "%(asctime)s "
     logging.basicConfig(level=logging.INFO, format=f"{stamp}%(message)s")
-    _tune_process()
+    resources.tune_failover_agent()
     commands_of, installed_ns = partial(Commands, mailbox.directory), _installed_ns()
     host = Host(Path("/"), mailbox, Network(), commands_of, os.kill, boottime_ms, _reset_later)
     agent = Agent(host, lambda: _installed_ns() not in (0, installed_ns))
@@ -55,16 +54,6 @@ def _installed_ns() -> int:
         return os.stat(__file__).st_ctime_ns
     except OSError:
         return 0
-
-
-def _tune_process() -> None:
-    """Be on time on a busy host, but pass none of the daemon's privileges on to the services."""
-    os.umask(0o022)
-    resources._lock_memory()
-    ctypes.CDLL(None).prctl(resources._PR_SET_IO_FLUSHER, *[ctypes.c_ulong(0)] * 4)
-    with suppress(OSError):
-        priority = os.sched_param(resources.REALTIME_PRIORITY)
-        os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, priority)
 
 
 def _reset_later() -> None:

@@ -7,10 +7,10 @@ import os
 import re
 import stat
 from collections.abc import Iterable, Iterator
-from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
+from mdcluster._mounts import Mount, mounts_of, unescape
 from mdcluster.blockdev import partitions_and_holders, read_attribute
 from mdcluster.daemon._shutdown_guard.host import Host
 from mdcluster.daemon._shutdown_guard.processes import Process, Role, entries, processes
@@ -26,18 +26,12 @@ _TARGET_ATTRIBUTES: Final = (
 """The files in configfs that name what the kernel's SCSI and NVMe targets export."""
 
 
-class Mount(NamedTuple):
-    number: str  # MAJOR:MINOR, which is not a block device's for btrfs and overlays
-    point: Path
-    source: str  # a device, or an overlay's upper directory
-
-
 class Stack:
     """Everything that stores its data on `arrays`, at the time of construction."""
 
     def __init__(self, host: Host, arrays: Iterable["ArrayDir"]) -> None:
         self._host = host
-        self._mounts = _mounts_of(host.proc / "self")
+        self._mounts = mounts_of(host.proc / "self")
         self._names = {array.name for array in arrays}
         self._numbers: set[str] = set()
         while self._add_layer():
@@ -69,7 +63,7 @@ class Stack:
         return [mount.point for mount in self._mounts.values() if mount.number in self._numbers]
 
     def is_used_by(self, process: Process) -> bool:
-        mounts = _mounts_of(process.path)
+        mounts = mounts_of(process.path)
         if self._holds(_link_target(process.path / "cwd"), mounts):
             return True
         return not self._numbers.isdisjoint(self._open_numbers(process, self._mounts | mounts))
@@ -115,28 +109,8 @@ class Stack:
             return True
         return any(
             self._holds(path) or any(point.is_relative_to(path) for point in self.mount_points)
-            for path in map(_unescape, re.findall(r"(?m)^/\S*", os.fsdecode(table)))
+            for path in map(unescape, re.findall(r"(?m)^/\S*", os.fsdecode(table)))
         )
-
-
-def _mounts_of(process: Path) -> dict[str, Mount]:
-    return _parse_mounts(read_attribute(process, "mountinfo"))
-
-
-@lru_cache
-def _parse_mounts(table: str) -> dict[str, Mount]:
-    """Parse proc_pid_mountinfo(5) into mounts by their IDs."""
-    mounts = {}
-    for line in filter(None, table.split("\n")):
-        mount_id, _, number, _, point, *rest = line.split(" ")
-        upper = re.search(r"\bupperdir=([^,]+)", rest[-1])
-        source = upper[1] if upper else rest[rest.index("-") + 2]
-        mounts[mount_id] = Mount(number, Path(_unescape(point)), _unescape(source))
-    return mounts
-
-
-def _unescape(text: str) -> str:
-    return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), text)
 
 
 def _link_target(link: Path) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from mdcluster.control._storage_test import AREA_MIB, StorageTestError
-from mdcluster.metadata.device import _open_without_udev
+from mdcluster.metadata.device import open_without_udev
 from mdcluster.metadata.superblock import BLOCK
 
 MAGIC: Final = b"mdcadm --test-storage "
@@ -47,7 +47,7 @@ class MarkedDisk:
     def __init__(self, path: str, mark: bytes) -> None:
         self.path, self._mark = path, mark
         # udev must not rescan a disk that a reservation locks, or Linux forgets its write cache.
-        self._fd, _ = _open_without_udev(path, os.O_RDWR)
+        self._fd, _ = open_without_udev(path, os.O_RDWR)
         try:
             if self.read(0) != mark:
                 raise MarkMissingError(path)

@@ -6,6 +6,7 @@ import socket
 from urllib.parse import unquote, urlsplit
 
 from mdcluster.daemon._storage_test.marked import MarkMissingError
+from mdcluster.md.nbd import _wire
 from mdcluster.md.nbd import protocol as nbd
 from mdcluster.metadata.superblock import BLOCK
 
@@ -18,11 +19,11 @@ class MarkedExport:
         name = unquote(parts.path[1:]).encode()
         self._socket = socket.socket(socket.AF_UNIX)
         self._socket.connect(unquote(parts.query.removeprefix("socket=")))
-        self._receive(nbd._GREETING.size)
+        self._receive(_wire.GREETING.size)
         flags = nbd.HandshakeFlag.FIXED_NEWSTYLE | nbd.HandshakeFlag.NO_ZEROES
-        option = nbd._OPTION.pack(nbd._OPTION_MAGIC, nbd.Option.EXPORT_NAME, len(name))
-        self._socket.sendall(nbd._CLIENT_FLAGS.pack(flags) + option + name)
-        self._receive(nbd._EXPORT.size)
+        option = _wire.OPTION.pack(_wire.OPTION_MAGIC, nbd.Option.EXPORT_NAME, len(name))
+        self._socket.sendall(_wire.CLIENT_FLAGS.pack(flags) + option + name)
+        self._receive(_wire.EXPORT.size)
         if self.read(0) != mark:
             raise MarkMissingError(uri)
 
@@ -37,9 +38,8 @@ class MarkedExport:
         self._request(nbd.Command.WRITE, nbd.CommandFlag.FUA, block, data)
 
     def _request(self, command: nbd.Command, flags: int, block: int, data: bytes) -> None:
-        head = nbd._REQUEST.pack(nbd._REQUEST_MAGIC, flags, command, 0, block * BLOCK, BLOCK)
-        self._socket.sendall(head + data)
-        _, number, _ = nbd._REPLY.unpack(self._receive(nbd._REPLY.size))
+        self._socket.sendall(nbd.Request(command, 0, block * BLOCK, BLOCK, flags).pack() + data)
+        _, number, _ = _wire.REPLY.unpack(self._receive(_wire.REPLY.size))
         if number:
             raise OSError(number, os.strerror(number))
 

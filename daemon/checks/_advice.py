@@ -10,23 +10,28 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 
 from mdcluster import blockdev
+from mdcluster.config.fencing import AgentSettings, Options
 from mdcluster.config.settings import PolicySettings, Settings
 from mdcluster.control.checkup import Finding, Topic, warnings
 from mdcluster.daemon._tuning.stalls import long_stalls
 from mdcluster.daemon.checks import host
-from mdcluster.daemon.checks._fence_targets import nodes_with_one_target
-from mdcluster.daemon.checks.host import _FIX, _known_members
+from mdcluster.daemon.checks.host import FIX, known_members
 from mdcluster.daemon.provision import system
 from mdcluster.fence._power_loss import KeyPersistence, key_persistence
 from mdcluster.fence.registrations import devices_matching
 from mdcluster.md.kernel.device.array_device import OLDEST_KERNEL_SERIES, kernel_version
 
 _NAMES_MAX = 8
+_NEW_NAMES = {"port": "plug", "ipaddr": "ip", "udpport": "ipport"}
+_SELECTS_NO_MACHINE = re.compile(
+    r"passw(or)?d|secret|token|community|login|username|identity_file|hexadecimal_kg|auth|cipher"
+    r"|privlvl|lanplus|ssl|ssh|secure|snmp_|method|delay|timeout|wait|retry|verbose|debug|quiet"
+)
 
 
 def advice(settings: Settings, members: Sequence[str] | None = None) -> Iterator[Finding]:
     """Yield all advice on this host. Without `members`, examine the remembered ones."""
-    members = _known_members(settings) if members is None else members
+    members = known_members(settings) if members is None else members
     yield from warnings(Topic.TIMEOUTS, *_stalls(members))
     yield from warnings(Topic.FENCING, *_virtual_watchdog(settings))
     yield from manual_advice(settings, members)
@@ -57,7 +62,7 @@ def _stalls(members: Sequence[str]) -> Iterator[str]:
         wait = "for ever" if math.isinf(wait_s) else f"for {wait_s} s"
         yield (
             f"{setting} lets I/O to {_listed(names)} wait {wait}, so a dead storage box can stall "
-            f"the array; {f'run {_FIX}' if has_fix else 'lower that timeout'}"
+            f"the array; {f'run {FIX}' if has_fix else 'lower that timeout'}"
         )
 
 
@@ -73,7 +78,7 @@ def _virtual_watchdog(settings: Settings) -> Iterator[str]:
 
 def _shared_fence_targets(settings: Settings) -> Iterator[str]:
     agent = settings.fence.agent
-    for names in nodes_with_one_target(agent) if agent else ():
+    for names in _nodes_with_one_target(agent) if agent else ():
         yield (
             f"the fence options of {' and '.join(names)} select the same machine, so fencing one "
             "could switch off the other; correct [fence.agent.nodes] and run mdcadm --reload"
@@ -135,3 +140,23 @@ def _refused_resources() -> Iterator[str]:
 def _listed(names: Collection[str]) -> str:
     shown = ", ".join(sorted(names)[:_NAMES_MAX])
     return f"{shown} and {len(names) - _NAMES_MAX} more" if len(names) > _NAMES_MAX else shown
+
+
+def _nodes_with_one_target(agent: AgentSettings) -> Iterator[list[str]]:
+    """Yield the groups of nodes whose fence agent options differ, and yet select the same machine.
+    Equal options have their own finding."""
+    groups = defaultdict(list)
+    for name, own in sorted(agent.nodes.items()):
+        if _target(own) or agent.has_plug_option(name):  # Otherwise the node's name selects it.
+            groups[frozenset(_target(agent.options_of(name)).items())].append(name)
+    for first, *others in groups.values():
+        if set(others) - set(agent.nodes_with_same_options(first)):
+            yield [first, *others]
+
+
+def _target(options: Options) -> dict[str, str]:
+    return {
+        _NEW_NAMES.get(key, key): value
+        for key, value in options.items()
+        if not _SELECTS_NO_MACHINE.search(key)
+    }

@@ -3,13 +3,13 @@
 import json
 import os
 import shutil
-import subprocess
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from mdcluster._programs import run_program
 from mdcluster.config.clusterips import load_cluster_file, render_line
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.flat_settings import flatten_settings, secret_values, without_secrets
@@ -141,8 +141,5 @@ def _host_summary() -> list[str]:
 
 
 def _run(command: tuple[str, ...]) -> list[str]:
-    try:
-        done = subprocess.run(command, capture_output=True, timeout=COMMAND_TIMEOUT_S, check=False)
-    except (OSError, subprocess.TimeoutExpired) as error:
-        return [f"{command[0]} failed: {error}"]
-    return (done.stdout + done.stderr).decode(errors="replace").splitlines()
+    done = run_program(command, COMMAND_TIMEOUT_S)
+    return (done.stdout + done.stderr).splitlines()

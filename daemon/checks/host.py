@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -31,7 +30,7 @@ CHRONY_CONFIG_GLOBS: Final = (
 CHRONY_DEFAULT_SLEW_PPM: Final = 83333.333
 """chronyd's default `maxslewrate`: how far it may change the clock's rate (chrony.conf(5))."""
 FIRST_KERNEL_WITH_FLUSH_BUG: Final = (6, 12)
-_FIX: Final = mdcadm("--doctor", "--fix")
+FIX: Final = mdcadm("--doctor", "--fix")
 
 
 def findings(
@@ -48,9 +47,9 @@ def findings(
     stall_ms = longest_stall_ms(settings, metadata)
     stalls = stall_warnings(stall_ms, fence.stall_limit_ms, ROOT, assume_stacks=assume_stacks)
     yield from warnings(Topic.TIMEOUTS, *stalls)
-    late_writes = checks.timeout_warnings(settings, _likely_members(settings))
-    yield from errors(Topic.TIMEOUTS, *(f"{text}, or run {_FIX}" for text in late_writes))
-    must_be_listed = () if fence.reserve_all_members else _known_members(settings)
+    late_writes = checks.timeout_warnings(settings, likely_members(settings))
+    yield from errors(Topic.TIMEOUTS, *(f"{text}, or run {FIX}" for text in late_writes))
+    must_be_listed = () if fence.reserve_all_members else known_members(settings)
     unfenced = checks.reservation_warnings(fence.reservations, must_be_listed)
     yield from errors(Topic.FENCING, *unfenced)
     if settings.driver.kind == "kernel":
@@ -73,7 +72,7 @@ def _error_gate_problems(settings: Settings) -> Iterator[str]:
     risk = "a failing path to a member can lose acknowledged writes"
     timeout = ROOT / "sys/module/dm_multipath/parameters"
     if not settings.driver.error_gate:
-        yield f"[driver] error_gate is off, so {risk}; remove that setting, or run {_FIX}"
+        yield f"[driver] error_gate is off, so {risk}; remove that setting, or run {FIX}"
     elif not has_multipath():
         yield (
             f"this kernel has no dm-multipath, so members get no error gates and {risk}; install "
@@ -82,7 +81,7 @@ def _error_gate_problems(settings: Settings) -> Iterator[str]:
     elif read_attribute(timeout, "queue_if_no_path_timeout_secs") not in ("", "0"):
         yield (
             f"dm_multipath.queue_if_no_path_timeout_secs is set, so while the daemon is down {risk}"
-            f"; set it to 0, or run {_FIX}"
+            f"; set it to 0, or run {FIX}"
         )
 
 
@@ -92,36 +91,36 @@ def _kernel_panic_warnings(settings: Settings) -> Iterator[str]:
     if panics and settings.driver.error_gate:
         yield (
             "kernel.panic_on_warn is set, and read-ahead through an error gate can cause a "
-            f"harmless kernel warning, which would crash this host; set it to 0, or run {_FIX}"
+            f"harmless kernel warning, which would crash this host; set it to 0, or run {FIX}"
         )
 
 
-def _known_members(settings: Settings) -> list[str]:
+def known_members(settings: Settings) -> list[str]:
     cached = load_path_cache(settings.paths.state_dir / PATH_CACHE_FILE)
     return list(candidate_paths((), cached.values()))
 
 
-def _likely_members(settings: Settings) -> list[str]:
+def likely_members(settings: Settings) -> list[str]:
     """Return the known members or, if there are none yet, the devices named in the settings."""
     named = [pattern for pattern in settings.driver.members if pattern != PARTITIONS]
-    return _known_members(settings) or list(candidate_paths(named))
+    return known_members(settings) or list(candidate_paths(named))
 
 
 def _write_cache_warnings(settings: Settings) -> Iterator[str]:
     """Warn about write-back caches. The kernel's `md_flush_request` can issue a write without
     waiting for the flush that must precede the write."""
     since = ".".join(map(str, FIRST_KERNEL_WITH_FLUSH_BUG))
-    if paths := _with_unsafe_cache(_likely_members(settings)):
+    if paths := with_unsafe_cache(likely_members(settings)):
         yield (
             f"volatile write cache on {', '.join(paths)}: since Linux {since}, and in older vendor "
             "kernels, md does not wait for "
             "the flush that precedes a journal commit, so a power cut of the storage can corrupt "
-            f"a file system; switch the cache off (for SCSI members: {_FIX}), or "
+            f"a file system; switch the cache off (for SCSI members: {FIX}), or "
             "see RISKS.md for other cures"
         )
 
 
-def _with_unsafe_cache(paths: list[str]) -> list[str]:
+def with_unsafe_cache(paths: list[str]) -> list[str]:
     # Only this kernel series is known to be safe. Vendors may have backported the flaw to others.
     is_safe = kernel_version() == OLDEST_KERNEL_SERIES
     return [] if is_safe else [path for path in paths if _has_volatile_cache(path)]
@@ -156,8 +155,4 @@ def _clock_slew_problems(drift_ppm: int) -> Iterator[str]:
 
 
 def _is_program_running(program: str) -> bool:
-    for comm in ROOT.glob("proc/[0-9]*/comm"):
-        with suppress(OSError):  # The process has just exited.
-            if comm.read_text().strip() == program:
-                return True
-    return False
+    return any(read_attribute(process, "comm") == program for process in ROOT.glob("proc/[0-9]*"))

@@ -32,14 +32,14 @@ class ChildReader:
         self._child = subprocess.Popen(
             command, stdin=pipe, stdout=pipe, pass_fds=[fd], start_new_session=True
         )
-        self._is_reading = False
+        self.is_reading = False
 
     def has_answer(self, timeout_s: float | None) -> bool:
         """Begin a read unless one is under way. Return whether `read` would return at once."""
         assert self._child.stdin is not None and self._child.stdout is not None
-        if not self._is_reading:
+        if not self.is_reading:
             os.write(self._child.stdin.fileno(), b"\n")
-            self._is_reading = True
+            self.is_reading = True
         ready = select.poll()
         ready.register(self._child.stdout, select.POLLIN)
         return bool(ready.poll(None if timeout_s is None else timeout_s * 1000))
@@ -47,7 +47,7 @@ class ChildReader:
     def read(self) -> bytes:
         assert self._child.stdout is not None
         self.has_answer(None)
-        self._is_reading = False
+        self.is_reading = False
         header = self._child.stdout.read(LENGTH_PREFIX_BYTES)
         if len(header) < LENGTH_PREFIX_BYTES:
             raise OSError("its reader has ended")

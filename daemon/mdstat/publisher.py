@@ -198,7 +198,7 @@ class _KernelFile:
             return read_all(self._fd).decode(errors="replace")
         wait_s = _KERNEL_WAIT_S if self._text else _FIRST_KERNEL_WAIT_S
         # md blocks the read during an outage. Only the host's own arrays are then out of date.
-        if self._child.has_answer(0 if self._child._is_reading else wait_s):
+        if self._child.has_answer(0 if self._child.is_reading else wait_s):
             self._text = self._child.read().decode(errors="replace")
         return self._text
 

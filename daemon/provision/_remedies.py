@@ -6,13 +6,12 @@ from mdcluster import blockdev
 from mdcluster.config.settings import Settings
 from mdcluster.control._remedies import Offer, Offers
 from mdcluster.daemon._tuning.apply import apply_fixes
-from mdcluster.daemon._tuning.caches import cache_fixes
 from mdcluster.daemon._tuning.fix import Fix
-from mdcluster.daemon._tuning.gates import gate_fixes
+from mdcluster.daemon._tuning.kernel import cache_fixes, gate_fixes
 from mdcluster.daemon._tuning.stalls import long_stalls
 from mdcluster.daemon.checks import host
 from mdcluster.daemon.checks._advice import manual_advice
-from mdcluster.daemon.checks.host import _known_members, _likely_members, _with_unsafe_cache
+from mdcluster.daemon.checks.host import known_members, likely_members, with_unsafe_cache
 from mdcluster.members.discovery.device_scan import candidate_paths, scan_device
 
 
@@ -22,7 +21,7 @@ def offers(settings: Settings, wwids: Collection[str]) -> Offers:
     return Offers(
         tuple(dict.fromkeys(found)),
         tuple(filter(None, map(blockdev.wwid, disks))),
-        max(map(blockdev.command_timeout_ms, [*disks, *_likely_members(settings)]), default=0),
+        max(map(blockdev.command_timeout_ms, [*disks, *likely_members(settings)]), default=0),
         tuple(one.text for one in manual_advice(settings, disks)),
     )
 
@@ -35,7 +34,7 @@ def accept(settings: Settings, wwids: Collection[str], files: Collection[str]) -
 
 def _disks(settings: Settings, wwids: Collection[str]) -> list[str]:
     # A remembered path can lead to a disk that has another use by now.
-    members = [path for path in _known_members(settings) if scan_device(path).member_ids]
+    members = [path for path in known_members(settings) if scan_device(path).member_ids]
     wanted = set(wwids) - {"", *map(blockdev.wwid, members)}
     others = candidate_paths(settings.driver.members) if wanted else ()
     return [*members, *(path for path in others if blockdev.wwid(path) in wanted)]
@@ -46,7 +45,7 @@ def _fixes(settings: Settings, members: list[str]) -> Iterator[tuple[str, Fix]]:
     if settings.driver.kind != "kernel":
         return
     yield from (("", fix) for fix in gate_fixes(host.ROOT))
-    for member in _with_unsafe_cache(members):
+    for member in with_unsafe_cache(members):
         device = blockdev.sysfs_dir(member)
         for disk in blockdev.disks_below(device) if device else ():
             yield from ((member, fix) for fix in cache_fixes(disk))

@@ -3,7 +3,6 @@
 import os
 import shutil
 import stat
-import subprocess
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
@@ -12,6 +11,7 @@ from glob import iglob
 from pathlib import Path
 from typing import Final
 
+from mdcluster._programs import run_program
 from mdcluster.control.provision import CommandResult, SetupError
 from mdcluster.fence.build import systemd_property
 from mdcluster.files import sync_dir
@@ -25,18 +25,7 @@ _NO_REBOOT_WATCHDOG: Final = "[Manager]\nRebootWatchdogSec=off\n"
 
 
 def run(command: Sequence[str]) -> CommandResult:
-    try:
-        done = subprocess.run(
-            command,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            timeout=COMMAND_TIMEOUT_S,
-            check=False,
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        return CommandResult(127, "", f"{command[0]}: {error}")
+    done = run_program(command, COMMAND_TIMEOUT_S)
     return CommandResult(done.returncode, done.stdout, done.stderr)
 
 

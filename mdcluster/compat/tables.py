@@ -1112,12 +1112,16 @@ NAMES = {
     """,
     "fence.power": "POWER=POWER_STATES power_of=query_power_state",
     "fence.pr_commands": """
-        ATTEMPTS=fence.pr_status:COMMAND_ATTEMPTS CONFLICT=CONFLICT_STATUSES
+        ATTEMPTS=COMMAND_ATTEMPTS CONFLICT=CONFLICT_STATUSES
         ONE_KEY=ONE_KEY_ARGUMENT TWO_KEYS=TWO_KEY_ARGUMENT UNSUPPORTED=UNSUPPORTED_TEXT
         Lun.instance=instance_id Lun.is_locked=is_locked_out
     """,
     "fence.pr_status": """
-        ATTEMPTS=COMMAND_ATTEMPTS DATA_BYTES=RESPONSE_BYTES SG_STATUSES=SG_STATUS_INDEXES
+        ATTEMPTS=_passthrough:COMMAND_ATTEMPTS DATA_BYTES=_passthrough:RESPONSE_BYTES
+        SG_STATUSES=_passthrough:SG_STATUS_INDEXES COMMAND_ATTEMPTS=_passthrough:
+        NVME_COMMAND=_passthrough: NVME_IOCTL_ID=_passthrough: NVME_IOCTL_IO_CMD=_passthrough:
+        NVME_REPORT=_passthrough: RESPONSE_BYTES=_passthrough: SG_FROM_DEVICE=_passthrough:
+        SG_HEADER=_passthrough: SG_IO=_passthrough: SG_STATUS_INDEXES=_passthrough:
         Status=ReservationStatus ReservationStatus.shared=all_registrants
     """,
     "fence.process": """

@@ -4,8 +4,8 @@ import os
 from enum import Enum, auto
 
 from mdcluster import blockdev
+from mdcluster._passthrough import REPORT_CAPABILITIES, RESCAP, identify_namespace, reserve_in
 from mdcluster.fence.pr_commands import Lun, ReservationError
-from mdcluster.fence.pr_status import _REPORT_CAPABILITIES, _nvme_capabilities, _pr_in_with_header
 from mdcluster.files import open_fd
 
 
@@ -30,13 +30,13 @@ def key_persistence(path: str) -> KeyPersistence:
 
 
 def _of_scsi(fd: int) -> KeyPersistence:
-    answer = _pr_in_with_header(fd, _REPORT_CAPABILITIES)
+    answer = reserve_in(fd, REPORT_CAPABILITIES)
     if not int.from_bytes(answer[:2]):  # The answer has no length.
         return KeyPersistence.UNKNOWN
     return KeyPersistence.KEPT if answer[2] & 1 else KeyPersistence.REFUSED
 
 
 def _of_nvme(fd: int) -> KeyPersistence:
-    if not (capabilities := _nvme_capabilities(fd)):
+    if not (identity := identify_namespace(fd)) or not identity[RESCAP]:
         return KeyPersistence.UNKNOWN
-    return KeyPersistence.KEPT if capabilities & 1 else KeyPersistence.FORGOTTEN
+    return KeyPersistence.KEPT if identity[RESCAP] & 1 else KeyPersistence.FORGOTTEN

@@ -108,17 +108,21 @@ class AgentFence:
             self._metadata = await read_metadata(self._agent.command) or self._metadata
         return self._metadata
 
+    def state_to_copy(self) -> tuple[AgentSettings, AgentMetadata | None, AgentMonitor | None]:
+        return self._agent, self._metadata, self._monitor
+
     def copy_state_from(self, old: "AgentFence") -> None:
         """After a settings reload, copy `old`'s agent metadata and still valid power statuses."""
-        before, now = old._agent, self._agent
+        before, metadata, monitor = old.state_to_copy()
+        now = self._agent
         same = {
             x for x in now.nodes.keys() & before.nodes if now.options_of(x) == before.options_of(x)
         }
         if before.command == now.command:
-            self._metadata = old._metadata
-            if old._monitor is not None:
+            self._metadata = metadata
+            if monitor is not None:
                 self._monitor = AgentMonitor(self.status, tuple, int, self._clock_ms)
-                self._monitor.copy_results_from(old._monitor, same)
+                self._monitor.copy_results_from(monitor, same)
 
     async def monitor(
         self, connected: Callable[[], Collection[str]], term: Callable[[], int]

@@ -1,10 +1,10 @@
 """Construction, validation and description of the configured fencing methods (`FenceProvider`)."""
 
 import os
-import subprocess
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
+from mdcluster._programs import run_program
 from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
@@ -85,14 +85,8 @@ def _systemd_watchdog_warnings() -> Iterator[str]:
 
 def systemd_property(name: str, *unit: str) -> str:
     """Return a property of a unit or of systemd itself, or '' if systemd is not available."""
-    command = ["systemctl", "show", "--value", f"--property={name}", *unit]
-    try:
-        output = subprocess.run(
-            command, capture_output=True, text=True, timeout=5, check=True
-        ).stdout
-    except (OSError, subprocess.SubprocessError):
-        return ""
-    return output.strip()
+    done = run_program(["systemctl", "show", "--value", f"--property={name}", *unit], timeout_s=5)
+    return "" if done.returncode else done.stdout.strip()
 
 
 def describe_fencing(settings: Settings) -> Iterator[str]:

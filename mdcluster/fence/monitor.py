@@ -44,7 +44,7 @@ class AgentMonitor:
         self._connected_nodes = connected_nodes
         self._term = term
         self._clock_ms = clock_ms
-        self._results: dict[str, _StatusResult] = {}
+        self.results: dict[str, _StatusResult] = {}
 
     async def run(self) -> None:
         while True:
@@ -54,7 +54,7 @@ class AgentMonitor:
     async def check(self) -> None:
         """Query each due node's power state, one at a time, as power switches allow few logins."""
         for name in sorted(self._connected_nodes()):
-            last = self._results.get(name)
+            last = self.results.get(name)
             if name in self._connected_nodes() and (last is None or self._is_check_due(last)):
                 await self._check_node(name, last)
 
@@ -77,10 +77,10 @@ class AgentMonitor:
         if status.code != STATUS_ON and last is not None:
             twice = last.code == status.code == STATUS_OFF
             wrong = last.proven_wrong or (twice and now_ms - last.at_ms >= RECHECK_OFF_MS)
-        self._results[name] = _StatusResult(status.code, now_ms, self._term(), wrong)
+        self.results[name] = _StatusResult(status.code, now_ms, self._term(), wrong)
 
     def distrusts_agent(self, request: Fence) -> bool:
-        last = self._results.get(request.name)
+        last = self.results.get(request.name)
         if last is None:
             return False
         # After an election, `last_request_ms` may be its time and so not prove the node alive.
@@ -88,7 +88,7 @@ class AgentMonitor:
         return last.proven_wrong or (last.code == STATUS_OFF and heard_since)
 
     def copy_results_from(self, old: "AgentMonitor", names: Collection[str]) -> None:
-        self._results |= {name: one for name, one in old._results.items() if name in names}
+        self.results |= {name: one for name, one in old.results.items() if name in names}
 
     def forget(self, name: str) -> None:
-        self._results.pop(name, None)
+        self.results.pop(name, None)

@@ -18,13 +18,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from mdcluster import _multipathd, blockdev
+from mdcluster._passthrough import COMMAND_ATTEMPTS, reserve_in
 from mdcluster.core.model.ids import NodeId
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.pr_status import (
-    COMMAND_ATTEMPTS,
     READ_KEYS,
     ReservationStatus,
-    _pr_in_with_header,
     nvme_lacks_all_registrants,
     nvme_status,
     scsi_lacks_all_registrants,
@@ -113,19 +112,14 @@ class Lun:
         same_size = all(blockdev.read_attribute(disk, "size") == size for disk in disks)
         return same_size and (len(disks) == 1 or bool(blockdev.wwid(self.path)))
 
-    @property
-    def _is_nvme(self) -> bool:
-        device = blockdev.sysfs_dir(self.path)
-        return device is not None and device.name.startswith("nvme")
-
     def status(self) -> ReservationStatus:
-        with self._open() as fd:
-            return (nvme_status if self._is_nvme else scsi_status)(fd)
+        with _open(self.path) as fd:
+            return (nvme_status if _is_nvme(self.path) else scsi_status)(fd)
 
-    def _generation(self) -> int:
+    def key_generation(self) -> int:
         """Return SCSI's count of changes to the keys. NVMe registers no paths, and needs none."""
-        with self._open() as fd:
-            return 0 if self._is_nvme else int.from_bytes(_pr_in_with_header(fd, READ_KEYS)[:4])
+        with _open(self.path) as fd:
+            return 0 if _is_nvme(self.path) else int.from_bytes(reserve_in(fd, READ_KEYS)[:4])
 
     def register(self, old_key: int, key: int) -> bool:
         return self._command(IOC_PR_REGISTER, TWO_KEY_ARGUMENT.pack(old_key, key, 0, 0))
@@ -156,8 +150,9 @@ class Lun:
         path = self.paths()[0]
         path.register(unused, unused)
         path.status()
-        with path._open() as fd:
-            if (nvme_lacks_all_registrants if path._is_nvme else scsi_lacks_all_registrants)(fd):
+        with _open(path.path) as fd:
+            is_nvme = _is_nvme(path.path)
+            if (nvme_lacks_all_registrants if is_nvme else scsi_lacks_all_registrants)(fd):
                 raise ReservationError(
                     f"{self.path}: it lacks the reservation type Exclusive Access, All "
                     "Registrants; use a fence agent or a watchdog"
@@ -165,7 +160,7 @@ class Lun:
 
     def is_locked_out(self) -> bool:
         """Return whether a reservation prevents this host from reading the device."""
-        with self._open(os.O_DIRECT) as fd, mmap.mmap(-1, 4096) as block:
+        with _open(self.path, os.O_DIRECT) as fd, mmap.mmap(-1, 4096) as block:
             try:
                 has_size = os.preadv(fd, [block], 0) > 0
             except OSError as error:
@@ -207,7 +202,7 @@ class Lun:
             )
 
     def _command(self, request: int, argument: bytes) -> bool:
-        with self._open() as fd:
+        with _open(self.path) as fd:
             for _ in range(COMMAND_ATTEMPTS):
                 status: int = fcntl.ioctl(fd, request, bytearray(argument))
                 if status == 0 or status & 0xFF in CONFLICT_STATUSES:
@@ -216,12 +211,18 @@ class Lun:
             f"{self.path}: status {status:#x}: unreachable, or {UNSUPPORTED_TEXT}"
         )
 
-    @contextmanager
-    def _open(self, flags: int = 0) -> Iterator[int]:
-        try:
-            with open_fd(self.path, os.O_RDONLY | os.O_NONBLOCK | flags) as fd:
-                yield fd
-        except OSError as error:
-            unsupported = error.errno in (errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
-            why = UNSUPPORTED_TEXT if unsupported else error.strerror
-            raise ReservationError(f"{self.path}: {why}") from None
+
+def _is_nvme(path: str) -> bool:
+    device = blockdev.sysfs_dir(path)
+    return device is not None and device.name.startswith("nvme")
+
+
+@contextmanager
+def _open(path: str, flags: int = 0) -> Iterator[int]:
+    try:
+        with open_fd(path, os.O_RDONLY | os.O_NONBLOCK | flags) as fd:
+            yield fd
+    except OSError as error:
+        unsupported = error.errno in (errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
+        why = UNSUPPORTED_TEXT if unsupported else error.strerror
+        raise ReservationError(f"{path}: {why}") from None

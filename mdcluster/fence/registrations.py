@@ -12,6 +12,7 @@ A device lets a preempted host register again. A fence lasts only because hosts 
 import asyncio
 import logging
 import os
+import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -34,6 +35,9 @@ T = TypeVar("T")
 
 PREEMPT_CHECK_TIMEOUT_S = 1.0
 """How long to wait for a member's reservation keys. A slower member counts as not preempted."""
+_SUPPORT_TESTS = 3
+_RETEST_S = 60.0
+"""A failing path can look like a lack of support, so that verdict does not last."""
 
 
 def devices_matching(patterns: Iterable[str]) -> dict[str, str]:
@@ -46,6 +50,7 @@ class Registrations:
 
     Files in `marker_dir` (None for a spectator, which is never fenced) record this boot's
     registrations across daemon restarts. `members_in_use` returns the paths that md has open.
+    With `reserve_all_members`, a member that no pattern matches can be listed too.
     """
 
     def __init__(
@@ -58,6 +63,7 @@ class Registrations:
         members_in_use: Callable[[], Collection[str]],
         knows_writer: Callable[[], bool],
         make_lun: Callable[[str], Lun] = Lun,
+        reserve_all_members: bool = False,
     ) -> None:
         self._me = me
         self._key = key_of(me.node)
@@ -75,8 +81,9 @@ class Registrations:
         self._queries = PathQueries()
         self._wwids: dict[str, str] = {}  # A map that has lost all its paths shows no WWID.
         self.keyless_paths: dict[str, frozenset[str]] = {}  # names such as sdc, for each map
-        self._takes_all_members = False
+        self.reserve_all_members = reserve_all_members
         self._unlisted_members: dict[str, str] = {}  # the `Lun.instance_id` of each device
+        self._retest_at_s: dict[str, float] = {}  # by `Lun.instance_id`
         self.reserved_since_ms: dict[str, int] = {}
         """For each device path, the time since which its reservation is known to exist."""
 
@@ -91,6 +98,52 @@ class Registrations:
         if name is None or os.path.realpath(name) != device:
             self._cached_devices, self._cached_patterns = devices_matching(patterns), patterns
         return device in self._cached_devices
+
+    def needs_listing(self, path: str) -> bool:
+        return self.reserve_all_members and not self.is_listed(path)
+
+    async def list_member(self, path: str) -> None:
+        """List a verified member, or a disk that joins. Raise `MdclusterError` if it is silent."""
+        if self.needs_listing(path):
+            await self._list_if(path, self._is_supported)
+
+    async def list_unreadable(self, path: str, nodes: Iterable[NodeId]) -> bool:
+        """Return whether this host may register on a disk whose metadata a reservation may hide.
+        An unlisted disk needs a node's key even if it was a member, as others may use it now."""
+        if not self.needs_listing(path) and os.path.realpath(path) not in self._unlisted_members:
+            return self.is_listed(path)
+        keys = set(map(key_of, nodes))
+        try:
+            return await self._list_if(path, lambda lun: bool(keys & self._status(lun).keys))
+        except MdclusterError:
+            return False
+
+    def unlist(self, path: str) -> None:
+        self._unlisted_members.pop(os.path.realpath(path), None)
+
+    def _is_supported(self, lun: Lun) -> bool:
+        if (marker := self._marker_path(lun.path)) and marker.exists():
+            return True
+        if time.monotonic() < self._retest_at_s.get(lun.instance_id, 0):
+            return False
+        for _ in range(_SUPPORT_TESTS):
+            try:
+                self._queries.answering(lun.paths())[0].check_support()
+                return True
+            except ReservationError as error:
+                why = str(error)
+            if lun.is_locked_out():  # This raises if the disk is merely unreachable.
+                return True
+        if lun.instance_id not in self._retest_at_s:
+            log.warning("reservations cannot fence: %s", why)
+        self._retest_at_s[lun.instance_id] = time.monotonic() + _RETEST_S
+        return False
+
+    async def _list_if(self, path: str, test: Callable[[Lun], bool]) -> bool:
+        instance_id = self._make_lun(path).instance_id
+        if passed := await self._run_on_lun(path, test):
+            self._unlisted_members[os.path.realpath(path)] = instance_id
+        return passed
 
     async def is_locked_out(self, path: str) -> bool:
         try:
@@ -184,8 +237,8 @@ class Registrations:
         if new := [one for one, registered in known if not registered]:
             old = [one for one, registered in known if registered]
             # The class that a released caller passes as `make_lun` cannot count changes.
-            needs_count = not old and not unlock and hasattr(new[0], "_generation")
-            generation = new[0]._generation() if needs_count else None
+            needs_count = not old and not unlock and hasattr(new[0], "key_generation")
+            generation = new[0].key_generation() if needs_count else None
             before = self._queries.status(paths)
             if before.reserved and key not in before.keys and not unlock:
                 raise ReservationError(fenced)
@@ -228,7 +281,7 @@ class Registrations:
             if not all(one.register(key, key) for one in old):
                 raise ReservationError(f"{lun.path}: this host has been fenced; reboot it")
             if generation is not None:
-                changes = (new[0]._generation() - generation) % (1 << 32)
+                changes = (new[0].key_generation() - generation) % (1 << 32)
                 if changes > len(new):
                     raise ReservationError(f"{lun.path}: its keys changed during a registration")
         except ReservationError:
@@ -326,7 +379,7 @@ class Registrations:
 
     def forget(self, path: str) -> None:
         self._wwids.pop(path, None)
-        self._unlisted_members.pop(os.path.realpath(path), None)
+        self.unlist(path)
         self.reserved_since_ms.pop(path, None)
         if marker := self._marker_path(path):
             marker.unlink(missing_ok=True)

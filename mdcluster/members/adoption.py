@@ -135,7 +135,7 @@ def _as_stand_in(one: PlainMember, given: Sequence[PlainMember]) -> PlainMember:
     return replace(one, superblock=replace(sb, feature_map=sb.feature_map & ~FEATURE_RECOVERY))
 
 
-def _stand_in_paths(change: AdoptArray, scans: Iterable[DeviceScan]) -> list[str]:
+def stand_in_paths(change: AdoptArray, scans: Iterable[DeviceScan]) -> list[str]:
     in_sync = {member.device for member in change.state.in_sync}
     return [
         seen.path
@@ -176,7 +176,7 @@ def check_for_newer_member(change: AdoptArray, scans: Iterable[DeviceScan]) -> s
     named = {member.device for member in change.state.members}
     scans = list(scans)
     # A half re-added member has the event count of its source, but older data.
-    margin = -EVENT_MARGIN - 1 if _stand_in_paths(change, scans) else EVENT_MARGIN
+    margin = -EVENT_MARGIN - 1 if stand_in_paths(change, scans) else EVENT_MARGIN
     for seen in scans:
         sb = seen.superblock
         if sb is None or not sb.has_guard_bit or seen.array != change.array or seen.device in named:

@@ -29,8 +29,8 @@ from mdcluster.members._disks.erasing import Eraser
 from mdcluster.members._disks.identifying import with_twins
 from mdcluster.members._disks.verifying import FoundDevices, Verifier
 from mdcluster.members._disks.writing import MemberWriter, WriteResults
-from mdcluster.members.discovery._twin_registry import TwinRegistry
 from mdcluster.members.discovery.device_scan import DeviceScan
+from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.foreign_writes import ExpectedMetadata, expected_metadata
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.leave_records import LeaveRecordStore
@@ -62,9 +62,11 @@ class MemberDisks:
         member_on: Callable[[DiskIdentity], DeviceId | None] = lambda _: None,
         ownership: Ownership | None = None,
         version_on_members: Callable[[ArrayId], CommitVersion] = lambda _: ZERO_VERSION,
+        md_raises_block_size: bool = False,
     ) -> None:
+        self.md_raises_block_size = md_raises_block_size
         self.workers = Workers()
-        self.registry = TwinRegistry(
+        self.registry = DeviceRegistry(
             patterns, self.workers, timing.probe_deadline_ms, in_use, path_cache
         )
         self.forks = ForkDetector(self.registry, self.workers, timing.probe_deadline_ms, entries)
@@ -83,6 +85,7 @@ class MemberDisks:
             version_on_members=version_on_members,
             is_only_daemon=is_only_daemon,
             now_s=now_s,
+            md_raises_block_size=md_raises_block_size,
         )
         self.registry.annotate = disks.annotate_scan
         disks.ownership.cluster_uuid = disks.cluster_uuid

@@ -47,7 +47,7 @@ WRITE_REJECTED_ERRNOS: Final = (
 EPERM from a read-only device. A reservation conflict is omitted, since it concerns the host."""
 
 
-def _open(path: str, flags: int) -> tuple[int, bool]:
+def open_direct(path: str, flags: int) -> tuple[int, bool]:
     """Open with O_DIRECT if supported (not on tmpfs). Return the fd and whether it is direct."""
     flags |= os.O_CLOEXEC | os.O_NONBLOCK  # Without O_NONBLOCK, opening a FIFO would hang.
     try:
@@ -58,21 +58,23 @@ def _open(path: str, flags: int) -> tuple[int, bool]:
     return os.open(path, flags), False
 
 
-def _open_without_udev(path: str, flags: int) -> tuple[int, bool]:
-    """Like `_open`, but reach a block device through a temporary device file that udev ignores.
+def open_without_udev(path: str, flags: int) -> tuple[int, bool]:
+    """Like `open_direct`, but reach a block device by a temporary device file that udev ignores.
 
     When a watched device file is closed after writing, udev probes the device and runs all rules.
     """
-    with suppress(OSError):  # mknod needs root. The fallback, `_open`, reports other problems.
+    with suppress(
+        OSError
+    ):  # mknod needs root. The fallback, `open_direct`, reports other problems.
         found = os.stat(path)
         if stat.S_ISBLK(found.st_mode):
             node = f"/dev/.mdcluster-{uuid4().hex}"
             os.mknod(node, stat.S_IFBLK | 0o600, found.st_rdev)
             try:
-                return _open(node, flags)
+                return open_direct(node, flags)
             finally:
                 os.unlink(node)
-    return _open(path, flags)
+    return open_direct(path, flags)
 
 
 def _aligned_buffer(length_bytes: int) -> memoryview:
@@ -119,7 +121,7 @@ class _Device:
     def __init__(self, path: str, flags: int, *, bypass_udev: bool = False) -> None:
         self.path = path
         try:
-            self._fd, self.uses_direct_io = (_open_without_udev if bypass_udev else _open)(
+            self._fd, self.uses_direct_io = (open_without_udev if bypass_udev else open_direct)(
                 path, flags
             )
         except (OSError, ValueError) as exc:  # A null byte in the path raises `ValueError`.

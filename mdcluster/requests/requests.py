@@ -25,7 +25,7 @@ from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
 from mdcluster.core.view import NodeView
 from mdcluster.devnames import array_name_of
 from mdcluster.errors import MdclusterError
-from mdcluster.members.adoption import _stand_in_paths
+from mdcluster.members.adoption import stand_in_paths
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.members import MemberDisks
@@ -146,7 +146,7 @@ class RequestBuilder:
             array_bytes = max([state.block_bytes, *(x.block_bytes for x in members.values())])
             sizes = new.block_bytes, array_bytes
             devices = self._devices
-            raises = isinstance(devices, MemberDisks) and devices._disks.md_raises_block_size
+            raises = isinstance(devices, MemberDisks) and devices.md_raises_block_size
             if refusal := block_size_refusal(
                 state, new.path, *sizes, force=args.force, md_raises=raises
             ):
@@ -331,7 +331,7 @@ class RequestBuilder:
         everywhere = [seen.stable_path or seen.path for seen in scans]
         change = await self._devices.adoption(everywhere, args.name, args.force)
         request = build.adopt(args, change, self._array_states())
-        notes = [f"{path} {survivors.STAND_IN_WARNING}" for path in _stand_in_paths(change, scans)]
+        notes = [f"{path} {survivors.STAND_IN_WARNING}" for path in stand_in_paths(change, scans)]
         history = await self._devices.with_history({x.path: x for x in scans if x.header})
         notes.append(_sharing_warning(change.state, history.values()))
         return (replace(request, warning="; ".join(filter(None, (request.warning, *notes)))),)
@@ -436,40 +436,42 @@ class RequestBuilder:
                 if why := await self._detector.why_not_use(seen):
                     raise RequestError(why)
 
+    BUILDERS: Final[Mapping[Verb, Callable[["RequestBuilder", Verb, Any], Awaitable[Changes]]]] = {
+        Verb.CREATE: _create,
+        Verb.ADOPT: _adopt,
+        Verb.RELEASE: _release,
+        Verb.ASSEMBLE: _assemble,
+        Verb.STOP: _stop,
+        Verb.FORGET: _stop,
+        Verb.ACTIVATE: _exclusive_array_changes,
+        Verb.DEACTIVATE: _exclusive_array_changes,
+        Verb.EXCLUSIVE: _exclusive_array_changes,
+        Verb.SHARED: _exclusive_array_changes,
+        Verb.READONLY: _set_readonly_or_paused,
+        Verb.READWRITE: _set_readonly_or_paused,
+        Verb.PAUSE: _set_readonly_or_paused,
+        Verb.RESUME: _set_readonly_or_paused,
+        Verb.ACTION: _sync_action,
+        Verb.SYNC_BUDGET: _sync_budget,
+        Verb.GROW: _grow,
+        Verb.MANAGE: _manage,
+        Verb.FAIL: _build_member_step,
+        Verb.REMOVE: _build_member_step,
+        Verb.ADD: _build_member_step,
+        Verb.READD: _build_member_step,
+        Verb.ATTACH: _build_member_step,
+        Verb.REPLACE: _build_member_step,
+        Verb.SPLIT: _split,
+        Verb.REJOIN: _rejoin,
+        Verb.RESOLVE_FORK: _resolve_fork,
+        Verb.ERASE: _erase,
+        Verb.TRANSFER: _transfer_writer,
+        Verb.ADMIT: _admit_voter,
+        **dict.fromkeys(FAILOVER_VERBS, _failover),
+    }
 
-BUILDERS: Final[Mapping[Verb, Callable[[RequestBuilder, Verb, Any], Awaitable[Changes]]]] = {
-    Verb.CREATE: RequestBuilder._create,
-    Verb.ADOPT: RequestBuilder._adopt,
-    Verb.RELEASE: RequestBuilder._release,
-    Verb.ASSEMBLE: RequestBuilder._assemble,
-    Verb.STOP: RequestBuilder._stop,
-    Verb.FORGET: RequestBuilder._stop,
-    Verb.ACTIVATE: RequestBuilder._exclusive_array_changes,
-    Verb.DEACTIVATE: RequestBuilder._exclusive_array_changes,
-    Verb.EXCLUSIVE: RequestBuilder._exclusive_array_changes,
-    Verb.SHARED: RequestBuilder._exclusive_array_changes,
-    Verb.READONLY: RequestBuilder._set_readonly_or_paused,
-    Verb.READWRITE: RequestBuilder._set_readonly_or_paused,
-    Verb.PAUSE: RequestBuilder._set_readonly_or_paused,
-    Verb.RESUME: RequestBuilder._set_readonly_or_paused,
-    Verb.ACTION: RequestBuilder._sync_action,
-    Verb.SYNC_BUDGET: RequestBuilder._sync_budget,
-    Verb.GROW: RequestBuilder._grow,
-    Verb.MANAGE: RequestBuilder._manage,
-    Verb.FAIL: RequestBuilder._build_member_step,
-    Verb.REMOVE: RequestBuilder._build_member_step,
-    Verb.ADD: RequestBuilder._build_member_step,
-    Verb.READD: RequestBuilder._build_member_step,
-    Verb.ATTACH: RequestBuilder._build_member_step,
-    Verb.REPLACE: RequestBuilder._build_member_step,
-    Verb.SPLIT: RequestBuilder._split,
-    Verb.REJOIN: RequestBuilder._rejoin,
-    Verb.RESOLVE_FORK: RequestBuilder._resolve_fork,
-    Verb.ERASE: RequestBuilder._erase,
-    Verb.TRANSFER: RequestBuilder._transfer_writer,
-    Verb.ADMIT: RequestBuilder._admit_voter,
-    **dict.fromkeys(FAILOVER_VERBS, RequestBuilder._failover),
-}
+
+BUILDERS: Final = RequestBuilder.BUILDERS
 """The kinds of request that become proposals, each with the method that builds its changes."""
 
 

@@ -75,10 +75,10 @@ class Backend(Protocol):
 class _LogBackend(Protocol):
     """A witness's storage that can hold a snapshot as a log."""
 
-    _block_bytes: int  # a torn write can damage every block that it touches
+    block_bytes: int  # a torn write can damage every block that it touches
     refuses_late_writes: bool
 
-    def _write_piece(self, register: Register, piece: _log.Piece) -> None:
+    def write_piece(self, register: Register, piece: _log.Piece) -> None:
         """Durably store `piece`, and `register` no earlier. Call `read` first."""
 
 
@@ -178,7 +178,7 @@ class WitnessClient:
     ) -> None:
         """Store `snapshot`. `register` is the next to write, and still describes the old one."""
         old = self._logs.get(register.snapshot_digest)
-        encoder = _log.Encoder(CODEC, backend._block_bytes)
+        encoder = _log.Encoder(CODEC, backend.block_bytes)
         log, data = encoder.update(old, snapshot, register.record.sent_ms)
         if log.size_bytes > _log.SIZE_MAX_BYTES:
             raise WitnessError(
@@ -197,7 +197,7 @@ class WitnessClient:
         assert self.id is not None
         for piece in early:
             # The register changes with each piece, so etcd refuses a delayed piece of an older log.
-            backend._write_piece(register, piece)
+            backend.write_piece(register, piece)
             self._min_expected_serials[register.record.node] = register.serial
             self._read_registers(self.id)
             register = replace(register, serial=register.serial + 1)
@@ -209,7 +209,7 @@ class WitnessClient:
             snapshot_digest=log.sha256.digest(),
             snapshot_is_log=True,
         )
-        backend._write_piece(register, last)
+        backend.write_piece(register, last)
         self._min_expected_serials[register.record.node] = register.serial
 
     def _encode(self, snapshot: WitnessSnapshot) -> tuple[bytes, bytes]:

@@ -65,7 +65,7 @@ def _snapshot_offset(slot: int, area: int) -> int:
 
 class QuorumDisk:
     kind = "disk"
-    _block_bytes = BLOCK
+    block_bytes = BLOCK
     refuses_late_writes = False
 
     def __init__(self, path: str) -> None:
@@ -148,9 +148,9 @@ class QuorumDisk:
             return device.read(offset, min(register.snapshot_bytes, SNAPSHOT_BYTES))
 
     def write(self, register: Register, snapshot: bytes | None) -> None:
-        self._write_piece(register, _log.Piece(register.snapshot_count % 2, 0, snapshot or b""))
+        self.write_piece(register, _log.Piece(register.snapshot_count % 2, 0, snapshot or b""))
 
-    def _write_piece(self, register: Register, piece: _log.Piece) -> None:
+    def write_piece(self, register: Register, piece: _log.Piece) -> None:
         node = register.record.node
         if node not in self.slots:
             self.slots[node] = self._take_slot()

@@ -21,7 +21,7 @@ _NODES_PREFIX: Final = "state/nodes/"
 
 class EtcdWitness:
     kind = "etcd"
-    _block_bytes = 1
+    block_bytes = 1
     refuses_late_writes = True
 
     def __init__(self, settings: QuorumSettings, cluster: str) -> None:
@@ -68,7 +68,7 @@ class EtcdWitness:
         values = {} if snapshot is None else {f"snapshots/{register.record.node}": snapshot}
         self._put_register(register, values)
 
-    def _write_piece(self, register: Register, piece: _log.Piece) -> None:
+    def write_piece(self, register: Register, piece: _log.Piece) -> None:
         area = f"logs/{register.record.node}/{piece.area}/"
         name = f"{area}{piece.offset_bytes:08}"
         rest = {"key": self._key(name + "\0"), "range_end": self._key(area + "\x7f")}

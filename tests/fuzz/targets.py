@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from uuid import UUID
 
+from mdcluster.compat import nbd_codec
 from mdcluster.config import clusterips
 from mdcluster.config.errors import ClusterFileError
 from mdcluster.config.keytext import encode_key
@@ -25,7 +26,6 @@ from mdcluster.metadata.errors import DeviceLocation, MetadataError
 from mdcluster.runtime import store
 from mdcluster.wire.codec import Codec
 from mdcluster.wire.errors import WireError
-from tests import nbd_codec
 
 CODEC = Codec(MESSAGES)
 WHERE = DeviceLocation("fuzz")

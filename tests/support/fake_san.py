@@ -62,7 +62,7 @@ class FakeLun:
             frozenset(self.disk.keys.values()), self.disk.reserved, self.disk.reserved
         )
 
-    def _generation(self):
+    def key_generation(self):
         return self.disk.generation
 
     def register(self, old_key, key):

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster import _clock
+from mdcluster import write_gate
 from mdcluster.config.settings import parse_settings
 from mdcluster.daemon.checks import host
 
@@ -24,8 +24,10 @@ def test_the_clock_tells_a_true_time_from_within_the_call(monkeypatch, percent):
             return kernel.awake
         return kernel.awake * percent // 100 + kernel.asleep * (clock == time.CLOCK_BOOTTIME)
 
-    monkeypatch.setattr(_clock, "time", SimpleNamespace(**vars(time) | {"clock_gettime_ns": read}))
-    clock, last_ms = _clock.UnslewedClock(), 0
+    monkeypatch.setattr(
+        write_gate, "time", SimpleNamespace(**vars(time) | {"clock_gettime_ns": read})
+    )
+    clock, last_ms = write_gate._UnslewedClock(), 0
     for _ in range(2000):
         kernel.awake += rng.choice((0, 1, 3000)) * MS
         kernel.asleep += rng.choice((0, 0, 0, 60_000)) * MS

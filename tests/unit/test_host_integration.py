@@ -40,7 +40,9 @@ def test_a_scan_leaves_out_the_volumes_on_a_cluster_array(tmp_path):
 
     (tmp_path / "self").mkdir()
     mounts = "/dev/sda1 /", "/dev/dm-2 /srv/my\\040data", "/dev/loop0 /mnt", "tmpfs /mnt/tmp"
-    (tmp_path / "self/mounts").write_text("".join(f"{line} ext4 rw 0 0\n" for line in mounts))
+    rows = enumerate(map(str.split, mounts))
+    table = "".join(f"{n} 0 0:0 / {point} rw - ext4 {source} rw\n" for n, (source, point) in rows)
+    (tmp_path / "self/mountinfo").write_text(table)
     files = "/srv/my data/a (deleted)", "/mnt/b", "/dev/md_a", "/mnt/tmp/c", "/srv/d"
     for n, file in enumerate(files):
         (block / f"loop{n}/loop").mkdir(parents=True)

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from typing import Any, Final, TypeVar
 
+from mdcluster._programs import run_program
 from mdcluster.config.localhost import local_addresses
 from mdcluster.control.json_records import from_json
 from mdcluster.control.provision import (
@@ -132,12 +133,10 @@ class Sessions(ExitStack):
 def resolve_ssh_target(target: str) -> list[str]:
     """Return the addresses that ssh would try for `target`, after applying ssh's configuration."""
     try:
-        options = subprocess.run(
-            ["ssh", "-G", "--", target], capture_output=True, text=True, timeout=30, check=False
-        ).stdout
+        options = run_program(["ssh", "-G", "--", target], timeout_s=30).stdout
         names = [x.split()[1] for x in options.splitlines() if x.startswith("hostname ")]
         found = [entry for name in names for entry in socket.getaddrinfo(name, None)]
-    except (OSError, UnicodeError, subprocess.TimeoutExpired):
+    except (OSError, UnicodeError):
         return []
     return list(dict.fromkeys(str(entry[4][0]) for entry in found))
 

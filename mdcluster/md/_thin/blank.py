@@ -37,7 +37,11 @@ class BlankFinder:
     def narrow(
         self, extents: Sequence[Range], hi_sectors: int, surveys: Collection[Survey]
     ) -> tuple[Ranges, BlankSpace]:
-        """Return `extents` without the blank space, or raise DriverError to get a small window."""
+        """Return `extents` without the blank space, and a report of that space for the core.
+
+        The core makes a window large if its space was reported as blank. Raise DriverError if much
+        of that space now holds data, so that the core retries with a window of ordinary size.
+        """
         geometry = self._geometry
         whole = needed = ranges.union(extents)
         maps = [one.mapped for one in surveys if one.mapped is not None]

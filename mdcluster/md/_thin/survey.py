@@ -9,9 +9,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
+from mdcluster import _passthrough
 from mdcluster.core.model.ranges import Range, Ranges, union
 from mdcluster.files import open_fd
-from mdcluster.md._thin import commands, luns
+from mdcluster.md._thin import luns
 from mdcluster.metadata.superblock import BLOCK, SECTOR
 
 GRAIN_SECTORS: Final = 2048
@@ -86,5 +87,5 @@ def _file_extent(fd: int, start: int, at: int) -> tuple[int, bool]:
 
 
 def _scsi_extent(fd: int, start: int, block_sectors: int, at: int) -> tuple[int, bool]:
-    end, is_unmapped = commands.lba_status(fd, (start + at) // block_sectors)
+    end, is_unmapped = _passthrough.lba_status(fd, (start + at) // block_sectors)
     return end * block_sectors - start, is_unmapped

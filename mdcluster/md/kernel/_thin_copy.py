@@ -30,7 +30,7 @@ from mdcluster.md.kernel.parts.userspace_copy import (
 from mdcluster.md.member_io import read_all, write_all
 from mdcluster.md.raid import Piece
 from mdcluster.md.scrub import Scrub
-from mdcluster.metadata.device import _open, _open_without_udev
+from mdcluster.metadata.device import open_direct, open_without_udev
 from mdcluster.metadata.superblock import SECTOR
 
 THREADS: Final = 4
@@ -140,7 +140,7 @@ def _blaming(member: AttachedMember, action: str) -> Iterator[None]:
 def _opened(member: AttachedMember, *, writes: bool) -> Iterator[int]:
     with _blaming(member, "open"):
         path = member.io_path
-        fd, _ = _open_without_udev(path, os.O_RDWR) if writes else _open(path, os.O_RDONLY)
+        fd, _ = open_without_udev(path, os.O_RDWR) if writes else open_direct(path, os.O_RDONLY)
     try:
         yield fd
     finally:

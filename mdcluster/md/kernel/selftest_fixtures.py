@@ -7,7 +7,6 @@ the loop device makes chosen ranges fail or respond slowly. Only these files are
 import mmap
 import os
 import shutil
-import subprocess
 import threading
 import time
 from collections.abc import Iterable, Iterator
@@ -16,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from mdcluster._programs import run_program
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.files import open_fd
@@ -36,18 +36,7 @@ def is_installed(tool: str) -> bool:
 
 
 def run_tool(*words: str, stdin: str | None = None) -> str:
-    try:
-        done = subprocess.run(
-            words,
-            input=stdin,
-            capture_output=True,
-            text=True,
-            timeout=TOOL_TIMEOUT_S,
-            check=False,
-            env={**os.environ, "PATH": PATH},
-        )
-    except (OSError, subprocess.SubprocessError) as error:
-        raise DriverError(f"{' '.join(words)}: {error}") from None
+    done = run_program(words, TOOL_TIMEOUT_S, stdin=stdin, env={**os.environ, "PATH": PATH})
     if done.returncode:
         raise DriverError(f"{' '.join(words)}: {done.stderr.strip() or done.returncode}")
     return done.stdout.strip()

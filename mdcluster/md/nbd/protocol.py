@@ -12,6 +12,7 @@ from enum import IntEnum, IntFlag
 from typing import Final
 
 from mdcluster.errors import MdclusterError
+from mdcluster.md.nbd import _wire
 
 REQUEST_BYTES: Final = 28
 OPTION_HEADER_BYTES: Final = 16
@@ -21,21 +22,6 @@ EXPORT_PADDING_BYTES: Final = 124  # zeros after the reply to EXPORT_NAME, omitt
 PAYLOAD_MAX_BYTES: Final = 32 << 20  # NBD's default limit on the size of a read or write
 NAME_MAX_BYTES: Final = 4096
 OPTION_MAX_BYTES: Final = 8192  # room for an export name and about 2000 information requests
-
-_GREETING_MAGIC: Final = 0x4E42444D41474943  # "NBDMAGIC"
-_OPTION_MAGIC: Final = 0x49484156454F5054  # "IHAVEOPT"
-_OPTION_REPLY_MAGIC: Final = 0x0003E889045565A9
-_REQUEST_MAGIC: Final = 0x25609513
-_REPLY_MAGIC: Final = 0x67446698
-
-_GREETING: Final = struct.Struct(">QQH")
-_CLIENT_FLAGS: Final = struct.Struct(">I")
-_OPTION: Final = struct.Struct(">QII")
-_OPTION_REPLY: Final = struct.Struct(">QIII")
-_REQUEST: Final = struct.Struct(">IHHQQI")
-_REPLY: Final = struct.Struct(">IIQ")
-_EXPORT: Final = struct.Struct(">QH")
-_BLOCK_SIZES: Final = struct.Struct(">HIII")
 
 
 class HandshakeFlag(IntFlag):
@@ -118,8 +104,8 @@ class Request:
     flags: int = 0
 
     def pack(self) -> bytes:
-        return _REQUEST.pack(
-            _REQUEST_MAGIC,
+        return _wire.REQUEST.pack(
+            _wire.REQUEST_MAGIC,
             self.flags,
             self.command,
             self.cookie,
@@ -151,7 +137,7 @@ class Export:
 
     def pack(self) -> bytes:
         """Encode the reply to EXPORT_NAME, which is also the body of NBD_INFO_EXPORT."""
-        return _EXPORT.pack(self.size_bytes, self.flags)
+        return _wire.EXPORT.pack(self.size_bytes, self.flags)
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +148,7 @@ class BlockSizes:
 
     def pack(self) -> bytes:
         """Encode a whole NBD_INFO_BLOCK_SIZE, including its type field."""
-        return _BLOCK_SIZES.pack(
+        return _wire.BLOCK_SIZES.pack(
             Info.BLOCK_SIZE, self.min_bytes, self.preferred_bytes, self.max_bytes
         )
 
@@ -187,23 +173,23 @@ class InfoRequest:
 
 def decode_request(data: bytes | memoryview) -> Request:
     _check_length(data, REQUEST_BYTES, "request")
-    magic, flags, command, cookie, offset_bytes, length_bytes = _REQUEST.unpack(data)
-    _check_magic(magic, _REQUEST_MAGIC, "request")
+    magic, flags, command, cookie, offset_bytes, length_bytes = _wire.REQUEST.unpack(data)
+    _check_magic(magic, _wire.REQUEST_MAGIC, "request")
     return Request(command, cookie, offset_bytes, length_bytes, flags)
 
 
 def encode_reply(cookie: int, error: int) -> bytes:
-    return _REPLY.pack(_REPLY_MAGIC, error, cookie)
+    return _wire.REPLY.pack(_wire.REPLY_MAGIC, error, cookie)
 
 
 def encode_greeting() -> bytes:
     flags = HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES
-    return _GREETING.pack(_GREETING_MAGIC, _OPTION_MAGIC, flags)
+    return _wire.GREETING.pack(_wire.GREETING_MAGIC, _wire.OPTION_MAGIC, flags)
 
 
 def decode_client_flags(data: bytes | memoryview) -> HandshakeFlag:
     _check_length(data, CLIENT_FLAGS_BYTES, "client flags")
-    (flags,) = _CLIENT_FLAGS.unpack(data)
+    (flags,) = _wire.CLIENT_FLAGS.unpack(data)
     known = HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES
     if flags & ~int(known):
         raise NbdProtocolError(f"unknown client flags {flags:#x}")
@@ -212,13 +198,13 @@ def decode_client_flags(data: bytes | memoryview) -> HandshakeFlag:
 
 def decode_option(data: bytes | memoryview) -> OptionHeader:
     _check_length(data, OPTION_HEADER_BYTES, "option")
-    magic, option, length_bytes = _OPTION.unpack(data)
-    _check_magic(magic, _OPTION_MAGIC, "option")
+    magic, option, length_bytes = _wire.OPTION.unpack(data)
+    _check_magic(magic, _wire.OPTION_MAGIC, "option")
     return OptionHeader(option, length_bytes)
 
 
 def encode_option_reply(option: int, reply: OptionReply, data: bytes = b"") -> bytes:
-    return _OPTION_REPLY.pack(_OPTION_REPLY_MAGIC, option, reply, len(data)) + data
+    return _wire.OPTION_REPLY.pack(_wire.OPTION_REPLY_MAGIC, option, reply, len(data)) + data
 
 
 def decode_name(data: bytes) -> str:

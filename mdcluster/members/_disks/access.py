@@ -26,6 +26,7 @@ from mdcluster.core.rules._copies.permits import Permit
 from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
+from mdcluster.files import open_fd
 from mdcluster.md import member_io
 from mdcluster.members import area, errors
 from mdcluster.members.discovery.device_scan import DeviceScan
@@ -217,8 +218,5 @@ class DiskAccess:
 
 def _image_block_bytes(path: str) -> int:
     """Return the alignment that the embedded driver needs for an image file."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
-    try:
+    with open_fd(path, os.O_RDONLY | os.O_DIRECT) as fd:
         return member_io.probe_align(fd)
-    finally:
-        os.close(fd)

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from mdcluster._mounts import mounts_of
 from mdcluster.blockdev import is_error_gate, partitions_and_holders, read_attribute
 
 DEV: Final = Path("/dev")
@@ -57,10 +58,7 @@ def _devices_on_cluster_arrays(proc: Path, sys: Path) -> set[str]:
 
 def _loop_backing_devices(proc: Path, sys: Path) -> dict[Path, str]:
     """Map each loop device to the block device that holds its file. Avoid stat, which may hang."""
-    sources = {}
-    for line in read_attribute(proc, "self/mounts").splitlines():
-        source, mount_point = (word.replace("\\040", " ") for word in line.split(" ")[:2])
-        sources[Path(mount_point)] = source
+    sources = {mount.point: mount.source for mount in mounts_of(proc / "self").values()}
     below = {}
     for loop in sys.glob("block/loop*"):
         file = read_attribute(loop, "loop/backing_file")

@@ -9,6 +9,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -58,13 +59,16 @@ class DeviceRegistry:
         self._path_cache = path_cache
         self._patterns = tuple(patterns)
         self._workers = workers
-        self._deadline_ms = scan_deadline_ms
+        self.deadline_ms = scan_deadline_ms
         self.disks_in_use = disks_in_use
         self._paths: dict[DeviceId, str] = {}
         self._identities: dict[DeviceId, DiskIdentity] = {}
         self._cluster_members: tuple[ClusterMember, ...] = ()
         self.reappeared_members: frozenset[DeviceId] = frozenset()
         """Members that md has open, but whose disk has returned under a new device number."""
+        self.twins: Mapping[DeviceId, list[str]] = {}
+        """The paths of each device UUID that the latest scan found more than once."""
+        self._listed: tuple[str, ...] = ()
         self.absent: set[DeviceId] = set()
         """Devices that once had a path, but that the latest scan did not find."""
         self._path_hints = {} if path_cache is None else load_path_cache(path_cache)
@@ -151,7 +155,7 @@ class DeviceRegistry:
             return
         save = partial(save_path_cache, self._path_cache, known)
         try:
-            await self._workers.run(str(self._path_cache), self._deadline_ms, save)
+            await self._workers.run(str(self._path_cache), self.deadline_ms, save)
             self._cached_paths = known
         except (OSError, IoTimeoutError) as error:
             log.warning(
@@ -169,7 +173,7 @@ class DeviceRegistry:
         async with self._scan_semaphore:
             try:
                 read = partial(scan_device, path, probe=probe)
-                return self.annotate(await self._workers.run(path, self._deadline_ms, read))
+                return self.annotate(await self._workers.run(path, self.deadline_ms, read))
             except IoTimeoutError as error:
                 return DeviceScan(path, problem=str(error))
 
@@ -203,9 +207,7 @@ class DeviceRegistry:
             named = (*hints, *self._path_hints.values(), *self._paths.values())
             try:
                 search = partial(candidate_paths, self._patterns, named, skip)
-                paths = await self._workers.run(
-                    _DEVICE_LISTING_TASK_NAME, self._deadline_ms, search
-                )
+                paths = await self._workers.run(_DEVICE_LISTING_TASK_NAME, self.deadline_ms, search)
             except IoTimeoutError:
                 paths = tuple(dict.fromkeys(named))  # Listing devices hung, so use the known paths.
             scans = await self.scan_devices(paths, probe=False)
@@ -214,10 +216,21 @@ class DeviceRegistry:
             self._last_scan, self._skipped_members = (self._scans_begun, scans), skipped
             return scans
 
+    async def scan_if_disks_changed(self) -> None:
+        """Scan if a disk has come or gone, so that an idle node reads no foreign disk."""
+        with suppress(IoTimeoutError):
+            search = partial(candidate_paths, self._patterns)
+            listed = await self._workers.run("search for new disks", self.deadline_ms, search)
+            if listed != self._listed:
+                self._listed = listed
+                await self.scan()
+
     def _open_members_to_skip(
         self, devices: Collection[DeviceId], paths: Collection[str]
     ) -> dict[DeviceId, DiskIdentity]:
         """Return the members that md has open at a known path, except `devices` and `paths`."""
+        # A member has a clone, rather than a new name, only if both disks can be read.
+        devices = {*devices, *self.twins, *self.reappeared_members}
         return {
             device: identity
             for device, identity in self.disks_in_use().items()
@@ -238,6 +251,8 @@ class DeviceRegistry:
             }:
                 if device is not None:
                     seen.setdefault(device, []).append(one)
+        paths = {d: [one.path for one in same if one.device == d] for d, same in seen.items()}
+        self.twins = {device: same for device, same in paths.items() if len(same) > 1}
         in_use = self.disks_in_use()
         self.absent = {*self._paths, *self._cached_paths} - seen.keys() - in_use.keys()
         self.reappeared_members = frozenset(

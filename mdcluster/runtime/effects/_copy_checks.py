@@ -29,7 +29,7 @@ class CopyChecks:
 
     @property
     def _deadline_ms(self) -> int:
-        return self.disks.registry._deadline_ms
+        return self.disks.registry.deadline_ms
 
     async def find_old_copy(
         self, state: ArrayState, commit: CommitVersion, on_members: CommitVersion

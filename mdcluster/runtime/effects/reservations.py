@@ -4,13 +4,14 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import DeviceClaim
+from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.errors import MdclusterError
-from mdcluster.fence._unlisted_members import UnlistedMembers
 from mdcluster.fence.registrations import Registrations
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.discovery.registry import DeviceRegistry
@@ -25,14 +26,21 @@ _POLL_MAX_S = 30.0
 
 
 class MemberReservations:
-    """Registers this host's reservation key on the members listed in `[fence] reservations`."""
+    """Registers this host's reservation key on the members listed in `[fence] reservations`.
+    Given the `cluster`, it also lists the other members for `[fence] reserve_all_members`."""
 
-    def __init__(self, registrations: Registrations, registry: DeviceRegistry) -> None:
+    def __init__(
+        self,
+        registrations: Registrations,
+        registry: DeviceRegistry,
+        *,
+        cluster: Callable[[], ClusterState] | None = None,
+    ) -> None:
         self._registrations = registrations
         self._registry = registry
         self.find_preempted_member = registrations.preempted_member
         self.problems: dict[DeviceId, str] = {}  # why fencing by reservation would fail on a member
-        self._unlisted: UnlistedMembers | None = None
+        self._cluster = cluster
         self._next_search_s = 0.0
         registry.after_scan = self._after_scan
 
@@ -51,20 +59,24 @@ class MemberReservations:
         return None if locked else scan
 
     async def _may_register(self, scan: DeviceScan) -> bool:
-        unlisted = self._unlisted
         is_empty = scan.superblock is None and not scan.size_bytes
-        if unlisted and (scan.problem or is_empty):
-            return await unlisted.on_unreadable(scan.path)
-        if unlisted and scan.header and scan.superblock and scan.superblock.has_guard_bit:
-            await unlisted.on_header(scan.path, str(scan.header.cluster_uuid))
+        if self._cluster and (scan.problem or is_empty):
+            nodes = (voter.node for voter in self._cluster().voters if voter.node)
+            return await self._registrations.list_unreadable(scan.path, nodes)
+        if self._cluster and scan.header and scan.superblock and scan.superblock.has_guard_bit:
+            if str(scan.header.cluster_uuid) == self._cluster().uuid:
+                with suppress(MdclusterError):
+                    await self._registrations.list_member(scan.path)
+            else:
+                self._registrations.unlist(scan.path)
         return self._registrations.is_listed(scan.path)
 
     async def register(self, claims: Sequence[DeviceClaim], *, running: bool) -> str:
         """Register this host's reservation key on each device. Return an error message, or ''."""
         try:
             for claim in claims:
-                if self._unlisted and (found := self._registry.path_of(claim.device)):
-                    await self._unlisted.on_member(found)
+                if self._cluster and (found := self._registry.path_of(claim.device)):
+                    await self._registrations.list_member(found)
                 for path in self.paths_of([claim.device]):
                     verify = bool(claim.nonce) or not running
                     await self._registrations.register(path, verify=verify)
@@ -110,7 +122,7 @@ class MemberReservations:
         path = self._registry.path_of(device)
         if path is None:
             return
-        if self._unlisted and self._unlisted.lacks(path):
+        if self._cluster and self._registrations.needs_listing(path):
             # The path may lead to another disk by now, so only its metadata can list it.
             await self._registry.scan_device(path, probe=False)
         try:

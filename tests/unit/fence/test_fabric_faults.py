@@ -6,8 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from mdcluster.core.model.ids import Incarnation
-from mdcluster.fence._unlisted_members import UnlistedMembers
 from mdcluster.fence.pr_commands import ReservationError, key_of
+from mdcluster.members.discovery.device_scan import DeviceScan
+from mdcluster.runtime.effects.reservations import MemberReservations
 from tests.support.fake_san import FakeLun, San
 
 
@@ -47,37 +48,46 @@ async def test_a_fence_lasts_although_all_paths_are_replaced_at_that_moment(tmp_
 def host(tmp_path):
     san = San(tmp_path)
     registrations = san.daemon("a")
-    registrations.device_patterns, registrations._takes_all_members = [san.d1], True
+    registrations.device_patterns, registrations.reserve_all_members = [san.d1], True
     cluster = SimpleNamespace(uuid="ours", voters=[SimpleNamespace(node=name) for name in "ab"])
-    return san, registrations, UnlistedMembers(registrations, lambda: cluster)
+    reservations = MemberReservations(registrations, SimpleNamespace(), cluster=lambda: cluster)
+    return san, registrations, reservations._may_register
+
+
+def member_of(cluster_uuid, path):
+    superblock, header = (
+        SimpleNamespace(has_guard_bit=True),
+        SimpleNamespace(cluster_uuid=cluster_uuid),
+    )
+    return SimpleNamespace(path=path, problem="", superblock=superblock, header=header)
 
 
 @pytest.mark.parametrize(("setting", "supported"), [(True, True), (True, False), (False, True)])
 async def test_an_unlisted_member_counts_if_it_can_and_may(host, setting, supported):
-    san, registrations, unlisted = host
+    san, registrations, may_register = host
     disk = san.disks[san.d2]
-    registrations._takes_all_members, disk.supported = setting, supported
+    registrations.reserve_all_members, disk.supported = setting, supported
     for broken in (True, False):
         disk.broken = broken
-        await unlisted.on_header(san.d2, "ours")
+        await may_register(member_of("ours", san.d2))
         assert registrations.is_listed(san.d2) == (setting and supported and not broken)
 
 
 @pytest.mark.parametrize("was_member", [False, True])
 @pytest.mark.parametrize("holder", ["b", "stranger"])
 async def test_a_reserved_disk_is_known_by_its_keys(host, holder, was_member):
-    san, registrations, unlisted = host
+    san, registrations, may_register = host
     if was_member:
-        await unlisted.on_member(san.d2)
+        await registrations.list_member(san.d2)
     await san.daemon(holder).reserve(san.d2)
-    assert await unlisted.on_unreadable(san.d2) == (holder == "b")
+    assert await may_register(DeviceScan(san.d2, problem="reserved")) == (holder == "b")
     assert registrations.is_listed(san.d2) == (holder == "b" or was_member)
     san.disks[san.d2].broken = True
-    assert not await unlisted.on_unreadable(san.d2)
+    assert not await may_register(DeviceScan(san.d2, problem="reserved"))
 
 
 async def test_a_member_of_another_cluster_does_not_count(host):
-    san, registrations, unlisted = host
+    san, registrations, may_register = host
     for uuid in ("theirs", "ours", "theirs"):
-        await unlisted.on_header(san.d2, uuid)
+        await may_register(member_of(uuid, san.d2))
         assert registrations.is_listed(san.d2) == (uuid == "ours")

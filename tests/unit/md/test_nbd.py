@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster.compat import nbd_codec
 from mdcluster.errors import MdclusterError
 from mdcluster.md.nbd import protocol as proto
 from mdcluster.md.nbd.protocol import (
@@ -30,7 +31,6 @@ from mdcluster.md.nbd.protocol import (
     Request,
 )
 from mdcluster.md.nbd.server import NbdLimits, NbdServer, NbdServerError
-from tests import nbd_codec
 from tests.nbd_client import (
     NbdClient,
     NbdConnectError,

@@ -9,9 +9,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster import blockdev
+from mdcluster import _passthrough, blockdev
 from mdcluster.core.model.array import MemberState, SyncKind
-from mdcluster.md._thin import commands, luns
+from mdcluster.md._thin import luns
 from mdcluster.md._thin.blank import BlankFinder
 from mdcluster.md._thin.survey import Query, Survey, survey_member
 from mdcluster.md._thin.zeroes import parts_to_write
@@ -153,7 +153,7 @@ def test_a_huge_window_is_abandoned_if_the_storage_stops_answering():
     ],
 )
 def test_only_a_clear_answer_for_that_block_counts(answer, expected):
-    assert commands.parse_lba_status(struct.pack(">I4xQIB3x", *answer), 100) == expected
+    assert _passthrough.parse_lba_status(struct.pack(">I4xQIB3x", *answer), 100) == expected
 
 
 def test_a_namespace_must_be_thin_and_read_zeroes():

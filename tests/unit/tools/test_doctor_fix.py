@@ -224,9 +224,9 @@ def test_keys_that_a_power_loss_erases(host, monkeypatch):
     reserved = f"[fence]\nreservations=['{host.root}/disk']"
     assert not host.advice(reserved)
     for answer, is_named in ((b"\0\x08\x1c", True), (b"\0\x08\x1d", False)):
-        monkeypatch.setattr(_power_loss, "_pr_in_with_header", lambda *_, answer=answer: answer)
+        monkeypatch.setattr(_power_loss, "reserve_in", lambda *_, answer=answer: answer)
         assert ("power loss" in host.advice(reserved)) == is_named
-    monkeypatch.setattr(_power_loss, "_nvme_capabilities", {1: 0xFE, 2: 0xFF}.get)
+    monkeypatch.setattr(_power_loss, "identify_namespace", lambda fd: bytes([*[0] * 31, 0xFD + fd]))
     assert [*map(_power_loss._of_nvme, (1, 2))] == [KeyPersistence.FORGOTTEN, KeyPersistence.KEPT]
 
 

@@ -169,12 +169,12 @@ def test_a_timeout_costs_a_new_log_only_if_the_write_could_land_later(connect, h
     store(client, commits)
 
     def time_out(*args):
-        del client.backend._write_piece
+        del client.backend.write_piece
         if has_landed:
-            client.backend._write_piece(*args)
+            client.backend.write_piece(*args)
         raise WitnessError("timed out")
 
-    client.backend._write_piece = time_out
+    client.backend.write_piece = time_out
     with pytest.raises(WitnessError, match="timed out"):
         store(client, commits := commit(commits, 1))
     logs = store(client, commits := commit(commits, 2)).snapshot_count

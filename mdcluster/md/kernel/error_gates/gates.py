@@ -9,13 +9,13 @@ import mmap
 import os
 import select
 import shutil
-import subprocess
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from queue import SimpleQueue
 from typing import Final, NamedTuple
 
+from mdcluster._programs import run_program
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.error_gates._read_errors import ReadErrorPasses
 from mdcluster.md.kernel.error_gates.device import GateDevice
@@ -63,10 +63,7 @@ def has_multipath() -> bool:
 
 def _modprobe(*arguments: str) -> bool:
     command = [shutil.which("modprobe") or "/sbin/modprobe", "--all", *arguments, *MODULES]
-    try:
-        return not subprocess.run(command, check=False, capture_output=True, timeout=30).returncode
-    except (OSError, subprocess.SubprocessError):
-        return False
+    return run_program(command, timeout_s=30).returncode == 0
 
 
 def is_reachable(disk: Disk) -> bool:

@@ -1,4 +1,4 @@
-"""Fixes that switch the write cache of a SCSI disk off."""
+"""Fixes for the write caches and kernel settings that are unsafe with md or its error gates."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,6 +9,8 @@ from mdcluster.daemon._tuning.fix import Fix, on_new_disk, udev_fix, udev_patter
 
 _ATTRIBUTE = "scsi_disk/*/cache_type"
 _WITHOUT_WRITE_CACHE = {"write back": "write through", "write back, no read (daft)": "none"}
+_TIMEOUT = "parameters/queue_if_no_path_timeout_secs"
+_PANIC = "proc/sys/kernel/panic_on_warn"
 
 
 def cache_fixes(disk: Path) -> Iterator[Fix]:
@@ -26,3 +28,15 @@ def cache_fixes(disk: Path) -> Iterator[Fix]:
                 f'ATTR{{wwid}}=="{wwid}", {udev_write(_ATTRIBUTE, mode)}\n'
             )
             yield udev_fix(Remedy.CACHE, wwid, rules, attribute, mode)
+
+
+def gate_fixes(root: Path) -> Iterator[Fix]:
+    module = root / "sys/module/dm_multipath"
+    if read_attribute(module, _TIMEOUT) not in ("", "0"):
+        # Unlike modprobe.d, a rule also overrides the kernel's command line and the initramfs.
+        event = f'ACTION=="add", SUBSYSTEM=="module", KERNEL=="{module.name}"'
+        rule = f'{event}, ATTR{{{_TIMEOUT}}}="0"\n'
+        yield udev_fix(Remedy.GATE_TIMEOUT, module.name, rule, module / _TIMEOUT, "0")
+    if read_attribute(root, _PANIC) not in ("", "0"):
+        file, text = "etc/sysctl.d/zz-mdcluster.conf", "kernel.panic_on_warn = 0\n"
+        yield Fix(Remedy.PANIC, file, text, attribute=root / _PANIC, value="0")

@@ -1,0 +1,34 @@
+"""The mounts that a process sees. Reading them never waits for a file system."""
+
+import re
+from functools import lru_cache
+from pathlib import Path
+from typing import NamedTuple
+
+from mdcluster.blockdev import read_attribute
+
+
+class Mount(NamedTuple):
+    number: str  # MAJOR:MINOR, which is not a block device's for btrfs and overlays
+    point: Path
+    source: str  # a device, or an overlay's upper directory
+
+
+def mounts_of(process: Path) -> dict[str, Mount]:
+    return _parse_mounts(read_attribute(process, "mountinfo"))
+
+
+@lru_cache
+def _parse_mounts(table: str) -> dict[str, Mount]:
+    """Parse proc_pid_mountinfo(5) into mounts by their IDs."""
+    mounts = {}
+    for line in filter(None, table.split("\n")):
+        mount_id, _, number, _, point, *rest = line.split(" ")
+        upper = re.search(r"\bupperdir=([^,]+)", rest[-1])
+        source = upper[1] if upper else rest[rest.index("-") + 2]
+        mounts[mount_id] = Mount(number, Path(unescape(point)), unescape(source))
+    return mounts
+
+
+def unescape(text: str) -> str:
+    return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), text)

@@ -1,0 +1,76 @@
+"""The SCSI and NVMe queries for which Linux has no ioctl. They block, or raise OSError."""
+
+import ctypes
+import errno
+import fcntl
+import struct
+
+RESPONSE_BYTES = 32 * 1024
+SG_IO = 0x2285
+SG_HEADER = struct.Struct("@iiBBHIPPPIIiPBBBBHHiII0P")
+SG_FROM_DEVICE = -3
+# The positions in `SG_HEADER` of the target, host and driver statuses.
+SG_STATUS_INDEXES = (13, 17, 18)
+REPORT_CAPABILITIES = 2
+NVME_IOCTL_ID = 0x4E40
+NVME_IOCTL_IO_CMD = 0xC0484E43
+NVME_COMMAND = struct.Struct("=BBHIIIQQII6III")
+_NVME_IOCTL_ADMIN_CMD = 0xC0484E41
+_NVME_IDENTIFY = 0x06
+RESCAP = 31  # the offset of the reservation capabilities in Identify Namespace
+NVME_REPORT = 0x0E
+COMMAND_ATTEMPTS = 4
+"""How often a command is tried, because each pending SCSI UNIT ATTENTION fails one command."""
+_LBA_STATUS = struct.Struct(">I4xQIB3x")  # the header and one descriptor
+_DEALLOCATED, _ANCHORED = 1, 2
+
+
+def reserve_in(fd: int, action: int) -> bytes:
+    request = struct.pack(">BB5xHx", 0x5E, action, RESPONSE_BYTES)
+    return _scsi_read(fd, "PERSISTENT RESERVE IN", request, RESPONSE_BYTES, COMMAND_ATTEMPTS)
+
+
+def lba_status(fd: int, block: int) -> tuple[int, bool]:
+    """Return the end of the extent at `block`, and whether it is unmapped."""
+    request = struct.pack(">BBQI2x", 0x9E, 0x12, block, _LBA_STATUS.size)
+    answer = _scsi_read(fd, "GET LBA STATUS", request, _LBA_STATUS.size, attempts=3)
+    return parse_lba_status(answer, block)
+
+
+def parse_lba_status(answer: bytes, block: int) -> tuple[int, bool]:
+    length, first, count, status = _LBA_STATUS.unpack(answer)
+    if length + 4 < _LBA_STATUS.size or not first <= block < first + count:
+        return block + 1, False  # tgt reports a count of 0 for a multiple of 2**32 blocks.
+    return first + count, status & 0x0F in (_DEALLOCATED, _ANCHORED)
+
+
+def identify_namespace(fd: int) -> bytes | None:
+    return _nvme_read(fd, _NVME_IOCTL_ADMIN_CMD, _NVME_IDENTIFY, 4096, (0, 0))
+
+
+def reservation_report(fd: int, extended: int) -> bytes | None:
+    dwords = RESPONSE_BYTES // 4 - 1, extended
+    return _nvme_read(fd, NVME_IOCTL_IO_CMD, NVME_REPORT, RESPONSE_BYTES, dwords)
+
+
+def _scsi_read(fd: int, name: str, request: bytes, length_bytes: int, attempts: int) -> bytes:
+    command = ctypes.create_string_buffer(request, len(request))
+    data = ctypes.create_string_buffer(length_bytes)
+    where = ctypes.addressof(data), ctypes.addressof(command)
+    fields = ord("S"), SG_FROM_DEVICE, len(command), 0, 0, len(data), *where, *[0] * 14
+    for _ in range(attempts):
+        header = bytearray(SG_HEADER.pack(*fields))
+        fcntl.ioctl(fd, SG_IO, header)
+        if not any(SG_HEADER.unpack(header)[index] for index in SG_STATUS_INDEXES):
+            return data.raw
+    raise OSError(errno.EIO, f"{name} has failed")
+
+
+def _nvme_read(
+    fd: int, ioctl: int, opcode: int, length_bytes: int, dwords: tuple[int, int]
+) -> bytes | None:
+    """Send a command with these dwords 10 and 11. Return None if the controller refuses it."""
+    data, namespace = ctypes.create_string_buffer(length_bytes), fcntl.ioctl(fd, NVME_IOCTL_ID)
+    head = opcode, 0, 0, namespace, 0, 0, 0, ctypes.addressof(data), 0, len(data)
+    status = fcntl.ioctl(fd, ioctl, bytearray(NVME_COMMAND.pack(*head, *dwords, *[0] * 6)))
+    return data.raw if status == 0 else None
