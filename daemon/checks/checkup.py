@@ -23,8 +23,7 @@ from mdcluster.core.model import _syncs
 from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
 from mdcluster.core.model.cures import DEVICE, mdcadm
 from mdcluster.core.view import NodeView
-from mdcluster.daemon._failover.takeover_time import takeover_advice
-from mdcluster.daemon.checks._advice import daemon_advice
+from mdcluster.daemon.checks._advice import daemon_advice, takeover_advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
 from mdcluster.daemon.reloading import settings_after_reload
 from mdcluster.fence.agent import AgentFence

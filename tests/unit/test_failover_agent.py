@@ -13,7 +13,7 @@ from mdcluster.daemon._failover.check import host_problems
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.names import mount_unit_name, spec_problems
 from mdcluster.daemon._failover.records import HostSetup, Job, Plan, Spec, Volume
-from mdcluster.daemon._failover.takeover_time import takeover_advice
+from mdcluster.daemon.checks._advice import takeover_advice
 from tests.support.failover_host import MOUNT_LINE, FakeHost
 from tests.timings import TIMEOUT_S
 

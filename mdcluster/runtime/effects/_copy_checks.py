@@ -27,10 +27,6 @@ class CopyChecks:
     driver: Driver
     disks: MemberDisks
 
-    @property
-    def _deadline_ms(self) -> int:
-        return self.disks.registry.deadline_ms
-
     async def find_old_copy(
         self, state: ArrayState, commit: CommitVersion, on_members: CommitVersion
     ) -> views.OldCopy | None:
@@ -41,7 +37,7 @@ class CopyChecks:
             least = views.version_to_find(state, member, commit, on_members)
             expected = ExpectedMetadata(state.uuid, member.device, least, None)
             read = partial(find_foreign_write, path, expected)
-            found = await self.disks.workers.run(path, self._deadline_ms, read)
+            found = await self.disks.workers.run(path, self.disks.registry.deadline_ms, read)
             if not isinstance(found, views.OldCopy):
                 return None
             cause = f"{path} is an old copy, without the writer's commit (events {least.events})"
@@ -90,7 +86,9 @@ class CopyChecks:
             expected = self.disks.expected_metadata(state.uuid).get(device)
             read = partial(_read_source, path, state, member, expected)
             with suppress(*EXPECTED_ERRORS):
-                return await self.disks.workers.run(f"{path} (data)", self._deadline_ms, read)
+                return await self.disks.workers.run(
+                    f"{path} (data)", self.disks.registry.deadline_ms, read
+                )
         return Finding.UNREACHABLE
 
 
