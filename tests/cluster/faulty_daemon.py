@@ -212,7 +212,7 @@ class TracedDriver(EmbeddedDriver):
 
 
 def open_or_fail(path: str, flags: int) -> tuple[int, bool]:
-    """Replace `device._open`, through which metadata I/O, probes and scans open all members."""
+    """Replace `open_direct`, through which metadata I/O, probes and scans open all members."""
     if RECORDER.injects_eio(os.path.basename(path)):
         raise OSError(errno.EIO, "Input/output error (injected)", path)
     return _OPEN(path, flags)
@@ -256,11 +256,11 @@ def survey_if_thin(*arguments):
     return survey_member(*arguments) if (RECORDER.directory / "thin").exists() else Survey()
 
 
-_OPEN = device._open
+_OPEN = device.open_direct
 _APPEND = Store.append
 
 if __name__ == "__main__":
-    setattr(device, "_open", open_or_fail)  # noqa: B010
+    setattr(device, "open_direct", open_or_fail)  # noqa: B010
     setattr(startup, "WriteGate", TracedGate)  # noqa: B010 - `startup` does not export this name
     setattr(opening, "EmbeddedDriver", TracedDriver)  # noqa: B010
     setattr(Store, "append", slow_append)  # noqa: B010
