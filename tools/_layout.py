@@ -4,24 +4,29 @@ Modules that load `re` are imported on demand, because it slows the start of eve
 """
 
 import os
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Final, TextIO
+from collections.abc import Iterator
+from typing import Final, Self, TextIO
 
+from mdcluster.core.model._message_parts import parts_of
 from mdcluster.core.model.cures import Cure
-
-if TYPE_CHECKING:
-    from re import Match
+from mdcluster.formatting import printable
 
 _DEFAULT_COLUMNS: Final = 80
 _TEXT_COLUMNS_MIN: Final = 20
-_UUID: Final = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
-_SHELL_WORD: Final = r"""(?:(?:'[^']*'|"'")+|[^\s;']*[^\s;,'])"""
 
 
 class CommandLine(str):
     """An output line that holds one shell command, and so must not be wrapped like text."""
 
-    __slots__ = ()
+    words: tuple[str, ...]
+    comment: str
+
+    def __new__(cls, indent: str, words: tuple[str, ...], node: str) -> Self:
+        comment = f"# on {printable(node)}" if node else ""
+        words = tuple(map(printable, words))
+        self = super().__new__(cls, f"{indent}{Cure((words,))}  {comment}".rstrip())
+        self.words, self.comment = words, comment
+        return self
 
 
 def terminal_width(stream: TextIO) -> int:
@@ -49,37 +54,29 @@ def wrap(text: str, width: int, prefix: str, indent: str) -> list[str]:
 
 
 def message_lines(
-    text: str, cures: Iterable[Cure], width: int, prefix: str, indent: str
+    text: str, cures: tuple[Cure, ...], width: int, prefix: str, indent: str
 ) -> Iterator[str]:
     """Like `wrap`, but give each command of `cures` one unbroken line, so that it can be pasted."""
-    is_started = False
-    for cure in cures:
-        if not (found := _find(cure, text)):
-            continue
-        before, text = text[: found.start()], text[found.end() :].lstrip(" ;,")
-        # "run COMMAND first" would leave one word below the command.
-        before += "first " if found["first"] else ""
-        if lead := (before + (found["verb"] or "")).rstrip(" :,"):
-            yield from wrap(f"{lead}:", width, indent if is_started else prefix, indent)
-        comment = f"  # on {cure.node}" if cure.node else ""
-        for number in range(len(cure.commands)):
-            yield CommandLine(f"{indent}    {found[f'command{number}']}{comment}")
-        is_started = True
-    if text or not is_started:
-        yield from wrap(text, width, indent if is_started else prefix, indent)
+    prose, shown = [""], []
+    for part in parts_of(text, cures):
+        if isinstance(part, Cure):
+            shown.append(part)
+            prose.append("")
+        else:
+            prose[-1] += part
+    lead = prose[0]
+    for cure, following in zip(shown, prose[1:], strict=True):
+        lead, rest = _around_command(lead, following)
+        yield from wrap(f"{lead}:", width, prefix, indent) if lead else ()
+        yield from (CommandLine(f"{indent}    ", words, cure.node) for words in cure.commands)
+        lead, prefix = rest, indent
+    if lead or not shown:
+        yield from wrap(lead, width, prefix, indent)
 
 
-def _find(cure: Cure, text: str) -> "Match[str] | None":
-    """Find `str(cure)`, in which the daemon may have replaced members' UUIDs with their paths."""
-    import re  # noqa: PLC0415
-    import shlex  # noqa: PLC0415
-
-    def pattern(word: str) -> str:
-        return _SHELL_WORD if re.fullmatch(_UUID, word) else re.escape(shlex.quote(word))
-
-    commands = ", then ".join(
-        f"(?P<command{number}>{' '.join(map(pattern, words))})"
-        for number, words in enumerate(cure.commands)
-    )
-    where = re.escape(f" on {cure.node}") if cure.node else ""
-    return re.search(rf"(?P<verb>\brun )?{commands}{where}(?P<first> first\b)?", text)
+def _around_command(before: str, after: str) -> tuple[str, str]:
+    """Drop the punctuation around a command, and leave no lone "first" below it."""
+    if after.startswith(" first"):
+        verb = "run " if before.endswith("run ") else ""
+        before, after = f"{before.removesuffix(verb)}first {verb}", after.removeprefix(" first")
+    return before.rstrip(" :,"), after.lstrip(" ;,")

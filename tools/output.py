@@ -48,7 +48,8 @@ class Output:
         prefix = f"{PROGRAM_NAME}: "
         lines = [prefix + one_line(text)]
         if width := terminal_width(self.err):
-            lines = [*message_lines(one_line(text), cures_of(text), width, prefix, "  ")]
+            safe = text if text.isprintable() else one_line(text)
+            lines = [*message_lines(safe, cures_of(text), width, prefix, "  ")]
         with suppress(OSError):  # A failure of stderr cannot be reported anywhere.
             self.err.write("".join(f"{line}\n" for line in lines))
             self.err.flush()

@@ -26,6 +26,10 @@ class InvalidValueError(ValueError):
     """A setting has an invalid value. The message describes the expected values."""
 
 
+class MisspeltValueError(InvalidValueError):
+    """A value resembles a valid one, so the message ends with a question."""
+
+
 class ConfigError(MdclusterError):
     """The configuration of this node cannot be used."""
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from mdcluster.config.clusterips import did_you_mean
-from mdcluster.config.errors import InvalidValueError
+from mdcluster.config.errors import InvalidValueError, MisspeltValueError
 from mdcluster.core.timing import Timing
 
 PROVIDERS = ("reboot", "agent", "watchdog", "process", "reservation")
@@ -90,8 +90,9 @@ def parse_order(value: object) -> tuple[str, ...]:
     for word in value:
         if not isinstance(word, str) or word not in PROVIDERS:
             hint = did_you_mean(word, PROVIDERS) if isinstance(word, str) else ""
+            kind = MisspeltValueError if hint else InvalidValueError
             hint = "; it always comes last" if word == "manual" else hint
-            raise InvalidValueError(f"any of {', '.join(PROVIDERS)}, not {ascii(word)[:60]}{hint}")
+            raise kind(f"any of {', '.join(PROVIDERS)}, not {ascii(word)[:60]}{hint}")
     if len(set(value)) < len(value):
         raise InvalidValueError("each provider once")
     return tuple(value)

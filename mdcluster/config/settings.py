@@ -13,7 +13,13 @@ from typing import Any
 
 from mdcluster.config import _failover, fencing, metrics, quorum
 from mdcluster.config.clusterips import did_you_mean
-from mdcluster.config.errors import ERRORS_MAX, ConfigProblem, InvalidValueError, SettingsError
+from mdcluster.config.errors import (
+    ERRORS_MAX,
+    ConfigProblem,
+    InvalidValueError,
+    MisspeltValueError,
+    SettingsError,
+)
 from mdcluster.config.fencing import AgentSettings, FenceSettings
 from mdcluster.config.metrics import MetricsSettings
 from mdcluster.config.quorum import QuorumSettings
@@ -218,9 +224,8 @@ def _choice_validator(*words: str) -> Callable[[object], str]:
 
     def check(value: object) -> str:
         if not isinstance(value, str) or value not in words:
-            raise InvalidValueError(
-                expected + (did_you_mean(value, words) if isinstance(value, str) else "")
-            )
+            question = did_you_mean(value, words) if isinstance(value, str) else ""
+            raise (MisspeltValueError if question else InvalidValueError)(expected + question)
         return value
 
     return check
@@ -421,8 +426,9 @@ class _SettingsReader:
             try:
                 values[key] = checks[key](value)
             except InvalidValueError as error:
-                text = f"{name}.{key}: expected {error}; found {_describe_value(value)}"
-                self._add_error(name, key, text.replace("?; found", "? Found", 1))
+                found = " Found" if isinstance(error, MisspeltValueError) else "; found"
+                text = f"{name}.{key}: expected {error}{found} {_describe_value(value)}"
+                self._add_error(name, key, text)
         return values
 
     def _read_sites(self, table: object) -> SiteSettings:

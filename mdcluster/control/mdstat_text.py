@@ -51,8 +51,8 @@ class MdstatRenderer:
     def __init__(self) -> None:
         self._kernel_text = self._text = ""
         self._arrays: tuple[MdstatArray, ...] | None = None
-        # Maps id(array) to the array, its device name and its rendered text.
-        self._array_texts: dict[int, tuple[MdstatArray, str, str]] = {}
+        # Maps id(array) to the array, its device name and its lines.
+        self._array_texts: dict[int, tuple[MdstatArray, str, list[str]]] = {}
 
     def render(self, arrays: Sequence[MdstatArray], kernel: str) -> str:
         if (tuple(arrays), kernel) != (self._arrays, self._kernel_text):
@@ -68,17 +68,21 @@ class MdstatRenderer:
         needed = [f"raid{array.level}" for array in arrays] if names else _PERSONALITIES
         names += [name for name in dict.fromkeys(needed) if name not in names]
         head = f"{_PERSONALITIES_PREFIX} {''.join(f'[{name}] ' for name in names)}"
-        blocks = [text for _, _, text in texts]
-        if (eta_s := eta_of_all_syncs_s(arrays)) is not None:
-            # The line has no word that monitoring tools would take for a running sync.
-            note = f"\t{_DELAYED}\n      queued; all arrays finish in {_minutes(eta_s)}"
-            blocks = [text.replace(f"\t{_DELAYED}", note) for text in blocks]
+        eta_s = eta_of_all_syncs_s(arrays)
+        # The line has no word that monitoring tools would take for a running sync.
+        note = [] if eta_s is None else [f"      queued; all arrays finish in {_minutes(eta_s)}"]
+        blocks = []
+        for array, _, lines in texts:  # A running array's third line describes its sync.
+            is_queued = array.sync and array.sync.delayed and array.state != ArrayStateName.INACTIVE
+            blocks += [*lines[:3], *note, *lines[3:]] if is_queued else lines
         return "\n".join([head, *others, *blocks, unused]) + "\n"
 
 
-def _render_array(array: MdstatArray, second_lines: dict[str, str]) -> tuple[MdstatArray, str, str]:
+def _render_array(
+    array: MdstatArray, second_lines: dict[str, str]
+) -> tuple[MdstatArray, str, list[str]]:
     device = _device_name(array, second_lines)
-    return array, device, "\n".join(_array_lines(array._replace(device=device)))
+    return array, device, list(_array_lines(array._replace(device=device)))
 
 
 def _device_name(array: MdstatArray, second_lines: dict[str, str]) -> str:

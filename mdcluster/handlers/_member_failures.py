@@ -21,6 +21,7 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.view import NodeView
 from mdcluster.runtime import observe
+from mdcluster.runtime.change_events import Requesters
 from mdcluster.runtime.history import ENTRIES_MAX
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.status import views
@@ -68,7 +69,7 @@ class MemberFailures:
     def of_array(self, state: ArrayState) -> tuple[FailureInfo, ...]:
         return tuple(summarize(state, self._failures, int(time.time())))
 
-    def on_change(self, before: ArrayState, after: ArrayState, by: str) -> None:
+    def on_change(self, before: ArrayState, after: ArrayState, by: Requesters) -> None:
         """Note new failures. A node that was away sees the sum of many commits."""
         for old in before.members:
             new = after.member(old.device)
@@ -79,11 +80,11 @@ class MemberFailures:
             if was is None or not (_is_failed(before, was) and _is_same_failure(was, new)):
                 self._record(before, new, by)
 
-    def _record(self, before: ArrayState, member: Member, by: str) -> None:
+    def _record(self, before: ArrayState, member: Member, by: Requesters) -> None:
         """Record the failure at once, so that `--detail` never shows an earlier one's cause."""
-        requested = _requested_cause(member, by)
-        planned = _planned_cause(before, member, is_requested=bool(requested))
-        cause = planned or requested
+        is_requested = bool(by.users) and not member.io_error
+        planned = _planned_cause(before, member, is_requested=is_requested)
+        cause = planned or (f"requested by {' or '.join(by.users)}" if is_requested else "")
         if not cause and (cause := self._local_error(member.device)):
             self._errors[member.device] = self._errors[member.device]._replace(was_fatal=True)
         now_s = int(time.time())
@@ -132,6 +133,7 @@ def _announce(failure: Failure, member: Member) -> None:
 
 
 def recorded_failures(history: Iterable[HistoryEntry]) -> Iterator[Failure]:
+    """Read back the events of `_announce`. The stored history has only their text."""
     for entry in history:
         if entry.event == "member_faulty" and (found := _EVENT_TEXT.fullmatch(entry.text)):
             with suppress(ValueError):
@@ -157,12 +159,6 @@ def _is_failed(state: ArrayState, member: Member) -> bool:
 
 def _is_same_failure(old: Member, new: Member) -> bool:
     return (old.state, old.version_at_failure) == (new.state, new.version_at_failure)
-
-
-def _requested_cause(member: Member, by: str) -> str:
-    # A user is USER@HOST, and a daemon is a node's name.
-    users = [name for name in by.split(", ") if "@" in name]
-    return f"requested by {' or '.join(users)}" if users and not member.io_error else ""
 
 
 def _planned_cause(before: ArrayState, member: Member, *, is_requested: bool) -> str:

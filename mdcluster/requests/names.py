@@ -4,6 +4,7 @@ import re
 from collections.abc import Container, Iterable, Mapping, Sequence
 from uuid import UUID
 
+from mdcluster.core.model._message_parts import parts_of
 from mdcluster.core.model.array import ArrayState, Member, Snapshot
 from mdcluster.core.model.cures import Cure, Hint, cures_of, mdcadm
 from mdcluster.core.model.ids import DeviceId, NodeId
@@ -42,13 +43,8 @@ def replace_uuids_with_paths(
     if not _UUID.search(text):
         return text
     members = {member.device: member for state in arrays for member in state.members}
-    commands = {str(cure): str(_with_paths(cure, paths)) for cure in cures_of(text)}
-    longest_first = sorted(commands, key=len, reverse=True)
-    pattern = re.compile("|".join([*map(re.escape, longest_first), _UUID.pattern]))
 
     def name(found: re.Match[str]) -> str:
-        if found[0] in commands:
-            return commands[found[0]]
         device = DeviceId(found[0])
         if device in paths or device not in members:
             return paths.get(device, device)
@@ -57,10 +53,15 @@ def replace_uuids_with_paths(
             return f"{former_paths[device]} (member {number}, not found here)"
         return f"member {number}"
 
+    def convert(one: str) -> Hint:
+        parts = parts_of(one, cures_of(text))
+        return Hint(
+            *(_with_paths(x, paths) if isinstance(x, Cure) else _UUID.sub(name, x) for x in parts)
+        )
+
     if isinstance(text, Reason):
-        cause, hint = pattern.sub(name, text.cause), pattern.sub(name, text.hint)
-        return Reason(text.code, cause, hint, text.cures)
-    return pattern.sub(name, text)
+        return Reason(text.code, convert(text.given_cause), convert(text.hint), text.cures)
+    return str(convert(text))
 
 
 def _with_paths(cure: Cure, paths: Mapping[DeviceId, str]) -> Cure:

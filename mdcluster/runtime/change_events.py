@@ -6,7 +6,7 @@ such as those that only record a sync's progress, are skipped.
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
-from typing import Final
+from typing import Final, Self
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
@@ -19,13 +19,24 @@ from mdcluster.status.differences import DisplayNames, differences
 DESCRIPTION_MAX_CHARS: Final = 768
 
 
+class Requesters(str):
+    """The requesters of a commit, joined by commas."""
+
+    users: tuple[str, ...]  # A user is USER@HOST, and a daemon is a node's name.
+
+    def __new__(cls, *names: str) -> Self:
+        self = super().__new__(cls, ", ".join(names))
+        self.users = tuple(name for name in names if "@" in name)
+        return self
+
+
 class ChangeReporter:
     def __init__(
         self,
         known: Iterable[Entry],
         names: Callable[[], DisplayNames],
         names_by_boot_id: Callable[[], Mapping[str, str]],
-        on_array_change: Callable[[ArrayState, ArrayState, str], None] = lambda *_: None,
+        on_array_change: Callable[[ArrayState, ArrayState, Requesters], None] = lambda *_: None,
     ) -> None:
         """`on_array_change` gets the old state, the new state and the requesters."""
         self._on_array_change = on_array_change
@@ -62,7 +73,7 @@ class ChangeReporter:
         }
         boots = self._names_by_boot_id()
         proposers = (proposer_of(proposal, boots) for proposal in _new_proposal_ids(before, entry))
-        if by := ", ".join(dict.fromkeys(filter(None, proposers))):
+        if by := Requesters(*dict.fromkeys(filter(None, proposers))):
             facts["by"] = by[:NAME_MAX_CHARS]
         for key, text in texts:
             observe.notify("changed", {**facts, "key": key, "what": text[:DESCRIPTION_MAX_CHARS]})

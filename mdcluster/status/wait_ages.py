@@ -7,8 +7,7 @@ from mdcluster.core.model.cures import cures_of
 
 
 def with_cures(wait: WaitInfo) -> WaitInfo:
-    cures = cures_of(wait.ends)
-    return wait._replace(ends=str(wait.ends), cures=cures) if cures else wait
+    return wait._replace(cures=cures) if (cures := cures_of(wait.ends)) else wait
 
 
 class WaitAges:

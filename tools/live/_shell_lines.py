@@ -6,18 +6,19 @@ from typing import Final
 
 from rich.cells import cell_len
 
+from mdcluster.tools._layout import CommandLine
+
 _INDENT: Final = "    "
 _CONTINUED: Final = " \\"
 
 
-def shell_lines(command: str, width: int) -> Iterator[str]:
+def shell_lines(command: CommandLine, width: int) -> Iterator[str]:
     """Yield lines of at most `width` cells. A comment goes first, on its own line."""
-    words = shlex.split(command, comments=True)
-    if comment := shlex.split(command)[len(words) :]:
-        yield _INDENT + " ".join(comment)
+    if command.comment:
+        yield _INDENT + command.comment
     room = width - len(_CONTINUED)
-    line = _INDENT + shlex.quote(words[0])
-    for word in words[1:]:
+    line = _INDENT + shlex.quote(command.words[0])
+    for word in command.words[1:]:
         if cell_len(longer := f"{line} {shlex.quote(word)}") <= room:
             line = longer
             continue

@@ -117,12 +117,18 @@ def layout_screen(state: WatchState, width: int, height: int) -> list[Text]:
     return lines[:height]
 
 
+class _CommandText(Text):
+    def __init__(self, command: CommandLine) -> None:
+        super().__init__(f"  {command}")
+        self.command = command
+
+
 def _wrap(lines: LineGroup, width: int) -> LineGroup:
     """Break the lines that are wider than `width`, and indent their continuations."""
     wrapped: LineGroup = []
     for line in lines:
-        if line.no_wrap and line.cell_len > width:  # It is a command.
-            wrapped += map(Text, shell_lines(line.plain, width))
+        if isinstance(line, _CommandText) and line.cell_len > width:
+            wrapped += map(Text, shell_lines(line.command, width))
             continue
         indent = len(line) - len(line.plain.lstrip())
         if line.cell_len <= width or width - indent - 2 < _WRAP_WIDTH_MIN:
@@ -263,7 +269,7 @@ def _cause_lines(cause: Cause, paths: Container[str]) -> Iterator[Text]:
     )
     what, *more = cause_lines(Cause(root, tuple(effects)))
     yield Text(f"  {what}", "yellow")
-    yield from (Text(f"  {line}", no_wrap=isinstance(line, CommandLine)) for line in more)
+    yield from (_CommandText(x) if isinstance(x, CommandLine) else Text(f"  {x}") for x in more)
 
 
 def _shorten(text: str, paths: Container[str]) -> str:

@@ -37,10 +37,12 @@ class Hint(str):
     String operations return a plain `str`. To keep the cures, nest a `Hint` in another `Hint`.
     """
 
+    parts: tuple[str | Cure, ...]
     cures: tuple[Cure, ...]
 
     def __new__(cls, *parts: str | Cure) -> Self:
         self = super().__new__(cls, "".join(map(str, parts)))
+        self.parts = parts
         found = ((part,) if isinstance(part, Cure) else cures_of(part) for part in parts)
         self.cures = tuple(cure for cures in found for cure in cures)
         return self

@@ -43,11 +43,13 @@ class Reason(str):
     cause: str
     hint: str
     cures: tuple[Cure, ...]
+    given_cause: str  # like `cause`, but still a `Hint` if it was one
 
     def __new__(cls, code: str, cause: str, hint: str = "", cures: tuple[Cure, ...] = ()) -> Self:
         """`cures` defaults to the cures of `cause` and `hint`, which may be `Hint` strings."""
         self = super().__new__(cls, f"{cause}; {hint}" if hint else cause)
         self.code, self.cause, self.hint = str(code), str(cause), hint
+        self.given_cause = cause
         self.cures = cures or (*cures_of(cause), *cures_of(hint))
         return self
 
@@ -62,5 +64,5 @@ def reason_of(text: str, default: Code = Code.FAILED) -> Reason:
 def prefixed(context: str, text: str) -> str:
     """Return "context: text", with the code of `text` if it has one."""
     if isinstance(text, Reason):
-        return Reason(text.code, f"{context}: {text.cause}", text.hint, text.cures)
+        return Reason(text.code, Hint(context, ": ", text.given_cause), text.hint, text.cures)
     return Hint(context, ": ", text) if cures_of(text) else f"{context}: {text}"

@@ -3,12 +3,12 @@
 The rules that give the advice see only an array's state, so their cures are adapted on the way out.
 """
 
-import re
 from typing import Final
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model._failover import Group
-from mdcluster.core.model.cures import Cure, cures_of
+from mdcluster.core.model._message_parts import parts_of
+from mdcluster.core.model.cures import Cure, Hint, cures_of
 from mdcluster.core.model.reasons import Reason
 from mdcluster.core.view import NodeView
 from mdcluster.status._failover.groups import array_names, is_managed
@@ -21,22 +21,19 @@ _ENDINGS: Final = frozenset({"--forget", "--release", "--shared"})
 def adapt_refusal(text: str, view: NodeView) -> str:
     if not (isinstance(text, Reason) and text.cures and view.cluster.failovers):
         return text
-    cures = {cure: _adapt(cure, view) for cure in text.cures}
-    cause, hint = _reword(text.cause, cures), _reword(text.hint, cures)
-    return Reason(text.code, cause, hint, tuple(cures.values()))
+    cause, hint = (_adapt_text(one, text.cures, view) for one in (text.given_cause, text.hint))
+    return Reason(text.code, cause, hint, tuple(_adapt(cure, view) for cure in text.cures))
 
 
 def adapt_wait(wait: WaitInfo, view: NodeView) -> WaitInfo:
     if not (view.cluster.failovers and (old := wait.cures or cures_of(wait.ends))):
         return wait
-    cures = {cure: _adapt(cure, view) for cure in old}
-    return wait._replace(ends=_reword(wait.ends, cures), cures=tuple(cures.values()))
+    cures = tuple(_adapt(cure, view) for cure in old)
+    return wait._replace(ends=_adapt_text(wait.ends, old, view), cures=cures)
 
 
-def _reword(text: str, cures: dict[Cure, Cure]) -> str:
-    texts = {str(old): str(new) for old, new in cures.items()}
-    pattern = "|".join(map(re.escape, sorted(texts, key=len, reverse=True)))
-    return re.sub(pattern, lambda found: texts[found[0]], str(text))
+def _adapt_text(text: str, cures: tuple[Cure, ...], view: NodeView) -> Hint:
+    return Hint(*(_adapt(x, view) if isinstance(x, Cure) else x for x in parts_of(text, cures)))
 
 
 def _adapt(cure: Cure, view: NodeView) -> Cure:

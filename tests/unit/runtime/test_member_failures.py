@@ -18,6 +18,7 @@ from mdcluster.handlers._member_failures import (
     summarize,
 )
 from mdcluster.runtime import observe
+from mdcluster.runtime.change_events import Requesters
 from tests.support.largest_array import array
 from tests.unit.requests import kit
 
@@ -71,7 +72,7 @@ class Node:
         observe.notify("member_failed", {"device": DISK.device, "why": why})
 
     def apply(self, before, after, by="n1"):
-        self.failures.on_change(before, after, by)
+        self.failures.on_change(before, after, Requesters(*by.split(", ")))
         return [(one.cause, one.recent) for one in self.failures.of_array(after)]
 
 
