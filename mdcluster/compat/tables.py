@@ -2133,7 +2133,9 @@ NAMES = {
         Output.read_by_somebody=stdout_has_reader Output.say=info Output.terminal=is_terminal
     """,
     "tools.pages": "files=generated_files",
-    "tools.render.cluster": "COLOUR=STATE_COLOURS link_ends=link_endpoints",
+    "tools.render.cluster": """
+        COLOUR=STATE_COLOURS link_ends=link_endpoints why_lines=compat.unused:
+    """,
     "tools.render.detail": """
         available=roles_in_sync enough=has_all_data state_words=state_text test_code=test_exit_code
         detail_text(word=typed_path)

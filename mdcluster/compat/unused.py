@@ -1,11 +1,12 @@
 """Small released names that mdcluster no longer uses."""
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
 from mdcluster.config.settings import Settings
+from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.array import SyncKind
 from mdcluster.core.rules.arrays import last_copy_lost_hint
 from mdcluster.daemon.checks.host import findings
@@ -14,6 +15,8 @@ from mdcluster.md.faults import DiskAccess
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.parts.userspace_copy import copy_range
 from mdcluster.mesh.options import is_ipv6
+from mdcluster.tools.output import one_line
+from mdcluster.tools.render.causes import wait_facts
 
 PAGE_CHUNK_MAX_SECTORS: Final = 4096
 LAST_IS_LOST: Final = last_copy_lost_hint("ARRAY")
@@ -54,3 +57,11 @@ class Freeze:
 
 def endpoint(host: str, port: int | str) -> str:
     return f"[{host}]:{port}" if is_ipv6(host) else f"{host}:{port}"
+
+
+def why_lines(waiting: Iterable[WaitInfo]) -> Iterator[str]:
+    """Yield two lines per wait: its reason, then its age, who it waits on and when it will end."""
+    for wait in waiting:
+        yield one_line(f"{wait.subject}: {wait.reason}")
+        if facts := wait_facts(wait):
+            yield f"    {facts}"

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
-from mdcluster.config import _failover, fencing, metrics, quorum
+from mdcluster.config import fencing, metrics, quorum
 from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import (
     ERRORS_MAX,
@@ -102,6 +102,13 @@ class LogSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class FailoverSettings:
+    start_program: str | None = None
+    stop_program: str | None = None
+    timeout_ms: int = 120_000  # for each program, and for a whole stop
+
+
+@dataclass(frozen=True, slots=True)
 class Settings:
     """The contents of `mdcluster.toml`, with defaults for the keys that it omits."""
 
@@ -120,7 +127,7 @@ class Settings:
     quorum: QuorumSettings = field(default_factory=QuorumSettings)
     metrics: MetricsSettings = field(default_factory=MetricsSettings)
     sites: SiteSettings = field(default_factory=SiteSettings)
-    failover: _failover.FailoverSettings = field(default_factory=_failover.FailoverSettings)
+    failover: FailoverSettings = field(default_factory=FailoverSettings)
 
 
 def load_settings(path: Path | str = SETTINGS_FILE, *, required: bool = False) -> Settings:
@@ -391,7 +398,7 @@ class _SettingsReader:
                 **values["fence"], agent=self._agent_settings(values["fence.agent"])
             ),
             sites=self._read_sites(_table_of(document, "sites")),
-            failover=_failover.FailoverSettings(**values["failover"]),
+            failover=FailoverSettings(**values["failover"]),
         )
         self._check_conflicts(settings)
         if self._errors:

@@ -3,15 +3,15 @@
 import asyncio
 import time
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Final, TypeVar
 
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.server import ReplySink
-from mdcluster.control.status import WhyData
+from mdcluster.control.status import ClusterStatus, WhyData
 from mdcluster.control.verbs import NoArgs
-from mdcluster.core.model.ids import ArrayId
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
-from mdcluster.handlers._advice_paths import with_paths_in_advice
 from mdcluster.handlers.error_gate_waits import error_gate_waits
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.node_access import NodeAccess
@@ -32,6 +32,7 @@ HEALTH_CHECK_CPU_SHARE: Final = 0.002
 """The largest share of an idle daemon's time that the periodic health check may take."""
 HEALTH_INTERVAL_MAX_S: Final = PEER_WAITS_EXPIRY_S / 3
 """The longest interval between health checks. Peers forget problems that are not repeated."""
+_Report = TypeVar("_Report", ClusterStatus, WhyData)
 
 
 class HealthMonitor:
@@ -147,3 +148,18 @@ class HealthMonitor:
 
 def _ratings(reports: Mapping[ArrayId, health.HealthReport]) -> dict[ArrayId, Health]:
     return {array: one.health for array, one in reports.items() if one.problems}
+
+
+def with_paths_in_advice(report: _Report, paths: Mapping[DeviceId, str]) -> _Report:
+    """Nodes exchange advice with UUIDs, since a path may lead to another disk on another node. So
+    this comes last. `cures` keeps the UUIDs, as does the command for a disk that is not here."""
+
+    def named(wait: WaitInfo) -> WaitInfo:
+        if not wait.cures:  # An older node does not mark its commands, so none could be quoted.
+            return wait
+        ends = Reason(Code.FAILED, wait.ends, cures=wait.cures)
+        return wait._replace(ends=str(replace_uuids_with_paths(ends, (), paths, {})))
+
+    return report._replace(
+        waiting=tuple(map(named, report.waiting)), problems=tuple(map(named, report.problems))
+    )

@@ -28,9 +28,8 @@ from mdcluster.core.model.reasons import Reason, reason_of
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
 from mdcluster.handlers import _check_windows
-from mdcluster.handlers._advice_paths import with_paths_in_advice
 from mdcluster.handlers.fork_monitor import ForkMonitor
-from mdcluster.handlers.health_monitor import HealthMonitor
+from mdcluster.handlers.health_monitor import HealthMonitor, with_paths_in_advice
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.md.driver import ArrayStatus
 from mdcluster.mesh.roster import LinkState, LinkStatus

@@ -79,7 +79,7 @@ ACTIONS: Final = {
 
     "create": _runner_action("create:create", "create", plan="create {array}"),
     "adopt": _runner_action("create:adopt", "adopt", plan="adopt {devices}"),
-    "import-clone": _runner_action("_import_clone:run"),
+    "import-clone": _runner_action("create:import_clone"),
     "assemble": _runner_action("assembly:assemble", "assemble", plan="start {array}"),
     "grow": _runner_action("grow:grow", "grow"),
     "split": _runner_action("array_changes:split", "split"),

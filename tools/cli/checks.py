@@ -200,7 +200,7 @@ def _check_misc_options(command: Command, action: str) -> None:
             raise UsageError(f"--{name} is only meaningful with {fitting}")
     for name, check_value in (
         ("metadata", values.parse_metadata_version),
-        ("duration", values._duration_s),
+        ("duration", values.duration_s),
         ("action", values.parse_sync_action),
     ):
         # `--examine` accepts any `--metadata`, as it can run the real mdadm, except with `--json`.

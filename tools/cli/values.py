@@ -126,7 +126,7 @@ def parse_count(text: str, what: str, least: int, digits_max: int = 4) -> int:
     return int(text)
 
 
-def _duration_s(text: str) -> int:
+def duration_s(text: str) -> int:
     """Parse a time such as 6h, or "6 hours" as for mdcheck."""
     found = re.fullmatch(r"([1-9][0-9]{0,5}) ?(h|hours?|m|min|minutes?|s|seconds?)", text)
     if found is None:

@@ -1,4 +1,4 @@
-"""`mdcadm --create` and `--adopt`, which give the cluster a new array."""
+"""`mdcadm --create`, `--adopt` and `--import-clone`, which give the cluster a new array."""
 
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import AdoptArgs, CreateArgs, Verb
@@ -72,3 +72,15 @@ def adopt(runner: ChangeRunner) -> None:
         reply = runner.send(Verb.ADOPT, args)
         text = "adopted." if reply.data is None or runner.dry_run else started_text("", reply)
         runner.report_done(Verb.ADOPT, reply, text, devices=devices)
+
+
+def import_clone(runner: ChangeRunner) -> None:
+    command = runner.command
+    name, devices = command.options["name"], " ".join(command.devices)
+    force = command.has("force")
+    args = AdoptArgs(new_proposal_id(), command.daemon_paths, name, force, clone=True)
+    with runner.reporting_refusals(array=name, devices=devices):
+        reply = runner.send(Verb.ADOPT, args)
+        text = "" if runner.dry_run else started_text(name, reply)
+        plan = f"import {devices} as {array_path(name)}"
+        runner.report_done(Verb.ADOPT, reply, text, plan, array=name, devices=devices)

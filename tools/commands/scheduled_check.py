@@ -22,7 +22,7 @@ def run(command: Command, client: Client, output: Output) -> int:
     """Check every array that is due. Return 1 if a check could not be completed."""
     days = values.parse_count(command.options.get("older-than", DEFAULT_INTERVAL_DAYS), "days", 0)
     duration = command.options.get("duration")
-    until_s = int(time.time()) + 1 + values._duration_s(duration) if duration else 0
+    until_s = int(time.time()) + 1 + values.duration_s(duration) if duration else 0
     status = queries.status(client)
     if not status.writer:
         raise MdclusterError("cannot check arrays without a writer; see mdcadm --why")

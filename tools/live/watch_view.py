@@ -37,9 +37,8 @@ from mdcluster.tools.live._shell_lines import shell_lines
 from mdcluster.tools.live.latency import Latency
 from mdcluster.tools.output import array_path, one_line
 from mdcluster.tools.render._advice import causes_by_heading
-from mdcluster.tools.render._nodes import shown_nodes
 from mdcluster.tools.render.causes import Cause, cause_lines
-from mdcluster.tools.render.cluster import STATE_COLOURS, link_endpoints, node_state
+from mdcluster.tools.render.cluster import STATE_COLOURS, link_endpoints, node_state, shown_nodes
 from mdcluster.tools.render.history import describe_event, local_time
 
 SECTOR: Final = 512

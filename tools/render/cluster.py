@@ -1,18 +1,17 @@
 """Text output of `mdcadm --cluster` and `mdcadm --why`."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from mdcluster.control._failover import summary
-from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
 from mdcluster.core.model.cures import steps_to_raise_level
+from mdcluster.core.model.waits import WaitCause
 from mdcluster.formatting import format_local, sync_budget_text
 from mdcluster.tools._layout import terminal_width, wrap
 from mdcluster.tools.output import Output, one_line
 from mdcluster.tools.render._advice import causes_by_heading, in_order_of_action
-from mdcluster.tools.render._nodes import shown_nodes
-from mdcluster.tools.render.causes import cause_lines, group_by_cause, wait_facts
+from mdcluster.tools.render.causes import cause_lines, group_by_cause
 
 _COLUMN_TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "VERSION", "LINKS")
 STATE_COLOURS: Final = {
@@ -46,12 +45,15 @@ def cluster_text(status: ClusterStatus, output: Output) -> str:
     return "\n".join(lines) + "\n"
 
 
-def why_lines(waiting: Sequence[WaitInfo]) -> Iterator[str]:
-    """Yield two lines per wait: its reason, then its age, who it waits on and when it will end."""
-    for wait in waiting:
-        yield one_line(f"{wait.subject}: {wait.reason}")
-        if facts := wait_facts(wait):
-            yield f"    {facts}"
+def shown_nodes(status: ClusterStatus) -> list[NodeInfo]:
+    """Call a node that awaits `--admit` "new", unless its old identity may still write."""
+    new = {name for wait in status.waiting if wait.cause == WaitCause.VOTE for name in wait.by}
+    return [
+        node._replace(state="new")
+        if node.name in new and node.state in ("stopped", "fenced")
+        else node
+        for node in status.nodes
+    ]
 
 
 def why_text(data: WhyData, width: int = 0) -> str:

@@ -12,7 +12,6 @@ from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.commands import doctor
 from mdcluster.tools.output import Output, one_line
 from mdcluster.tools.setup import create, node_changes
-from mdcluster.tools.setup._fix import plan_fix
 from mdcluster.tools.setup.hosts import Sessions
 from mdcluster.tools.setup.request import parse_hosts, requested_settings
 from mdcluster.tools.setup.steps import SetupPlan, SetupStep
@@ -50,7 +49,7 @@ def run(command: Command, output: Output) -> int:
 def _plan(command: Command, sessions: Sessions, output: Output) -> SetupPlan:
     if command.action == "doctor":
         output.info("examining the hosts")
-        return plan_fix(sessions, local_only=command.has("local"))
+        return node_changes.plan_fix(sessions, local_only=command.has("local"))
     specs, force = parse_hosts(command.named_devices), command.has("force")
     requested = requested_settings(command.options)
     if command.action == "remove-node" and specs[0].target != command.named_devices[0]:

@@ -1,4 +1,4 @@
-"""The plans for `--add-node` and `--remove-node`, which run on an existing node.
+"""The plans for `--add-node`, `--remove-node` and `--doctor --fix`, which run on an existing node.
 
 The edits are ordered so that a running node's settings never name a node that its clusterips lacks.
 """
@@ -10,7 +10,7 @@ from functools import partial
 from mdcluster.config.clusterips import NodeLine, did_you_mean, render_line
 from mdcluster.control.provision import ConfigFile, Op, SetupError
 from mdcluster.control.status import ClusterStatus
-from mdcluster.core.model.cures import run_first
+from mdcluster.core.model.cures import mdcadm, run_first
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.tools.setup import choices, files, steps
 from mdcluster.tools.setup._cures import add_cures, offers_of
@@ -204,6 +204,23 @@ def _refuse_if_running_arrays(member: HostSession, name: str) -> None:
             f"{name} may still write to {', '.join(arrays)}; start its daemon, or wait until it is "
             "fenced (see mdcadm --why), then run this command again"
         )
+
+
+def plan_fix(sessions: Sessions, *, local_only: bool) -> SetupPlan:
+    """Plan `--doctor --fix`. It needs ssh, because daemons may not write to /etc."""
+    local, nodes = _connect_local(sessions)
+    if not local.survey.running:
+        raise SetupError(f"mdclusterd is not running on {local.name}; start it first")
+    try:
+        hosts = [local] if local_only else _connect_nodes(sessions, local, nodes, "")
+    except SetupError as error:
+        cure = mdcadm("--doctor", "--fix", "--local")
+        raise SetupError(f"{error}\nto cure one host at a time, run {cure} on each") from None
+    plan = SetupPlan(local)
+    add_cures(plan, {host: host.config_texts[ConfigFile.SETTINGS] for host in hosts})
+    if not plan.cures:
+        plan.sections["Cures"] = ["none that mdcadm can apply"]
+    return plan
 
 
 def _connect_local(sessions: Sessions) -> tuple[HostSession, Nodes]:

@@ -10,8 +10,7 @@ from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.status import views
 from mdcluster.status.health import HealthAssessment
-from mdcluster.tools.render._nodes import shown_nodes
-from mdcluster.tools.render.cluster import why_text
+from mdcluster.tools.render.cluster import shown_nodes, why_text
 from mdcluster.tools.render.detail import detail_text
 from tests.unit.runtime.scenario_kit import PendingRequest
 

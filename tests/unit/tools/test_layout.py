@@ -10,7 +10,7 @@ from mdcluster.control.status import WhyData
 from mdcluster.core.leader.waits import fencing_hint
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.handlers._advice_paths import with_paths_in_advice
+from mdcluster.handlers.health_monitor import with_paths_in_advice
 from mdcluster.requests.names import replace_uuids_with_paths
 from mdcluster.status.wait_ages import with_cures
 from mdcluster.tools._layout import message_lines

@@ -364,7 +364,7 @@ def test_why_on_a_follower_refers_to_the_writer() -> None:
 
 def test_a_wait_that_names_no_node() -> None:
     wait = WaitInfo("data", "paused", 0, "paused", (), "somebody resumes it: mdcadm --resume data")
-    assert [*cluster.why_lines([wait])] == [
+    assert cluster.why_text(WhyData((wait,), "a", "a")).splitlines() == [
         "data: paused",
         "    ends when somebody resumes it: mdcadm --resume data",
     ]
