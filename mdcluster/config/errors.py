@@ -25,9 +25,9 @@ class ConfigProblem:
 class InvalidValueError(ValueError):
     """A setting has an invalid value. The message describes the expected values."""
 
-
-class MisspeltValueError(InvalidValueError):
-    """A value resembles a valid one, so the message ends with a question."""
+    def __init__(self, *args: object, is_question: bool = False) -> None:
+        super().__init__(*args)
+        self.is_question = is_question
 
 
 class ConfigError(MdclusterError):

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from mdcluster.config.clusterips import did_you_mean
-from mdcluster.config.errors import InvalidValueError, MisspeltValueError
+from mdcluster.config.errors import InvalidValueError
 from mdcluster.core.timing import Timing
 
 PROVIDERS = ("reboot", "agent", "watchdog", "process", "reservation")
@@ -89,10 +89,10 @@ def parse_order(value: object) -> tuple[str, ...]:
         raise InvalidValueError(f"an array chosen from {', '.join(PROVIDERS)}, each at most once")
     for word in value:
         if not isinstance(word, str) or word not in PROVIDERS:
-            hint = did_you_mean(word, PROVIDERS) if isinstance(word, str) else ""
-            kind = MisspeltValueError if hint else InvalidValueError
-            hint = "; it always comes last" if word == "manual" else hint
-            raise kind(f"any of {', '.join(PROVIDERS)}, not {ascii(word)[:60]}{hint}")
+            question = did_you_mean(word, PROVIDERS) if isinstance(word, str) else ""
+            hint = "; it always comes last" if word == "manual" else question
+            text = f"any of {', '.join(PROVIDERS)}, not {ascii(word)[:60]}{hint}"
+            raise InvalidValueError(text, is_question=bool(question))
     if len(set(value)) < len(value):
         raise InvalidValueError("each provider once")
     return tuple(value)

@@ -13,13 +13,7 @@ from typing import Any
 
 from mdcluster.config import fencing, metrics, quorum
 from mdcluster.config.clusterips import did_you_mean
-from mdcluster.config.errors import (
-    ERRORS_MAX,
-    ConfigProblem,
-    InvalidValueError,
-    MisspeltValueError,
-    SettingsError,
-)
+from mdcluster.config.errors import ERRORS_MAX, ConfigProblem, InvalidValueError, SettingsError
 from mdcluster.config.fencing import AgentSettings, FenceSettings
 from mdcluster.config.metrics import MetricsSettings
 from mdcluster.config.quorum import QuorumSettings
@@ -232,7 +226,7 @@ def _choice_validator(*words: str) -> Callable[[object], str]:
     def check(value: object) -> str:
         if not isinstance(value, str) or value not in words:
             question = did_you_mean(value, words) if isinstance(value, str) else ""
-            raise (MisspeltValueError if question else InvalidValueError)(expected + question)
+            raise InvalidValueError(expected + question, is_question=bool(question))
         return value
 
     return check
@@ -433,7 +427,7 @@ class _SettingsReader:
             try:
                 values[key] = checks[key](value)
             except InvalidValueError as error:
-                found = " Found" if isinstance(error, MisspeltValueError) else "; found"
+                found = " Found" if error.is_question else "; found"
                 text = f"{name}.{key}: expected {error}{found} {_describe_value(value)}"
                 self._add_error(name, key, text)
         return values

@@ -156,10 +156,6 @@ class Client:
 
     def read_messages(self) -> list[protocol.Reply | protocol.EventLine]:
         """Read the socket once and return all complete messages, or raise `ConnectionLostError`."""
-        if len(self._buffer) > protocol.LINE_MAX_BYTES:
-            raise errors.ProtocolError(
-                f"the daemon sent a line of more than {protocol.LINE_MAX_BYTES} bytes"
-            )
         self._buffer += self._read()
         *lines, rest = self._buffer.split(b"\n")
         self._buffer = bytearray(rest)
@@ -198,16 +194,16 @@ class Client:
 
     def _receive(self) -> protocol.Reply | protocol.EventLine:
         while (end := self._buffer.find(b"\n")) < 0:
-            if len(self._buffer) > protocol.LINE_MAX_BYTES:
-                raise errors.ProtocolError(
-                    f"the daemon sent a line of more than {protocol.LINE_MAX_BYTES} bytes"
-                )
             self._buffer += self._read()
         line = bytes(self._buffer[:end])
         del self._buffer[: end + 1]
         return protocol.decode_daemon_line(line)
 
     def _read(self) -> bytes:
+        if len(self._buffer) > protocol.LINE_MAX_BYTES:
+            raise errors.ProtocolError(
+                f"the daemon sent a line of more than {protocol.LINE_MAX_BYTES} bytes"
+            )
         try:
             data = self._ensure_connected().recv(65536)
         except TimeoutError:

@@ -52,20 +52,14 @@ class FenceDrill:
         self._drop_messages_for(min(int(seconds), SILENCE_MAX_S))
 
     def plan(self, node: NodeId) -> DryRunData:
-        name, limit_s = (
-            views.node_names(view := self._view())[node],
-            self._validate_and_get_limit_s(view, node),
-        )
+        name, limit_s = self._validated_name_and_limit_s(view := self._view(), node)
         steps = (NodePlan(name, ("stops answering, and its I/O waits",)),)
         end = f"{name} is fenced, and may lose its power; if not, it resumes after {limit_s} s"
         change = ChangePlan("FenceDrill", steps, afterwards=(end,))
         return DryRunData(view.name, (change,), risks=(end,))
 
     async def run(self, node: NodeId, progress: Callable[[str], None]) -> str:
-        name, limit_s = (
-            views.node_names(view := self._view())[node],
-            self._validate_and_get_limit_s(view, node),
-        )
+        name, limit_s = self._validated_name_and_limit_s(view := self._view(), node)
         incarnations, began_s, reason = _incarnations(view, node), time.monotonic(), ""
         try:
             await self._remote_calls.call(node, "fall_silent", str(limit_s), CALL_TIMEOUT_S)
@@ -81,7 +75,7 @@ class FenceDrill:
             await asyncio.sleep(POLL_S)
         return f"{name} was fenced after {time.monotonic() - began_s:.0f} s"
 
-    def _validate_and_get_limit_s(self, view: NodeView, node: NodeId) -> int:
+    def _validated_name_and_limit_s(self, view: NodeView, node: NodeId) -> tuple[str, int]:
         name, quorum, limit_ms = (
             views.node_names(view)[node],
             views.quorum_of(view),
@@ -101,7 +95,7 @@ class FenceDrill:
         elif quorum.alive <= quorum.needed:
             cause, cure = f"there would be no quorum without {name}", "add a witness or a node"
         else:
-            return -(-limit_ms // 1000)
+            return name, -(-limit_ms // 1000)
         raise RequestError(Reason(Code.CONFLICT, cause, cure))
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
-from mdcluster.control._monitors import MonitorsData
+from mdcluster.control._monitors import Channel, MonitorReport, MonitorsData, NodeMonitors
 from mdcluster.control.arrays import Health
 from mdcluster.control.checkup import (
     Checkup,
@@ -24,7 +24,6 @@ from mdcluster.control.verbs import CheckupArgs, MonitorsArgs, Verb
 from mdcluster.core.model.reasons import Code
 from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command
-from mdcluster.tools.live._alerting.advice import alert_advice
 from mdcluster.tools.output import Output, one_line
 from mdcluster.tools.render.health import describe_wait
 
@@ -81,7 +80,32 @@ def _alert_advice(client: Client) -> tuple[Finding, ...]:
         found = client.query(Verb.MONITORS, MonitorsArgs(collect=True), MonitorsData)
     except ControlError:  # An older daemon does not know its monitors.
         return ()
-    return alert_advice(found.nodes)
+    return _monitor_advice(found.nodes)
+
+
+def _monitor_advice(nodes: Iterable[NodeMonitors]) -> tuple[Finding, ...]:
+    """This is only advice, as a cluster may be watched in other ways, such as by Prometheus."""
+    where: defaultdict[str, set[str]] = defaultdict(set)
+    for node, reports in sorted(nodes):
+        for text in _alert_obstacles(reports):
+            where[text].add(node)
+    return tuple(
+        Finding(Severity.WARNING, "alerts", text, tuple(sorted(names)))
+        for text, names in where.items()
+    )
+
+
+def _alert_obstacles(reports: tuple[MonitorReport, ...]) -> Iterator[str]:
+    channels = [covered for report in reports for covered in report.channels]
+    if not reports:
+        yield "no monitor reports to the daemon; enable and restart mdcluster-monitor.service"
+    elif all(covered.channel == Channel.SYSLOG for covered in channels):
+        yield "the monitor only logs; set MAILADDR or PROGRAM in mdadm.conf, and restart it"
+    elif all(report.scope for report in reports):
+        yield "the monitor watches only the arrays that it was given; run it with --scan"
+    for covered in channels:
+        if covered.problem:
+            yield f"the monitor cannot deliver: {covered.problem}; fix that, and restart it"
 
 
 def collect_checkups(

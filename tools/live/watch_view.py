@@ -6,11 +6,13 @@ times and the clock's seconds. Most lines therefore stay the same and need no re
 
 import os
 import re
+import shlex
 import time
 from collections import defaultdict
 from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from rich.cells import cell_len
 from rich.console import Console
 from rich.text import Text
 
@@ -33,7 +35,6 @@ from mdcluster.control.status import ClusterStatus, NodeInfo
 from mdcluster.core.model.labels import sync_label
 from mdcluster.formatting import human_size_brief, plural
 from mdcluster.tools._layout import CommandLine
-from mdcluster.tools.live._shell_lines import shell_lines
 from mdcluster.tools.live.latency import Latency
 from mdcluster.tools.output import array_path, one_line
 from mdcluster.tools.render._advice import causes_by_heading
@@ -50,6 +51,8 @@ _QUIT_HINT: Final = "q:quit"
 _WRAP_WIDTH_MIN: Final = 16
 """Text is cut instead of wrapped if it has fewer columns than this."""
 _CONSOLE: Final = Console()  # `Text.wrap` needs one, but prints nothing.
+_COMMAND_INDENT: Final = "    "
+_CONTINUED: Final = " \\"
 _PATH: Final = re.compile(r"(?<![^\s(])/\S*[^\s,:;)]")
 _HIDDEN_EVENT_FIELDS: Final = (
     *("time", "on", "array", "array_uuid", "node", "node_uuid", "name", "by", "seq", "serial"),
@@ -122,12 +125,33 @@ class _CommandText(Text):
         self.command = command
 
 
+def _shell_lines(command: CommandLine, width: int) -> Iterator[str]:
+    """Break a command into lines that a shell joins again. A comment goes first, on its own."""
+    if command.comment:
+        yield _COMMAND_INDENT + command.comment
+    room = width - len(_CONTINUED)
+    line = _COMMAND_INDENT + shlex.quote(command.words[0])
+    for word in command.words[1:]:
+        if cell_len(longer := f"{line} {shlex.quote(word)}") <= room:
+            line = longer
+            continue
+        yield line + _CONTINUED
+        indent, part = f"{_COMMAND_INDENT}  ", ""
+        for character in word:
+            if part and cell_len(indent + shlex.quote(part + character)) > room:
+                yield f"{indent}{shlex.quote(part)}\\"
+                indent = part = ""  # A blank on either side of this break would end the word.
+            part += character
+        line = indent + shlex.quote(part)
+    yield line
+
+
 def _wrap(lines: LineGroup, width: int) -> LineGroup:
     """Break the lines that are wider than `width`, and indent their continuations."""
     wrapped: LineGroup = []
     for line in lines:
         if isinstance(line, _CommandText) and line.cell_len > width:
-            wrapped += map(Text, shell_lines(line.command, width))
+            wrapped += map(Text, _shell_lines(line.command, width))
             continue
         indent = len(line) - len(line.plain.lstrip())
         if line.cell_len <= width or width - indent - 2 < _WRAP_WIDTH_MIN:

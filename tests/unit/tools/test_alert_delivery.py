@@ -15,9 +15,9 @@ from mdcluster.control.status import NodeInfo, NodeRole
 from mdcluster.control.verbs import MonitorsArgs, Verb
 from mdcluster.handlers import _monitor_reports
 from mdcluster.runtime.remote import RemoteCalls
+from mdcluster.tools.commands.doctor import _monitor_advice
 from mdcluster.tools.live import _courier
 from mdcluster.tools.live._alerting import backlog, retries
-from mdcluster.tools.live._alerting.advice import alert_advice
 from mdcluster.tools.live._alerting.reminders import INTERVAL_MS, Reminders
 from mdcluster.tools.live.alerts import Alert, ClusterPoll, MonitorOptions
 from mdcluster.tools.live.delivery import AlertChannels, AlertSender
@@ -91,7 +91,7 @@ class World:
         return self.settle()
 
     def advice(self):
-        found = alert_advice(self.ask("a", MonitorsArgs(collect=True)).nodes)
+        found = _monitor_advice(self.ask("a", MonitorsArgs(collect=True)).nodes)
         return {"".join(one.nodes): one.text.partition(";")[0] for one in found}
 
 

@@ -9,7 +9,7 @@ from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.status import WhyData
 from mdcluster.core.leader.waits import fencing_hint
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.handlers.health_monitor import with_paths_in_advice
 from mdcluster.requests.names import replace_uuids_with_paths
 from mdcluster.status.wait_ages import with_cures
@@ -53,6 +53,8 @@ def test_a_shell_takes_the_path_in_a_command_as_one_word(path):
     cure = mdcadm("r", "--fail", DISK).then("r", "--remove", DISK)
     refusal = Reason(Code.BUSY, f"{DISK} is busy", Hint("run ", cure, ", or wait"))
     text = replace_uuids_with_paths(refusal, (), {DISK: path}, {})
+    received = Reason(text.code, str(text), cures=text.cures)
+    assert lines_of(received) == lines_of(text)
     cause, fail, remove, rest = lines_of(text, 0)
     assert (cause, rest, text.cures) == (f"x: {path} is busy; run:", "  or wait", (cure,))
     assert shlex.split(fail) == ["mdcadm", "r", "--fail", path]
@@ -93,3 +95,9 @@ def test_the_command_of_a_wait_has_the_path_if_this_node_finds_the_disk(paths, w
     data = with_paths_in_advice(WhyData((wait,), "a", "a"), paths)
     assert why_text(data).splitlines()[-1].strip() == f"mdcadm r --fail {word}"
     assert data.waiting[0].cures == wait.cures
+
+
+def test_prose_that_spells_a_command_stays_prose():
+    wait = mdcadm("--wait", "r")
+    text = prefixed("r", Reason(Code.BUSY, Hint(f"{wait} timed out; repeat ", wait)))
+    assert lines_of(text, 0) == [f"x: r: {wait} timed out; repeat:", f"      {wait}"]
