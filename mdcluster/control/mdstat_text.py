@@ -34,6 +34,7 @@ _SYNC_LABELS: Final = {
 _BITS_PER_PAGE: Final = 2048  # PAGE_COUNTER_RATIO of md-bitmap.h
 
 
+_Rendered = tuple[MdstatArray, str, list[str]]  # an array, its device name and its lines
 _DELAYED: Final = "resync=DELAYED"
 _PERSONALITIES_PREFIX: Final = "Personalities :"
 _UNUSED_PREFIX: Final = "unused devices:"
@@ -51,8 +52,7 @@ class MdstatRenderer:
     def __init__(self) -> None:
         self._kernel_text = self._text = ""
         self._arrays: tuple[MdstatArray, ...] | None = None
-        # Maps id(array) to the array, its device name and its lines.
-        self._array_texts: dict[int, tuple[MdstatArray, str, list[str]]] = {}
+        self._array_texts: dict[int, _Rendered] = {}  # by id(array)
 
     def render(self, arrays: Sequence[MdstatArray], kernel: str) -> str:
         if (tuple(arrays), kernel) != (self._arrays, self._kernel_text):
@@ -78,9 +78,7 @@ class MdstatRenderer:
         return "\n".join([head, *others, *blocks, unused]) + "\n"
 
 
-def _render_array(
-    array: MdstatArray, second_lines: dict[str, str]
-) -> tuple[MdstatArray, str, list[str]]:
+def _render_array(array: MdstatArray, second_lines: dict[str, str]) -> _Rendered:
     device = _device_name(array, second_lines)
     return array, device, list(_array_lines(array._replace(device=device)))
 

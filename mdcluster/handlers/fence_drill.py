@@ -76,16 +76,12 @@ class FenceDrill:
         return f"{name} was fenced after {time.monotonic() - began_s:.0f} s"
 
     def _validated_name_and_limit_s(self, view: NodeView, node: NodeId) -> tuple[str, int]:
-        name, quorum, limit_ms = (
-            views.node_names(view)[node],
-            views.quorum_of(view),
-            self._limit_ms(),
-        )
+        name, quorum = views.node_names(view)[node], views.quorum_of(view)
         voters = {voter.node for voter in view.cluster.voters}
         answering = (view.up | {None, view.me.node}) - view.suspects
         if node == view.me.node or view.me.node not in voters:
             cause, cure = "this node cannot watch the drill", "run it on another voter"
-        elif limit_ms is None:
+        elif (limit_ms := self._limit_ms()) is None:
             cause = "a drill needs a fence agent, reservations or a watchdog, and there is none"
             cure = "configure one in [fence], or in a sandbox kill the node's daemon instead"
         elif node not in voters or not _incarnations(view, node):

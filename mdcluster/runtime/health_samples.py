@@ -52,8 +52,8 @@ class HealthSampler:
             activity = self._driver.activity(array)
         one = self._arrays[array] = self._arrays.get(array) or ArrayMeasurements()
         one.sample(state, probes, activity, boottime_ms())
-        one.note_evidence(evidence or {})
-        one.has_dropped_all = activity is not None and not self._driver.in_use_by(array)
+        has_dropped_all = activity is not None and not self._driver.in_use_by(array)
+        one.note_evidence(evidence or {}, has_dropped_all)
         self._arrays_with_problems.pop(array, None)
         if one.has_problems:
             self._arrays_with_problems[array] = one

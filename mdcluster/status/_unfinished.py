@@ -11,9 +11,8 @@ from mdcluster.core.model.cures import Cure, Hint, mdcadm
 from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.geometry import may_scrub, needs_sync, sync_end_sectors
-from mdcluster.core.rules.hints import with_syncs_allowed
+from mdcluster.core.rules.hints import absent_members_text, with_syncs_allowed
 from mdcluster.core.rules.sync import _scrubs
-from mdcluster.status._members import absent_members_text
 
 _HAZARDS: Final = {
     ScrubPhase.TRUSTED_LEFT: "the trusted member {trusted} has failed or left",

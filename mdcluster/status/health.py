@@ -24,13 +24,17 @@ from mdcluster.core.rules._copies import overwritten
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules._copies.returns import Return, failed_by_errors
 from mdcluster.core.rules.geometry import survives_without
-from mdcluster.core.rules.hints import add_mirror_command, restore_mirror_hint, with_syncs_allowed
+from mdcluster.core.rules.hints import (
+    absent_members_text,
+    add_mirror_command,
+    restore_mirror_hint,
+    with_syncs_allowed,
+)
 from mdcluster.core.rules.site_placement import mirrors_at_one_site
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
 from mdcluster.core.rules.sync.unowned import is_unowned
 from mdcluster.core.view import NodeView
 from mdcluster.status._failover.cures import adapt_wait
-from mdcluster.status._members import absent_members_text
 from mdcluster.status.views import connected_nodes, node_names
 from mdcluster.status.wait_ages import with_cures
 

@@ -78,7 +78,7 @@ class ArrayMeasurements:
         self._counters: Mapping[DeviceId, IoCounters] = {}
         self._latencies = MemberLatencies()
         self._runs_here = False
-        self.has_dropped_all = False  # md runs the array here, but reads no member any more
+        self._has_dropped_all = False  # md runs the array here, but reads no member any more
         self._evidence: dict[DeviceId, Evidence] = {}
 
     def sample(
@@ -106,9 +106,10 @@ class ArrayMeasurements:
         self._request_health.sample(activity, now_ms)
         self._sample_latencies(state, probes, activity.members)
 
-    def note_evidence(self, evidence: Mapping[DeviceId, Evidence]) -> None:
+    def note_evidence(self, evidence: Mapping[DeviceId, Evidence], has_dropped_all: bool) -> None:
         """Refine the last `sample`, whose probes only tell whether a disk had a problem."""
         self._evidence |= evidence
+        self._has_dropped_all = has_dropped_all
 
     def _ailments(self, state: ArrayState) -> Iterator[tuple[DeviceId, Ailment, str]]:
         """Yield each disk with a lasting problem, and the text of that problem."""
@@ -141,7 +142,7 @@ class ArrayMeasurements:
 
     @property
     def has_errors(self) -> bool:
-        return bool(self._failed_reads or self._request_health.problem or self.has_dropped_all)
+        return bool(self._failed_reads or self._request_health.problem or self._has_dropped_all)
 
     @property
     def has_problems(self) -> bool:
@@ -185,7 +186,7 @@ class ArrayMeasurements:
             ends = restart_advice if is_back else self._snapshot_advice(name, node, ailment)
             text = f"{node} cannot read the snapshot's disk {device}: {why}"
             yield WaitInfo(name, text, 0, cause, (node, device), ends)
-        if self.has_dropped_all and not self._failed_reads:
+        if self._has_dropped_all and not self._failed_reads:
             text = f"reads fail on {node}, which has stopped using the snapshot's disk"
             yield WaitInfo(name, text, 0, WaitCause.REQUESTS, (node,), restart_advice)
         else:

@@ -1,6 +1,7 @@
 """Recommended commands that several refusals share."""
 
-from collections.abc import Container
+from collections.abc import Container, Mapping
+from typing import Final
 
 from mdcluster.core.model.array import ArrayState, Member, MemberState, Snapshot
 from mdcluster.core.model.cures import (
@@ -14,6 +15,8 @@ from mdcluster.core.model.cures import (
 )
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules.geometry import survives_without
+
+_NAMED_MAX: Final = 3
 
 
 def wait_for_sync_hint(state: ArrayState) -> Hint:
@@ -95,3 +98,17 @@ def with_syncs_allowed(state: ArrayState, cure: Cure) -> Cure:
     needed = {"--readwrite": state.readonly, "--resume": state.paused_since_s}
     first = (("mdcadm", option, state.name) for option, is_needed in needed.items() if is_needed)
     return cure._replace(commands=(*first, *cure.commands))
+
+
+def absent_members_text(state: ArrayState, paths: Mapping[DeviceId, str]) -> str:
+    """Return a text such as "member 1 (/dev/sdb) has failed", or '' if no such member is listed."""
+
+    def describe(member: Member) -> str:
+        path = f" ({paths[member.device]})" if member.device in paths else ""
+        how = "has failed" if member.state is MemberState.FAULTY else "is being rebuilt"
+        how = "is split off" if state.is_snapshot_member(member.device) else how
+        return f"member {member.number}{path} {how}"
+
+    absent = [m for m in state.members if m.state in (MemberState.FAULTY, MemberState.RECOVERING)]
+    more = f", and {len(absent) - _NAMED_MAX} more" if len(absent) > _NAMED_MAX else ""
+    return ", ".join(map(describe, absent[:_NAMED_MAX])) + more

@@ -165,7 +165,7 @@ def waits_about_unreadable(state, device, evidence):
     measured = ArrayMeasurements()
     for now_ms in (0, 1000):
         measured.sample(state, {device: SuperblockProbe("gone")}, None, now_ms)
-    measured.note_evidence(evidence)
+    measured.note_evidence(evidence, has_dropped_all=False)
     return [*map(with_cures, measured.waits(state, "a", ()))]
 
 
