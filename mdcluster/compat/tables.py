@@ -2135,6 +2135,7 @@ NAMES = {
     "tools.pages": "files=generated_files",
     "tools.render.cluster": """
         COLOUR=STATE_COLOURS link_ends=link_endpoints why_lines=compat.unused:
+        WaitInfo=control.arrays: wait_facts=tools.render.causes:
     """,
     "tools.render.detail": """
         available=roles_in_sync enough=has_all_data state_words=state_text test_code=test_exit_code

@@ -33,7 +33,6 @@ _SYNC_LABELS: Final = {
 }
 _BITS_PER_PAGE: Final = 2048  # PAGE_COUNTER_RATIO of md-bitmap.h
 
-
 _Rendered = tuple[MdstatArray, str, list[str]]  # an array, its device name and its lines
 _DELAYED: Final = "resync=DELAYED"
 _PERSONALITIES_PREFIX: Final = "Personalities :"

@@ -87,9 +87,8 @@ class MemberFailures:
         cause = planned or (f"requested by {' or '.join(by.users)}" if is_requested else "")
         if not cause and (cause := self._local_error(member.device)):
             self._errors[member.device] = self._errors[member.device]._replace(was_fatal=True)
-        now_s = int(time.time())
-        failure = Failure(before.uuid, member.number, now_s, cause or _committed_cause(member))
-        failure.is_planned = bool(planned)
+        shown = cause or _committed_cause(member)
+        failure = Failure(before.uuid, member.number, int(time.time()), shown, bool(planned))
         self._failures.append(failure)
         if cause:
             _announce(failure, member)

@@ -41,7 +41,7 @@ class Courier:
         self._scope = "" if options.scan else hashlib.sha256(names).hexdigest()
         self._polled_ms: int | None = None
         self._had_writer_ms = now_ms = boottime_ms()
-        self._backlogs = {x: Backlog(x, now_ms) for x in sender._enabled_channels()}
+        self._backlogs = {x: Backlog(x, now_ms) for x in sender.enabled_channels()}
 
     @property
     def is_busy(self) -> bool:
@@ -68,12 +68,12 @@ class Courier:
 
     def _add(self, alerts: Iterable[Alert], seen: Sighting) -> None:
         for alert in alerts:
-            for channel in self._sender._enabled_channels(alert):
+            for channel in self._sender.enabled_channels(alert):
                 self._backlogs[channel].add(alert, seen)
 
     def _exchange_reports(self, status: ClusterStatus, now_ms: int) -> tuple[NodeMonitors, ...]:
         backlogs = self._backlogs.values()
-        covered = (x.coverage(now_ms, self._sender._setup_problem(x.channel)) for x in backlogs)
+        covered = (x.coverage(now_ms, self._sender.setup_problem(x.channel)) for x in backlogs)
         report = MonitorReport(self._id, self._scope, REPORT_VALID_MS, tuple(covered))
         collect = status.writer != status.node and any(x.held for x in backlogs)
         args = MonitorsArgs(json.dumps(to_json(report)), collect)
@@ -101,7 +101,7 @@ class Courier:
     def _deliver_due(self, backlog: Backlog) -> None:
         began_ms = boottime_ms()
         while boottime_ms() - began_ms < BATCH_MS and (item := backlog.next_due(began_ms)):
-            if (failure := self._sender._deliver(backlog.channel, item.alert)) is None:
+            if (failure := self._sender.deliver(backlog.channel, item.alert)) is None:
                 backlog.on_delivered(item)
                 continue
             delay_ms = backlog.on_failed(item, failure, boottime_ms())

@@ -60,11 +60,11 @@ class AlertSender:
 
     def send(self, alert: Alert) -> None:
         """Make one attempt on each channel, and print its failure."""
-        for channel in self._enabled_channels(alert):
-            if failure := self._deliver(channel, alert):
+        for channel in self.enabled_channels(alert):
+            if failure := self.deliver(channel, alert):
                 self._output.error(failure.text)
 
-    def _enabled_channels(self, alert: Alert | None = None) -> list[Channel]:
+    def enabled_channels(self, alert: Alert | None = None) -> list[Channel]:
         enabled = {
             Channel.SYSLOG: self._channels.syslog,
             Channel.MAIL: self._channels.mail and (alert is None or alert.event in MAILED_EVENTS),
@@ -72,7 +72,7 @@ class AlertSender:
         }
         return [channel for channel in Channel if enabled[channel]]
 
-    def _setup_problem(self, channel: Channel) -> str:
+    def setup_problem(self, channel: Channel) -> str:
         """Say why a delivery would fail, as far as that is known without an attempt."""
         program = self._channels.sendmail[0] if channel is Channel.MAIL else self._channels.program
         if channel is Channel.SYSLOG or shutil.which(program):
@@ -98,7 +98,7 @@ class AlertSender:
             f"The arrays of the cluster at this time:\n\n{self._get_mdstat_text()}"
         )
 
-    def _deliver(self, channel: Channel, alert: Alert) -> Failure | None:
+    def deliver(self, channel: Channel, alert: Alert) -> Failure | None:
         if channel is Channel.SYSLOG:
             syslog.syslog(_SYSLOG_PRIORITY[alert.severity], alert_text(alert))
             return None

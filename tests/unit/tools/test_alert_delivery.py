@@ -64,7 +64,7 @@ class World:
             return None
 
         sender = AlertSender(channels, name, str, None)
-        sender._deliver = deliver
+        sender.deliver = deliver
         self.start_with(name, sender, **setup)
 
     def start_with(self, name, sender, options=ALL, caller=ROOT, everywhere=False):

@@ -143,7 +143,9 @@ def test_multipathd_sets_the_timeouts_of_its_paths(host):
 
 def test_nothing_changes_without_consent(host, monkeypatch, capsys):
     host.put(UNSAFE)
-    monkeypatch.setattr(create, "plan", lambda x, *_, **__: node_changes.plan_fix(x, local_only=True))
+    monkeypatch.setattr(
+        create, "plan", lambda x, *_, **__: node_changes.plan_fix(x, local_only=True)
+    )
     assert (fix(), fix("--dry-run", "--yes"), mdcadm.main(["--setup", "a", "--yes"])) == (1, 0, 0)
     assert capsys.readouterr().out.count("90-mdcluster-cache-naa.6001.rules") == 3
     assert host.values(CACHE, ISCSI) == ["write back", "120"] and not host.written()
