@@ -11,7 +11,6 @@ from mdcluster.config.identity import LOCK_FILE, StateLock
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel._abandon import gates_of
 from mdcluster.md.kernel.array import METADATA_TYPE
-from mdcluster.md.kernel.error_gates._unattended import park, spins
 from mdcluster.md.kernel.linux.sysfs import SYS, external_arrays
 
 POLL_S: Final = 1.0
@@ -27,9 +26,9 @@ def park_until_daemon_runs(state_dir: Path) -> None:
                 return
             for array in arrays:
                 with suppress(DriverError):  # The array has just been stopped.
-                    for gate in filter(spins, gates_of(array)):
+                    for gate in (gate for gate in gates_of(array) if gate.is_spinning):
                         with StateLock.acquire(state_dir), suppress(DriverError):
-                            park(gate)
+                            gate.park_unattended()
             if signal.sigtimedwait(_STOP_SIGNALS, POLL_S):
                 return
 

@@ -122,7 +122,8 @@ MODULES = {
     "md.kernel.bits": "md.kernel.parts.local_slot",
     "md.kernel.block_size": "md.kernel.device.block_size",
     "md.kernel.blocked": "md.kernel.parts.blocked_writes",
-    "md.kernel.closes": "md.kernel.linux.close_watch",
+    "md.kernel.closes": "compat.close_watch",
+    "md.kernel.linux.close_watch": "compat.close_watch",
     "md.kernel.copy": "md.kernel.parts.userspace_copy",
     "md.kernel.dm": "md.kernel.linux.dm",
     "md.kernel.failing": "md.kernel.parts.member_failures",
@@ -268,6 +269,7 @@ NAMES = {
         GATE_PREFIX=ERROR_GATE_PREFIX attribute=read_attribute
         duplicate_advice=duplicate_device_advice is_gate=is_error_gate
     """,
+    "compat.close_watch": "DEADLINE_MS=CALLBACK_DEADLINE_MS",
     "compat.core_term": """
         Keeper.note_missing(life=incarnation) Keeper.on_fenced(life=incarnation)
         Keeper.on_report(life=incarnation) Membership.cancel_fencing(life=incarnation)
@@ -1280,6 +1282,7 @@ NAMES = {
         KernelArray.let_go=close_device KernelArray.prepare_syncs=unthrottle_syncs
         KernelArray.record=takeover KernelArray.settle=quiesce KernelArray.settled=quiesced
         KernelArray.stays_broken=keeps_broken_flag_until_reboot +kernel_array
+        KernelArray@kept_open:array_calls
     """,
     "md.kernel.array_watcher": """
         LOOK_MS=md.kernel.poll_thread:POLL_MS RETRY_MS=FIRST_RETRY_MS Report=FailureCallback
@@ -1287,6 +1290,7 @@ NAMES = {
         ArrayWatcher.look=report_failures
     """,
     "md.kernel.device.array_device": """
+        ArrayDevice@kept_open:device_calls log=compat.kept_open:
         Attached=md.kernel.device.attached_member:AttachedMember DEVICES_S=DISK_TIMEOUT_S
         FIRST_ASKS=WRITE_BLOCKING_STATES GIVE_UP_S=MD_TIMEOUT_S
         KernelState=md.kernel.array:KernelArray OLD_MD=OLDEST_KERNEL_SERIES
@@ -1340,7 +1344,7 @@ NAMES = {
         TakeoverState.resynced=mark_resynced TakeoverState.set_copies_all=set_full_sync
     """,
     "md.kernel.driver": """
-        CloseWatch=md.kernel.linux.close_watch: ADD_GATE_MS=REATTACH_DEADLINE_MS
+        CloseWatch=compat.close_watch: ADD_GATE_MS=REATTACH_DEADLINE_MS
         CALLS_MAX=THREADS_PER_ARRAY DRAIN_S=WRITE_DRAIN_TIMEOUT_S LOOK_S=POLL_S
         STOP_AGAIN_MAX_S=STOP_RETRY_MAX_S STOP_AGAIN_S=STOP_RETRY_S
         SYNC_DEADLINE_MS=SYNC_STEP_DEADLINE_MS
@@ -1384,7 +1388,6 @@ NAMES = {
         Reachability.lasted=has_answered_for
     """,
     "md.kernel.flush_monitor": "FlushMonitor.__init__(report=report_failure)",
-    "md.kernel.linux.close_watch": "DEADLINE_MS=CALLBACK_DEADLINE_MS",
     "md.kernel.linux.dm": "CONTROL=CONTROL_PATH DmStatus.words=fields",
     "md.kernel.linux.ioctl": """
         ArrayInfo=compat.md_ioctl: DISK_ACTIVE=compat.md_ioctl: DISK_FAULTY=compat.md_ioctl:

@@ -4,6 +4,7 @@ import errno
 import struct
 import threading
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,9 +12,11 @@ from mdcluster.core.model.array import Mismatch, RepairPolicy, SyncKind
 from mdcluster.md import faults
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel import _helper, copy, ioctl
+from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.nbd import protocol
 from mdcluster.md.salvage import ranges_for_recovering_member
 from mdcluster.md.scrub import Scrub
+from tests.unit.md.driver_suite import array
 
 
 def test_ioctl_numbers_are_those_of_md_u_h():
@@ -43,6 +46,17 @@ def test_an_md_device_reports_and_stops_its_array(monkeypatch):
         assert device.disk_info(1).has(ioctl.DISK_SYNC)
         with pytest.raises(ArrayBusyError, match="STOP_ARRAY: busy"):
             device.stop()
+
+
+def test_a_device_that_is_kept_open_is_closed_by_a_stop(tmp_path, monkeypatch):
+    monkeypatch.setattr("mdcluster.compat.kept_open.MdDevice", device := Mock())
+    monkeypatch.setattr("mdcluster.compat.kept_open._OPEN_WAIT_S", 30)
+    found = KernelArray(array(), read_only=False, notes_dir=tmp_path, root=tmp_path, dev=tmp_path)
+    found.md.keep_open()
+    found.drop_page_cache()
+    found.stop()
+    assert [call[0] for call in device.return_value.mock_calls] == ["drop_page_cache", "close"]
+    assert found.md.handle is None
 
 
 def test_the_nbd_client_codecs_match_the_server():

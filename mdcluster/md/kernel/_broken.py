@@ -15,7 +15,7 @@ from typing import Final
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.error_gates.state import GatePhase
-from mdcluster.md.kernel.poll_thread import _FailedBitmapWrite
+from mdcluster.md.kernel.poll_thread import FailedBitmapWrite
 from mdcluster.workers import monotonic_ms
 
 ATTEMPTS: Final = 30
@@ -26,7 +26,7 @@ PAUSE_S: Final = 1.0
 class BrokenCheck:
     """`logged` has the kernel's records of failed bitmap writes, which name no array."""
 
-    def __init__(self, array: KernelArray, logged: deque[_FailedBitmapWrite]) -> None:
+    def __init__(self, array: KernelArray, logged: deque[FailedBitmapWrite]) -> None:
         self._array, self._logged = array, logged
         self._seen_s = self._due_s = time.monotonic()
         self._attempts_left = 0

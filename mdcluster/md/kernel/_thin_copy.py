@@ -23,9 +23,9 @@ from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.parts.userspace_copy import (
     MemberIoError,
-    _source_and_targets,
-    _split_pieces,
     copy_range,
+    source_and_targets,
+    split_pieces,
 )
 from mdcluster.md.member_io import read_all, write_all
 from mdcluster.md.raid import Piece
@@ -84,7 +84,7 @@ class ThinCopier:
             needed, blank = self._finder.narrow(extents, hi_sectors, self._surveys.values())
             self._unreadable = ()
             pieces = (piece for span in needed for piece in table.geometry.pieces(*span))
-            _run_in_threads(self._copy_piece, _split_pieces(pieces))
+            _run_in_threads(self._copy_piece, split_pieces(pieces))
             for member, fd in self._fds.items():
                 # The source of a recovery may be worn out, and refuse a flush.
                 if member in targets or self._kind is not SyncKind.RECOVER:
@@ -97,7 +97,7 @@ class ThinCopier:
         span, listed = (piece.lo_sectors, piece.hi_sectors), self._array.bad_blocks.unreadable
         poisoned = ranges.union(listed, *(member.poisoned for member in self._fds))
         permit = None if ranges.overlaps(poisoned, *span) else self._rules.permit_copy(span)
-        _, source, targets = _source_and_targets(piece, self._fds, self._kind)
+        _, source, targets = source_and_targets(piece, self._fds, self._kind)
         if not targets:
             return
         if permit and source:

@@ -270,13 +270,6 @@ class KernelArray:
             self.shape.set_visible_size(self.md.visible_sectors)
         self.reads.apply()
 
-    def drop_page_cache(self) -> None:
-        if (opened := self.md.handle) is not None:
-            opened.drop_page_cache()
-
-    def close_device(self) -> None:
-        self.md.close()
-
     def unthrottle_syncs(self) -> None:
         """Let syncs run at full speed, without waiting for other arrays on the same disks."""
         self.md.dir.write("sync_speed_max", UNTHROTTLED_SPEED_KIB)
@@ -298,7 +291,6 @@ class KernelArray:
             raise ArrayBusyError(
                 f"array {self.md.name}: a member failure has not been applied on every node yet"
             )
-        self.close_device()
         self._retry_while_open(self._enter_read_only, timeout_s)
         self.freezer.freeze()
 
@@ -311,7 +303,6 @@ class KernelArray:
     def stop(self, timeout_s: float = CLOSE_WAIT_S) -> bool:
         """Stop the array, and return whether no member failure was pending. Raise ArrayBusyError if
         the array is still open after `timeout_s`."""
-        self.close_device()
         is_foreign, should_run = self.md.was_stopped_by_others, self.md.should_run
         self.md.should_run = False
         try:

@@ -66,6 +66,8 @@ class ArrayWatcher:
         report_failure: FailureCallback,
         report_bad_sectors: Callable[[Ranges, DeviceId | None], None] = lambda *_: None,
         thread: PollThread | None = None,
+        *,
+        on_foreign_stop: Callable[[], None] = lambda: None,
     ) -> None:
         self._array = array
         self._report_bad_sectors = report_bad_sectors
@@ -83,10 +85,10 @@ class ArrayWatcher:
         self._rewrites = Rewrites(array, lambda found: report_bad_sectors(found, None))
         self._rewrite_probe = RewriteProbe(array)
         self._rewrite_reports = RewriteReports(array.md.state)
-        self._broken_check = BrokenCheck(array, self._poll_thread._failed_bitmap_writes)
+        self._broken_check = BrokenCheck(array, self._poll_thread.failed_bitmap_writes)
         self._broken_job = _Job(f"broken {array.md.dir.name}", self._broken_check.attempt)
         self._last_failed_read_s = self._poll_until_s = 0.0
-        self.on_foreign_stop: Callable[[], None] = lambda: None
+        self._on_foreign_stop = on_foreign_stop
 
     def start(self) -> None:
         """Start watching the array. Calling this again only makes `PollThread` check it now."""
@@ -116,9 +118,9 @@ class ArrayWatcher:
         )
         if may_have_failed and array.md.was_stopped_by_others:
             self.stop()
-            self.on_foreign_stop()
+            self._on_foreign_stop()
             return False
-        logged = self._poll_thread._failed_reads
+        logged = self._poll_thread.failed_reads
         has_failed_read = bool(logged) and logged[-1].at_s > self._last_failed_read_s
         if has_failed_read and not array.table.was_degraded:
             self._last_failed_read_s, has_failed_read = logged[-1].at_s, False
@@ -155,7 +157,7 @@ class ArrayWatcher:
 
     def _follow_up_reads(self) -> None:
         since_s = self._last_failed_read_s
-        logged = [one for one in list(self._poll_thread._failed_reads) if one.at_s > since_s]
+        logged = [one for one in list(self._poll_thread.failed_reads) if one.at_s > since_s]
         self._last_failed_read_s = logged[-1].at_s if logged else since_s
         with contextlib.suppress(DriverError):  # The next `check` restarts this job.
             if found := acknowledge_unrepaired(self._array):
@@ -179,7 +181,7 @@ class ArrayWatcher:
             if due := self._rewrite_reports.take_due(rewritten):
                 self._report_bad_sectors(due, None)
 
-    def _committed(self, state: ArrayState) -> None:
+    def committed(self, state: ArrayState) -> None:
         self._rewrites.committed(state)
         self._rewrite_reports.committed = self._rewrite_probe.reports.committed = state
         if self._rewrites.is_due:

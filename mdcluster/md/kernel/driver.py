@@ -298,14 +298,13 @@ class KernelDriver:
             for listener in list(self._listeners):
                 listener.on_foreign_stop(array)
 
-        watcher = ArrayWatcher(
+        return ArrayWatcher(
             target,
             self._failure_callback(array),
             lambda *report: _call_in_loop(loop, partial(notify, *report)),
             self._poll_thread,
+            on_foreign_stop=partial(_call_in_loop, loop, stopped),
         )
-        watcher.on_foreign_stop = partial(_call_in_loop, loop, stopped)
-        return watcher
 
     def _failure_callback(self, array: ArrayId) -> FailureCallback:
         loop = asyncio.get_running_loop()
@@ -448,10 +447,9 @@ class KernelDriver:
 
     def committed(self, state: ArrayState) -> None:
         if running := self._arrays.get(state.uuid):
-            running.watcher._committed(state)
+            running.watcher.committed(state)
             running.is_crash_repair = is_repairing(state) and not range_in_repair(state)
-            running.array.bad_blocks.is_exclusive = state.exclusive
-            running.array.bad_blocks.repair_pending = bool(state.suspect_ranges)
+            running.array.bad_blocks.committed(state)
             running.array.failures.close_dropped_members_gates(state)
 
     async def release_gates(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
@@ -610,7 +608,7 @@ class KernelDriver:
     async def _apply_gate_pause(self, running: _RunningArray) -> None:
         """Pause or resume the error gates. Skip an inactive array, which must read its bitmap."""
         target = running.array
-        if any(m.gate for m in target.table.members.values()) and not target.md._is_stopped:
+        if any(m.gate for m in target.table.members.values()) and not target.md.is_stopped:
             key = f"gates of {target.md.dir.name}"
             await self._workers.run(
                 key, self._deadline_ms, lambda: target.pause_gates(running.paused), lambda: True
@@ -623,7 +621,7 @@ class KernelDriver:
 
     async def _apply_suspended_range(self, target: KernelArray) -> None:
         """Give md the requested suspended range. For an inactive array, `run` does so later."""
-        if target.md.read_only or target.md._is_stopped:
+        if target.md.read_only or target.md.is_stopped:
             return
         key = f"suspended range of {target.md.dir.name}"
         try:
@@ -692,7 +690,7 @@ class KernelDriver:
 
     async def _block_reads(self, target: KernelArray) -> None:
         """Make a spectator's reads fail. For an inactive array, `run` does so later."""
-        if target.md.read_only and not target.md._is_stopped:
+        if target.md.read_only and not target.md.is_stopped:
             target.reads.blocked = True
             key = f"reads of {target.md.dir.name}"
             await self._workers.run(key, self._deadline_ms, partial(block_reads, target.table))
@@ -758,8 +756,14 @@ class KernelDriver:
         if kind is SyncKind.RECOVER and sources.intersection(running.unwritable):
             # Copy in user space. md would rewrite the source's bitmap, and abort at the error.
             target.bad_blocks.recovery_source_failed = True
-        sync = KernelSync(target, kind, position_sectors, self._check_write_gate, scrub)
-        sync.is_crash_repair = running.is_crash_repair
+        sync = KernelSync(
+            target,
+            kind,
+            position_sectors,
+            self._check_write_gate,
+            scrub,
+            is_crash_repair=running.is_crash_repair,
+        )
         await self._run_to_end(target, sync.start)
         running.sync = sync
 
@@ -858,7 +862,7 @@ class KernelDriver:
         """Return request counts. They omit reads of listed sectors, which md fails in silence."""
         target = self._running_array(array).array
         array_dir, members = target.md.dir, [*target.table.members.values()]
-        writes, reads = target.failures.refused_writes, target.bad_blocks._failed_reads
+        writes, reads = target.failures.refused_writes, target.bad_blocks.failed_reads
         error = _WRITE_REFUSED_MESSAGE if writes else _READ_FAILED_MESSAGE
         counts, refusal = RequestCounts(*array_dir.request_counts, writes + reads, error), ""
         if not target.md.read_only and array_dir.state == "broken":

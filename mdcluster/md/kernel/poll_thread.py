@@ -38,12 +38,12 @@ Subscribe = Callable[[int], bool]
 """Registers an open sysfs file for change notifications, and returns whether that succeeded."""
 
 
-class _FailedBitmapWrite(NamedTuple):
+class FailedBitmapWrite(NamedTuple):
     at_s: float
     errno: int
 
 
-class _FailedRead(NamedTuple):
+class FailedRead(NamedTuple):
     """The record of a failed read, by the block layer (blk_print_req_error) or by dm-integrity."""
 
     at_s: float
@@ -67,8 +67,8 @@ class PollThread:
         self._lock = threading.Lock()
         self._arrays: deque[WatchedArray] = deque()
         self._arrays_to_check: set[WatchedArray] = set()
-        self._failed_reads: deque[_FailedRead] = deque(maxlen=_FAILED_READS_MAX)
-        self._failed_bitmap_writes: deque[_FailedBitmapWrite] = deque(maxlen=_FAILED_READS_MAX)
+        self.failed_reads: deque[FailedRead] = deque(maxlen=_FAILED_READS_MAX)
+        self.failed_bitmap_writes: deque[FailedBitmapWrite] = deque(maxlen=_FAILED_READS_MAX)
         self._arrays_to_close: list[WatchedArray] = []
         self._wake_fd: int | None = None  # an eventfd; None while the thread is not running
 
@@ -97,7 +97,7 @@ class PollThread:
     def _run(self, wake_fd: int) -> None:
         with ExitStack() as stack:
             stack.callback(os.close, wake_fd)
-            poller = _Poller(stack, wake_fd, self._failed_reads, self._failed_bitmap_writes)
+            poller = _Poller(stack, wake_fd, self)
             notified: set[WatchedArray] = set()
             polled: set[WatchedArray] = set()
             poll_at_ms = round_ms = 0
@@ -137,15 +137,8 @@ class PollThread:
 
 
 class _Poller:
-    def __init__(
-        self,
-        stack: ExitStack,
-        wake_fd: int,
-        failed_reads: deque[_FailedRead],
-        failed_bitmap_writes: deque[_FailedBitmapWrite],
-    ) -> None:
-        self._failed_bitmap_writes = failed_bitmap_writes
-        self._failed_reads = failed_reads
+    def __init__(self, stack: ExitStack, wake_fd: int, thread: PollThread) -> None:
+        self._thread = thread
         self._epoll = stack.enter_context(select.epoll())
         self._wake_fd = wake_fd
         self._epoll.register(wake_fd, select.EPOLLIN)
@@ -198,9 +191,11 @@ class _Poller:
         except OSError:  # The kernel's buffer overflowed, and a lost message may have matched.
             return True
         if read := _FAILED_READ.match(event) or _FAILED_CHECKSUM.match(event):
-            self._failed_reads.append(
-                _FailedRead(time.monotonic(), read[1].decode(), int(read[2], 0))
+            self._thread.failed_reads.append(
+                FailedRead(time.monotonic(), read[1].decode(), int(read[2], 0))
             )
         if write := _FAILED_BITMAP_WRITE.match(event):
-            self._failed_bitmap_writes.append(_FailedBitmapWrite(time.monotonic(), int(write[1])))
+            self._thread.failed_bitmap_writes.append(
+                FailedBitmapWrite(time.monotonic(), int(write[1]))
+            )
         return bool(read or write) or self._event_streams[fd] in event

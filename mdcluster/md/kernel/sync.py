@@ -90,6 +90,8 @@ class KernelSync:
         position_sectors: int,
         check_write_gate: GateCheck,
         scrub: Scrub | None = None,
+        *,
+        is_crash_repair: bool = False,
     ) -> None:
         self._scrub = scrub or Scrub()
         self._rules = self._scrub.rules(kind)
@@ -97,7 +99,7 @@ class KernelSync:
         self._located_windows = 0
         self.kind = kind
         self.position_sectors = position_sectors
-        self.is_crash_repair = False
+        self.is_crash_repair = is_crash_repair
         self._array = array
         self._check_write_gate = check_write_gate
         self._end_sectors = array.md.geometry.size_sectors

@@ -203,7 +203,7 @@ def test_only_an_in_sync_members_list_of_bad_blocks_causes_another_report():
         assert report.call_count == reports
     source.dir.bad_blocks = ((64, 8),)
     for pending, reports in ((listed.unreadable, 2), ((), 3), ((), 3)):
-        watcher._committed(replace(listed, suspect_ranges=pending))
+        watcher.committed(replace(listed, suspect_ranges=pending))
         watcher._report_rewritten_sectors()
         assert report.call_count == reports
 
@@ -212,7 +212,7 @@ def test_only_an_in_sync_members_list_of_bad_blocks_causes_another_report():
 def test_a_busy_array_does_not_restart_the_repair_of_a_rewritten_sector(
     monkeypatch, repair_misses_it
 ):
-    monkeypatch.setattr(failed_reads, "_read", lambda *_: bytes(4096))
+    monkeypatch.setattr(failed_reads, "read_member", lambda *_: bytes(4096))
     array, source, span = Mock(), Mock(), ((8, 16),)
     array.md.state = listed = replace(driver_suite.array(), unreadable=span)
     array.table.in_sync_members, array.table.geometry = [source], geometry_of(listed)

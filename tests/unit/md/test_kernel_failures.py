@@ -711,9 +711,8 @@ async def test_a_running_unblock_also_covers_a_second_failed_member(
         first.result(TIMEOUT_S)
 
 
-def inherited_array(md, root, monkeypatch, notes=None, state=None, shown="default"):
+def inherited_array(md, root, notes=None, state=None, shown="default"):
     """Return the array as the next daemon sees it after `inherit` and `quiesce`."""
-    monkeypatch.setattr(ArrayDevice, "keep_open", lambda _: None)
     shape = {"raid_disks": 2, "component_size": SIZE_SECTORS // 2, "array_size": shown}
     for name, value in {**shape, "sync_completed": "none", "bitmap/metadata": "external"}.items():
         md.set_attribute(name, str(value))
@@ -727,12 +726,12 @@ def inherited_array(md, root, monkeypatch, notes=None, state=None, shown="defaul
 
 
 @pytest.mark.parametrize("interrupted", [True, False])
-def test_the_next_daemon_sets_the_bits_of_a_growth(md, tmp_path, monkeypatch, interrupted):
+def test_the_next_daemon_sets_the_bits_of_a_growth(md, tmp_path, interrupted):
     half, chunks = SIZE_SECTORS // 2, SIZE_SECTORS // CHUNK_SECTORS
     for name, value in {"dev-0/slot": 0, "dev-1/slot": 1, "suspend_hi": half * interrupted}.items():
         md.set_attribute(name, str(value))
     state = replace(array(), old_size_sectors=half)
-    found = inherited_array(md, tmp_path, monkeypatch, state=state, shown=half // 2)
+    found = inherited_array(md, tmp_path, state=state, shown=half // 2)
     found.shape.set_size(SIZE_SECTORS, half)
     steps = [x for x in md.written if x[0] in ("bitmap_set_bits", "component_size")]
     assert steps == [("bitmap_set_bits", f"{chunks // 2}-{chunks - 1} ")] * interrupted
@@ -740,7 +739,7 @@ def test_the_next_daemon_sets_the_bits_of_a_growth(md, tmp_path, monkeypatch, in
 
 
 def test_a_daemon_takes_over_an_array_whose_failed_disk_was_pulled(
-    md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    md: FakeMd, tmp_path: Path
 ) -> None:
     """md keeps the member until it is removed, but no longer shows its device number."""
     md.set_member(1, "faulty")
@@ -748,18 +747,16 @@ def test_a_daemon_takes_over_an_array_whose_failed_disk_was_pulled(
     (tmp_path / "block/md_data/md/dev-1/block").rmdir()
     for number, slot in enumerate(("0", "none")):
         md.set_attribute(f"dev-{number}/slot", slot)
-    found = inherited_array(md, tmp_path, monkeypatch)
+    found = inherited_array(md, tmp_path)
     assert [status.faulty for status in found.table.member_statuses()] == [False, True]
 
 
-def test_a_takeover_suspends_writes_before_it_stops_the_sync(
-    md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_takeover_suspends_writes_before_it_stops_the_sync(md: FakeMd, tmp_path: Path) -> None:
     """After a sync ends, md blocks writes until the commit is applied. Writes must be suspended
     before that, or from Linux 6.7 on md would wait for them before it applies the change."""
     for number in (0, 1):
         md.set_attribute(f"dev-{number}/slot", str(number))
-    found = inherited_array(md, tmp_path, monkeypatch)
+    found = inherited_array(md, tmp_path)
     held, frozen = ("suspend_hi", str(SIZE_SECTORS)), ("sync_action", "frozen")
     assert md.written.index(held) < md.written.index(frozen)
     md.set_attribute("array_state", "write-pending")
@@ -884,9 +881,9 @@ def test_the_last_copy_gets_once_what_only_a_failed_mirror_took(md, tmp_path, mo
     found = md.kernel_array(tmp_path)
     mirror, last = found.table.members.values()
     start, copied = last.entry.data_offset_sectors, []
-    monkeypatch.setattr(kernel_copy, "_read", lambda *source: source)
+    monkeypatch.setattr(kernel_copy, "read_member", lambda *source: source)
     monkeypatch.setattr(
-        kernel_copy, "_write", lambda to, at, data, *_: copied.append((to, at, data))
+        kernel_copy, "write_member", lambda to, at, data, *_: copied.append((to, at, data))
     )
     found.table.mark_failed(mirror)
     md.set_attribute("dev-0/state", "faulty")
@@ -968,9 +965,7 @@ def test_single_sectors_are_rescued_also_by_the_next_daemon(md, tmp_path, monkey
         Path(one.path).write_bytes(bytes([number]) * (start + 16) * SECTOR)
     found.failures.fail(device(0), 0)
     md.set_member(0, "faulty")
-    found = inherited_array(
-        md, tmp_path, monkeypatch, read_takeover_file(tmp_path / "run/md_data.json")
-    )
+    found = inherited_array(md, tmp_path, read_takeover_file(tmp_path / "run/md_data.json"))
     found.blocked_writes.copy_missed_writes(found.table.members[device(1)], [(start + 3, 2)])
     data = (tmp_path / "1").read_bytes()[start * SECTOR :: SECTOR]
     assert list(data[:6]) == [1, 1, 1, 0, 0, 1]
@@ -987,7 +982,7 @@ def test_a_refused_rescue_is_needless_if_the_copies_are_equal(
         Path(one.path).write_bytes(bytes([fill]) * (start + 8) * SECTOR)
     found.table.mark_failed(mirror)
     refusal = kernel_copy.MemberIoError("write error", last)
-    monkeypatch.setattr(kernel_copy, "_write", MagicMock(side_effect=refusal))
+    monkeypatch.setattr(kernel_copy, "write_member", MagicMock(side_effect=refusal))
     with suppress(kernel_copy.MemberIoError):
         kernel_copy.copy_missed_writes(found.table, last, [(start, 8)])
     assert last.copied_from_failed_mirror == ([] if mirror_took_it else [(0, 8)])

@@ -19,13 +19,13 @@ from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_bel
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.parts.read_errors import ASSUMED_READ_SECTORS
-from mdcluster.md.kernel.parts.userspace_copy import BadSectorError, _read, _split_pieces
-from mdcluster.md.kernel.poll_thread import _FailedRead
+from mdcluster.md.kernel.parts.userspace_copy import BadSectorError, read_member, split_pieces
+from mdcluster.md.kernel.poll_thread import FailedRead
 from mdcluster.md.raid import Piece
 from mdcluster.md.salvage import has_poison
 
 OWN_RECORD_DELAY_S: Final = 0.1
-"""How late the record of the daemon's own failed read may arrive."""
+"""The longest time from a failed read by the daemon until its line in the kernel log is seen."""
 PROBE_PAUSE_MIN_S: Final = 1.0
 PROBE_PAUSE_FACTOR: Final = 30
 """A disk can take seconds to fail a read, so the pause is this many times a probe's duration."""
@@ -46,7 +46,7 @@ def acknowledge_unrepaired(array: KernelArray) -> Ranges:
     return found
 
 
-def confirmed_on_last_copies(array: KernelArray, logged: Iterable[_FailedRead]) -> Ranges:
+def confirmed_on_last_copies(array: KernelArray, logged: Iterable[FailedRead]) -> Ranges:
     """Return array sectors around the logged reads that still fail, and are not listed yet."""
     found: Ranges = ()
     for member in filter(array.table.is_last_in_sync_copy, array.table.in_sync_members):
@@ -62,7 +62,7 @@ def confirmed_on_last_copies(array: KernelArray, logged: Iterable[_FailedRead]) 
         }
         spans = array_ranges(array.md.geometry, member, extents)
         found = ranges.union(found, _unreadable_pieces(array, member, spans))
-    array.bad_blocks._failed_reads += bool(found)
+    array.bad_blocks.failed_reads += bool(found)
     return found
 
 
@@ -70,10 +70,10 @@ def _unreadable_pieces(
     array: KernelArray, member: AttachedMember, spans: Ranges
 ) -> Iterator[Range]:
     for span in ranges.difference(spans, array.bad_blocks.unreadable):
-        for piece in _split_pieces(array.md.geometry.pieces(*span)):
+        for piece in split_pieces(array.md.geometry.pieces(*span)):
             at = next(x.offset_sectors for x in piece.copies if x.role == member.entry.role)
             try:
-                _read(member, at, piece.length_sectors)
+                read_member(member, at, piece.length_sectors)
             except BadSectorError:
                 yield piece.lo_sectors, piece.hi_sectors
 
@@ -118,7 +118,9 @@ class RewriteProbe:
             span = page.lo_sectors, page.hi_sectors
             for copy in (x for x in page.copies if x.role == member.entry.role):
                 with suppress(BadSectorError):
-                    if has_poison(span[0], _read(member, copy.offset_sectors, page.length_sectors)):
+                    if has_poison(
+                        span[0], read_member(member, copy.offset_sectors, page.length_sectors)
+                    ):
                         self._array.bad_blocks.add_to_all_members((span,))
                         member.unmarked = ranges.difference(member.unmarked, (span,))
                     else:

@@ -28,7 +28,7 @@ from mdcluster.md.kernel._bad_sectors.locations import array_ranges, pages
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.parts.read_errors import kernel_log
-from mdcluster.md.kernel.parts.userspace_copy import BadSectorError, _read
+from mdcluster.md.kernel.parts.userspace_copy import BadSectorError, read_member
 from mdcluster.md.raid import Piece
 
 log = logging.getLogger(__name__)
@@ -168,13 +168,15 @@ class Rewrites:
         for gap_s in SAMPLE_GAPS_S:
             time.sleep(gap_s)
             try:
-                own = _read(member, offsets[member.entry.role], piece.length_sectors)
+                own = read_member(member, offsets[member.entry.role], piece.length_sectors)
             except BadSectorError:
                 return False
             first, copies = first or own, {own}
             for mirror in (m for m in mirrors if m is not member):
                 with suppress(BadSectorError):  # The member may have the only good copy.
-                    copies.add(_read(mirror, offsets[mirror.entry.role], piece.length_sectors))
+                    copies.add(
+                        read_member(mirror, offsets[mirror.entry.role], piece.length_sectors)
+                    )
             if len(copies) == 1 or own != first:
                 return False
         return True

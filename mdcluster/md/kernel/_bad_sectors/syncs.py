@@ -14,7 +14,12 @@ from mdcluster.md.kernel._bad_sectors.locations import array_ranges
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.device.member_table import MemberTable
-from mdcluster.md.kernel.parts.userspace_copy import BadSectorError, MemberIoError, _read, _write
+from mdcluster.md.kernel.parts.userspace_copy import (
+    BadSectorError,
+    MemberIoError,
+    read_member,
+    write_member,
+)
 from mdcluster.md.salvage import PAGE_SECTORS, poison
 
 SAMPLES: Final = 128
@@ -27,8 +32,8 @@ def may_hold_old_copy(table: MemberTable, target: AttachedMember, from_sectors: 
     different = 0
     with suppress(MemberIoError):
         for at in sorted(random.Random(0).sample(pages, min(SAMPLES, len(pages)))):
-            if any(data := _read(table.in_sync_members[0], at, PAGE_SECTORS)):
-                if data == _read(target, at, PAGE_SECTORS):
+            if any(data := read_member(table.in_sync_members[0], at, PAGE_SECTORS)):
+                if data == read_member(target, at, PAGE_SECTORS):
                     return True
                 different += 1
         target.held_other_data = different >= FOREIGN_PAGES_MIN
@@ -55,12 +60,12 @@ def poison_garbage(array: KernelArray, check_write_gate: Callable[[], None]) -> 
             # If all can be read, another host has written the page since md listed it.
             for member in readable if readable != members else ():
                 member.poisoned = ranges.union(member.poisoned, (page,))
-                _write(member, page[0], poison(*page), check_write_gate, REPLACES_NO_DATA)
+                write_member(member, page[0], poison(*page), check_write_gate, REPLACES_NO_DATA)
 
 
 def _can_read(member: AttachedMember, sector: int) -> bool:
     try:
-        _read(member, sector, PAGE_SECTORS)
+        read_member(member, sector, PAGE_SECTORS)
     except BadSectorError:
         return False
     return True

@@ -1,7 +1,6 @@
 """The md device of a kernel array: its geometry, sysfs attributes and raid thread."""
 
 import errno
-import logging
 import os
 import re
 import threading
@@ -20,8 +19,6 @@ from mdcluster.md.kernel.linux.ioctl import MdDevice
 from mdcluster.md.kernel.linux.kthreads import KernelThreads
 from mdcluster.md.kernel.linux.sysfs import ArrayDir, MemberDir, SysfsError, block_name
 from mdcluster.md.raid import Geometry, geometry_of
-
-log = logging.getLogger(__name__)
 
 DEV: Final = Path("/dev")
 _KERNEL_THREADS: Final = KernelThreads()
@@ -67,9 +64,6 @@ class ArrayDevice:
         self.root, self.dev = root, dev
         self.geometry: Geometry = geometry_of(self.state)
         self.raid_thread: Path | None = None  # the /proc directory of md's raid thread
-        self.handle: MdDevice | None = None
-        self._should_stay_open = False
-        self._open_lock = threading.Lock()
         self.should_run = False
 
     @property
@@ -103,10 +97,10 @@ class ArrayDevice:
     def was_stopped_by_others(self) -> bool:
         """Whether a program such as mdadm has stopped the array while no one had it open."""
         # The flag is read twice, since the driver may begin its own stop in between.
-        return self.should_run and self._is_stopped and self.should_run
+        return self.should_run and self.is_stopped and self.should_run
 
     @property
-    def _is_stopped(self) -> bool:
+    def is_stopped(self) -> bool:
         try:
             return self.dir.state in ("clear", "inactive")
         except SysfsError as error:  # md answers EBUSY while it deletes the device.
@@ -188,37 +182,6 @@ class ArrayDevice:
         finally:
             is_done.set()
             thread.join(_OPEN_WAIT_S if devices else 0)
-
-    def keep_open(self) -> None:
-        """Keep the device open, so that no other program can stop it or make it read-only
-        (do_md_stop, md_set_readonly). An open that waits for sync(2) finishes in the background.
-        Only programs of earlier releases call this; see `opened_briefly`."""
-
-        def open_device() -> None:
-            try:
-                device = MdDevice(self.device_path)
-            except DriverError as error:
-                log.warning("array %s: cannot protect it from being stopped: %s", self.name, error)
-                return
-            with self._open_lock:
-                if self._should_stay_open and self.handle is None:
-                    self.handle = device
-                    return
-            device.close()
-
-        self._should_stay_open = True
-        thread = threading.Thread(target=open_device, name="md open", daemon=True)
-        thread.start()
-        thread.join(_OPEN_WAIT_S)
-
-    def close(self) -> None:
-        """Close the device. A close that waits for sync(2) finishes in the background."""
-        with self._open_lock:
-            opened, self.handle, self._should_stay_open = self.handle, None, False
-        if opened is not None:
-            thread = threading.Thread(target=opened.close, name="md close", daemon=True)
-            thread.start()
-            thread.join(_OPEN_WAIT_S)
 
     def member_dir(self, number: tuple[int, int]) -> MemberDir:
         return self.dir.member(block_name(number, self.root).replace("/", "!"))

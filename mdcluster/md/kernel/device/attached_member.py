@@ -43,6 +43,9 @@ class AttachedMember:
         """A path that leads to the disk now. `path` may have been renamed, or name another disk."""
         return self._node if self._node and not self.is_at(self.path) else self.path
 
+    def note_kernel_path(self, path: str) -> None:
+        self._node = path if self.is_at(path) else ""
+
     def is_at(self, path: str) -> bool:
         try:
             return os.stat(path).st_rdev == os.makedev(*self.disk_number)

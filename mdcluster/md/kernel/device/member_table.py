@@ -151,8 +151,7 @@ class MemberTable:
         """Add a member. The mapping is replaced, because other threads read it without a lock."""
         member.dir.enable_iostats()
         with suppress(SysfsError):  # An inherited member may be gone.
-            node = str(self.md.dev / block_name(member.disk_number, self.md.root))
-            member._node = node if member.is_at(node) else ""
+            member.note_kernel_path(str(self.md.dev / block_name(member.disk_number, self.md.root)))
         if member.gate is not None:
             member.gate.probed_disk = member.disk
             member.gate.list_mirrors = partial(self._mirrors, member)

@@ -189,6 +189,25 @@ class GateDevice:
         """Whether every request has completed, including those that were queued or parked."""
         return not _has_io_in_flight(_major_minor(self.major_minor))
 
+    @property
+    def is_spinning(self) -> bool:
+        """Whether the gate queues I/O without a path, which keeps a CPU busy."""
+        table = self._gate.status(table=True)
+        queues = "queue_if_no_path" in table.fields and not table.suspended
+        return queues and all(self.failed_paths()) and not self.is_idle
+
+    def park_unattended(self) -> None:
+        """Park a closed gate's queued I/O. The caller must keep a daemon from starting. An open
+        gate has no standing park device, since every program that scans all disks would hang."""
+        # Suspending would wait for a retry in flight, and an error table would let flushes succeed.
+        if self.is_spinning and not self.retry_in_flight:
+            if self.blocking_device().status().target == "error":
+                return
+            self.suspend_park_device()
+            self.park_queued_io()
+            self.delay_parked_reads()
+            self.park_queued_io()  # Read-ahead may have failed the path in between.
+
     def suspend_park_device(self) -> None:
         self.blocking_device().suspend()
 

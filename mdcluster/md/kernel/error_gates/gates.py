@@ -94,7 +94,7 @@ class _Probe:
         self, disk: Disk, retry_ms: int, on_done: Callable[[], None] = lambda: None
     ) -> None:
         self.reachability = Reachability()
-        self._disk, self._retry_ms, self._on_done = disk, retry_ms, on_done
+        self.disk, self._retry_ms, self._on_done = disk, retry_ms, on_done
         self._is_reading = self._has_thread = False
         self._requests: SimpleQueue[bool] = SimpleQueue()  # False ends the thread.
 
@@ -116,7 +116,7 @@ class _Probe:
                 self._read(buffer)
 
     def _read(self, buffer: mmap.mmap) -> None:
-        began_ms, answered = monotonic_ms(), _can_read(self._disk, buffer)
+        began_ms, answered = monotonic_ms(), _can_read(self.disk, buffer)
         self.reachability.record(
             began_ms, monotonic_ms(), answered=answered, retry_ms=self._retry_ms
         )
@@ -239,6 +239,18 @@ class ErrorGate:
             self.state = GateState(self.state.policy, GatePhase.RELEASED)
 
     # --- calls that may wait for the member's I/O ----------------------------------------------
+
+    def hand_over(self) -> None:
+        """Stop managing the gate, and leave it fit to run without a daemon."""
+        is_open = self.state.position is GatePosition.OPEN
+        self.stop_managing()
+        # An exit would interrupt the gate's suspend, and leave it passing all errors.
+        passes = self._dm_position is GatePosition.PASS_ERRORS
+        if passes and self._dm_change_lock.acquire(timeout=_PASS_END_WAIT_S):
+            self._dm_change_lock.release()
+        with suppress(DriverError):
+            if is_open and not self.device.retry_in_flight:
+                self.device.prepare_for_no_daemon()
 
     def pause(self, on: bool) -> None:
         with self._lock:
@@ -372,7 +384,7 @@ class ErrorGate:
         problem = ""
         self._probe = _Probe(self.disk, self.state.policy.retry_ms, self._on_probe_done)
         while True:
-            self._probe._disk = self.probed_disk
+            self._probe.disk = self.probed_disk
             self._wake.clear()
             phase = self.phase
             try:
@@ -498,15 +510,7 @@ class ErrorGates:
                 os.close(self._stop_fd)
             self._stop_fd = None
         for gate in gates.values():
-            is_open = gate.state.position is GatePosition.OPEN
-            gate.stop_managing()
-            # An exit would interrupt the gate's suspend, and leave it passing all errors.
-            passes = gate._dm_position is GatePosition.PASS_ERRORS
-            if passes and gate._dm_change_lock.acquire(timeout=_PASS_END_WAIT_S):
-                gate._dm_change_lock.release()
-            with suppress(DriverError):
-                if is_open and not gate.device.retry_in_flight:
-                    gate.device.prepare_for_no_daemon()
+            gate.hand_over()
 
     def _watch(self, gate: ErrorGate) -> ErrorGate:
         with self._lock:

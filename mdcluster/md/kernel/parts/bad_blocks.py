@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from mdcluster.core.model import ranges
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.device.array_device import ArrayDevice
@@ -31,14 +32,17 @@ class BadBlocks:
     md_aborted_scrub: bool = field(default=False, init=False)
     # After that, md gives these spares no role until they are attached again (`recovery_disabled`).
     disabled_spares: tuple[AttachedMember, ...] = field(default=(), init=False)
-    is_exclusive: bool = field(default=False, init=False)
+    _is_exclusive: bool = field(default=False, init=False)
     _unlisted: Ranges = field(default=(), init=False)  # sectors that have become readable again
-    _failed_reads: int = field(default=0, init=False)  # how often a last copy's was confirmed
+    failed_reads: int = field(default=0, init=False)  # the confirmed read errors of a last copy
+
+    def committed(self, state: ArrayState) -> None:
+        self._is_exclusive, self.repair_pending = state.exclusive, bool(state.suspect_ranges)
 
     def set_unreadable(self, unreadable: Ranges) -> None:
         new = ranges.difference(unreadable, self.unreadable)
         for member in self.table.members_with_role:
-            is_shared_last = not self.is_exclusive and self._is_only_copy(member)
+            is_shared_last = not self._is_exclusive and self._is_only_copy(member)
             if is_shared_last and not member.poisoned:
                 member.unmarked = ranges.union(member.unmarked, new)
             else:

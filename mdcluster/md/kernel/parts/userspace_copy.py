@@ -64,8 +64,8 @@ def copy_range(
     poisoned = ranges.union(known_unreadable, *(member.poisoned for member in written))
     copied = different = 0
     unreadable: Ranges = ()
-    for piece in _split_pieces(table.geometry.pieces(*span)):
-        locations, source, others = _source_and_targets(piece, written, kind)
+    for piece in split_pieces(table.geometry.pieces(*span)):
+        locations, source, others = source_and_targets(piece, written, kind)
         if not others and kind is not SyncKind.REPAIR:  # REPAIR also reads data with one copy.
             continue
         if source is None:
@@ -86,7 +86,7 @@ def copy_range(
     return copied, different, unreadable
 
 
-def _source_and_targets(
+def source_and_targets(
     piece: Piece, members: Collection[AttachedMember], kind: SyncKind
 ) -> tuple[list[_CopyLocation], _CopyLocation | None, list[_CopyLocation]]:
     """Return all copies of the piece, the copy that a sync reads, and those that it writes."""
@@ -98,12 +98,12 @@ def _source_and_targets(
 
 def is_readable(table: MemberTable, span: Range) -> bool:
     good = {m.entry.role: m for m in table.in_sync_members}
-    for piece in _split_pieces(table.geometry.pieces(*span)):
+    for piece in split_pieces(table.geometry.pieces(*span)):
         source = next((copy for copy in piece.copies if copy.role in good), None)
         if source is None:
             return False
         try:
-            _read(good[source.role], source.offset_sectors, piece.length_sectors)
+            read_member(good[source.role], source.offset_sectors, piece.length_sectors)
         except MemberIoError:
             return False
     return True
@@ -118,13 +118,13 @@ def _copy_piece(
 ) -> bool:
     """Copy the piece, or compare it in a check or repair. Return False if copies may differ."""
     if rules.kind in SCRUB_KINDS:
-        data = _read(*source, piece.length_sectors)
-        return all(_read(*place, piece.length_sectors) == data for place in others)
+        data = read_member(*source, piece.length_sectors)
+        return all(read_member(*place, piece.length_sectors) == data for place in others)
     if (permit := rules.permit_copy((piece.lo_sectors, piece.hi_sectors))) is None:
         return False
-    data = _read(*source, piece.length_sectors)
+    data = read_member(*source, piece.length_sectors)
     for member, at in others:
-        _write(member, at, data, check, permit)
+        write_member(member, at, data, check, permit)
     return True
 
 
@@ -145,20 +145,20 @@ def _salvage_piece(
     )
     for index, offset_sectors, data, permit in plan.writes:
         member, at = (*sources, *targets)[index]
-        _write(member, at + offset_sectors, data, check, permit)
+        write_member(member, at + offset_sectors, data, check, permit)
     return plan
 
 
 def _read_pages(member: AttachedMember, at: int, piece: Piece, check: Callable[[], None]) -> bytes:
     """Read `piece` from one member, and fill unreadable pages with poison (`md/salvage.py`)."""
     with suppress(BadSectorError):
-        return _read(member, at, piece.length_sectors)
+        return read_member(member, at, piece.length_sectors)
     pages = []
     for lo in range(piece.lo_sectors, piece.hi_sectors, PAGE_SECTORS):
         hi = min(lo + PAGE_SECTORS, piece.hi_sectors)
         check()
         try:
-            pages.append(_read(member, at + lo - piece.lo_sectors, hi - lo))
+            pages.append(read_member(member, at + lo - piece.lo_sectors, hi - lo))
         except BadSectorError:
             pages.append(PartialRead.all_poison(lo, hi))
     return PartialRead.joined(pages)
@@ -176,7 +176,7 @@ def copy_missed_writes(
     start = member.entry.data_offset_sectors
     for first, length in refused:
         lo, hi = first - start, first - start + length
-        for piece in _split_pieces(table.geometry.pieces(*table.geometry.range_to_suspend(lo, hi))):
+        for piece in split_pieces(table.geometry.pieces(*table.geometry.range_to_suspend(lo, hi))):
             offsets = {copy.role: copy.offset_sectors for copy in piece.copies}
             at = offsets.get(member.entry.role, hi)
             begin, end = max(lo, at), min(hi, at + piece.length_sectors)
@@ -195,8 +195,8 @@ def copy_missed_writes(
                 raise MemberIoError(f"writes to {sources[0].path} fail too", sources[0])
             shift = offsets[source.entry.role] - at
             for part in ranges.difference([(begin, end)], _ranges_without_data(source, shift)):
-                data = _read(source, part[0] + shift, part[1] - part[0])
-                _write(member, part[0], data, lambda: None, REPLACES_NO_DATA)
+                data = read_member(source, part[0] + shift, part[1] - part[0])
+                write_member(member, part[0], data, lambda: None, REPLACES_NO_DATA)
 
 
 def _ranges_without_data(mirror: AttachedMember, shift: int) -> list[Range]:
@@ -220,13 +220,15 @@ def _copy_from_failed_mirror(
         raise MemberIoError(f"{mirror.path} was removed, and may have a write that waits", member)
     refused = _ranges_without_data(mirror, shift)
     for lo, hi in ranges.difference([span], refused + member.copied_from_failed_mirror):
-        data = _read(mirror, lo + shift, hi - lo)
+        data = read_member(mirror, lo + shift, hi - lo)
         try:
-            _write(member, lo, data, lambda: None, REPLACES_NO_DATA)
+            write_member(member, lo, data, lambda: None, REPLACES_NO_DATA)
         except MemberIoError:
             # The original write may have failed on the mirror too, which newer kernels do not
             # record for a faulty member. This error is then harmless if both copies are equal.
-            if _read(member, lo, hi - lo) != data or flush_disk(member.io_path, member.disk_number):
+            if read_member(member, lo, hi - lo) != data or flush_disk(
+                member.io_path, member.disk_number
+            ):
                 raise
         member.copied_from_failed_mirror.append((lo, hi))
 
@@ -240,7 +242,7 @@ def failed_write_ranges(member: AttachedMember) -> list[tuple[int, int]]:
     ]
 
 
-def _split_pieces(pieces: Iterable[Piece]) -> Iterator[Piece]:
+def split_pieces(pieces: Iterable[Piece]) -> Iterator[Piece]:
     for piece in pieces:
         for past in range(0, piece.length_sectors, COPY_STEP_SECTORS):
             lo = piece.lo_sectors + past
@@ -249,7 +251,7 @@ def _split_pieces(pieces: Iterable[Piece]) -> Iterator[Piece]:
             yield Piece(lo, hi, copies)
 
 
-def _read(member: AttachedMember, offset_sectors: int, length_sectors: int) -> bytes:
+def read_member(member: AttachedMember, offset_sectors: int, length_sectors: int) -> bytes:
     with _as_member_error(member), DeviceReader(member.io_path) as reader:
         start = member.entry.data_offset_sectors + offset_sectors
         try:
@@ -266,7 +268,7 @@ def _read(member: AttachedMember, offset_sectors: int, length_sectors: int) -> b
             raise
 
 
-def _write(
+def write_member(
     member: AttachedMember, offset_sectors: int, data: bytes, check: Callable[[], None], _: Permit
 ) -> None:
     with _as_member_error(member), DeviceWriter(member.io_path, check, bypass_udev=True) as writer:
