@@ -1344,10 +1344,18 @@ NAMES = {
         TakeoverState.resynced=mark_resynced TakeoverState.set_copies_all=set_full_sync
     """,
     "md.kernel.driver": """
-        CloseWatch=compat.close_watch: ADD_GATE_MS=REATTACH_DEADLINE_MS
-        CALLS_MAX=THREADS_PER_ARRAY DRAIN_S=WRITE_DRAIN_TIMEOUT_S LOOK_S=POLL_S
-        STOP_AGAIN_MAX_S=STOP_RETRY_MAX_S STOP_AGAIN_S=STOP_RETRY_S
-        SYNC_DEADLINE_MS=SYNC_STEP_DEADLINE_MS
+        CloseWatch=compat.close_watch: REATTACH_DEADLINE_MS=md.kernel._driver.members:
+        ADD_GATE_MS=md.kernel._driver.members:REATTACH_DEADLINE_MS
+        THREADS_PER_ARRAY=md.kernel._driver.calls:
+        CALLS_MAX=md.kernel._driver.calls:THREADS_PER_ARRAY
+        WRITE_DRAIN_TIMEOUT_S=md.kernel._driver.holds:
+        DRAIN_S=md.kernel._driver.holds:WRITE_DRAIN_TIMEOUT_S POLL_S=md.kernel._driver.calls:
+        LOOK_S=md.kernel._driver.calls:POLL_S STOP_RETRY_MAX_S=md.kernel._driver.running:
+        STOP_AGAIN_MAX_S=md.kernel._driver.running:STOP_RETRY_MAX_S
+        STOP_RETRY_S=md.kernel._driver.running: STOP_AGAIN_S=md.kernel._driver.running:STOP_RETRY_S
+        SYNC_STEP_DEADLINE_MS=md.kernel._driver.syncs:
+        SYNC_DEADLINE_MS=md.kernel._driver.syncs:SYNC_STEP_DEADLINE_MS
+        MODULES=md.kernel._driver.arrays: T=md.kernel._driver.calls: log=md.kernel._driver.calls:
         KernelDriver.__init__(hold_deadline_ms=suspend_deadline_ms,notes_dir=takeover_dir)
         KernelDriver.__init__(gate_check=check_write_gate,root=sysfs_root)
         KernelDriver.set_size(shown_sectors=visible_sectors)

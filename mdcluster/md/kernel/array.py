@@ -287,12 +287,15 @@ class KernelArray:
                 if again and self.md.dir.state == "readonly":
                     self.md.dir.write("array_state", "active")
             return
+        self.require_no_pending_failure()
+        self._retry_while_open(self._enter_read_only, timeout_s)
+        self.freezer.freeze()
+
+    def require_no_pending_failure(self) -> None:
         if self.table.pending_failure():
             raise ArrayBusyError(
                 f"array {self.md.name}: a member failure has not been applied on every node yet"
             )
-        self._retry_while_open(self._enter_read_only, timeout_s)
-        self.freezer.freeze()
 
     def _enter_read_only(self) -> None:
         with self.admission.activation_lock:

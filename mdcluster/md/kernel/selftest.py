@@ -17,9 +17,9 @@ from typing import Final
 
 from mdcluster.core.model.array import BitmapMode, SyncKind
 from mdcluster.md.driver import ArrayBusyError, DriverError
+from mdcluster.md.kernel._driver.arrays import MODULES
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember
-from mdcluster.md.kernel.driver import MODULES
 from mdcluster.md.kernel.error_gates.gates import ErrorGates, has_multipath
 from mdcluster.md.kernel.error_gates.state import GatePolicy
 from mdcluster.md.kernel.selftest_fixtures import (

@@ -20,6 +20,8 @@ from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.driver import DriverError, HungError, MemberStatus
 from mdcluster.md.kernel import array_watcher as kernel_watch
+from mdcluster.md.kernel._driver.calls import Threads
+from mdcluster.md.kernel._driver.running import RunningArray
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.array_watcher import ArrayWatcher
 from mdcluster.md.kernel.device import array_device as kernel_state
@@ -27,7 +29,7 @@ from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.device.takeover_file import TakeoverFile, read_takeover_file
-from mdcluster.md.kernel.driver import KernelDriver, _RunningArray
+from mdcluster.md.kernel.driver import KernelDriver
 from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGate, ErrorGates
 from mdcluster.md.kernel.error_gates.state import GateEvent, GatePhase, GatePolicy, GatePosition
 from mdcluster.md.kernel.linux import sysfs
@@ -448,8 +450,8 @@ async def test_a_slow_copy_in_user_space_is_not_a_hung_md(md, tmp_path, monkeypa
     found, deadlines = md.kernel_array(tmp_path), []
     sync = KernelSync(found, SyncKind.RECOVER, 0, lambda: None)
     sync._stopping = True
-    driver = KernelDriver(lambda: None, write_deadline_ms=10, suspend_deadline_ms=10)
-    driver._arrays[ARRAY] = _RunningArray(found, MagicMock(), sync)
+    running = RunningArray(found, Threads(10, 10))
+    running.syncs.current = sync
     monkeypatch.setattr(found.freezer, "freeze", lambda: None)
 
     def md_waits(_):
@@ -459,12 +461,12 @@ async def test_a_slow_copy_in_user_space_is_not_a_hung_md(md, tmp_path, monkeypa
         return len(deadlines) >= 3
 
     monkeypatch.setattr(MemberTable, "waits_for_devices", property(md_waits))
-    monkeypatch.setattr("mdcluster.md.kernel.driver.DISK_TIMEOUT_S", TIMEOUT_S * answers)
+    monkeypatch.setattr("mdcluster.md.kernel._driver.calls.DISK_TIMEOUT_S", TIMEOUT_S * answers)
     with ExitStack() as disk, nullcontext() if answers else pytest.raises(HungError):
         disk.enter_context(sync._copy_lock)
-        await driver.stop_sync(ARRAY)
-    await wait_until(lambda: not driver._workers.is_overdue("md_data"))
-    assert (driver._arrays[ARRAY].sync is None) == answers
+        await running.syncs.stop()
+    await wait_until(lambda: not running.calls.lane().is_overdue)
+    assert (running.syncs.current is None) == answers
 
 
 def test_merged_bits_are_waited_for(
@@ -846,21 +848,18 @@ async def test_a_gate_is_released_while_an_earlier_hasten_still_waits(md, tmp_pa
     gate.handle(GateEvent.COMMITTED_FAULTY)
     found.table.members[device(1)].gate = gate
     found.blocked_writes.unblock = lambda _: md_returns.wait(TIMEOUT_S)
-    driver = KernelDriver(
-        lambda: None, suspend_deadline_ms=10, takeover_dir=tmp_path, sysfs_root=tmp_path
-    )
-    driver._arrays[ARRAY] = _RunningArray(found, ArrayWatcher(found, lambda *_: None))
+    members = RunningArray(found, Threads(10_000, suspend_deadline_ms=10)).members
     with found.blocked_writes.md_may_wait_for_writes():
         with pytest.raises(IoTimeoutError):
-            await driver.hasten(ARRAY, [], free=True)
+            await members.hasten(frozenset(), free=True)
         assert gate.phase is GatePhase.ISOLATED
-        await driver.hasten(ARRAY, [device(1)], free=True)
+        await members.hasten(frozenset([device(1)]), free=True)
     md_returns.set()
     assert gate.phase is GatePhase.RELEASED
     gate.device.fail_io.assert_called_once()
 
 
-async def test_postponed_gates_are_reported_missing_and_added_later(md, tmp_path):
+async def test_postponed_gates_are_reported_missing_and_added_later(md, tmp_path, monkeypatch):
     found, gates, upgraded = md.kernel_array(tmp_path), ErrorGates(GatePolicy()), Event()
     found.table.gates, found.roles.reattach, found.admission.writes_allowed = (
         gates,
@@ -868,7 +867,10 @@ async def test_postponed_gates_are_reported_missing_and_added_later(md, tmp_path
         True,
     )
     driver = KernelDriver(lambda: None, takeover_dir=tmp_path, sysfs_root=tmp_path, gates=gates)
-    driver._arrays[ARRAY] = _RunningArray(found, ArrayWatcher(found, lambda *_: None))
+    (tmp_path / "module/md_mod/parameters/new_array").mkdir(parents=True)
+    found.assemble = lambda *_: None
+    monkeypatch.setattr("mdcluster.md.kernel._driver.arrays.KernelArray", lambda *_, **__: found)
+    await driver.assemble(array(), {}, 0, read_only=False)
     driver.postpone_gates(until=upgraded.is_set)
     await driver.add_gates(ARRAY)
     assert len(driver.ungated()) == 2 and not found.roles.reattach.called

@@ -19,15 +19,16 @@ from hypothesis import strategies as st
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, DeviceId
 from mdcluster.md.driver import ArrayBusyError, DriverError, HungError
 from mdcluster.md.kernel import array as kernel_array
+from mdcluster.md.kernel._driver.calls import Threads
+from mdcluster.md.kernel._driver.running import RunningArray
 from mdcluster.md.kernel.array import KernelArray
-from mdcluster.md.kernel.array_watcher import ArrayWatcher
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.device.takeover_file import (
     TakeoverFile,
     read_takeover_file,
     write_takeover_file,
 )
-from mdcluster.md.kernel.driver import KernelDriver, _RunningArray
+from mdcluster.md.kernel.driver import KernelDriver
 from mdcluster.md.kernel.linux import ioctl, sysfs
 from mdcluster.md.kernel.parts.blocked_writes import BlockedWrites
 from mdcluster.md.kernel.parts.suspended_ranges import sysfs_writes_for_move
@@ -325,18 +326,15 @@ def test_an_open_array_keeps_working_between_stop_attempts(
 
 
 async def test_stopping_an_open_array_gives_up_before_the_deadline(
-    in_use: KernelArray, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    in_use: KernelArray, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     slept_s = []
     clock = SimpleNamespace(monotonic=lambda: sum(slept_s), sleep=slept_s.append)
     monkeypatch.setattr(kernel_array, "time", clock)
-    monkeypatch.setattr("mdcluster.md.kernel.driver.CLOSE_WAIT_S", 2 * LIMIT_S)
-    driver = KernelDriver(
-        lambda: None, write_deadline_ms=LIMIT_MS, takeover_dir=tmp_path, sysfs_root=tmp_path
-    )
-    driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
+    monkeypatch.setattr("mdcluster.md.kernel._driver.running.CLOSE_WAIT_S", 2 * LIMIT_S)
+    running = RunningArray(in_use, Threads(LIMIT_MS, LIMIT_MS))
     with pytest.raises(ArrayBusyError, match="open by a program"):
-        await driver.stop(ARRAY)
+        await running.stop()
     assert 0 < sum(slept_s) < LIMIT_S
 
 
@@ -356,13 +354,10 @@ def test_a_member_that_fails_while_an_array_is_still_open_is_not_forgotten(
 
 
 async def test_a_suspend_that_waits_for_a_disk_is_not_a_hung_md(
-    in_use: KernelArray, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    in_use: KernelArray, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A host with a hung md is fenced, but a dying disk may merely delay writes for minutes."""
-    driver = KernelDriver(
-        lambda: None, suspend_deadline_ms=50, takeover_dir=tmp_path, sysfs_root=tmp_path
-    )
-    driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
+    running = RunningArray(in_use, Threads(LIMIT_MS, suspend_deadline_ms=50))
     answers, asked = threading.Event(), 0
 
     def waits(_: KernelArray) -> bool:
@@ -374,23 +369,18 @@ async def test_a_suspend_that_waits_for_a_disk_is_not_a_hung_md(
 
     monkeypatch.setattr(in_use.ranges, "suspend", lambda _: answers.wait())
     monkeypatch.setattr(MemberTable, "waits_for_devices", property(waits))
-    await driver.hold(ARRAY, 0, 8)
+    await running.holds.hold(0, 8)
     answers.clear()
     monkeypatch.setattr(MemberTable, "waits_for_devices", False)
     with pytest.raises(HungError):
-        await driver.hold(ARRAY, 0, 8)
+        await running.holds.hold(0, 8)
     answers.set()
 
 
 @pytest.mark.parametrize("within_md", [True, False])
-async def test_a_range_move_blocked_inside_md_does_not_time_out(
-    in_use, tmp_path, monkeypatch, within_md
-):
+async def test_a_range_move_blocked_inside_md_does_not_time_out(in_use, monkeypatch, within_md):
     """The reply lets the next node move its range, and two nodes stuck in md would deadlock."""
-    driver = KernelDriver(
-        lambda: None, suspend_deadline_ms=20, takeover_dir=tmp_path, sysfs_root=tmp_path
-    )
-    driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
+    running = RunningArray(in_use, Threads(LIMIT_MS, suspend_deadline_ms=20))
     freed, deadlines = threading.Event(), []
 
     def waits_for_devices(_):
@@ -406,50 +396,45 @@ async def test_a_range_move_blocked_inside_md_does_not_time_out(
     monkeypatch.setattr(BlockedWrites, "md_awaits_failed_writes", within_md)
     monkeypatch.setattr(MemberTable, "waits_for_devices", property(waits_for_devices))
     if within_md:
-        await driver.hold(ARRAY, 0, 8)
+        await running.holds.hold(0, 8)
         assert freed.is_set()
     else:
         with pytest.raises(DriverError, match="failure pending"):
-            await driver.hold(ARRAY, 0, 8)
+            await running.holds.hold(0, 8)
         freed.set()
 
 
 async def test_other_blocked_arrays_do_not_starve_a_range_move(
-    in_use: KernelArray, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    in_use: KernelArray, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each other array blocks four threads: a sync, a range move, `fail` and `hasten`."""
-    driver = KernelDriver(lambda: None, takeover_dir=tmp_path, sysfs_root=tmp_path)
-    driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
+    running = RunningArray(in_use, Threads(LIMIT_MS, LIMIT_MS))
     answers, calls = threading.Event(), 4 * (ARRAYS_PER_MESSAGE_MAX - 1)
     others = [
-        asyncio.create_task(driver._workers.run(f"other {number}", 10 * LIMIT_MS, answers.wait))
+        asyncio.create_task(
+            running.calls.threads.workers.run(f"other {number}", 10 * LIMIT_MS, answers.wait)
+        )
         for number in range(calls)
     ]
-    await wait_until(lambda: driver._workers.running_calls == calls)
+    await wait_until(lambda: running.calls.threads.workers.running_calls == calls)
     monkeypatch.setattr(in_use.ranges, "suspend", lambda _: None)
-    await driver.hold(ARRAY, 0, 8)
+    await running.holds.hold(0, 8)
     answers.set()
     await asyncio.gather(*others)
 
 
-async def test_a_stuck_stop_sync_raises_hung_error(in_use: KernelArray, tmp_path: Path) -> None:
+async def test_a_stuck_stop_sync_raises_hung_error(in_use: KernelArray) -> None:
     """Other hosts keep their writes suspended until this host confirms that the sync stopped."""
-    driver = KernelDriver(
-        lambda: None,
-        write_deadline_ms=50,
-        suspend_deadline_ms=50,
-        takeover_dir=tmp_path,
-        sysfs_root=tmp_path,
-    )
+    running = RunningArray(in_use, threads := Threads(50, 50))
     back = threading.Event()
     sync = cast(KernelSync, SimpleNamespace(stop_awaits_copy=False, stop=back.wait))
-    driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None), sync)
+    running.syncs.current = sync
     with pytest.raises(HungError, match="hung while stopping"):
-        await driver.stop_sync(ARRAY)
+        await running.syncs.stop()
     back.set()
-    driver._deadline_ms = driver._suspend_deadline_ms = LIMIT_MS
-    await driver.stop_sync(ARRAY)
-    assert driver._arrays[ARRAY].sync is None
+    threads.deadline_ms = threads.suspend_deadline_ms = LIMIT_MS
+    await running.syncs.stop()
+    assert running.syncs.current is None
 
 
 def test_a_request_during_a_range_move_is_applied_too(

@@ -6,8 +6,11 @@ from threading import Event
 import pytest
 
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel import driver as kernel_driver
+from mdcluster.md.kernel._driver.arrays import Arrays
+from mdcluster.md.kernel._driver.calls import Threads
 from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.error_gates.gates import ErrorGates
+from mdcluster.md.kernel.error_gates.state import GatePolicy
 from mdcluster.workers import IoTimeoutError
 from tests.unit.md.driver_suite import ARRAY, TIMEOUT_S, array
 
@@ -23,16 +26,17 @@ async def test_it_is_undone_before_the_next_attempt(tmp_path, monkeypatch, succe
             raise DriverError("the name is taken")
         in_kernel.append(target)
 
-    monkeypatch.setattr(kernel_driver, "_assemble", assemble)
+    monkeypatch.setattr("mdcluster.md.kernel._driver.arrays._assemble", assemble)
     monkeypatch.setattr(KernelArray, "stop", lambda target: in_kernel.remove(target))  # noqa: PLW0108
-    driver = kernel_driver.KernelDriver(lambda: None, write_deadline_ms=20, sysfs_root=tmp_path)
+    threads = Threads(20, 5000)
+    arrays = Arrays(threads, ErrorGates(GatePolicy(), enabled=False), tmp_path, tmp_path)
     for _ in range(2):
         with pytest.raises(IoTimeoutError):
-            await driver.assemble(array(), {}, 0, read_only=False)
+            await arrays.assemble(array(), {}, 0, read_only=False)
     may_end.set()
-    await asyncio.gather(*driver._tasks)
+    await asyncio.gather(*threads._tasks)
     assert in_kernel == []
 
-    succeeds, driver._deadline_ms = True, int(TIMEOUT_S * 1000)
-    await driver.assemble(array(), {}, 0, read_only=False)
-    assert driver.arrays() == (ARRAY,) and len(in_kernel) == 1
+    succeeds, threads.deadline_ms = True, int(TIMEOUT_S * 1000)
+    await arrays.assemble(array(), {}, 0, read_only=False)
+    assert [*arrays.running] == [ARRAY] and len(in_kernel) == 1

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from mdcluster.md.kernel import driver
+from mdcluster.md.kernel._driver import arrays
 
 PARAMETER = {"parameters/new_array": ""}
 LOADABLE = PARAMETER | {"holders": ""}
@@ -25,6 +25,6 @@ def test_modprobe_comes_first_unless_md_is_ready(tmp_path, monkeypatch, files, w
     for name, text in files.items():
         (tmp_path / "module/md_mod" / name).write_text(text)
     calls = Mock()
-    monkeypatch.setattr(driver, "_load_modules", calls.modprobe)
-    driver._assemble(calls, {}, 0, tmp_path)
+    monkeypatch.setattr(arrays, "_load_modules", calls.modprobe)
+    arrays._assemble(calls, {}, 0, tmp_path)
     assert [call[0] for call in calls.mock_calls] == ["modprobe"] * waits + ["assemble"]

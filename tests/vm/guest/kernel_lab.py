@@ -244,7 +244,7 @@ class KernelLab(DriverLab[KernelDriver]):
     def member_failed(self, array, device, why, kind=FailureKind.NONE):
         """Behind an error gate, a last copy's errors arrive one by one. The test unblocks the first
         error, and this method unblocks the later errors as the core would."""
-        running = self.driver._arrays.get(ARRAY)
+        running = self.driver._arrays.running.get(ARRAY)
         member = running and running.array.table.members.get(device)
         if self.has_error_gates and member and member.unblock_count and not member.failed:
             self._unblocking.add(asyncio.create_task(self._unblock_again(device)))

@@ -25,6 +25,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from mdcluster.md.kernel._driver.calls import Lane
 from mdcluster.workers import Workers
 
 BAD = b"<a bad sector>"
@@ -55,10 +56,10 @@ def install_late_calls(folder):
 
     async def run(self, key, deadline_ms, call, *more):
         caller = sys._getframe(1)
-        is_driver = caller.f_globals["__name__"] == "mdcluster.md.kernel.driver"
+        is_driver = caller.f_code is Lane.run.__code__
         if not (is_driver and counts_down_to_zero(folder / "late")):
             return await real_run(self, key, deadline_ms, call, *more)
-        print(f"late: {caller.f_back.f_code.co_name}, {key}", file=sys.stderr, flush=True)
+        print(f"late: {caller.f_back.f_back.f_code.co_name}, {key}", file=sys.stderr, flush=True)
         waits_for_ever = deadline_ms > 3_600_000
         deadline_ms = deadline_ms if waits_for_ever else int(LATE_S * 300)
         return await real_run(self, key, deadline_ms, lambda: time.sleep(LATE_S) or call(), *more)

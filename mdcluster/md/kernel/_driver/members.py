@@ -1,0 +1,95 @@
+"""The changes to an array's members and their error gates that take more than one step."""
+
+from collections.abc import Iterable
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.md import driver as md
+from mdcluster.md.kernel._driver.calls import Calls, log
+from mdcluster.md.kernel._driver.holds import Holds
+from mdcluster.md.kernel._driver.syncs import Syncs
+from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S
+from mdcluster.md.kernel.parts.admission import WritesBlockedError
+
+REATTACH_DEADLINE_MS: Final = 60_000
+
+
+@dataclass
+class Members:
+    _array: KernelArray
+    _calls: Calls
+    _holds: Holds
+    _syncs: Syncs
+
+    async def release_gates(self, devices: Iterable[DeviceId]) -> None:
+        members = (self._array.table.members.get(device) for device in devices)
+        if waiting := [m.device for m in members if m and m.failed and m.gate_holds_io]:
+            release = partial(
+                self._array.failures.stop_waiting_for_io,
+                frozenset(waiting),
+                applied_everywhere=True,
+            )
+            # This has its own lane, as `hasten` may be blocked.
+            await self._calls.lane("release of").run(release, self._calls.while_range_move_waits())
+
+    async def split(self, device: DeviceId) -> None:
+        """Drain all writes, then fail the member. Otherwise md would acknowledge a write that was
+        still queued for the member, without sending it there."""
+
+        def drain_and_fail() -> None:
+            with ExitStack() as suspended:
+                with suppress(WritesBlockedError):  # md is already blocking writes.
+                    suspended.enter_context(self._array.ranges.all_suspended())
+                self._array.failures.fail(device, DISK_TIMEOUT_S)
+
+        await self._calls.run(drain_and_fail)
+
+    async def hasten(self, failed: frozenset[DeviceId], *, free: bool) -> None:
+        if free:
+            self._array.blocked_writes.allow_unblock_for(failed)
+        hasten = partial(self._array.failures.stop_waiting_for_io, failed, applied_everywhere=free)
+        lane = self._calls.lane("hasten")
+        if lane.is_overdue:
+            # The previous `hasten` is still blocked, and does not know of members failed since.
+            self._array.failures.fail_io_that_md_awaits(failed, applied_everywhere=free)
+        else:
+            await lane.run(hasten, deadline_ms=lane.threads.suspend_deadline_ms)
+
+    async def activate(self) -> None:
+        """Unblock writes. First start any suspension that a member failure has delayed."""
+        self._holds.suspend_in_background()
+        await self._calls.run(self._array.admission.activate)
+        for member in self._array.roles.replaced_members():
+            with suppress(WritesBlockedError):  # The next `activate` tries again.
+                await self._calls.run(partial(self._array.roles.vacate_role, member))
+
+    async def add_gates(self, *, may_create: bool) -> None:
+        table, bad_blocks = self._array.table, self._array.bad_blocks
+        due = table.ungated_members if may_create else []
+        if not (self._array.md.read_only or bad_blocks.repair_pending):
+            due += [m for m in bad_blocks.members_with_stale_entries() if m not in due]
+        attached = (m for m in table.members.values() if not m.failed and m not in due)
+        for member in (*due, *(m for m in attached if m in bad_blocks.disabled_spares)):
+            busy = self._syncs.current or table.recovering_members or table.has_path_outage
+            is_writable = self._array.admission.writes_allowed and not self._array.md.rejects_writes
+            if busy or self._holds.paused or not is_writable:
+                return
+            try:
+                await self._calls.run(
+                    partial(self._array.roles.reattach, member), REATTACH_DEADLINE_MS
+                )
+            except md.DriverError as error:
+                log.warning("%s could not be attached again yet: %s", member.path, error)
+                return
+
+    async def why_not_change(self, *, reshape: bool) -> str:
+        for member in [*self._array.table.members.values()]:
+            if self._array.table.is_last_in_sync_copy(member) and member.is_gone:
+                return md.LAST_COPY_GONE_MESSAGE.format(member.path)
+        if self._array.md.is_linux_6_1 and not reshape:
+            return ""
+        return await self._calls.lane("members of").run(self._array.table.why_members_cannot_change)
