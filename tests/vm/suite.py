@@ -14,7 +14,7 @@ def run_pytest_in_guest(
     guest: Guest, capsys: pytest.CaptureFixture[str], *arguments: str, limit_s: float, env=None
 ) -> str:
     """Run pytest in the guest, and echo and return its output. Fail if it fails or times out."""
-    words = ["python", "-m", "pytest", "-v", "-p", "no:cacheprovider", *arguments]
+    words = ["python", "-m", "pytest", "-v", "--instafail", "-p", "no:cacheprovider", *arguments]
     process = guest.spawn("suite", f"exec {shlex.join(words)}", env=env)
     shown, end_s = 0, time.monotonic() + limit_s
     rc = None
