@@ -1344,6 +1344,12 @@ NAMES = {
         TakeoverState.resynced=mark_resynced TakeoverState.set_copies_all=set_full_sync
     """,
     "md.kernel.driver": """
+        ArrayWatcher=md.kernel.array_watcher: FailureCallback=md.kernel.array_watcher:
+        CLOSE_RETRY_S=md.kernel.array: CLOSE_WAIT_S=md.kernel.array: METADATA_TYPE=md.kernel.array:
+        PollThread=md.kernel.poll_thread: WritesBlockedError=md.kernel.parts.admission:
+        poll_delays_s=md.kernel.device.array_device: range_in_repair=core.rules.sync.bad_sectors:
+        read_attribute=blockdev: read_takeover_file=md.kernel.device.takeover_file:
+        RequestCounts=md.activity:
         CloseWatch=compat.close_watch: REATTACH_DEADLINE_MS=md.kernel._driver.members:
         ADD_GATE_MS=md.kernel._driver.members:REATTACH_DEADLINE_MS
         THREADS_PER_ARRAY=md.kernel._driver.calls:

@@ -1,6 +1,6 @@
 """The life cycle of a kernel array: assembly, start, stop, and takeover from an earlier daemon.
 
-The methods run in worker threads that may hang, and `driver.py` says which of them can overlap.
+The methods run in worker threads that may hang, and `_driver/calls.py` says which can overlap.
 The package's docstring lists the faults of md that remain.
 
 * The metadata type is "external:mdcluster", so md writes no superblock and blocks failed writes.
@@ -441,7 +441,7 @@ class KernelArray:
         committed = self.md.state
         self._read_geometry()
         if notes.full_sync:
-            self._forget_interrupted_growth()
+            self.shape.forget_interrupted_growth(self._size_before_resize_sectors)
         for member_dir in self.md.dir.members():
             if member_dir.name not in notes.members:
                 if member_dir.slot < 0:
@@ -474,8 +474,7 @@ class KernelArray:
         self.ranges.requested_sectors = (0, self.md.geometry.array_sectors)
         self.quiesced = False
         if wrong := distrusted(Copies(committed)):  # Pinned reads could move to the damaged copy.
-            self.reads.pinned = must_pin(committed, frozenset())
-            self.reads.distrusted_at_takeover = wrong
+            self.reads.pin(must_pin(committed, frozenset()), wrong)
         if self.md.visible_sectors:
             self.link.create()
         self.md.should_run = True
@@ -504,18 +503,6 @@ class KernelArray:
             self.md.visible_sectors = whole
         else:
             self.md.visible_sectors = self.md.geometry.sync_position(2 * int(shown))
-
-    def _forget_interrupted_growth(self) -> None:
-        """Report the old size if the earlier daemon may have died before it set the bits of the new
-        space. `set_size` then runs again. Such a death leaves all writes suspended."""
-        md, old = self.md, self._size_before_resize_sectors
-        if old is None or not md.visible_sectors <= old < md.state.size_sectors:
-            return
-        lo, hi = md.dir.suspended_sectors
-        if lo == 0 and hi >= md.geometry.array_sectors_of(old):
-            self.shape.inherited_size_sectors = md.state.size_sectors
-            md.state = replace(md.state, size_sectors=old)
-            md.geometry = geometry_of(md.state)
 
     def _inherited_member(
         self, device: DeviceId, path: str, number: tuple[int, int], member_dir: MemberDir

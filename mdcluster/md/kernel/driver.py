@@ -185,7 +185,7 @@ class KernelDriver:
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
         target = self._arrays[array].array
-        target.reads.pinned, target.reads.distrusted_at_takeover = on, frozenset()
+        target.reads.pin(on)
         if target.md.dir.state != "inactive":
             await self._arrays[array].calls.run(target.reads.apply)
 

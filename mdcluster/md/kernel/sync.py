@@ -312,19 +312,12 @@ class KernelSync:
         if not all(m.dir.has_iostats for m in self._members_for_io_count()):
             moved = planned  # Without I/O counters, reaching the limit is the only evidence.
         if moved < planned and not array.freezer.md_is_syncing:
-            self._note_early_end()
+            array.bad_blocks.note_early_end(self.kind)
         if array.bitmap.slot is not None and self.kind is not SyncKind.CHECK:
             array.bitmap.slot.mark_copied(self._position_array_sectors, end_sectors)
         self.position_sectors, self._position_array_sectors = hi, end_sectors
         copied, next_dirty = min(moved, planned), self._next_position_to_copy(hi)
         return SyncStep(hi, planned, copied, next_dirty, found, mismatches=mismatches)
-
-    def _note_early_end(self) -> None:
-        array = self._array
-        if self.kind in SCRUB_KINDS:
-            array.bad_blocks.md_aborted_scrub = True
-            members = array.table.members.values()
-            array.bad_blocks.disabled_spares = tuple(m for m in members if m.entry.role < 0)
 
     def _locate_mismatches(self, end_sectors: int) -> tuple[Mismatch, ...]:
         """Return the differences that md's check has counted in the current window."""
@@ -403,10 +396,8 @@ class KernelSync:
         partial_repair = recovering and self.kind is SyncKind.REPAIR
         if slot is not None and self.kind is not SyncKind.CHECK and not partial_repair:
             slot.mark_copied(self._position_array_sectors, end_sectors)
-        if self.kind is SyncKind.RECOVER and hi == self._end_sectors:
-            self._array.bad_blocks.recovery_source_failed = False
         if hi == self._end_sectors:
-            self._array.bad_blocks.md_aborted_scrub = False
+            self._array.bad_blocks.note_copy_complete(self.kind)
         self.position_sectors, self._position_array_sectors = hi, end_sectors
         mismatches = self._scrub.take_mismatches()
         return SyncStep(
@@ -452,7 +443,7 @@ class KernelSync:
             return
         self._raise_if_stopped()
         if limit < end and self.next_dirty(hi) < self._end_sectors:
-            self._note_early_end()
+            self._array.bad_blocks.note_early_end(self.kind)
             raise DriverError(
                 f"array {self._array.md.name}: md has ended the {self.kind} before {hi}"
             )

@@ -22,7 +22,7 @@ from mdcluster.md.kernel.error_gates._read_errors import (
     PASSES_WINDOW_MS,
     ReadErrorPasses,
 )
-from mdcluster.md.kernel.poll_thread import _Poller
+from mdcluster.md.kernel.poll_thread import PollThread, _Poller
 from mdcluster.md.raid import Geometry, geometry_of
 from tests.unit.md import driver_suite
 
@@ -171,8 +171,8 @@ def test_read_errors_pass_only_so_often():
 
 
 def test_failed_reads_are_taken_from_the_kernel_s_own_records():
-    found, records = (
-        [],
+    thread, records = (
+        PollThread(),
         (
             b"3,1,1,-;critical medium error, dev sdb, sector 18432 op 0x0:(READ) flags 0x0",
             b"3,2,1,-;device-mapper: integrity: dm-1: Checksum failed at sector 0x4800",
@@ -182,12 +182,12 @@ def test_failed_reads_are_taken_from_the_kernel_s_own_records():
     )
     with ExitStack() as stack:
         kernel, log = map(stack.enter_context, socket.socketpair())
-        poller = _Poller(stack, kernel.fileno(), found, [])
+        poller = _Poller(stack, kernel.fileno(), thread)
         poller._listen(log.fileno(), b"md")
         for record in records:
             kernel.send(record)
             poller._has_matching_event(log.fileno())
-    assert [one[1:] for one in found] == [("sdb", 18432), ("dm-1", 18432)]
+    assert [one[1:] for one in thread.failed_reads] == [("sdb", 18432), ("dm-1", 18432)]
 
 
 def test_only_an_in_sync_members_list_of_bad_blocks_causes_another_report():

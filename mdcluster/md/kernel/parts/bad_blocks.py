@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from mdcluster.core.model import ranges
-from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, SyncKind
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.device.array_device import ArrayDevice
@@ -38,6 +38,15 @@ class BadBlocks:
 
     def committed(self, state: ArrayState) -> None:
         self._is_exclusive, self.repair_pending = state.exclusive, bool(state.suspect_ranges)
+
+    def note_early_end(self, kind: SyncKind) -> None:
+        if kind in SCRUB_KINDS:
+            self.md_aborted_scrub = True
+            self.disabled_spares = tuple(m for m in self.table.members.values() if m.entry.role < 0)
+
+    def note_copy_complete(self, kind: SyncKind) -> None:
+        self.md_aborted_scrub = False
+        self.recovery_source_failed &= kind is not SyncKind.RECOVER
 
     def set_unreadable(self, unreadable: Ranges) -> None:
         new = ranges.difference(unreadable, self.unreadable)

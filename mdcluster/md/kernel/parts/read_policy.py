@@ -27,7 +27,10 @@ class ReadPolicy:
     avoided_members: frozenset[DeviceId] = frozenset()  # A raid1 reads these only as a last resort.
     blocked: bool = False  # A spectator's read lease has ended, so reads fail (`read_only.py`).
     # A restarted daemon also avoids these members, until the core has chosen where to read.
-    distrusted_at_takeover: frozenset[DeviceId] = field(default=frozenset(), init=False)
+    _distrusted_at_takeover: frozenset[DeviceId] = field(default=frozenset(), init=False)
+
+    def pin(self, on: bool, distrusted: frozenset[DeviceId] = frozenset()) -> None:
+        self.pinned, self._distrusted_at_takeover = on, distrusted
 
     def apply(self) -> None:
         """Pin reads to the first in-sync member, or balance them over all members. A raid10 is
@@ -48,7 +51,7 @@ class ReadPolicy:
             good = [m for m in members if m.committed_in_sync and "in_sync" in m.dir.flags]
             first = min(good, key=lambda m: m.entry.role, default=None)
         all_write_mostly = self.uses_failfast
-        unwanted = self.avoided_members | self.distrusted_at_takeover
+        unwanted = self.avoided_members | self._distrusted_at_takeover
         avoided = unwanted if self.md.state.level == 1 and not self.pinned else ()
         wanted = {
             member: all_write_mostly

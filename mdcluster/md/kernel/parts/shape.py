@@ -30,7 +30,7 @@ class ArrayShape:
     reads: ReadPolicy
     bitmap: Bitmap
     roles: MemberRoles
-    inherited_size_sectors = 0  # the size that an interrupted growth has already given md
+    _inherited_size_sectors = 0  # the size that an interrupted growth has already given md
 
     def set_raid_disks(self, raid_disks: int) -> None:
         """Change a raid1's number of roles, and close gaps between them (raid1.c, raid1_reshape).
@@ -81,6 +81,18 @@ class ArrayShape:
             self.md.dir.write("array_size", "default")
             self.md.visible_sectors = self.md.state.size_sectors
 
+    def forget_interrupted_growth(self, old_sectors: int | None) -> None:
+        """Report the old size if the earlier daemon may have died before it set the bits of the new
+        space. `set_size` then runs again. Such a death leaves all writes suspended."""
+        md, old = self.md, old_sectors
+        if old is None or not md.visible_sectors <= old < md.state.size_sectors:
+            return
+        lo, hi = md.dir.suspended_sectors
+        if lo == 0 and hi >= md.geometry.array_sectors_of(old):
+            self._inherited_size_sectors = md.state.size_sectors
+            md.state = replace(md.state, size_sectors=old)
+            md.geometry = geometry_of(md.state)
+
     def set_visible_size(self, size_sectors: int) -> None:
         shown = self.md.geometry.array_sectors_of(size_sectors)
         self.md.dir.write("array_size", shown // 2)
@@ -98,9 +110,9 @@ class ArrayShape:
         self.takeover.has_unsynced_growth |= grows
         self.takeover.save()
         with self.ranges.all_suspended():
-            if size_sectors != self.inherited_size_sectors:  # Each resize drops bits.
+            if size_sectors != self._inherited_size_sectors:  # Each resize drops bits.
                 self.md.dir.write("component_size", size_sectors // 2)
-            self.inherited_size_sectors = 0
+            self._inherited_size_sectors = 0
             self.md.state = replace(self.md.state, size_sectors=size_sectors)
             self.md.geometry = geometry_of(self.md.state)
             if (slot := self.bitmap.slot) is not None:
