@@ -10,9 +10,10 @@ from tests.transcript.recording import start_recording
 FOR_PEOPLE = ("out", "err")
 VARYING = re.compile(
     r".*[._](ms|ms_left|s|us|time|version|term|seq|epoch|events|address|checksum|pid|links)"
-    r"|.*\.(boot_id|waiting|latencies|slots_dirty|entries\[\d+\]\.number|slots\[\d+\]\.node)"
+    r"|.*\.(feature_level|boot_id|waiting|latencies|slots_dirty|serving|proof)"
+    r"|.*\.(entries\[\d+\]\.number|slots\[\d+\]\.node)"
 )
-"""The JSON fields whose values change from run to run. Only their types are compared."""
+"""The JSON fields whose values change with each run or release. Only their types are compared."""
 UUID = re.compile(r"(?:[0-9a-f][:-]?){31}[0-9a-f]")
 
 
@@ -48,7 +49,7 @@ def _json_differences(path, old, new):
         for key, value in old.items():
             if key in new:
                 yield from _json_differences(f"{path}.{key}", value, new[key])
-            else:
+            elif key != "pending":  # It is there only if another node was slower.
                 yield f"{path}.{key}: is gone"
     elif isinstance(old, list) and isinstance(new, list) and not VARYING.fullmatch(path):
         if len(old) != len(new):
@@ -63,4 +64,6 @@ def _stable(path, value):
     is_sentence = isinstance(value, str) and (" " in value or path.endswith(".text"))
     if is_sentence or VARYING.fullmatch(path):
         return type(value).__name__
+    # An array alternates between these two states by itself.
+    value = "clean" if value == "active" else value
     return UUID.sub("UUID", repr(value))

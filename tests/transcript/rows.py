@@ -67,6 +67,7 @@ SCRIPT = """
 0 --failover-stop r
 0 --failover-remove r
 0 --shared r
+0 --stop --all-nodes r
 0 --assemble r
 0 --create s -l1 -n2 images/D missing
 0 --stop s
