@@ -11,10 +11,10 @@ from mdcluster.config.settings import Settings
 from mdcluster.core.effects import Fence
 from mdcluster.core.events import Event, FenceStarted, Preempted
 from mdcluster.core.liveness.reservations import (
-    _standby_members,
     members_to_reregister,
     members_to_reserve,
     preemption_targets,
+    standby_members,
     users_of,
 )
 from mdcluster.core.model.changes import DeviceClaim
@@ -124,7 +124,7 @@ async def start_fencing(
         def with_lease() -> set[DeviceId]:
             # `mdcadm --release` stops md and clears the keys before this node applies the commit,
             # so only the members that md still uses are refreshed.
-            return (driver.in_use.keys() & members_to_reregister(node)) | _standby_members(node)
+            return (driver.in_use.keys() & members_to_reregister(node)) | standby_members(node)
 
         registrations = Registrations(
             node.me,

@@ -4,12 +4,12 @@ from dataclasses import replace
 from typing import cast
 
 from mdcluster.config.settings import Settings
-from mdcluster.core._level_hold import offered_level
 from mdcluster.core.env import Env
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.core.node import Node
 from mdcluster.core.timing import Timing, digest
+from mdcluster.core.upgrade import offered_level
 from mdcluster.mesh.hello import Hello
 from mdcluster.runtime.store import Store
 

@@ -87,7 +87,7 @@ class AgentLink:
     def _is_stopping(self) -> bool:
         stuck = {run.job.group for run in self._report.runs if run.state is ServiceState.STUCK}
         groups = self._node.stable_state.cluster.failovers
-        return any(self._node._services.holds(x.key) for x in groups if x.key not in stuck)
+        return any(self._node.has_services(x.key) for x in groups if x.key not in stuck)
 
     # --- from the core to the agent --------------------------------------------------------
 

@@ -63,14 +63,19 @@ class Jitter:
 class Env:
     """A node's identity, settings and current time, and the collector of one step's effects."""
 
-    def __init__(self, config: NodeConfig, now_ms: int = 0) -> None:
+    def __init__(
+        self,
+        config: NodeConfig,
+        now_ms: int = 0,
+        voter_of: Callable[[NodeId], Voter | None] = lambda _: None,
+    ) -> None:
         self.config = config  # `Node` replaces this object on a reload, so do not keep a copy
         self.me = config.me
         self.name = config.name
         self.timing = config.timing  # the timings in force
         self.names: dict[NodeId, str] = {self.me.node: self.name}
         """The clusterips name of every node seen so far, including this node."""
-        self.voter_of: Callable[[NodeId], Voter | None] = lambda _: None
+        self.voter_of = voter_of
         self.now_ms = now_ms
         self.timers = Timers()
         self.jitter = Jitter(config.seed)

@@ -36,7 +36,7 @@ from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
 from mdcluster.core.model.array import ArrayState, LeaveRecord
 from mdcluster.core.model.changes import Change, FailureKind, NoteBadSectors, StartArray, StopArray
-from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone
+from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
 from mdcluster.core.model.features import required_level
 from mdcluster.core.model.ids import (
     CLUSTER_KEY,
@@ -95,10 +95,11 @@ class Node:
     """The core of one node. It never blocks and is not thread-safe."""
 
     def __init__(self, config: NodeConfig, stored: StoredState, now_ms: int) -> None:
-        self.env = Env(config, now_ms)
+        self.env = Env(config, now_ms, voter_of=self._voter_of)
         self._previous_lease_ms = stored.lease_before_ms
         self.me = config.me
         self._start_number = stored.start_number
+        self._stored_leave_records = stored.leave_records
         self.gated_in_flight = 0  # the number of `GATED_EFFECTS` effects in progress
         self._has_quiesced = False
         self._report_requested_by: tuple[NodeId, int] | None = None
@@ -113,17 +114,9 @@ class Node:
             dict(stored.on_members),
             config.cluster_name,
             config.node_specs,
+            on_cluster_stored=self._on_cluster_stored,
         )
-        # The lambda is needed because every new cluster entry replaces `stable_state.cluster`.
-        self.env.voter_of = lambda node: self.stable_state.cluster.voter(node)  # noqa: PLW0108
-        self.stable_state.on_cluster_stored = self._on_cluster_stored
         self._create_components()
-        self.departures.leave_records = {
-            one.array: one for one in stored.leave_records if one.incarnation == self.me
-        }
-        self.departures.may_save_leave_records = lambda: (
-            self.stable_state.cluster.level >= LeaveRecord.SINCE
-        )
         self._inherit_arrays(frozenset(config.inherited))
         self._handlers = self._base_handlers()
 
@@ -170,6 +163,9 @@ class Node:
             join_epoch_in=self._join_epoch_in,
             arrays_outlive_daemon=self.config.arrays_outlive_daemon,
             may_lack_commits=self._start_number > 1,
+            has_services=self.has_services,
+            leave_records=self._stored_leave_records,
+            may_save_leave_records=lambda: self.stable_state.cluster.level >= LeaveRecord.SINCE,
         )
         self._services = LocalServices(
             env,
@@ -177,7 +173,6 @@ class Node:
             (self.io_lease, self.replica, self.departures),
             self.known_writer,
         )
-        self.departures._has_services = self._services.holds
         self.watchdog_deadline = WatchdogDeadline(env, self.stable_state, self.replica)
         self.restarts = RestartAnnouncer(
             env,
@@ -740,6 +735,12 @@ class Node:
             target = self.term.detector.successor(self.stable_state.cluster)
             if target is not None:
                 self.term.transfer_to(target)
+
+    def _voter_of(self, node: NodeId) -> Voter | None:
+        return self.stable_state.cluster.voter(node)
+
+    def has_services(self, array: ArrayId) -> bool:
+        return self._services.holds(array)
 
     def _join_epoch_in(self, array: ArrayId) -> int:
         state = self.stable_state.array(array)

@@ -1,6 +1,9 @@
 """Rolling upgrades and online changes of timings.
 
 * The writer raises the feature level once every node is connected and offers the new level.
+* A node with `feature_level_max` offers no higher level, as an earlier release would. So one such
+  node holds the whole cluster, under a writer of any release, and keeps the way back open. The
+  setting never lowers a level that the cluster has reached.
 * A change that needs a higher level than the committed one is refused.
 * A node follows the timings of the newest cluster entry that it has stored.
 * The writer begins a change of timings once the settings files of all voters agree. It completes
@@ -13,7 +16,7 @@
 from collections.abc import Callable, Collection
 from dataclasses import replace
 
-from mdcluster.core import _level_hold
+from mdcluster.core.config import NodeConfig
 from mdcluster.core.env import Env
 from mdcluster.core.events import PeerUp, TimingChanged
 from mdcluster.core.joint_timing import committed_values, effective_timing, with_committed_values
@@ -31,6 +34,10 @@ from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.timing import Timing
 
 TIMER = "profile"
+
+
+def offered_level(config: NodeConfig, cluster: ClusterState) -> int:
+    return max(config.feature_level_max, cluster.level)
 
 
 def why_needs_upgrade(
@@ -62,7 +69,7 @@ class Upgrade:
         self.configured_timing = committed_values(env.config.configured_timing or env.timing)
         self._program_version = env.config.version
         self.overrides_committed_timing = env.config.reset_timing
-        offered = _level_hold.offered_level(env.config, stable_state.cluster)
+        offered = offered_level(env.config, stable_state.cluster)
         self.feature_levels: dict[NodeId, int] = {env.me.node: offered}
         self.profiles: dict[NodeId, NodeProfile] = {env.me.node: self._own_profile()}
         self._adopt_timing()
@@ -144,10 +151,15 @@ class Upgrade:
         return sorted(names)
 
     def refusal(self, changes: tuple[Change, ...], cluster: ClusterState) -> str:
-        return why_needs_upgrade(changes, cluster, self.nodes_below_level, self._holders_below)
+        return why_needs_upgrade(changes, cluster, self.nodes_below_level, self.holders_below)
 
-    def _holders_below(self, level: int) -> set[str]:
-        return _level_hold.holders_below(level, self._env, self.feature_levels, self.profiles)
+    def holders_below(self, level: int) -> set[str]:
+        """Return the names of the nodes that run this node's release, but do not offer `level`."""
+        release, offered = self._env.config.version, self.feature_levels
+        upgraded = (
+            node for node, one in self.profiles.items() if release and one.version == release
+        )
+        return {self._env.name_of(node) for node in upgraded if offered.get(node, level) < level}
 
     def nodes_with_other_timing(self) -> list[str]:
         agree = {

@@ -3,7 +3,6 @@
 from dataclasses import dataclass
 from typing import Protocol
 
-from mdcluster.core._level_hold import holders_below
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
@@ -60,7 +59,7 @@ def view_of(node: ViewableNode, *, with_waits: bool = True) -> NodeView:
     up, is_connected = node.connections.up | {node.env.me.node}, node.connections.is_connected
     upgrade, may_rise = node.upgrade, stable_state.cluster.level < MAX_FEATURE_LEVEL
     behind = upgrade.nodes_below_level(MAX_FEATURE_LEVEL) if may_rise else []
-    holders = holders_below(MAX_FEATURE_LEVEL, node.env, upgrade.feature_levels, upgrade.profiles)
+    holders = upgrade.holders_below(MAX_FEATURE_LEVEL)
     return NodeView(
         me=node.env.me,
         name=node.env.name,

@@ -1,6 +1,6 @@
 """Scenario commands for failover groups. Every script checks that no group is served twice."""
 
-from mdcluster.core.liveness.reservations import _standby_members, users_of
+from mdcluster.core.liveness.reservations import standby_members, users_of
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model.changes import MoveFailover, SetDrained, SetFailover, SetFailoverMode
 from tests.scenarios.script import ScenarioError
@@ -66,7 +66,7 @@ class FailoverCommands:
     def is_needs_key(self, name, device):
         """The node refreshes its key on the member, and the writer reserves none without it."""
         host, writer = self._live(name), next(filter(self.is_writer, self.hosts))
-        refreshes = device in _standby_members(host.core)
+        refreshes = device in standby_members(host.core)
         assert refreshes == (host.node in users_of(self._live(writer).core, device))
         return refreshes
 

@@ -18,7 +18,7 @@ from tests.scenarios.script import ScenarioError
 
 def test_reminders_only_for_the_oldest_commit_are_caught(monkeypatch):
     def oldest_only(self, pipeline):
-        return self._applied.lagging_nodes(pipeline, pipeline.unapplied[0])
+        return self.applied.lagging_nodes(pipeline, pipeline.unapplied[0])
 
     monkeypatch.setattr(Unblocking, "_lagging_nodes", oldest_only)
     with pytest.raises(ScenarioError, match="does not hold"):

@@ -8,7 +8,6 @@ import heapq
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from mdcluster.core._level_hold import offered_level
 from mdcluster.core.events import PeerDown, PeerUp, Received
 from mdcluster.core.messages import Message
 from mdcluster.core.model.array import ArrayState
@@ -22,6 +21,7 @@ from mdcluster.core.model.ids import (
     NodeId,
 )
 from mdcluster.core.node import Node
+from mdcluster.core.upgrade import offered_level
 from tests.scenarios import formatting
 from tests.scenarios.script import ScenarioError
 from tests.timings import short_timing

@@ -10,10 +10,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from mdcluster.core._level_hold import offered_level
 from mdcluster.core.events import PeerDown, PeerUp, Received
 from mdcluster.core.messages import Message
 from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.upgrade import offered_level
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host

@@ -348,7 +348,7 @@ def _acks_with_current_value(field):
 
 
 def _needs_old_quorum(self, pipeline, entry):
-    if is_quorum(self.previous_voters(pipeline), pipeline.acks, self._env.names):
+    if is_quorum(self.previous_voters(pipeline), pipeline.acks, self.env.names):
         self._on_committed(pipeline, entry)
 
 

@@ -172,12 +172,12 @@ class Reconciler:
         """Begin these reads even for the arrays that `_pipelines_to_check` skips."""
         for _, state in self._commits.committed_arrays():
             for incarnation in filter(self._detector.fenced.__contains__, state.running):
-                self._commits.evaluator._blank_slots.awaits_read(state, incarnation)
+                self._commits.blank_slots.awaits_read(state, incarnation)
 
     def _end_fenced_nodes(self, state: ArrayState) -> bool:
         """Propose the end of each fenced node. Return False while their slots are being read."""
         fenced = [x for x in state.running if x in self._detector.fenced]
-        unread = [x for x in fenced if self._commits.evaluator._blank_slots.awaits_read(state, x)]
+        unread = [x for x in fenced if self._commits.blank_slots.awaits_read(state, x)]
         for incarnation in () if unread else fenced:
             self._commits.propose_internal(changes.EndIncarnation(state.uuid, incarnation))
         return not unread

@@ -288,7 +288,7 @@ class WriterTerm:
         self.reconcile()
 
     def _on_slot_read(self, ev: events.SlotRead) -> None:
-        self.commits.evaluator._blank_slots.on_read(ev)
+        self.commits.blank_slots.on_read(ev)
         self.reconcile(ev.request.array)
 
     def on_fence_confirmed(self, incarnation: Incarnation) -> None:

@@ -79,9 +79,9 @@ class IoLease:
         why = f"{self._env.name} is fenced: a reservation locks it out of {ev.path}; reboot it"
         if not self.reboot_reason:
             self._env.notify("preempted", why=why)
-        self._give_up(why)
+        self.give_up(why)
 
-    def _give_up(self, why: str) -> None:
+    def give_up(self, why: str) -> None:
         """Request no more leases, so that the writer fences this node."""
         self.reboot_reason = self._election.ineligible_reason = why
         if self._election.is_writer:

@@ -75,7 +75,7 @@ def members_to_reregister(node: ReservationContext) -> list[DeviceId]:
     return [m.device for state in states if node.env.me in state.running for m in state.writable]
 
 
-def _standby_members(node: ReservationContext) -> set[DeviceId]:
+def standby_members(node: ReservationContext) -> set[DeviceId]:
     """Return the members on which this node needs its key in order to take over a failover."""
     states = () if node.io_lease.all_suspended else _arrays_to_take_over(node, node.env.me.node)
     return {member.device for state in states for member in state.writable}

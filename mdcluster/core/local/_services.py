@@ -152,9 +152,7 @@ class LocalServices:
             departures.on_assemble_requested(array)
         is_starting = group.ownership is None and self._replica.is_applying(array)
         is_ending = group.ownership and group.ownership.stage in (Stage.STOPPING, Stage.RELEASING)
-        is_leaving = (
-            is_ending and group.cause is Cause.STORAGE_LOST and array in departures._leaving
-        )
+        is_leaving = is_ending and group.cause is Cause.STORAGE_LOST and array in departures.leaving
         if not (is_starting or is_leaving):
             self._stalled_since_ms.pop(array, None)
             return
@@ -165,7 +163,7 @@ class LocalServices:
         if is_leaving and not self._is_fenced and (len(cluster.voters) > 2 or cluster.witness):
             # Writes in flight are never failed: md would acknowledge one that reached one member.
             cause = f"{self._env.name} has lost the storage of a failover, with writes in flight"
-            self._io_lease._give_up(f"{cause}; reboot it")
+            self._io_lease.give_up(f"{cause}; reboot it")
         elif array not in departures.left and (why := self._replica.apply_errors.get(array)):
             del self._stalled_since_ms[array]
             departures.leave(array, f"cannot start the array: {why}")

@@ -32,7 +32,7 @@ Shutdown:
 * A refused departure is proposed again to a later writer, which may recover an array's creation.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -107,6 +107,9 @@ class Departures:
         arrays_outlive_daemon: bool,
         may_lack_commits: bool = False,
         term: Callable[[], int] = lambda: 0,
+        has_services: Callable[[ArrayId], bool] = lambda _: False,
+        leave_records: Iterable[LeaveRecord] = (),  # uncommitted stops by past daemons
+        may_save_leave_records: Callable[[], bool] = lambda: False,
     ) -> None:
         """`quiesce` stops all resync I/O and returns whether it has ended. `join_epoch_in` returns
         the number of this node's current join of an array, or 0. `may_lack_commits` means that a
@@ -123,21 +126,21 @@ class Departures:
         self._proposer = proposer
         self.left: dict[ArrayId, str] = {}  # arrays that this node stays out of, and why
         self._rejoin_policies: dict[ArrayId, Rejoin] = {}
-        self._leaving: set[ArrayId] = set()  # arrays that md is stopping
+        self.leaving: set[ArrayId] = set()  # arrays that md is stopping
         # Arrays for which a commit has confirmed that this node no longer runs them.
         self._departure_committed: set[ArrayId] = set()
         self._adopted_elsewhere: set[ArrayId] = set()  # another cluster has adopted a member
         self._prepared: dict[ArrayId, None] = {}  # arrays prepared for a join, oldest first
         self._uncommitted_leaves: dict[ArrayId, LeaveRecord] = {}
         self._refused_departures: dict[ArrayId, _RefusedDeparture] = {}
-        self.leave_records: dict[ArrayId, LeaveRecord] = {}  # uncommitted stops by past daemons
+        self.leave_records = {one.array: one for one in leave_records if one.incarnation == env.me}
         # For each array, the last I/O request that a member rejected, and the time in ms.
         self._last_io_errors: dict[ArrayId, tuple[events.MemberFailed, int]] = {}
         self._overwritten: dict[ArrayId, dict[DeviceId, str]] = {}  # signs of writes by outsiders
         self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # for a member's `FailMember`
-        self.may_save_leave_records: Callable[[], bool] = lambda: False
+        self.may_save_leave_records = may_save_leave_records
         self.shutting_down = False
-        self._has_services: Callable[[ArrayId], bool] = lambda _: False
+        self._has_services = has_services
         self._held_departures: dict[ArrayId, tuple[int, bool]] = {}  # `join_epoch` and `clean`
 
     # --- local member failures --------------------------------------------------------------
@@ -252,12 +255,12 @@ class Departures:
         """Stop the array on this node, even if half started. `rejoin` says when to run it again."""
         self.left[array], self._rejoin_policies[array] = why, rejoin
         self._departure_committed.discard(array)
-        if array not in self._leaving:
+        if array not in self.leaving:
             self._env.notify("array_left", array=array, why=why)
             self._stop_array(array, force=force)
 
     def _stop_array(self, array: ArrayId, *, force: bool) -> None:
-        self._leaving.add(array)
+        self.leaving.add(array)
         self._replica.on_stopping(array, may_stay=not force)
         self._env.emit(LeaveArray(array, force))
 
@@ -299,14 +302,14 @@ class Departures:
         self._adopted_elsewhere.discard(ev.array)
         self.kept_running.pop(ev.array, None)
         self._replica.on_stopped(ev.array)
-        self._leaving.discard(ev.array)
+        self.leaving.discard(ev.array)
         # If a released array has been prepared since its release, it is being adopted again.
         if ev.array in self._prepared or not self._replica.is_released(ev.array):
             self.propose_departure(ev.array, self._join_epoch_in(ev.array), clean=clean)
 
     def array_in_use(self, ev: events.ArrayInUse) -> None:
         """Cancel the departure from an array that is in use, so that it outlives the daemon."""
-        self._leaving.discard(ev.array)
+        self.leaving.discard(ev.array)
         self.left.pop(ev.array, None)
         self.kept_running[ev.array] = ev.why
         self._replica.on_stop_cancelled(ev.array)
@@ -397,7 +400,7 @@ class Departures:
 
     def _departure_wait(self, array: ArrayId, why: str) -> Wait:
         me = (self._env.name,)
-        if array in self._leaving:
+        if array in self.leaving:
             ends = "all I/O to the members has finished and the array is closed on this node"
             return Wait(array, WaitCause.LEAVING, f"stopping on this node: {why}", me, ends)
         if array not in self._departure_committed:
@@ -442,7 +445,7 @@ class Departures:
 
     def _arrays_left_running(self) -> tuple[ArrayId, ...]:
         here = (
-            (*self._replica.running, *self.kept_running, *self._leaving)
+            (*self._replica.running, *self.kept_running, *self.leaving)
             if self._arrays_outlive_daemon
             else ()
         )
@@ -463,7 +466,7 @@ class Departures:
         to_leave = [
             state.uuid
             for key, state in self._replica.states.items()
-            if key not in self._leaving
+            if key not in self.leaving
             and key not in self.kept_running
             and self._replica.runs(state)
         ]
@@ -472,7 +475,7 @@ class Departures:
         self._repeat_departures_refused_earlier()
         if (
             to_leave
-            or self._leaving
+            or self.leaving
             or self._held_departures
             or self._proposer.pending
             or (self.kept_running and not self._quiesce())

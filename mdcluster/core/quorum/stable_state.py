@@ -26,6 +26,7 @@ class StableState:
         versions_on_members: dict[str, CommitVersion],
         cluster_name: str,
         node_specs: tuple[NodeSpec, ...],
+        on_cluster_stored: Callable[[], None] = lambda: None,
     ) -> None:
         self._env = env
         self.hard_state = hard_state
@@ -38,7 +39,7 @@ class StableState:
         # How many arrays each incarnation runs; valid while `_running_incarnations` is cached.
         self._arrays_per_incarnation: Counter[Incarnation] = Counter()
         self._with_deferred_fence: frozenset[Incarnation] | None = None
-        self.on_cluster_stored: Callable[[], None] = lambda: None
+        self.on_cluster_stored = on_cluster_stored
 
     @property
     def term(self) -> int:

@@ -70,7 +70,7 @@ class WitnessLink:
     renewing_nodes: set[NodeId] = field(default_factory=set)  # nodes seen to rewrite their record
     long_lease: bool = False  # the latest access claims a lease that outlasts a path failover
     long_lease_until_ms: int = 0  # the end of the `witness_lease_ms` lease won in `acked_term`
-    _acked_entries: tuple[Entry, ...] = ()
+    acked_entries: tuple[Entry, ...] = ()
 
 
 class WitnessVoter:
@@ -324,7 +324,7 @@ class WitnessVoter:
         election.on_heartbeat_acked(ev.witness, context.heartbeat_round)
         if election.has_lease and not had_lease:
             writer.commits.on_gate_opened()
-        acked, link._acked_entries = link._acked_entries, context.entries
+        acked, link.acked_entries = link.acked_entries, context.entries
         for entry, known in zip_longest(context.entries, acked[: len(context.entries)]):
             if entry is not known:
                 writer.commits.on_replicate_ack(

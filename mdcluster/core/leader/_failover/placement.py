@@ -12,7 +12,7 @@ from typing import Final
 from mdcluster.core._backoff import doubled
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commit.commits import Commits
-from mdcluster.core.leader.commit.pipeline import _FailoverProposal
+from mdcluster.core.leader.commit.pipeline import FailoverProposal
 from mdcluster.core.model._failover import Cause, Group
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import StartArray, StopArray
@@ -92,7 +92,7 @@ class Placement:
         self._serial += change != self._last_change
         self._last_change = change
         proposal_id, answer = f"{self._id_prefix}.{self._serial}", partial(self._on_answer, change)
-        self._commits.propose(_FailoverProposal(proposal_id, change, False, None, on_answer=answer))
+        self._commits.propose(FailoverProposal(proposal_id, change, False, None, on_answer=answer))
 
     def _on_answer(self, change: StartArray | StopArray, state: str, text: str) -> None:
         assert change.node is not None

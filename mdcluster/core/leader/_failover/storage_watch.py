@@ -1,4 +1,4 @@
-"""Which nodes reach a full copy of a group's arrays, and whether only its owner does not.
+"""Detects an owner that has lost its storage while another node still reaches a full copy.
 
 The owner's error gates hold its I/O without a limit, so no member fails and no unit notices.
 """

@@ -38,13 +38,11 @@ class Admission(Part):
 
     def propose_internal(self, change: changes.Change) -> None:
         """Propose a change on the writer's own behalf, unless an equal change is pending."""
-        pipeline = self._pipelines.get(entry_key_of(change))
+        pipeline = self.pipelines.get(entry_key_of(change))
         if pipeline is None or self.is_pending(pipeline, change):
             return
-        self._memory.proposal_serial += 1
-        proposal = (
-            f"{self._env.me.boot_id}/{self._stable_state.term}/{self._memory.proposal_serial}"
-        )
+        self.memory.proposal_serial += 1
+        proposal = f"{self.env.me.boot_id}/{self.stable_state.term}/{self.memory.proposal_serial}"
         self.propose(Proposal(proposal, change, False, None))
 
     def is_pending(self, pipeline: Pipeline, change: changes.Change) -> bool:
@@ -60,34 +58,34 @@ class Admission(Part):
         return any(isinstance(a.change, kind) for a in pending_proposals(pipeline))
 
     def propose(self, proposal: Proposal) -> None:
-        if not self._election.ready:
+        if not self.election.ready:
             return  # the proposer will retry
         key = entry_key_of(proposal.change)
-        pipeline = self._pipelines.get(key)
+        pipeline = self.pipelines.get(key)
         if self._was_done_before_forget(proposal, pipeline):
             self._replies.answer(proposal, "done", "")
             return
         if pipeline is not None and self._is_retry(pipeline, proposal):
             return
-        if proposal.proposal_id in self._memory.refusals:
-            self._replies.answer(proposal, "refused", self._memory.refusals[proposal.proposal_id])
+        if proposal.proposal_id in self.memory.refusals:
+            self._replies.answer(proposal, "refused", self.memory.refusals[proposal.proposal_id])
             return
         if term := self._evaluator.term_to_exceed(proposal.change):
             # The array's next commit version must exceed its event count, which needs a later term.
-            self._election.raise_term(
+            self.election.raise_term(
                 term, f"adopting an array whose event count needs a term above {term}"
             )
             return
         if refusal := self.capacity_refusal(pipeline):
             self._replies.answer(proposal, "refused", refusal)
             return
-        pipeline = self._pipelines.setdefault(key, Pipeline(key))
+        pipeline = self.pipelines.setdefault(key, Pipeline(key))
         pipeline.queue.append(proposal)
         self._superblocks.on_queued(pipeline)
         self._queues.advance(pipeline)
 
     def capacity_refusal(self, pipeline: Pipeline | None) -> str:
-        if pipeline is None and len(self._pipelines) > ARRAYS_MAX:
+        if pipeline is None and len(self.pipelines) > ARRAYS_MAX:
             return Reason(Code.LIMIT, f"a cluster can have at most {ARRAYS_MAX} arrays")
         if pipeline is not None and len(pipeline.queue) >= QUEUE_MAX:
             return Reason(Code.BUSY, f"{QUEUE_MAX} changes are already queued; try again later")
@@ -99,9 +97,9 @@ class Admission(Part):
             return False
         if pipeline is None and isinstance(proposal.change, changes.ReleaseArray):
             return (
-                tombstone_version(self._stable_state.cluster, proposal.change.array) != ZERO_VERSION
+                tombstone_version(self.stable_state.cluster, proposal.change.array) != ZERO_VERSION
             )
-        cluster = self._pipelines.get(CLUSTER_KEY)
+        cluster = self.pipelines.get(CLUSTER_KEY)
         recent = cluster.committed.recent_proposals if cluster and cluster.committed else ()
         return proposal.proposal_id in recent
 
@@ -110,7 +108,7 @@ class Admission(Part):
         for known in pending_proposals(pipeline):
             if known.proposal_id == proposal.proposal_id:
                 known.origin = proposal.origin
-                if why := self._why_slow(pipeline) or self._applied.why_late(pipeline):
+                if why := self._why_slow(pipeline) or self.applied.why_late(pipeline):
                     self._replies.answer(proposal, "waiting", why)
                 return True
         committed = pipeline.committed
@@ -124,14 +122,14 @@ class Admission(Part):
 
     def _why_slow(self, pipeline: Pipeline) -> str:
         storing = pipeline.stage in (Stage.REPLICATING, Stage.WRITING_SUPERBLOCKS)
-        if not storing or pipeline.resend_ms < self._env.timing.retry_max_ms:
+        if not storing or pipeline.resend_ms < self.env.timing.retry_max_ms:
             return ""
         why = (
             f": {pipeline.stall_reason}"
             if pipeline.stage is Stage.WRITING_SUPERBLOCKS and pipeline.stall_reason
             else ""
         )
-        return f"{pipeline.stage}{why}; see --why on {self._env.name}"
+        return f"{pipeline.stage}{why}; see --why on {self.env.name}"
 
 
 def entry_key_of(change: changes.Change) -> str:

@@ -27,43 +27,43 @@ class CatchUp(Part):
 
     def expected_digest(self) -> int:
         """Return the hash of commit versions that an up-to-date node sends with its heartbeats."""
-        if self._shared.cached_digest is None:
-            applied = {k: t.committed.version for k, t in self._pipelines.items() if t.committed}
+        if self.shared.cached_digest is None:
+            applied = {k: t.committed.version for k, t in self.pipelines.items() if t.committed}
             self._unblocked_versions = {
                 k: t.unblocked_version
-                for k, t in self._pipelines.items()
+                for k, t in self.pipelines.items()
                 if t.unblocked_version.term
             }
-            self._shared.cached_digest = digest(applied, self._unblocked_versions)
-        return self._shared.cached_digest
+            self.shared.cached_digest = digest(applied, self._unblocked_versions)
+        return self.shared.cached_digest
 
     def has_caught_up(self, reported: int) -> bool:
         """Return whether a node's state hash is current and no change is about to be committed."""
-        if not self._election.ready or reported != self.expected_digest():
+        if not self.election.ready or reported != self.expected_digest():
             return False
         return all(
-            t.stage in (Stage.IDLE, Stage.WRITING_SUPERBLOCKS) for t in self._pipelines.values()
+            t.stage in (Stage.IDLE, Stage.WRITING_SUPERBLOCKS) for t in self.pipelines.values()
         )
 
     def on_digest(self, node: NodeId, reported: int) -> None:
         if reported != self.expected_digest():
             self.catch_up(node)
-        elif len(self._pipelines) > ARRAYS_PER_MESSAGE_MAX:
+        elif len(self.pipelines) > ARRAYS_PER_MESSAGE_MAX:
             self._unblocked_by_node[node] = self._unblocked_versions
 
     def catch_up(self, node: NodeId) -> None:
         """Resend the commits and `UnblockWrites` that a node may lack, at a limited rate."""
         due_ms = self._next_catch_up_ms.get(node, 0)
-        if not self._election.ready or self._env.now_ms < due_ms:
+        if not self.election.ready or self.env.now_ms < due_ms:
             return
-        pause_ms = max(2 * self._env.timing.heartbeat_ms, self._resends.reply_backlog_ms())
-        pause_ms += REPLY_ALLOWANCE_MS * max(len(self._pipelines) - ARRAYS_PER_MESSAGE_MAX, 0)
+        pause_ms = max(2 * self.env.timing.heartbeat_ms, self._resends.reply_backlog_ms())
+        pause_ms += REPLY_ALLOWANCE_MS * max(len(self.pipelines) - ARRAYS_PER_MESSAGE_MAX, 0)
         # With many arrays, a heartbeat is often outdated on arrival. So the first mismatch resends
         # only the `UnblockWrites` since the node was last up to date. A second one resends all.
         confirmed = self._unblocked_by_node.pop(node, {})
-        self._next_catch_up_ms[node] = self._env.now_ms + pause_ms
-        incarnation = self._detector.incarnations.get(node)
-        for pipeline in self._pipelines.values():
+        self._next_catch_up_ms[node] = self.env.now_ms + pause_ms
+        incarnation = self.detector.incarnations.get(node)
+        for pipeline in self.pipelines.values():
             if pipeline.committed is None or not pipeline.is_sent_to_all:
                 continue
             if (

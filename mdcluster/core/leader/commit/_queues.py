@@ -51,7 +51,7 @@ class Queues(Part):
         self._evaluator = evaluator
 
     def advance(self, pipeline: Pipeline) -> None:
-        while pipeline.stage is Stage.IDLE and self._election.ready:
+        while pipeline.stage is Stage.IDLE and self.election.ready:
             if (
                 pipeline.rewrite_superblocks
                 and pipeline.committed is not None
@@ -65,7 +65,7 @@ class Queues(Part):
             pipeline.proposal = proposal
             if why := self._evaluator.retry_reason(
                 pipeline, proposal.change
-            ) or self._hooks.stop_unowned_sync(proposal):
+            ) or self.hooks.stop_unowned_sync(proposal):
                 self._finish_without_commit(pipeline, "waiting", why)  # the proposer will retry
                 continue
             probed = Policy.PROBE_FIRST in policy_of(proposal.change)
@@ -74,21 +74,21 @@ class Queues(Part):
                 self._finish_without_commit(pipeline, "refused", refusal)
             elif why := self._wait_reason(pipeline, proposal.change):
                 self._finish_without_commit(pipeline, "waiting", why)
-            elif self._hooks.start_round(pipeline, proposal):
+            elif self.hooks.start_round(pipeline, proposal):
                 pipeline.stage = Stage.ROUND
             else:
                 self._commit_proposal(pipeline, ())
 
     def _wait_reason(self, pipeline: Pipeline, change: changes.Change) -> str:
         why = self._evaluator.why_await_apply(pipeline, change)
-        return why or self._hooks.former_writers.wait_reason(change)
+        return why or self.hooks.former_writers.wait_reason(change)
 
     def _finish_without_commit(self, pipeline: Pipeline, state: str, text: str) -> None:
         proposal, pipeline.proposal = pipeline.proposal, None
         if proposal is not None:
             self._replies.answer(proposal, state, text)
         if pipeline.committed is None and not pipeline.queue and pipeline.entry is None:
-            self._pipelines.pop(pipeline.key, None)  # the array was never created
+            self.pipelines.pop(pipeline.key, None)  # the array was never created
 
     def round_done(
         self,
@@ -117,7 +117,7 @@ class Queues(Part):
     ) -> bool:
         proposal = pipeline.proposal
         assert proposal is not None
-        assert not self._shared.recommits, "a change must follow the recommit of every entry"
+        assert not self.shared.recommits, "a change must follow the recommit of every entry"
         result = self._evaluator.evaluate(pipeline, proposal, running_nodes, first)
         if isinstance(result, Refused):
             self._finish_without_commit(pipeline, "refused", result.why)
@@ -136,7 +136,7 @@ class Queues(Part):
             recent = (*recent, *self._proposal_ids_to_keep(proposal.change), proposal.proposal_id)[
                 -RECENT_PROPOSALS_MAX:
             ]
-        version = self._stable_state.version(pipeline.key).next(self._stable_state.term)
+        version = self.stable_state.version(pipeline.key).next(self.stable_state.term)
         if (
             isinstance(result, ArrayState)
             and result.released
@@ -154,14 +154,14 @@ class Queues(Part):
     def _with_accepted_copies(
         self, state: ArrayState, proposal: Proposal, version: CommitVersion
     ) -> ArrayState:
-        if proposal.outdated_members and self._stable_state.cluster.level >= 5:
+        if proposal.outdated_members and self.stable_state.cluster.level >= 5:
             return accept_old_copies(state, proposal.outdated_members, version)
-        return expire_old_copies(state, self._stable_state.version_on_members(state.uuid))
+        return expire_old_copies(state, self.stable_state.version_on_members(state.uuid))
 
     def _proposal_ids_to_keep(self, change: changes.Change) -> tuple[str, ...]:
         """For `ForgetArray`, return the array's last proposal IDs, so retries are recognised."""
         pipeline = (
-            self._pipelines.get(change.array) if isinstance(change, changes.ForgetArray) else None
+            self.pipelines.get(change.array) if isinstance(change, changes.ForgetArray) else None
         )
         if pipeline is None or pipeline.committed is None:
             return ()

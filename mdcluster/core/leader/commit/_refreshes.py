@@ -27,13 +27,13 @@ class Refreshes(Part):
         self._queues = queues
 
     def on_superblock_timer(self, key: str) -> None:
-        pipeline = self._pipelines.get(key)
+        pipeline = self.pipelines.get(key)
         if pipeline is not None and pipeline.committed is not None:
             pipeline.rewrite_superblocks = True
             self._queues.advance(pipeline)
 
     def rewrite_all_superblocks(self) -> None:
-        for pipeline in list(self._pipelines.values()):
+        for pipeline in list(self.pipelines.values()):
             self._rewrite_superblocks(pipeline)
 
     def _rewrite_superblocks(self, pipeline: Pipeline) -> None:
@@ -45,11 +45,11 @@ class Refreshes(Part):
         """Refresh the superblocks of the next `count` arrays, round robin. An array in use also
         gets a new commit version. Application writes cause no commits, so an old copy of a member
         would otherwise look current."""
-        keys = sorted(key for key in self._pipelines if key != CLUSTER_KEY)
+        keys = sorted(key for key in self.pipelines if key != CLUSTER_KEY)
         for _ in keys[:count]:
-            key = keys[bisect_right(keys, self._memory.last_refreshed_array) % len(keys)]
-            self._memory.last_refreshed_array = key
-            self._refresh_array(self._pipelines[key])
+            key = keys[bisect_right(keys, self.memory.last_refreshed_array) % len(keys)]
+            self.memory.last_refreshed_array = key
+            self._refresh_array(self.pipelines[key])
 
     def _refresh_array(self, pipeline: Pipeline) -> None:
         state = committed_state(pipeline)

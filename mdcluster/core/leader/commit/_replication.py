@@ -40,10 +40,10 @@ class Replication(Part):
 
     def recommit(self, newest: Iterable[Entry]) -> None:
         entries = list(newest)
-        self._shared.recommits = {e.key for e in entries}
+        self.shared.recommits = {e.key for e in entries}
         for old in entries:
-            pipeline = self._pipelines.setdefault(old.key, Pipeline(old.key))
-            version = old.version.next(self._stable_state.term)
+            pipeline = self.pipelines.setdefault(old.key, Pipeline(old.key))
+            version = old.version.next(self.stable_state.term)
             self.replicate(
                 pipeline, Entry(old.key, version, old.state, old.recent_proposals), old.state, None
             )
@@ -59,10 +59,10 @@ class Replication(Part):
         pipeline.stage = Stage.REPLICATING
         pipeline.entry, pipeline.previous_state = entry, before
         pipeline.proposal, pipeline.acks = proposal, set()
-        self._stable_state.store(entry)
+        self.stable_state.store(entry)
         # The runtime delivers this message after the journal write, so only a durable copy counts.
-        self._env.send(
-            self._env.me.node, ReplicateAck(self._stable_state.term, entry.key, entry.version)
+        self.env.send(
+            self.env.me.node, ReplicateAck(self.stable_state.term, entry.key, entry.version)
         )
         self.send_replicate(pipeline)
         self._resends.set_timer(pipeline, restart=True)
@@ -70,27 +70,27 @@ class Replication(Part):
     def previous_voters(self, pipeline: Pipeline) -> ClusterState:
         if pipeline.key == CLUSTER_KEY and isinstance(pipeline.previous_state, ClusterState):
             return pipeline.previous_state
-        return self._stable_state.cluster
+        return self.stable_state.cluster
 
     def send_replicate(self, pipeline: Pipeline) -> None:
         entry = pipeline.entry
         assert entry is not None
-        for node in sorted(self._voters() - pipeline.acks - {self._env.me.node}):
-            if node in self._detector.up:
-                self._env.send(node, Replicate(self._stable_state.term, entry))
+        for node in sorted(self._voters() - pipeline.acks - {self.env.me.node}):
+            if node in self.detector.up:
+                self.env.send(node, Replicate(self.stable_state.term, entry))
 
     def _voters(self) -> set[NodeId]:
-        pipeline = self._pipelines.get(CLUSTER_KEY)
-        sets = [self._stable_state.cluster]
+        pipeline = self.pipelines.get(CLUSTER_KEY)
+        sets = [self.stable_state.cluster]
         if pipeline and isinstance(pipeline.previous_state, ClusterState):
             sets.append(pipeline.previous_state)
         nodes = {v.node for s in sets for v in s.voters if v.node is not None}
         if not all(s.uuid for s in sets):  # at bootstrap, voters are known only by name
-            nodes |= self._detector.up
+            nodes |= self.detector.up
         return nodes
 
     def on_replicate_ack(self, node: NodeId, msg: ReplicateAck) -> None:
-        pipeline = self._pipelines.get(msg.key)
+        pipeline = self.pipelines.get(msg.key)
         if pipeline is None:
             return
         if pipeline.committed is not None and pipeline.committed.version == msg.version:
@@ -104,16 +104,16 @@ class Replication(Part):
 
     def try_commit(self, pipeline: Pipeline, entry: Entry) -> None:
         """Commit on a quorum of the old or the new voters, so a lost voter cannot block this."""
-        assert entry.version.term == self._stable_state.term, "only this term's entries commit"
-        sets = self.previous_voters(pipeline), self._stable_state.cluster
-        if any(is_quorum(voters, pipeline.acks, self._env.names) for voters in sets):
+        assert entry.version.term == self.stable_state.term, "only this term's entries commit"
+        sets = self.previous_voters(pipeline), self.stable_state.cluster
+        if any(is_quorum(voters, pipeline.acks, self.env.names) for voters in sets):
             self._on_committed(pipeline, entry)
 
     def _on_committed(self, pipeline: Pipeline, entry: Entry) -> None:
         assert pipeline.committed is None or pipeline.committed.version < entry.version
         before, proposal = pipeline.previous_state, pipeline.proposal
         pipeline.committed, pipeline.proposal, pipeline.previous_state = entry, None, None
-        pipeline.stored_by, self._shared.cached_digest = set(pipeline.acks), None
+        pipeline.stored_by, self.shared.cached_digest = set(pipeline.acks), None
         must: set[Incarnation] = set()
         for state in (before, entry.state):
             if isinstance(state, ArrayState):
@@ -132,15 +132,15 @@ class Replication(Part):
         pipeline.blocks_writes |= blocks_writes(before, commit)
         if isinstance(before, ArrayState):
             pipeline.note_failures(before, entry)
-            self._hooks.on_committed(before, entry)
-        self._env.notify(
+            self.hooks.on_committed(before, entry)
+        self.env.notify(
             "committed", key=pipeline.key, term=entry.version.term, seq=entry.version.seq
         )
-        if self._shared.recommits:
-            self._shared.recommits.discard(pipeline.key)
-            if not self._shared.recommits:
-                self._election.mark_writer_ready()
-                self._hooks.on_ready()
+        if self.shared.recommits:
+            self.shared.recommits.discard(pipeline.key)
+            if not self.shared.recommits:
+                self.election.mark_writer_ready()
+                self.hooks.on_ready()
         if isinstance(entry.state, ClusterState):
             for tombstone in entry.state.tombstones:
                 self._drop_pipeline(tombstone)
@@ -148,14 +148,14 @@ class Replication(Part):
         self._superblocks.begin(pipeline, entry)
 
     def _drop_pipeline(self, tombstone: Tombstone) -> None:
-        pipeline = self._pipelines.get(tombstone.array)
+        pipeline = self.pipelines.get(tombstone.array)
         newest = pipeline.entry or pipeline.committed if pipeline else None
         if pipeline is None or newest is None or newest.version > tombstone.version:
             return
-        del self._pipelines[pipeline.key]
-        self._shared.cached_digest = None
-        self._env.timers.cancel(("commit", pipeline.key))
-        self._env.timers.cancel((SUPERBLOCK_TIMER, pipeline.key))
+        del self.pipelines[pipeline.key]
+        self.shared.cached_digest = None
+        self.env.timers.cancel(("commit", pipeline.key))
+        self.env.timers.cancel((SUPERBLOCK_TIMER, pipeline.key))
         for proposal in pending_proposals(pipeline):
             if is_still_queued(proposal, pipeline):
                 gone = Reason(Code.NOT_FOUND, "the array no longer exists")

@@ -2,8 +2,8 @@
 
 from mdcluster.core.leader.commit._shared import Part
 from mdcluster.core.leader.commit.pipeline import (
+    FailoverProposal,
     Proposal,
-    _FailoverProposal,
 )
 from mdcluster.core.messages import (
     ProposeReply,
@@ -21,16 +21,16 @@ class Replies(Part):
         if proposal.origin is not None:
             code, cures = "", cures_of(text)
             if state == "refused":
-                self._memory.refusals[proposal.proposal_id] = text
-                if len(self._memory.refusals) > REFUSALS_KEPT_MAX:
-                    del self._memory.refusals[next(iter(self._memory.refusals))]
+                self.memory.refusals[proposal.proposal_id] = text
+                if len(self.memory.refusals) > REFUSALS_KEPT_MAX:
+                    del self.memory.refusals[next(iter(self.memory.refusals))]
                 reason = reason_of(text, Code.CONFLICT)
                 text, code = refusal_texts.text_for_peer(reason), reason.code
             reply = ProposeReply(
-                self._stable_state.term, proposal.proposal_id, state, str(text), code, cures
+                self.stable_state.term, proposal.proposal_id, state, str(text), code, cures
             )
-            self._env.send(proposal.origin, reply)
+            self.env.send(proposal.origin, reply)
         elif state == "refused":
-            self._env.notify("refused", change=tag_of(type(proposal.change)), why=text)
-        if isinstance(proposal, _FailoverProposal):
+            self.env.notify("refused", change=tag_of(type(proposal.change)), why=text)
+        if isinstance(proposal, FailoverProposal):
             proposal.on_answer(state, text)

@@ -65,15 +65,15 @@ class Part:
     """One job of `Commits`."""
 
     def __init__(self, shared: Shared) -> None:
-        self._shared = shared
-        self._env = shared.env
-        self._stable_state = shared.stable_state
-        self._election = shared.election
-        self._detector = shared.detector
-        self._hooks = shared.hooks
-        self._memory = shared.memory
-        self._applied = shared.applied
-        self._pipelines = shared.pipelines
+        self.shared = shared
+        self.env = shared.env
+        self.stable_state = shared.stable_state
+        self.election = shared.election
+        self.detector = shared.detector
+        self.hooks = shared.hooks
+        self.memory = shared.memory
+        self.applied = shared.applied
+        self.pipelines = shared.pipelines
 
 
 def pending_proposals(pipeline: Pipeline) -> list[Proposal]:

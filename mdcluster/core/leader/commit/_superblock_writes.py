@@ -43,7 +43,7 @@ class SuperblockWrites(Part):
     def note_commit(self, before: object, state: object) -> None:
         if isinstance(before, ArrayState) and isinstance(state, ArrayState):
             starts = not set(state.running) <= set(before.running)
-            if starts and self._env.me not in state.running:
+            if starts and self.env.me not in state.running:
                 self._deputies[state.uuid] = before.running or state.running
 
     def begin(self, pipeline: Pipeline, entry: Entry) -> None:
@@ -59,16 +59,16 @@ class SuperblockWrites(Part):
     def write(self, pipeline: Pipeline) -> None:
         assert pipeline.entry is not None and isinstance(pipeline.entry.state, ArrayState)
         if pipeline.writing_superblocks or not (
-            self._election.may_open_gate and self._election.has_lease
+            self.election.may_open_gate and self.election.has_lease
         ):
             return
-        late = self._hooks.former_writers.possibly_writing
+        late = self.hooks.former_writers.possibly_writing
         if late and pipeline.entry.state.released:
-            pipeline.stall_reason = self._hooks.former_writers.fence_silent_writers(late)
+            pipeline.stall_reason = self.hooks.former_writers.fence_silent_writers(late)
             return
         has_waited = self._pacer.is_waiting(pipeline.key)
-        if not self._pacer.admit(pipeline, len(self._pipelines) - 1):
-            self._env.timers.cancel(("commit", pipeline.key))  # Hundreds would slow every step.
+        if not self._pacer.admit(pipeline, len(self.pipelines) - 1):
+            self.env.timers.cancel(("commit", pipeline.key))  # Hundreds would slow every step.
             return
         if has_waited:
             self._resends.set_timer(pipeline, restart=True)
@@ -77,9 +77,9 @@ class SuperblockWrites(Part):
         on_members = (
             ZERO_VERSION
             if self._accepts_outdated_members(pipeline)
-            else self._stable_state.version_on_members(pipeline.key)
+            else self.stable_state.version_on_members(pipeline.key)
         )
-        self._env.emit(WriteSuperblocks(pipeline.entry, on_members, bool(late)))
+        self.env.emit(WriteSuperblocks(pipeline.entry, on_members, bool(late)))
 
     def _accepts_outdated_members(self, pipeline: Pipeline) -> bool:
         """Return whether a forced start accepts outdated members, below feature level 5."""
@@ -87,7 +87,7 @@ class SuperblockWrites(Part):
         return (
             proposal is not None
             and bool(proposal.outdated_members)
-            and self._stable_state.cluster.level < 5
+            and self.stable_state.cluster.level < 5
         )
 
     def on_queued(self, pipeline: Pipeline) -> None:
@@ -108,16 +108,16 @@ class SuperblockWrites(Part):
             return False
         first = pipeline.unapplied[0]
         is_unsent = first.proposal is None and not pipeline.sent_versions
-        return is_unsent and self._env.me in self._applied.lagging_nodes(pipeline, first)
+        return is_unsent and self.env.me in self.applied.lagging_nodes(pipeline, first)
 
     def on_gate_opened(self) -> None:
-        for pipeline in list(self._pipelines.values()):
+        for pipeline in list(self.pipelines.values()):
             if pipeline.stage is Stage.WRITING_SUPERBLOCKS:
                 self.write(pipeline)
 
     def start_paced_writes(self) -> None:
         for key in self._pacer.due_keys():
-            pipeline = self._pipelines.get(key)
+            pipeline = self.pipelines.get(key)
             if pipeline is not None and pipeline.stage is Stage.WRITING_SUPERBLOCKS:
                 self._resends.set_timer(pipeline, restart=True)
                 self.write(pipeline)
@@ -125,7 +125,7 @@ class SuperblockWrites(Part):
     def on_superblocks_written(self, ev: SuperblocksWritten) -> None:
         self._pacer.on_written(ev.array)
         self.start_paced_writes()
-        pipeline = self._pipelines.get(ev.array)
+        pipeline = self.pipelines.get(ev.array)
         if pipeline is None:
             return
         entry = pipeline.entry
@@ -144,32 +144,32 @@ class SuperblockWrites(Part):
         if why := self._superblock_stall_reason(pipeline, entry.state, ev):
             pipeline.stall_reason = why
             return
-        due = self.outages.members_to_fail(entry.state, ev.failed, self._env.now_ms)
+        due = self.outages.members_to_fail(entry.state, ev.failed, self.env.now_ms)
         # Retry soon, or two short outages of a member could look like one long outage.
-        if self.outages.within_path_retry_time(entry.state.uuid, self._env.now_ms):
+        if self.outages.within_path_retry_time(entry.state.uuid, self.env.now_ms):
             pipeline.superblock_retry_ms = 0
         if ev.failed:
             self._retry_superblocks_later(pipeline)
         else:
             pipeline.superblock_retry_ms = 0
-            self._stable_state.note_version_on_members(pipeline.key, ev.version)
+            self.stable_state.note_version_on_members(pipeline.key, ev.version)
         for device, why in ev.failed:
-            self._hooks.superblock_failed(entry.state, device, why, due.get(device))
+            self.hooks.superblock_failed(entry.state, device, why, due.get(device))
         self._unblocking.send_apply_to_all(pipeline)
 
     def _superblock_stall_reason(
         self, pipeline: Pipeline, state: ArrayState, ev: SuperblocksWritten
     ) -> str:
         """Return why the superblock writes must be retried before nodes get the commit, or ''."""
-        former = self._hooks.former_writers
+        former = self.hooks.former_writers
         found = (verdicts.verdict_of(why) for _, why in ev.failed)
         if busy := [one for one in found if isinstance(one, verdicts.StillClaimed)]:
             return former.fence_silent_writers(former.possibly_writing) or busy[0]
         unrecorded = has_unrecorded_failure(
-            state, ev.written, self._stable_state.version_on_members(state.uuid)
+            state, ev.written, self.stable_state.version_on_members(state.uuid)
         )
         if unrecorded and (
-            self._hooks.seek_write_path(state, ev.version)
+            self.hooks.seek_write_path(state, ev.version)
             or must_await_member_path(pipeline, state, ev)
         ):
             others = " or ".join(member.device for member in state.in_sync)
@@ -186,12 +186,12 @@ class SuperblockWrites(Part):
         if not (deputies and (missed := views.unproven_members(state, ev.written))):
             return False
         wanted = replace(state, members=missed, running=deputies)
-        return self._hooks.seek_write_path(wanted, ev.version)
+        return self.hooks.seek_write_path(wanted, ev.version)
 
     def _retry_superblocks_later(self, pipeline: Pipeline) -> None:
         """Retry failed superblock writes later, since the last good member is never set faulty."""
-        least_ms = self._env.timing.retry_max_ms
+        least_ms = self.env.timing.retry_max_ms
         pipeline.superblock_retry_ms = min(
             max(2 * pipeline.superblock_retry_ms, least_ms), SUPERBLOCK_RETRY_MAX_MS
         )
-        self._env.set_timer_in((SUPERBLOCK_TIMER, pipeline.key), pipeline.superblock_retry_ms)
+        self.env.set_timer_in((SUPERBLOCK_TIMER, pipeline.key), pipeline.superblock_retry_ms)

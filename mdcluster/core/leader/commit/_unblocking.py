@@ -41,7 +41,7 @@ class Unblocking(Part):
         """Send the newest commit to all nodes, once its superblock writes have been attempted."""
         pipeline.stage, pipeline.entry = Stage.IDLE, None
         pipeline.apply_errors.clear()  # the reported errors concerned an earlier commit
-        for node in sorted(self._detector.up | {self._env.me.node}):
+        for node in sorted(self.detector.up | {self.env.me.node}):
             self.send_apply(pipeline, node)
         self._resends.set_timer(pipeline, restart=True)
         self.try_unblock(pipeline)
@@ -51,32 +51,32 @@ class Unblocking(Part):
         entry = pipeline.committed
         assert entry is not None
         incarnation = (
-            self._env.me if node == self._env.me.node else self._detector.incarnations.get(node)
+            self.env.me if node == self.env.me.node else self.detector.incarnations.get(node)
         )
-        if incarnation is not None and incarnation not in self._detector.fenced:
-            if node in self._detector.suspects:
+        if incarnation is not None and incarnation not in self.detector.fenced:
+            if node in self.detector.suspects:
                 return  # the node seems dead; `sent_versions` will show it never got the commit
             pipeline.sent_versions[incarnation] = entry.version
-        on_members = self._stable_state.versions_on_members.get(pipeline.key, ZERO_VERSION)
-        progress = self._applied.progress_of_others(
+        on_members = self.stable_state.versions_on_members.get(pipeline.key, ZERO_VERSION)
+        progress = self.applied.progress_of_others(
             pipeline, node, self._nodes_unable_to_write(pipeline)
         )
-        self._env.send(node, ApplyEntry(self._stable_state.term, entry, on_members, progress))
+        self.env.send(node, ApplyEntry(self.stable_state.term, entry, on_members, progress))
 
     def on_apply_ack(self, sender: Incarnation, msg: ApplyAck) -> None:
-        pipeline = self._pipelines.get(msg.key)
+        pipeline = self.pipelines.get(msg.key)
         if pipeline is None:
             return
-        self._applied.on_apply_ack(pipeline, sender, msg)
-        if self._detector.is_marked_for_fencing(sender) and not any(
-            self._applied.must_be_evicted(t, sender) for t in self._pipelines.values()
+        self.applied.on_apply_ack(pipeline, sender, msg)
+        if self.detector.is_marked_for_fencing(sender) and not any(
+            self.applied.must_be_evicted(t, sender) for t in self.pipelines.values()
         ):
-            self._detector.unmark_for_fencing(sender)
+            self.detector.unmark_for_fencing(sender)
         self.try_unblock(pipeline)
 
     def try_unblock(self, pipeline: Pipeline) -> None:
         """Finish the commits that all nodes have applied. Unblock writes when none is left."""
-        while pipeline.unapplied and not self._applied.lagging_nodes(
+        while pipeline.unapplied and not self.applied.lagging_nodes(
             pipeline, pipeline.unapplied[0]
         ):
             if pipeline.committed is None or self._is_writing_superblocks(
@@ -85,21 +85,21 @@ class Unblocking(Part):
                 return
             state = pipeline.unapplied[0].entry.state
             if isinstance(state, ArrayState) and (
-                state.released or not self._hooks.may_unblock(state)
+                state.released or not self.hooks.may_unblock(state)
             ):
                 return
             commit = pipeline.unapplied.pop(0)
             assert commit.entry.version >= pipeline.unblocked_version, "commits finish in order"
-            pipeline.unblocked_version, self._shared.cached_digest = commit.entry.version, None
+            pipeline.unblocked_version, self.shared.cached_digest = commit.entry.version, None
             if commit.proposal is not None:
                 self._replies.answer(commit.proposal, "done", "")
-            self._hooks.on_applied_everywhere(commit.entry)
+            self.hooks.on_applied_everywhere(commit.entry)
             if not pipeline.unapplied:
                 pipeline.blocks_writes = False
-                for node in sorted(self._detector.up | {self._env.me.node}):
+                for node in sorted(self.detector.up | {self.env.me.node}):
                     self.send_unblock(pipeline, node)
                 if pipeline.stage is Stage.IDLE:  # otherwise the next commit is using the timer
-                    self._env.timers.cancel(("commit", pipeline.key))
+                    self.env.timers.cancel(("commit", pipeline.key))
         self.unblock_before_fence(pipeline)
         self._advance(pipeline)
 
@@ -109,13 +109,13 @@ class Unblocking(Part):
         if entry is None or not (harmless and pipeline.is_sent_to_all):
             return
         assert isinstance(entry.state, ArrayState)
-        if harmless.issuperset(self._lagging_nodes(pipeline)) and self._hooks.may_unblock(
+        if harmless.issuperset(self._lagging_nodes(pipeline)) and self.hooks.may_unblock(
             entry.state
         ):
-            for node in sorted(self._detector.up | {self._env.me.node}):
-                self._env.send(
+            for node in sorted(self.detector.up | {self.env.me.node}):
+                self.env.send(
                     node,
-                    UnblockWrites(self._stable_state.term, pipeline.key, entry.version, early=True),
+                    UnblockWrites(self.stable_state.term, pipeline.key, entry.version, early=True),
                 )
 
     def _nodes_unable_to_write(self, pipeline: Pipeline) -> frozenset[Incarnation]:
@@ -123,7 +123,7 @@ class Unblocking(Part):
         if not isinstance(state, ArrayState) or not state.deferred_fences:
             return frozenset()
         return frozenset(
-            x for x in self._lagging_nodes(pipeline) if self._hooks.is_harmless(state, x)
+            x for x in self._lagging_nodes(pipeline) if self.hooks.is_harmless(state, x)
         )
 
     @staticmethod
@@ -131,8 +131,8 @@ class Unblocking(Part):
         return pipeline.stage is Stage.WRITING_SUPERBLOCKS and pipeline.entry == commit.entry
 
     def send_unblock(self, pipeline: Pipeline, node: NodeId) -> None:
-        self._env.send(
-            node, UnblockWrites(self._stable_state.term, pipeline.key, pipeline.unblocked_version)
+        self.env.send(
+            node, UnblockWrites(self.stable_state.term, pipeline.key, pipeline.unblocked_version)
         )
 
     def note_leave_record(self, pipeline: Pipeline, record: LeaveRecord) -> None:
@@ -148,25 +148,25 @@ class Unblocking(Part):
     def resend_or_evict(self, pipeline: Pipeline) -> None:
         oldest = pipeline.unapplied[0]
         for incarnation in self._lagging_nodes(pipeline):
-            if incarnation.node in self._detector.up or incarnation == self._env.me:
+            if incarnation.node in self.detector.up or incarnation == self.env.me:
                 self.send_apply(pipeline, incarnation.node)
-            late = self._applied.must_be_evicted(pipeline, incarnation)
-            if late and incarnation == self._env.me:
-                self._hooks.on_cannot_apply(
+            late = self.applied.must_be_evicted(pipeline, incarnation)
+            if late and incarnation == self.env.me:
+                self.hooks.on_cannot_apply(
                     oldest.entry, pipeline.apply_errors.get(incarnation, "md is not responding")
                 )
             elif late:
-                self._detector.mark_for_fencing(incarnation)
+                self.detector.mark_for_fencing(incarnation)
 
     def _lagging_nodes(self, pipeline: Pipeline) -> list[Incarnation]:
         """Return the nodes that lag on any commit: one stuck node may be waiting for the others."""
         return sorted(
-            {x for one in pipeline.unapplied for x in self._applied.lagging_nodes(pipeline, one)}
+            {x for one in pipeline.unapplied for x in self.applied.lagging_nodes(pipeline, one)}
         )
 
     def on_restarted(self, incarnation: Incarnation) -> None:
-        self._applied.on_restarted(incarnation, self._pipelines.values())
-        for pipeline in list(self._pipelines.values()):
+        self.applied.on_restarted(incarnation, self.pipelines.values())
+        for pipeline in list(self.pipelines.values()):
             newest = pipeline.committed
             state = committed_state(pipeline)
             listed = isinstance(state, ArrayState) and incarnation in state.running
@@ -175,7 +175,7 @@ class Unblocking(Part):
                 continue
             if listed and not pipeline.unapplied:
                 commit = UnappliedCommit(
-                    newest, frozenset((incarnation,)), None, first_applied_ms=self._env.now_ms
+                    newest, frozenset((incarnation,)), None, first_applied_ms=self.env.now_ms
                 )
                 pipeline.unapplied.append(commit)
                 self._resends.set_timer(pipeline, restart=True)

@@ -29,6 +29,7 @@ from mdcluster.core.env import Env
 from mdcluster.core.events import SuperblocksWritten
 from mdcluster.core.leader.commit import _superblock_pacer
 from mdcluster.core.leader.commit._admission import Admission, entry_key_of
+from mdcluster.core.leader.commit._blank_slots import BlankSlots
 from mdcluster.core.leader.commit._catch_up import CatchUp
 from mdcluster.core.leader.commit._queues import KEPT_PROPOSAL_IDS_MAX, Queues
 from mdcluster.core.leader.commit._refreshes import Refreshes
@@ -97,6 +98,7 @@ class Commits:
         shared = Shared(env, stable_state, election, detector, hooks, memory, self.applied)
         self._shared = shared
         self.pipelines = shared.pipelines
+        self.blank_slots = BlankSlots(env, stable_state)
         self.evaluator = ProposalEvaluator(
             env,
             stable_state,
@@ -106,13 +108,14 @@ class Commits:
             progress=hooks.progress,
             upgrade=hooks.upgrade,
             has_reachable_quorum=hooks.keeps_quorum,
+            blank_slots=self.blank_slots,
         )
         self._replies = Replies(shared)
         self._resends = Resends(shared)
         self._unblocking = Unblocking(shared, self._replies, self._resends, self.advance)
         self._catch_up = CatchUp(shared, self._resends, self._unblocking)
         self._superblocks = SuperblockWrites(
-            shared, self._resends, self._unblocking, self.evaluator._blank_slots
+            shared, self._resends, self._unblocking, self.blank_slots
         )
         self._replication = Replication(shared, self._replies, self._resends, self._superblocks)
         self._queues = Queues(

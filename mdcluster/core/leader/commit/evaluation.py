@@ -11,11 +11,11 @@ from mdcluster.core.env import Env
 from mdcluster.core.leader.commit._blank_slots import BlankSlots
 from mdcluster.core.leader.commit.activation import activation_wait
 from mdcluster.core.leader.commit.pipeline import (
+    FailoverProposal,
     Pipeline,
     Proposal,
     Stage,
     UnappliedCommit,
-    _FailoverProposal,
 )
 from mdcluster.core.leader.upgrade_reconciler import UpgradeReconciler
 from mdcluster.core.liveness.failure_detector import FailureDetector
@@ -102,13 +102,14 @@ class ProposalEvaluator:
         progress: Callable[[ArrayState], Checkpoint | None],
         upgrade: UpgradeReconciler,
         has_reachable_quorum: Callable[[ClusterState], bool],
+        blank_slots: BlankSlots | None = None,
     ) -> None:
         self._upgrade = upgrade
         self._has_reachable_quorum = has_reachable_quorum
         self._env = env
         self._stable_state = stable_state
         self._detector = detector
-        self._blank_slots = BlankSlots(env, stable_state)
+        self._blank_slots = blank_slots or BlankSlots(env, stable_state)
         self._pipelines = pipelines
         self._lagging_nodes = lagging_nodes
         self._progress = progress
@@ -134,7 +135,7 @@ class ProposalEvaluator:
         """Apply the rules of both the committed groups and any that are being committed."""
         about = self._pipelines().get(getattr(proposal.change, "array", ""))
         state = committed_state(about) if about else None
-        if isinstance(proposal, _FailoverProposal) or not isinstance(state, ArrayState):
+        if isinstance(proposal, FailoverProposal) or not isinstance(state, ArrayState):
             return None
         committed = committed_state(self._pipelines()[CLUSTER_KEY])
         assert isinstance(committed, ClusterState)

@@ -25,7 +25,7 @@ class Proposal:
 
 
 @dataclass(slots=True, kw_only=True)
-class _FailoverProposal(Proposal):
+class FailoverProposal(Proposal):
     """A start or stop that a failover makes itself."""
 
     on_answer: Callable[[str, str], None]

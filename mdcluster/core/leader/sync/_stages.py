@@ -151,7 +151,7 @@ class Findings:
 
     def __init__(self, state: ArrayState, sync: ActiveSync) -> None:
         self.span = sync.span
-        self.mismatches = mismatches._found_by_running_check(state)
+        self.mismatches = mismatches.found_by_running_check(state)
         self.mismatched_sectors = state.mismatched_sectors if sync.kind in SCRUB_KINDS else 0
         self.unreadable: Ranges = ()  # only those within `span`
 

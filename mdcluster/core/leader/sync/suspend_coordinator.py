@@ -42,12 +42,12 @@ class SuspendCoordinator:
         self.window = (0, 0)
         self.has_stray_ranges = False  # other nodes may suspend a range although `window` is empty
         self.requested_ms = env.now_ms  # when the current window was first requested
-        self._request_count = env.now_ms
+        self.request_count = env.now_ms
         self._message: SuspendRange | None = None
         self._open_requests: dict[Incarnation, SuspendRange] = {}  # sent, or awaiting their turn
         self._unconfirmed_nodes: set[Incarnation] = set()
         self._must_take_turns = must_take_turns
-        self._node_with_turn: Incarnation | None = None
+        self.node_with_turn: Incarnation | None = None
         self._turn_ended_ms = 0
         self._nodes_not_suspending: set[Incarnation] = set()  # lists only nodes that take turns
         self._problems: dict[Incarnation, str] = {}
@@ -75,8 +75,8 @@ class SuspendCoordinator:
 
     def continue_from(self, former: "SuspendCoordinator") -> None:
         """Inherit a stopped sync's turn and request count, as its last request may be running."""
-        self._node_with_turn = former._node_with_turn
-        self._request_count = max(self._request_count, former._request_count)
+        self.node_with_turn = former.node_with_turn
+        self.request_count = max(self.request_count, former.request_count)
 
     def suspend_range(self, lo: int, hi: int) -> None:
         """Ask the other nodes to suspend exactly [lo, hi). The sync is complete below `lo`."""
@@ -134,8 +134,8 @@ class SuspendCoordinator:
         self._send()
 
     def _next_serial(self) -> int:
-        self._request_count += 1
-        return pack_request_serial(self._sync_serial, self._request_count)
+        self.request_count += 1
+        return pack_request_serial(self._sync_serial, self.request_count)
 
     def _renumber_for_turn(self, incarnation: Incarnation, request: SuspendRange) -> SuspendRange:
         if self._must_take_turns(incarnation):
@@ -151,21 +151,19 @@ class SuspendCoordinator:
             self._env.set_timer_in(self.timer_key, self._resend_ms)
 
     def _try_take_turn(self, incarnation: Incarnation) -> bool:
-        if self._node_with_turn not in self._open_requests:
-            self._node_with_turn = incarnation
-        return self._node_with_turn == incarnation
+        if self.node_with_turn not in self._open_requests:
+            self.node_with_turn = incarnation
+        return self.node_with_turn == incarnation
 
     def _pass_turn_on(self, after: Incarnation) -> None:
-        if self._node_with_turn != after:
+        if self.node_with_turn != after:
             return
         waiting = sorted(filter(self._must_take_turns, self._open_requests))
         later = [incarnation for incarnation in waiting if incarnation > after]
-        self._node_with_turn = next(iter(later or waiting), None)
+        self.node_with_turn = next(iter(later or waiting), None)
         # Once every node has been asked, only the timer retries a node that reported an error.
-        if self._node_with_turn is not None and (
-            later or self._node_with_turn not in self._problems
-        ):
-            self._env.send(self._node_with_turn.node, self._open_requests[self._node_with_turn])
+        if self.node_with_turn is not None and (later or self.node_with_turn not in self._problems):
+            self._env.send(self.node_with_turn.node, self._open_requests[self.node_with_turn])
             self._resend_ms = self._env.timing.retry_min_ms
             self._env.set_timer_in(self.timer_key, self._resend_ms)
 

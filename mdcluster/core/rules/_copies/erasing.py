@@ -31,7 +31,10 @@ class Target(NamedTuple):
 def permit_overwrite(
     target: Target, arrays: Sequence[ArrayState], becomes: DeviceId | None = None
 ) -> Permit | Reason:
-    """Permit it unless an array needs the disk, other than as the member that it `becomes`."""
+    """Permit overwriting a disk that no array needs.
+
+    The member that the disk is about to become (`becomes`) does not count.
+    """
     path, device = target.path, target.device
     attached = target.attached_as
     if attached is not None and attached != becomes:

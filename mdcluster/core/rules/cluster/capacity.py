@@ -12,7 +12,7 @@ from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, MEMBERS_MAX, NODES_
 from mdcluster.core.model.reasons import Code, Reason
 
 MANY_ARRAYS_FEATURE_LEVEL = 4
-_WITNESS_LOG_FEATURE_LEVEL = 7
+WITNESS_LOG_FEATURE_LEVEL = 7
 ARRAYS_TIMES_VOTERS_MAX = ARRAYS_PER_MESSAGE_MAX * NODES_MAX
 """Limit on arrays times voters, which is the number of acknowledgements a new writer collects."""
 CLUSTER_MEMBERS_MAX = ARRAYS_PER_MESSAGE_MAX * MEMBERS_MAX
@@ -32,11 +32,11 @@ def array_limit_refusal(cluster: ClusterState, arrays: int) -> str:
 
 
 def witness_limit_refusal(arrays: int, level: int = MANY_ARRAYS_FEATURE_LEVEL) -> str:
-    if arrays <= ARRAYS_PER_MESSAGE_MAX or level >= _WITNESS_LOG_FEATURE_LEVEL:
+    if arrays <= ARRAYS_PER_MESSAGE_MAX or level >= WITNESS_LOG_FEATURE_LEVEL:
         return ""
     cause = (
         f"a cluster with a witness can have at most {ARRAYS_PER_MESSAGE_MAX} arrays below feature "
-        f"level {_WITNESS_LOG_FEATURE_LEVEL}"
+        f"level {WITNESS_LOG_FEATURE_LEVEL}"
     )
     return Reason(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
 

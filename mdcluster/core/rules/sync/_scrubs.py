@@ -1,7 +1,9 @@
-"""A check or repair by command is completed, or `ArrayState.scrub` says why it is not.
+"""Tracks a check or repair that a command has requested, across interruptions of its sync.
+
+Either the work is completed, or `ArrayState.scrub` records why it is not.
 
 * Any rule may end the sync. `follow` runs after all of them and keeps the position and options.
-* Once interrupted, it gives way to commands, and a new request replaces it.
+* An interrupted check or repair gives way to commands, and a new request replaces it.
 * It continues only with as many members as it had, so that no sector is passed uncompared.
 * A repair is abandoned once it could keep other data than the command meant. A trusted member that
   was out is recovered from distrusted ones. A lost or recovered member changes a majority. And

@@ -53,7 +53,7 @@ def _passed_sectors(state: ArrayState, position_sectors: int) -> int:
     return geometry.range_to_suspend(state, 0, position_sectors)[1]
 
 
-def _found_by_running_check(state: ArrayState) -> tuple[Mismatch, ...]:
+def found_by_running_check(state: ArrayState) -> tuple[Mismatch, ...]:
     if state.sync is None or state.sync.kind is not SyncKind.CHECK:
         return ()
     return _within(state.mismatches, 0, _passed_sectors(state, state.sync.position_sectors))
