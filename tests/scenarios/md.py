@@ -296,14 +296,17 @@ class Md(HostBase):
             if kind in SCRUB_KINDS
             else set()
         )
+        # A raid10 recovery counts the sectors of one member. Scenarios use two copies.
+        state = self.md[array]
+        scale = state.raid_disks // 2 if state.level == 10 and kind is SyncKind.RECOVER else 1
         if not by_bits:
-            self.world.check_copy(self, array, lo, hi)
+            self.world.check_copy(self, array, lo * scale, hi * scale)
         elif dirty:
             self.world.check_copy(
                 self, array, min(dirty) * SECTORS_PER_MIB, (max(dirty) + 1) * SECTORS_PER_MIB
             )
         if effect.lead_sectors:
-            self.world.check_copy(self, array, hi, effect.lead_sectors)
+            self.world.check_copy(self, array, hi * scale, effect.lead_sectors * scale)
         lost = ranges.intersection(self.world.unreadable.get(array, ()), ((lo, hi),))
         poisons = kind is SyncKind.RECOVER
         if poisons and ranges.difference(lost, self.md[array].unreadable):

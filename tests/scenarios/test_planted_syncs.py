@@ -4,6 +4,7 @@ import pytest
 
 from mdcluster.core.leader.commit import _superblock_pacer
 from mdcluster.core.leader.reconciler import Reconciler
+from mdcluster.core.leader.sync import runner
 from mdcluster.core.leader.sync.job import SyncJob
 from mdcluster.core.local import _refresh_requests
 from mdcluster.core.rules.sync import _scrubs
@@ -12,6 +13,7 @@ from tests.scenarios.planted import assert_caught
 _CONTENDER = SyncJob.contender.fget
 
 BUGS = {
+    "a new writer copies all again": (runner, "resume_point", lambda *_: 0, "takeover-in-recovery"),
     "a repair trusts a recovered member": (_scrubs, "_hazard", lambda *_: None, "repair-continues"),
     "a stuck sync keeps the writer role": (SyncJob, "keeps_failing", False, "stuck-sync-yields"),
     "a resumed repair blocks": (_scrubs, "gives_way", lambda _: False, "resumed-repair-gives-way"),
