@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from mdcluster.control.status import *
     from mdcluster.control.verbs import *
     from mdcluster.core.model.cures import Cure
-    from mdcluster.core.model.reasons import Code
+    from mdcluster.core.model.reasons import Code, ReplyState
 else:
 
     def __getattr__(name: str) -> object:

@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 from mdcluster.control import errors, protocol
 from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import Args, ChangeArgs, EventsArgs, Verb, build_request
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Reason, ReplyState
 
 CONNECT_TIMEOUT_S = 2.0
 RETRY_S = 0.25
@@ -175,7 +175,7 @@ class Client:
                 progress(answer)
 
     def _raise_if_refused(self, verb: Verb, reply: protocol.Reply) -> protocol.Reply:
-        if reply.state is protocol.ReplyState.REFUSED:
+        if reply.state is ReplyState.REFUSED:
             raise RefusedError(verb, reply.text)
         return reply
 

@@ -8,14 +8,13 @@ This module does no I/O and imports no third-party library, so that the client s
 """
 
 import json
-from enum import StrEnum
 from typing import Any, NamedTuple
 
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_records import from_json, to_json
 from mdcluster.core.model import refusal_texts
 from mdcluster.core.model.cures import Cure, cures_of
-from mdcluster.core.model.reasons import Reason
+from mdcluster.core.model.reasons import Reason, ReplyState
 
 SOCKET_PATH = "/run/mdcluster/control.sock"
 SOCKET_ENV = "MDCLUSTER_SOCKET"
@@ -32,12 +31,6 @@ SILENCE_MAX_S = 20.0
 """A client gives up on a daemon that has not sent a line for this long."""
 NO_ID = 0
 """The ID that the daemon replies with if it cannot read the request's ID."""
-
-
-class ReplyState(StrEnum):
-    DONE = "done"
-    REFUSED = "refused"
-    WAITING = "waiting"  # More replies follow. The text gives the reason for the wait.
 
 
 class Request(NamedTuple):

@@ -25,14 +25,13 @@ from mdcluster.control.protocol import (
     OPEN_REQUESTS_MAX,
     EventLine,
     Reply,
-    ReplyState,
     Request,
     decode_request,
     encode,
     request_id_of_line,
 )
 from mdcluster.control.verbs import EventsArgs, Verb, parse_args
-from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.model.reasons import Code, Reason, ReplyState, prefixed
 from mdcluster.errors import MdclusterError
 
 QUEUE_MAX_BYTES = 4 * LINE_MAX_BYTES

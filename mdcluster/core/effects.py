@@ -25,6 +25,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
+from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
 
 NEVER = -1
@@ -375,7 +376,7 @@ class Fence:
 @dataclass(frozen=True, slots=True)
 class ClientReply:
     proposal: str  # the proposal's ID
-    state: str  # 'done', 'refused' or 'waiting' (another reply will follow)
+    state: ReplyState
     text: str  # the reason for `state`
     plan: DryRunPlan | None = None  # the result of a dry run
 
@@ -383,7 +384,7 @@ class ClientReply:
     def urgent(self) -> bool:
         """Whether the reply bypasses the effect queue. The core has forgotten a refused proposal,
         so a delayed refusal could reach a client whose retry is then committed."""
-        return self.state == "refused"
+        return self.state == ReplyState.REFUSED
 
 
 @dataclass(frozen=True, slots=True)

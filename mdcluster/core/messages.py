@@ -158,7 +158,7 @@ class Propose:
 class ProposeReply:
     term: U32
     proposal: str  # the proposal's ID
-    state: str  # 'done', 'refused' or 'waiting'
+    state: str  # the value of a `ReplyState`
     text: Text  # the reason for `state`
     code: str = added("", optional=True)  # the reason code of a refusal (`reasons.py`)
     cures: WireCures = added((), since=6, optional=True)

@@ -48,6 +48,7 @@ from mdcluster.core.model.ids import (
     NodeId,
 )
 from mdcluster.core.model.ranges import merged_to_count
+from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.quorum import election, witness
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.reconfigure import WitnessSetup
@@ -678,7 +679,7 @@ class Node:
     def _refuse_if_needs_upgrade(self, proposal: str, changes: tuple[Change, ...]) -> bool:
         """Refuse `changes` if they need a higher feature level, and return whether they do."""
         if why := self.upgrade.refusal(changes, self.stable_state.cluster):
-            self.env.emit(effects.ClientReply(proposal, "refused", why))
+            self.env.emit(effects.ClientReply(proposal, ReplyState.REFUSED, why))
         return bool(why)
 
     def on_dry_run(self, ev: events.DryRunRequested) -> None:

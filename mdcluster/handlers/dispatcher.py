@@ -12,7 +12,7 @@ from mdcluster.control.protocol import Request
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import Args, ContinueWithoutArgs, Verb
 from mdcluster.core.effects import ClientReply
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Reason, ReplyState
 from mdcluster.errors import MdclusterError
 from mdcluster.handlers._failover.commands import FailoverCommands
 from mdcluster.handlers.continue_without import ContinueWithoutRequest
@@ -200,7 +200,7 @@ def _report_late_outcome(
         return
     if error := submission.exception():
         observe.notify("refused", {**facts, "why": str(error)})
-    elif (reply := submission.result()) and reply.state == "refused":
+    elif (reply := submission.result()) and reply.state == ReplyState.REFUSED:
         observe.notify("refused", {**facts, "why": str(reply.text)})
     else:
         observe.notify("completed", facts)

@@ -12,6 +12,7 @@ from mdcluster.core.effects import ClientReply
 from mdcluster.core.events import ChangeRequested, DryRunRequested
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId
+from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.view import NodeView
 from mdcluster.md._interface import Driver
 from mdcluster.md.driver import ArrayStatus, DriverError
@@ -101,7 +102,7 @@ class NodeAccess:
             if reply.text:
                 text = adapt_refusal(reply.text, self.view_without_waits())
                 reply = replace(reply, text=self.with_paths(text))
-            if reply.state == "waiting":
+            if reply.state == ReplyState.WAITING:
                 sink.waiting(reply.text)
             else:
                 final.set_result(reply)

@@ -30,7 +30,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Reason, ReplyState
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.md.kernel import _udev
@@ -76,7 +76,7 @@ class Proposals:
             return dry_run.empty_plan(self._node.names())
         changes, force = tuple(request.change for request in requests), requests[-1].force
         reply = await self._node.submit(DryRunRequested(f"dry-run/{uuid4()}", changes, force), sink)
-        if reply.state == "refused" or reply.plan is None:
+        if reply.state == ReplyState.REFUSED or reply.plan is None:
             sink.refused(reply.text)
             return None
         plan = dry_run.describe_plan(changes, reply.plan, self._node.names())
@@ -116,7 +116,7 @@ class Proposals:
         self.submissions[proposal] = each
         each.add_done_callback(self._tasks.discard)
         reply = await asyncio.shield(each)
-        if reply is not None and reply.state == "refused":
+        if reply is not None and reply.state == ReplyState.REFUSED:
             raise RequestError(reply.text)
         # Only the last step of `--grow` produces the state to wait for.
         for request in requests[-1:] if verb is Verb.GROW else requests:
@@ -200,7 +200,7 @@ class Proposals:
         changes = tuple(request.change for request in requests)
         event = DryRunRequested(f"before/{proposal}", changes, requests[-1].force)
         reply = await self._node.submit(event, sink)
-        if reply.state == "refused":
+        if reply.state == ReplyState.REFUSED:
             self._changes_by_proposal.pop(proposal, None)
             raise RequestError(reply.text)
 
@@ -213,7 +213,7 @@ class Proposals:
             part = _step_proposal_id(proposal, len(requests) - 1 - number)
             event = ChangeRequested(part, request.change, request.force)
             reply = await self._node.submit(event, sink)
-            if reply.state == "refused":
+            if reply.state == ReplyState.REFUSED:
                 break
             if request.step is not None and number < len(requests) - 1:
                 sink.waiting("", _completed_steps(requests[: number + 1]))

@@ -23,7 +23,7 @@ from mdcluster.core.model.array import LeaveRecord
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Reason, ReplyState
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.watchdog import NoWatchdog
 from mdcluster.runtime import observe
@@ -369,7 +369,7 @@ class Runtime:
         self.persist_problem = why
         # The core's replies are stuck behind the failed write, so tell the clients why they wait.
         for proposal in list(self._reply_callbacks):
-            self._answer_client(effects.ClientReply(proposal, "waiting", why))
+            self._answer_client(effects.ClientReply(proposal, ReplyState.WAITING, why))
         self.feed(events.PersistFailed(why))
 
     def persist_recovered(self) -> None:

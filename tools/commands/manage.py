@@ -4,9 +4,9 @@ import os
 
 from mdcluster.control.client import RefusedError
 from mdcluster.control.json_records import from_json
-from mdcluster.control.protocol import Reply, ReplyState
+from mdcluster.control.protocol import Reply
 from mdcluster.control.verbs import ManageArgs, ManageResult, MemberStep, Verb
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Reason, ReplyState
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.actions import ACTIONS, ACTIONS_BY_VERB
 from mdcluster.tools.cli.command import Command, Step

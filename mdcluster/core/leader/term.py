@@ -49,6 +49,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
+from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.model.waits import Wait
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.reconfigure import WitnessSetup
@@ -339,7 +340,7 @@ class WriterTerm:
             return  # the proposal is from another term, whose writer may have refused it
         proposal = Proposal(msg.proposal, change, msg.force, sender.node)
         if self.is_failure_from_fenced_node(sender, msg):
-            self.commits.answer(proposal, "refused", "this node no longer runs the array")
+            self.commits.answer(proposal, ReplyState.REFUSED, "this node no longer runs the array")
             return
         if isinstance(change, changes.ArrayChange) and Policy.REFUSED_DURING_SYNC in policy_of(
             change
@@ -408,7 +409,7 @@ class WriterTerm:
             if syncs.is_idle(array):
                 self._on_quiesced(pipeline, proposal)
             elif pipeline.proposal is proposal:
-                self.commits.round_failed(pipeline, "waiting", "a sync is being paused")
+                self.commits.round_failed(pipeline, ReplyState.WAITING, "a sync is being paused")
 
         return syncs.quiesce(array, quiesced, idle=True) or self.planner.start(pipeline, proposal)
 
@@ -417,7 +418,7 @@ class WriterTerm:
         if pipeline.proposal is not proposal:
             return
         if not self.syncs.is_quiesced(ArrayId(pipeline.key)):
-            self.commits.round_failed(pipeline, "waiting", "a sync is being paused")
+            self.commits.round_failed(pipeline, ReplyState.WAITING, "a sync is being paused")
         elif not self.planner.start(pipeline, proposal):
             self.commits.round_done(pipeline, ())
 

@@ -47,7 +47,7 @@ from mdcluster.core.model.changes import EndIncarnation, FailMember, FailureKind
 from mdcluster.core.model.cures import Hint, mdcadm, start_arguments
 from mdcluster.core.model.ids import ARRAYS_MAX, ARRAYS_PER_MESSAGE_MAX, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.core.model.reasons import Code, reason_of
+from mdcluster.core.model.reasons import Code, ReplyState, reason_of
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.rules._copies import overwritten
 from mdcluster.core.rules.data_loss import is_dispensable
@@ -195,8 +195,8 @@ class Departures:
             array, device, why, seen_by, rewritten, True, unreachable, bad_sectors=found
         )
 
-        def outcome(state: str, text: str) -> None:
-            if state == "refused":
+        def outcome(state: ReplyState, text: str) -> None:
+            if state == ReplyState.REFUSED:
                 self._on_fail_member_refused(change, kind, text)
 
         self._proposer.propose_internal(change, outcome)
@@ -319,9 +319,9 @@ class Departures:
         """Propose this node's departure from the array until it commits, since peers wait for it.
         `join_epoch` numbers this node's joins, so that a late proposal cannot end a later join."""
 
-        def outcome(state: str, text: str) -> None:
+        def outcome(state: ReplyState, text: str) -> None:
             settled = array in self._departure_committed or self._replica.is_released(array)
-            if state == "refused" and not settled:
+            if state == ReplyState.REFUSED and not settled:
                 key = (DEPARTURE_RETRY_TIMER, array, str(join_epoch), "clean" if clean else "dirty")
                 self._env.set_timer_in(key, self._env.timing.retry_max_ms)
                 self._refused_departures[array] = _RefusedDeparture(self._term(), join_epoch, clean)

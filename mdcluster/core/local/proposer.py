@@ -22,14 +22,14 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cures import from_wire
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, NodeId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Reason, ReplyState
 
 TIMER = "ask"  # the key of the timer that resends a proposal
 PROPOSALS_MAX = 256
 DELAY_PER_QUEUED_PROPOSAL_MS = 10
 """The extra retry delay for each pending proposal beyond the first `ARRAYS_PER_MESSAGE_MAX`."""
 
-OnOutcome = Callable[[str, str], None]
+OnOutcome = Callable[[ReplyState, str], None]
 """Receives the outcome of the daemon's own proposal: 'done' or 'refused', and an explanation."""
 
 
@@ -93,7 +93,7 @@ class Proposer:
             return
         if len(self.pending) >= PROPOSALS_MAX:
             text = f"{PROPOSALS_MAX} changes are already queued on this node; try again later"
-            self._env.emit(ClientReply(proposal, "refused", Reason(Code.BUSY, text)))
+            self._env.emit(ClientReply(proposal, ReplyState.REFUSED, Reason(Code.BUSY, text)))
             return
         self._add(proposal, PendingProposal(changes, force, self._env.now_ms, None, dry_run))
 
@@ -103,14 +103,14 @@ class Proposer:
             start = pending.changes[-1]
             if isinstance(start, StartArray) and start.exclusive and start.array == stop.array:
                 why = Reason(Code.OUTCOME_UNKNOWN, "cancelled by --deactivate or --stop")
-                self._finish(proposal, "refused", why)
+                self._finish(proposal, ReplyState.REFUSED, why)
 
     def fail_starts(self, array: str, cause: str) -> None:
         """Report that the array does not run here, although it may have started elsewhere."""
         for proposal, pending in list(self.pending.items()):
             start = pending.changes[-1]
             if isinstance(start, StartArray) and start.array == array and pending.sent:
-                self._finish(proposal, "refused", Reason(Code.OUTCOME_UNKNOWN, cause))
+                self._finish(proposal, ReplyState.REFUSED, Reason(Code.OUTCOME_UNKNOWN, cause))
 
     def _add(self, proposal: str, pending: PendingProposal) -> None:
         self.pending[proposal] = pending
@@ -128,7 +128,7 @@ class Proposer:
         change = pending.changes[-1]
         if isinstance(change, TransferWriter) and change.target == writer and not pending.dry_run:
             # The target is already the writer, and resending could pass the role back and forth.
-            self._finish(proposal, "done", "")
+            self._finish(proposal, ReplyState.DONE, "")
             return
         if writer is not None:
             pending.sent = not pending.dry_run
@@ -136,9 +136,8 @@ class Proposer:
             self._env.send(writer, self._build_message(proposal, pending))
         elif self._has_timed_out(pending):
             text = f"no writer: {self._why_no_writer()}"
-            self._finish(
-                proposal, "refused", Reason(Code.NO_WRITER, text, refusal_texts.NOTHING_CHANGED)
-            )
+            why = Reason(Code.NO_WRITER, text, refusal_texts.NOTHING_CHANGED)
+            self._finish(proposal, ReplyState.REFUSED, why)
             return
         else:
             self._report_waiting(proposal, f"waiting for a writer: {self._why_no_writer()}")
@@ -170,37 +169,37 @@ class Proposer:
     def on_reply(self, msg: ProposeReply) -> None:
         if msg.proposal not in self.pending:
             return
-        if msg.state == "refused" and msg.term < self._term():
+        if msg.state == ReplyState.REFUSED and msg.term < self._term():
             return  # the refusal is from an old term, and the next writer may commit the proposal
-        if msg.state == "waiting":
+        if msg.state == ReplyState.WAITING:
             self._report_waiting(msg.proposal, msg.text)
-        elif msg.state == "refused":
+        elif msg.state == ReplyState.REFUSED:
             why = refusal_texts.parse_refusal(msg.code, msg.text, from_wire(msg.cures))
             if _may_commit_later(self.pending[msg.proposal], msg.term):
                 cause = f"the writer changed during the request, and the new one says: {why}"
                 why = Reason(Code.OUTCOME_UNKNOWN, cause, "the array may still appear later")
-            self._finish(msg.proposal, msg.state, why)
+            self._finish(msg.proposal, ReplyState.REFUSED, why)
         else:
-            self._finish(msg.proposal, msg.state, msg.text)
+            self._finish(msg.proposal, ReplyState.DONE, msg.text)
 
     def on_dry_run_reply(self, msg: DryRunReply) -> None:
-        if msg.proposal in self.pending:
-            state = "refused" if msg.plan is None else "done"
-            cures = from_wire(msg.cures)
-            text = (
-                refusal_texts.parse_refusal(msg.code, msg.refusal, cures)
-                if msg.plan is None
-                else ""
-            )
-            self._finish(msg.proposal, state, text, msg.plan)
+        if msg.proposal not in self.pending:
+            return
+        if msg.plan is None:
+            why = refusal_texts.parse_refusal(msg.code, msg.refusal, from_wire(msg.cures))
+            self._finish(msg.proposal, ReplyState.REFUSED, why)
+        else:
+            self._finish(msg.proposal, ReplyState.DONE, "", msg.plan)
 
     def _report_waiting(self, proposal: str, text: str) -> None:
         pending = self.pending[proposal]
         if pending.on_outcome is None and pending.last_status != text:
             pending.last_status = text
-            self._env.emit(ClientReply(proposal, "waiting", text))
+            self._env.emit(ClientReply(proposal, ReplyState.WAITING, text))
 
-    def _finish(self, proposal: str, state: str, text: str, plan: DryRunPlan | None = None) -> None:
+    def _finish(
+        self, proposal: str, state: ReplyState, text: str, plan: DryRunPlan | None = None
+    ) -> None:
         pending = self.pending.pop(proposal)
         self._env.timers.cancel((TIMER, proposal))
         if pending.on_outcome is not None:

@@ -10,6 +10,14 @@ from typing import Self
 from mdcluster.core.model.cures import Cure, Hint, cures_of
 
 
+class ReplyState(StrEnum):
+    """The outcome of a proposal, or of a request on the control socket."""
+
+    DONE = "done"
+    REFUSED = "refused"
+    WAITING = "waiting"  # More replies follow. The text gives the reason for the wait.
+
+
 class Code(StrEnum):
     """Why a request was refused; docs/reference/CONTROL.md explains each."""
 

@@ -17,6 +17,7 @@ from mdcluster.core.model._failover import Cause, Group
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import StartArray, StopArray
 from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.rules._failover import best_node, join_epoch_of
 
 _RETRY_MAX_MS: Final = 8000
@@ -94,14 +95,14 @@ class Placement:
         proposal_id, answer = f"{self._id_prefix}.{self._serial}", partial(self._on_answer, change)
         self._commits.propose(FailoverProposal(proposal_id, change, False, None, on_answer=answer))
 
-    def _on_answer(self, change: StartArray | StopArray, state: str, text: str) -> None:
+    def _on_answer(self, change: StartArray | StopArray, state: ReplyState, text: str) -> None:
         assert change.node is not None
         name, timing = self._env.name_of(change.node), self._env.timing
-        if state == "waiting":
+        if state == ReplyState.WAITING:
             self._resume_ms = self._env.now_ms + timing.retry_min_ms
             return
         self._last_change = None
-        if state == "done":
+        if state == ReplyState.DONE:
             self._problems.pop(name, None)
             if isinstance(change, StartArray) and name == self._node:
                 self._activated.add(change.array)

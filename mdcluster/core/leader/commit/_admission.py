@@ -17,7 +17,7 @@ from mdcluster.core.model.ids import (
     CLUSTER_KEY,
     ZERO_VERSION,
 )
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Reason, ReplyState
 from mdcluster.core.quorum.stable_state import tombstone_version
 
 
@@ -63,12 +63,12 @@ class Admission(Part):
         key = entry_key_of(proposal.change)
         pipeline = self.pipelines.get(key)
         if self._was_done_before_forget(proposal, pipeline):
-            self._replies.answer(proposal, "done", "")
+            self._replies.answer(proposal, ReplyState.DONE, "")
             return
         if pipeline is not None and self._is_retry(pipeline, proposal):
             return
-        if proposal.proposal_id in self.memory.refusals:
-            self._replies.answer(proposal, "refused", self.memory.refusals[proposal.proposal_id])
+        if (refusal := self.memory.refusals.get(proposal.proposal_id)) is not None:
+            self._replies.answer(proposal, ReplyState.REFUSED, refusal)
             return
         if term := self._evaluator.term_to_exceed(proposal.change):
             # The array's next commit version must exceed its event count, which needs a later term.
@@ -77,7 +77,7 @@ class Admission(Part):
             )
             return
         if refusal := self.capacity_refusal(pipeline):
-            self._replies.answer(proposal, "refused", refusal)
+            self._replies.answer(proposal, ReplyState.REFUSED, refusal)
             return
         pipeline = self.pipelines.setdefault(key, Pipeline(key))
         pipeline.queue.append(proposal)
@@ -109,13 +109,13 @@ class Admission(Part):
             if known.proposal_id == proposal.proposal_id:
                 known.origin = proposal.origin
                 if why := self._why_slow(pipeline) or self.applied.why_late(pipeline):
-                    self._replies.answer(proposal, "waiting", why)
+                    self._replies.answer(proposal, ReplyState.WAITING, why)
                 return True
         committed = pipeline.committed
         if committed is None or proposal.proposal_id not in committed.recent_proposals:
             return False
         if not pipeline.unapplied and pipeline.stage is Stage.IDLE:
-            self._replies.answer(proposal, "done", "")
+            self._replies.answer(proposal, ReplyState.DONE, "")
         elif pipeline.unapplied and pipeline.unapplied[-1].proposal is None:
             pipeline.unapplied[-1].proposal = proposal
         return True

@@ -3,9 +3,7 @@
 from mdcluster.core.leader.commit._resends import REPLY_ALLOWANCE_MS, Resends
 from mdcluster.core.leader.commit._shared import Part, Shared
 from mdcluster.core.leader.commit._unblocking import Unblocking
-from mdcluster.core.leader.commit.pipeline import (
-    Stage,
-)
+from mdcluster.core.leader.commit.pipeline import Stage
 from mdcluster.core.local.replica import digest
 from mdcluster.core.model.ids import (
     ARRAYS_PER_MESSAGE_MAX,

@@ -6,9 +6,7 @@ from dataclasses import replace
 from mdcluster.core.leader.commit._replication import Replication
 from mdcluster.core.leader.commit._replies import Replies
 from mdcluster.core.leader.commit._shared import Part, Shared, is_still_queued, pending_proposals
-from mdcluster.core.leader.commit._superblock_writes import (
-    SuperblockWrites,
-)
+from mdcluster.core.leader.commit._superblock_writes import SuperblockWrites
 from mdcluster.core.leader.commit.evaluation import ProposalEvaluator, committed_state
 from mdcluster.core.leader.commit.pipeline import (
     QUEUE_MAX,
@@ -26,7 +24,7 @@ from mdcluster.core.model.ids import (
     CommitVersion,
     Incarnation,
 )
-from mdcluster.core.model.reasons import Code, reason_of
+from mdcluster.core.model.reasons import Code, ReplyState, reason_of
 from mdcluster.core.rules._join_epochs import numbered_in_term
 from mdcluster.core.rules.arrays import Refused
 from mdcluster.core.rules.old_copies import accept_old_copies, expire_old_copies
@@ -63,17 +61,16 @@ class Queues(Part):
                 return
             proposal = pipeline.queue.popleft()
             pipeline.proposal = proposal
-            if why := self._evaluator.retry_reason(
-                pipeline, proposal.change
-            ) or self.hooks.stop_unowned_sync(proposal):
-                self._finish_without_commit(pipeline, "waiting", why)  # the proposer will retry
+            why = self._evaluator.retry_reason(pipeline, proposal.change)
+            if why := why or self.hooks.stop_unowned_sync(proposal):  # the proposer will retry
+                self._finish_without_commit(pipeline, ReplyState.WAITING, why)
                 continue
             probed = Policy.PROBE_FIRST in policy_of(proposal.change)
             refusal = "" if probed else self._evaluator.refusal(pipeline, proposal)
             if refusal:
-                self._finish_without_commit(pipeline, "refused", refusal)
+                self._finish_without_commit(pipeline, ReplyState.REFUSED, refusal)
             elif why := self._wait_reason(pipeline, proposal.change):
-                self._finish_without_commit(pipeline, "waiting", why)
+                self._finish_without_commit(pipeline, ReplyState.WAITING, why)
             elif self.hooks.start_round(pipeline, proposal):
                 pipeline.stage = Stage.ROUND
             else:
@@ -83,7 +80,7 @@ class Queues(Part):
         why = self._evaluator.why_await_apply(pipeline, change)
         return why or self.hooks.former_writers.wait_reason(change)
 
-    def _finish_without_commit(self, pipeline: Pipeline, state: str, text: str) -> None:
+    def _finish_without_commit(self, pipeline: Pipeline, state: ReplyState, text: str) -> None:
         proposal, pipeline.proposal = pipeline.proposal, None
         if proposal is not None:
             self._replies.answer(proposal, state, text)
@@ -102,11 +99,10 @@ class Queues(Part):
         self.advance(pipeline)
         return made
 
-    def round_failed(self, pipeline: Pipeline, state: str, why: str) -> None:
+    def round_failed(self, pipeline: Pipeline, state: ReplyState, why: str) -> None:
         pipeline.stage = Stage.IDLE
-        self._finish_without_commit(
-            pipeline, state, reason_of(why, Code.PREPARE_FAILED) if state == "refused" else why
-        )
+        text = reason_of(why, Code.PREPARE_FAILED) if state == ReplyState.REFUSED else why
+        self._finish_without_commit(pipeline, state, text)
         self.advance(pipeline)
 
     def _commit_proposal(
@@ -120,7 +116,7 @@ class Queues(Part):
         assert not self.shared.recommits, "a change must follow the recommit of every entry"
         result = self._evaluator.evaluate(pipeline, proposal, running_nodes, first)
         if isinstance(result, Refused):
-            self._finish_without_commit(pipeline, "refused", result.why)
+            self._finish_without_commit(pipeline, ReplyState.REFUSED, result.why)
             return False
         before = committed_state(pipeline)
         if result is before and Policy.COMMIT_EVEN_IF_NOOP not in policy_of(proposal.change):
@@ -128,7 +124,7 @@ class Queues(Part):
                 pipeline.proposal = None
                 pipeline.awaiting_tombstone = [*pipeline.awaiting_tombstone, proposal][-QUEUE_MAX:]
             else:
-                self._finish_without_commit(pipeline, "done", "")
+                self._finish_without_commit(pipeline, ReplyState.DONE, "")
             return True
         proposal.force = proposal.force and result is not before  # a no-op does not count as forced
         recent = pipeline.committed.recent_proposals if pipeline.committed else ()

@@ -9,9 +9,7 @@ from mdcluster.core.leader.commit._shared import (
     Shared,
 )
 from mdcluster.core.leader.commit.evaluation import committed_state
-from mdcluster.core.leader.commit.pipeline import (
-    Pipeline,
-)
+from mdcluster.core.leader.commit.pipeline import Pipeline
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import (

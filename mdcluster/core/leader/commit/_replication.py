@@ -25,7 +25,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Reason, ReplyState
 from mdcluster.core.quorum.stable_state import is_quorum
 
 
@@ -127,7 +127,7 @@ class Replication(Part):
         pipeline.unapplied.append(commit)
         if proposal is not None and commit.is_version_bump:
             # Every retry would be another commit, so the reply must not wait for a silent node.
-            self._replies.answer(proposal, "done", "")
+            self._replies.answer(proposal, ReplyState.DONE, "")
             proposal.origin = None
         pipeline.blocks_writes |= blocks_writes(before, commit)
         if isinstance(before, ArrayState):
@@ -159,9 +159,9 @@ class Replication(Part):
         for proposal in pending_proposals(pipeline):
             if is_still_queued(proposal, pipeline):
                 gone = Reason(Code.NOT_FOUND, "the array no longer exists")
-                self._replies.answer(proposal, "refused", gone)
+                self._replies.answer(proposal, ReplyState.REFUSED, gone)
             else:
-                self._replies.answer(proposal, "done", "")
+                self._replies.answer(proposal, ReplyState.DONE, "")
 
 
 def _removed_devices(

@@ -2,9 +2,7 @@
 
 from mdcluster.core._backoff import doubled
 from mdcluster.core.leader.commit._shared import Part
-from mdcluster.core.leader.commit.pipeline import (
-    Pipeline,
-)
+from mdcluster.core.leader.commit.pipeline import Pipeline
 
 REPLY_ALLOWANCE_MS = 5  # each outstanding reply delays a resend by this much
 

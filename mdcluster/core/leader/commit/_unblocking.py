@@ -22,6 +22,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
+from mdcluster.core.model.reasons import ReplyState
 
 
 class Unblocking(Part):
@@ -92,7 +93,7 @@ class Unblocking(Part):
             assert commit.entry.version >= pipeline.unblocked_version, "commits finish in order"
             pipeline.unblocked_version, self.shared.cached_digest = commit.entry.version, None
             if commit.proposal is not None:
-                self._replies.answer(commit.proposal, "done", "")
+                self._replies.answer(commit.proposal, ReplyState.DONE, "")
             self.hooks.on_applied_everywhere(commit.entry)
             if not pipeline.unapplied:
                 pipeline.blocks_writes = False

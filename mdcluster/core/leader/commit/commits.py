@@ -65,6 +65,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
+from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
 
@@ -154,7 +155,7 @@ class Commits:
     def capacity_refusal(self, pipeline: Pipeline | None) -> str:
         return self._admission.capacity_refusal(pipeline)
 
-    def answer(self, proposal: Proposal, state: str, text: str) -> None:
+    def answer(self, proposal: Proposal, state: ReplyState, text: str) -> None:
         self._replies.answer(proposal, state, text)
 
     def advance(self, pipeline: Pipeline) -> None:
@@ -168,7 +169,7 @@ class Commits:
     ) -> bool:
         return self._queues.round_done(pipeline, running_nodes, first)
 
-    def round_failed(self, pipeline: Pipeline, state: str, why: str) -> None:
+    def round_failed(self, pipeline: Pipeline, state: ReplyState, why: str) -> None:
         self._queues.round_failed(pipeline, state, why)
 
     def previous_voters(self, pipeline: Pipeline) -> ClusterState:

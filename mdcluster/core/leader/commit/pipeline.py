@@ -9,6 +9,7 @@ from mdcluster.core.model.array import ArrayState, LeaveRecord
 from mdcluster.core.model.changes import BumpEventCount, Change
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId, Incarnation, NodeId
+from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.rules.old_copies import AcceptedOldCopies
 
 QUEUE_MAX = 64  # proposals per entry; further proposals are refused
@@ -28,7 +29,7 @@ class Proposal:
 class FailoverProposal(Proposal):
     """A start or stop that a failover makes itself."""
 
-    on_answer: Callable[[str, str], None]
+    on_answer: Callable[[ReplyState, str], None]
 
 
 class Stage(StrEnum):

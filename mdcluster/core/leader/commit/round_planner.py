@@ -50,7 +50,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
-from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.model.reasons import Code, Reason, ReplyState, prefixed
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules._copies import survivors, views
 from mdcluster.core.rules._copies.records import Copies
@@ -245,7 +245,7 @@ class RoundPlanner:
             )
             if problem:
                 self._rounds.abandon(round_)
-                self._commits.round_failed(pipeline, "refused", problem)
+                self._refuse(pipeline, problem)
             elif not self._commits.round_done(
                 pipeline, tuple(sorted(incarnations & set(round_.replies)))
             ):
@@ -303,7 +303,7 @@ class RoundPlanner:
     ) -> None:
         def done(round_: Round, why: str) -> None:
             if why:
-                self._commits.round_failed(pipeline, "refused", why)
+                self._refuse(pipeline, why)
             else:
                 self._commits.round_done(pipeline, ())
 
@@ -334,9 +334,9 @@ class RoundPlanner:
                     cause, ", which has current data; unmap it, or give up its data: ", erase
                 )
             if problem:
-                self._commits.round_failed(pipeline, "refused", prefixed(state.name, problem))
+                self._refuse(pipeline, prefixed(state.name, problem))
             elif busy := self._commits.evaluator.retry_reason(pipeline, change):
-                self._commits.round_failed(pipeline, "waiting", busy)
+                self._commits.round_failed(pipeline, ReplyState.WAITING, busy)
             else:
                 self._commits.round_done(pipeline, ())
 
@@ -362,13 +362,13 @@ class RoundPlanner:
             found = self._plan_start(proposal.change, state, round_, why, proposal.force)
             if isinstance(found, StartPlan) and (waits := self._why_await_members(proposal, found)):
                 self._rounds.abandon(round_)
-                self._commits.round_failed(pipeline, "waiting", f"{state.name}: {waits}")
+                self._commits.round_failed(pipeline, ReplyState.WAITING, f"{state.name}: {waits}")
             elif isinstance(found, StartPlan):
                 proposal.outdated_members = self._outdated_members(round_) if proposal.force else ()
                 self._commits.round_done(pipeline, found.nodes, found.failures)
             else:
                 self._rounds.abandon(round_)
-                self._commits.round_failed(pipeline, "refused", found)
+                self._refuse(pipeline, found)
 
         self._open_members(state, incarnations, done)
 
@@ -534,9 +534,7 @@ class RoundPlanner:
             problem = why or self._first_error(round_)
             if problem:
                 self._rounds.abandon(round_)
-                self._commits.round_failed(
-                    pipeline, "refused", f"cannot {verb} {state.name}: {problem}"
-                )
+                self._refuse(pipeline, f"cannot {verb} {state.name}: {problem}")
             elif not self._commits.round_done(pipeline, ()):
                 self._rounds.abandon(round_)  # the change was refused, so the nodes undo the round
 
@@ -585,7 +583,7 @@ class RoundPlanner:
             if fine and not stranded and (last or self._env.config.local_fault == "leave"):
                 reason = "it is the last good member" if last else "policy local_fault = leave"
                 text = f"the other nodes can use {change.device}, and {reason}"
-                self._commits.round_failed(pipeline, "refused", Reason(Code.LEAVE_ARRAY, text))
+                self._refuse(pipeline, Reason(Code.LEAVE_ARRAY, text))
             else:
                 self._commits.round_done(pipeline, ())
 
@@ -604,7 +602,10 @@ class RoundPlanner:
                     FailMember(state.uuid, device, why, referee.node, False, True, unreachable=True)
                 )
         text = f"{name}, on the writer's side, can reach no other copy"
-        self._commits.round_failed(pipeline, "refused", Reason(Code.BUSY, text))
+        self._refuse(pipeline, Reason(Code.BUSY, text))
+
+    def _refuse(self, pipeline: Pipeline, why: str) -> None:
+        self._commits.round_failed(pipeline, ReplyState.REFUSED, why)
 
 
 def _filter_by_node(incarnations: set[Incarnation], node: NodeId | None) -> set[Incarnation]:
