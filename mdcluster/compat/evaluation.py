@@ -19,7 +19,7 @@ def _with_defaults(self: ProposalEvaluator, *args: Any, **named: Any) -> None:
     _init(self, *args, **named)
 
 
-*_required, _upgrade, _in_reach = signature(_init).parameters.values()
+*_required, _upgrade, _in_reach, _blank_slots = signature(_init).parameters.values()
 _optional = (parameter.replace(default=None) for parameter in (_upgrade, _in_reach))
-vars(_with_defaults)["__signature__"] = Signature([*_required, *_optional])
+vars(_with_defaults)["__signature__"] = Signature([*_required, *_optional, _blank_slots])
 ProposalEvaluator.__init__ = _with_defaults  # type: ignore[method-assign]

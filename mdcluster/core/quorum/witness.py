@@ -70,7 +70,12 @@ class WitnessLink:
     renewing_nodes: set[NodeId] = field(default_factory=set)  # nodes seen to rewrite their record
     long_lease: bool = False  # the latest access claims a lease that outlasts a path failover
     long_lease_until_ms: int = 0  # the end of the `witness_lease_ms` lease won in `acked_term`
-    acked_entries: tuple[Entry, ...] = ()
+    _acked_entries: tuple[Entry, ...] = ()
+
+    def note_acked(self, entries: tuple[Entry, ...]) -> list[Entry]:
+        """Record the entries that the witness has stored, and return those that are new."""
+        acked, self._acked_entries = self._acked_entries[: len(entries)], entries
+        return [entry for entry, known in zip_longest(entries, acked) if entry is not known]
 
 
 class WitnessVoter:
@@ -324,12 +329,9 @@ class WitnessVoter:
         election.on_heartbeat_acked(ev.witness, context.heartbeat_round)
         if election.has_lease and not had_lease:
             writer.commits.on_gate_opened()
-        acked, link.acked_entries = link.acked_entries, context.entries
-        for entry, known in zip_longest(context.entries, acked[: len(context.entries)]):
-            if entry is not known:
-                writer.commits.on_replicate_ack(
-                    ev.witness, ReplicateAck(context.term, entry.key, entry.version)
-                )
+        for entry in link.note_acked(context.entries):
+            ack = ReplicateAck(context.term, entry.key, entry.version)
+            writer.commits.on_replicate_ack(ev.witness, ack)
 
     def _is_access_overdue(self, link: WitnessLink) -> bool:
         """Return whether a witness access took over half a lease, too long to renew it in time."""
