@@ -132,6 +132,17 @@ class Nodes(Cluster):
         (new := self[name].base / "countdown").write_text(f"{count:8}")
         new.rename(self[name].base / fault)
 
+    def hold_write(self, name, image, offset):
+        """Keep the node's next write to this block of the image in flight."""
+        self.set_countdown(name, f"hold-{image.name}", offset)
+
+    def holds_write(self, name, image):
+        return (self[name].base / f"held-{image.name}").exists()
+
+    def release_write(self, name, image):
+        for mark in ("hold", "held"):
+            (self[name].base / f"{mark}-{image.name}").unlink(missing_ok=True)
+
     def saved_files(self):
         folders = (one.state_dir for one in self.daemons.values())
         return [path for folder in folders for path in folder.glob("overwritten/[!.]*")]
@@ -172,8 +183,11 @@ class Nodes(Cluster):
 
     def restart(self, name):
         """Kill only the daemon, and start it again at once, as its unit would."""
-        self.kill(name)
+        self.kill_daemon(name)
         self.start(name)
+
+    def kill_daemon(self, name):
+        self.kill(name)
 
     def power_off(self, name):
         """End the arrays that have outlived their daemon. The embedded driver has none."""
@@ -211,6 +225,11 @@ class Nodes(Cluster):
         for name in sorted(self.started):
             if not self[name].alive:
                 raise Violation(f"{name} exited with {self[name].wait_exit()}\n{self[name].log(5)}")
+
+    def check_logs(self):
+        for name in self.started:
+            if "Traceback" in self[name].log(sys.maxsize):
+                raise Violation(f"a traceback in the log of {name}")
 
     def _fault(self, kind, name):
         self.check_alive()

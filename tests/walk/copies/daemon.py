@@ -6,6 +6,8 @@
 * While the file `slow-IMAGE` is there, each access to that image takes `SLOW_S` longer.
 * If the file `zero-IMAGE` is there, that image is zeroed just before a sync reads it.
   The image is slow from then on, like a busy disk.
+* The file `hold-IMAGE` has an offset. The next write there renames it to `held-IMAGE`, and waits
+  until that file is gone.
 * If the file `stall` is there, it holds a number N. The daemon stops itself (SIGSTOP) just before
   its Nth metadata write from now.
 * The file `late` likewise makes the Nth call of the kernel driver time out, and finish later.
@@ -16,6 +18,7 @@
 
 import errno
 import faulthandler
+import importlib
 import os
 import runpy
 import signal
@@ -90,6 +93,15 @@ def install_thin_luns(folder):
         luns.find_thin_lun = find_thin_lun
 
 
+def wait_if_held(folder, image, offset, size):
+    hold, held = f"{folder}/hold-{image}", f"{folder}/held-{image}"
+    with suppress(FileNotFoundError), open(hold) as file:
+        if 0 <= int(file.read()) - offset < size:
+            os.rename(hold, held)
+            while os.path.exists(held):
+                time.sleep(0.02)
+
+
 def install(folder):
     images = {}
     real_open, real_close = os.open, os.close
@@ -150,6 +162,7 @@ def install(folder):
                 raise OSError(errno.EIO, "Input/output error (write rejected)")
 
     def pwritev(fd, buffers, offset, *flags):
+        wait_if_held(folder, images.get(fd), offset, sum(map(len, buffers)))
         check_write(fd, offset)
         return real_pwritev(fd, buffers, offset, *flags)
 
@@ -175,6 +188,8 @@ if __name__ == "__main__":
     else:
         aio.Contexts.take = lambda _: None
     install(marks := Path(sys.argv[sys.argv.index("--config") + 1]).parent)
+    with suppress(ImportError):  # Checks would pause for the other clusters' use of the CPU.
+        importlib.import_module("mdcluster.daemon._cpu_demand").SMALL_HOST_CPUS = 0
     install_late_calls(marks)
     install_failing_saves(marks)
     install_thin_luns(marks)

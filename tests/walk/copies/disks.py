@@ -12,6 +12,7 @@ MIB = 1 << 20
 DATA_OFFSET_BYTES = 4 * MIB
 SIZE_BYTES = 2 * MIB
 IMAGE_BYTES = DATA_OFFSET_BYTES + SIZE_BYTES
+CHUNK_BYTES = 64 << 10
 BLOCKS = 64
 """More blocks than the list of unreadable ranges can hold. Each bitmap chunk has two of them."""
 
@@ -61,6 +62,7 @@ FOREIGN_WRITES = {
 class Disk:
     def __init__(self, path, on_moved):
         self.path, self._images, self._on_moved = path, path.parent, on_moved
+        self.stripes = 1  # the number of mirrors over which the array is striped
         self.backup = None  # the disk's event count and content at some earlier time
         self.damaged = False  # True from a foreign write until the disk becomes a new member
         self.former_uuid = ""  # the disk's member UUID before the foreign write
@@ -102,8 +104,13 @@ class Disk:
     def superblock(self):
         return read_member(str(self.path), with_rings=False).superblock
 
+    def place_of(self, block):
+        """Return the block's offset on the disk. Another mirror has another block there."""
+        chunk, within = divmod(offset_of(block), CHUNK_BYTES)
+        return DATA_OFFSET_BYTES + chunk // self.stripes * CHUNK_BYTES + within
+
     def blocks(self):
-        starts = (DATA_OFFSET_BYTES + offset_of(block) for block in range(BLOCKS))
+        starts = map(self.place_of, range(BLOCKS))
         with self.path.open("rb", buffering=0) as file:
             return [os.pread(file.fileno(), BLOCK_BYTES, at) for at in starts]
 
@@ -114,4 +121,4 @@ class Disk:
 
     def make_bad_block(self, block, *, medium=True):
         """Destroy the block's data. Reads of the block fail until it is written again."""
-        self.write((DATA_OFFSET_BYTES + offset_of(block), bad_block(medium=medium)))
+        self.write((self.place_of(block), bad_block(medium=medium)))

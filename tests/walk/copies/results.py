@@ -53,7 +53,7 @@ def _added(rig, node, args):
 
 
 def _stopped(rig, node, args):
-    return not any(rig.size_bytes(one) for one in rig.nodes.awake)
+    return not any(map(rig.size_bytes, [node] if args.get("scope") == "node" else rig.nodes.awake))
 
 
 def _started(rig, node, args):
@@ -75,7 +75,8 @@ def _grown(rig, node, args):
     if not _everywhere(_has_shape)(rig, node, args):
         return False
     wanted_sectors = args.get("size_sectors", detail.size_sectors)
-    return {rig.size_bytes(one) for one in detail.running} <= {wanted_sectors * 512, 0}
+    wanted_bytes = wanted_sectors * 512 * rig.disks[0].stripes
+    return {rig.size_bytes(one) for one in detail.running} <= {wanted_bytes, 0}
 
 
 def _replaced(rig, node, args):
@@ -91,6 +92,10 @@ def _managed(rig, node, args):
 
 def _erased(rig, node, args):
     return not any(disk.superblock for disk in rig.disks if str(disk.path) == args["device"])
+
+
+def _forgotten(rig, node, args):
+    return rig.detail() is None if args["array"] == rig.name else not rig.detail().snapshot
 
 
 def _shut_down(rig, node, args):
@@ -124,7 +129,7 @@ POSTCONDITIONS = {
     Verb.SHARED: _everywhere(lambda detail, args: not detail.exclusive),
     Verb.SPLIT: _everywhere(lambda detail, args: detail.snapshot),
     Verb.REJOIN: _everywhere(lambda detail, args: not detail.snapshot),
-    Verb.FORGET: lambda rig, node, args: rig.detail() is None,
+    Verb.FORGET: _forgotten,
     Verb.RELEASE: lambda rig, node, args: rig.detail() is None,
     Verb.PAUSE: _everywhere(lambda detail, args: detail.paused_s),
     Verb.RESUME: _everywhere(lambda detail, args: not detail.paused_s),

@@ -21,9 +21,8 @@ from tests.walk.nodes import Nodes, Topology
 from tests.walk.report import Violation
 from tests.walk.settle import has_leases
 
-DISKS = 5
-IO_S = 3.0
 POLL_S = 0.05
+FAILOVER_SOURCE = "release/mdcluster/daemon/_failover"
 KERNEL_SETTINGS = "[policy]\npath_retry_ms = 1000\n"
 SITES = "[sites]\neast = ['{0}/d0*', '{0}/d3*']\nwest = ['{0}/d1*']\n"
 """The other disks have no site, so that a disk for any role is at hand."""
@@ -31,6 +30,9 @@ SITES = "[sites]\neast = ['{0}/d0*', '{0}/d3*']\nwest = ['{0}/d1*']\n"
 
 class Rig(ExitStack):
     name = "r"
+    disk_count, image_bytes = 5, IMAGE_BYTES
+    settings = ""
+    io_s = 3.0
     detection_s = 10.0
     """How long a fault may go unreported. Detection takes 2 to 3 s, and the machine may be slow."""
 
@@ -38,8 +40,8 @@ class Rig(ExitStack):
         """Start the daemons. `kernel` and `python` are those of a `Backend`."""
         super().__init__()
         self.report, self.prints_cures = report, python is None
-        settings = SITES.format(base / "images") if has_sites else ""
-        self.has_failover = python is None
+        settings = self.settings + (SITES.format(base / "images") if has_sites else "")
+        self.has_failover = python is None or (base.parent / FAILOVER_SOURCE).exists()
         settings += services.install(base) if self.has_failover else ""
         if kernel:
             topology = Topology("ab", witness=True)
@@ -47,9 +49,9 @@ class Rig(ExitStack):
         else:
             nodes = Nodes(base, Topology("abc"), report, settings, default_timings=False)
             nodes.use_faulty_daemons(python)
-        self.nodes, self._io_s = self.enter_context(nodes), IO_S * nodes.slowdown
+        self.nodes, self._io_s = self.enter_context(nodes), self.io_s * nodes.slowdown
         self.admin = Admin(self.nodes, report)
-        images = (nodes.image(f"d{n}", IMAGE_BYTES // MIB) for n in range(DISKS))
+        images = (nodes.image(f"d{n}", self.image_bytes // MIB) for n in range(self.disk_count))
         self.disks = [Disk(image, nodes.on_image_moved) for image in images]
         self.model = Model(self.disks, nodes.saved_files)
         self.lost_paths = set()
@@ -62,7 +64,7 @@ class Rig(ExitStack):
 
     # --- waiting for the cluster -------------------------------------------------------------
 
-    def within(self, seconds, attempt, daemons_live=True):
+    def within(self, seconds, attempt, daemons_live=True, poll_s=POLL_S):
         """Repeat `attempt` and return its first true result, or None after the timeout."""
         end_s = time.monotonic() + min(seconds * self.nodes.slowdown, max(seconds, TIMEOUT_S))
         while not (result := attempt()):
@@ -71,7 +73,7 @@ class Rig(ExitStack):
             self.report.raise_violations()
             if time.monotonic() > end_s:
                 return None
-            time.sleep(POLL_S * self.nodes.slowdown)
+            time.sleep(poll_s * self.nodes.slowdown)
         return result
 
     def until(self, what, attempt, seconds=TIMEOUT_S):

@@ -67,6 +67,28 @@ def show_disks(devices):
     _shown.update(devices)
 
 
+def _dmsetup(*words, table=""):
+    options = {"input": table, "text": True, "stdout": subprocess.PIPE}
+    return subprocess.run(["dmsetup", *words], check=True, **options).stdout
+
+
+def delay_writes(first, sectors, at):
+    """Delay the writes to a disk's block at sector `at`. With None, let them reach the disk."""
+    box = "/dev/ubdb" if os.path.exists("/dev/ubdb") else "/dev/sda"
+    table = f"0 {at or sectors} linear {box} {first}\n"
+    if at:
+        subprocess.run(["modprobe", "dm-delay"], check=True)
+        table += f"{at} 8 delay {box} {first + at} 0 {box} {first + at} 3600000 {box} 0 0\n"
+        table += f"{at + 8} {sectors - at - 8} linear {box} {first + at + 8}\n"
+    _dmsetup("reload", f"lun{first}", table=table)
+    _dmsetup("resume", "--nolockfs", f"lun{first}")
+
+
+def has_delayed_writes(first):
+    lines = map(str.split, _dmsetup("status", f"lun{first}").splitlines())
+    return any(words[2] == "delay" and int(words[4]) for words in lines)
+
+
 def describe(path):
     """Return an array's size and whether it is read-only. An open could wait for its I/O."""
     try:

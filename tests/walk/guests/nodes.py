@@ -121,6 +121,15 @@ class GuestNodes(Nodes):
     def write_error_mark(self, image, *, medium):
         return self._san.write_error_mark(image, medium=medium)
 
+    def hold_write(self, name, image, offset):
+        self[name].call(inside.delay_writes, *self._san.devices()[str(image)], offset // 512)
+
+    def holds_write(self, name, image):
+        return self[name].call(inside.has_delayed_writes, self._san.devices()[str(image)][0])
+
+    def release_write(self, name, image):
+        self[name].call(inside.delay_writes, *self._san.devices()[str(image)], None)
+
     # --- access to a node --------------------------------------------------------------------
 
     def _listens(self, name):
@@ -164,12 +173,11 @@ class GuestNodes(Nodes):
     def _send_last_signal(self, name, number):
         self[name].end(number)
 
-    def restart(self, name):
+    def kill_daemon(self, name):
         self._fault("restart", name)
         self[name].end(signal.SIGKILL)
         self[name].wait_exit()
         self._ended(name)
-        self.start(name)
 
     def power_off(self, name):
         self[name].kill()

@@ -1,0 +1,1 @@
+"""Every pair of a lasting state and an event, on real daemons. ../README.md describes it."""
