@@ -72,7 +72,7 @@ extended-simulated:
 
 extended-real:
 	$(ALONE) extended-tools uml-tools
-	$(ALONE) extended copy-walk kernel-walk-fixed $(or $(VM),vm-fixed) WALK_SEED=1 WALK_STEPS=60
+	$(ALONE) extended copy-walk pairs-fixed kernel-walk-fixed $(or $(VM),vm-fixed) WALK_SEED=1 WALK_STEPS=60
 
 extended: $(READY)
 	$(UNIT) tests/scenarios $(EXTENDED)
@@ -80,9 +80,9 @@ extended: $(READY)
 
 SOAK_SEED := $(or $(SEED),$(shell shuf -i 1-99999999 -n 1))
 SOAK := sim-soak SEEDS=4000 FIRST=$(SOAK_SEED) soak-tests cluster DELAYS=$(SOAK_SEED) \
-	walk copy-walk WALK_S=360 WALK_SEED=$(SOAK_SEED) vm-smoke VM_SEED=$(SOAK_SEED)
+	walk copy-walk pairs WALK_S=360 WALK_SEED=$(SOAK_SEED) vm-smoke VM_SEED=$(SOAK_SEED)
 
-soak: ## new seeds, random delays and guests, the tests marked `soak` (1 hour; SEED=n: again)
+soak: ## new seeds, random delays and guests, the tests marked `soak` (80 min; SEED=n: again)
 	@echo 'the seed of every part: make soak SEED=$(SOAK_SEED)'
 	$(MAKE) --no-print-directory --keep-going --jobs 1 $(SOAK)
 
@@ -147,6 +147,18 @@ walk: $(READY) ## WALK_S=1200 seconds of random commands and faults on real daem
 
 copy-walk: $(READY) ## the same with damaged disks and mistakes: no block may lose its last good copy
 	$(BIN)/python -m tests.walk.copies $(WALK)
+
+.PHONY: pairs pairs-fixed kernel-pairs
+PAIRS = $(BIN)/python -m tests.walk.pairs $(if $(WALK_SEED),--seed $(WALK_SEED))
+pairs: $(READY) ## every lasting state with every event, and 100 triples (20 min; WALK_SEED=n: again)
+	$(IN_MEMORY) $(PAIRS) --triples 100
+
+kernel-pairs: uml-tools $(READY) ## those pairs on the kernel driver that have not passed yet (hours)
+	$(PAIRS) --kernel uml --results .pairs-results.jsonl
+
+pairs-fixed: $(READY)
+	$(IN_MEMORY) $(PAIRS) --seed 1 --states checking recovering mismatched degraded \
+		--events replace_first kill_user late_write --layouts raid1x3-shared raid10x4-shared
 
 .PHONY: kernel-walk kernel-walk-fixed oracle-fixed
 kernel-walk: uml-tools $(READY) ## both walks on the kernel driver, and 500 steps against plain md

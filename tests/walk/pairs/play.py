@@ -81,7 +81,7 @@ def _cure(scene):
     rig = scene.rig
     if rig.detail().health != "healthy":
         if not Administrator(rig, scene.new_disk, scene.rng).restore_health():
-            rig.report.log("only risky cures are left")
+            raise Violation(f"no cure: only risky ones are left: {rig.admin.waits()}")
         scene.await_syncs()
         checks.check_settled(scene)
     for node in rig.detail().running:
