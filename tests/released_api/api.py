@@ -4,8 +4,8 @@
 
 RELEASE must be importable. In `api.txt.xz` each name has one line: `module:name`, then the
 parameters of a function, constructor or method. `=` marks a parameter that has a default.
-`attributes.txt.xz` lists the attributes that methods assign. Each line of `imported-names.txt.xz`
-has a module, a name that it imports, and the module that the name comes from.
+`attributes.txt.xz` lists the attributes that methods assign. Move `imported-names.txt.xz` to
+`mdcluster/compat/imported_names/RELEASE.txt.xz`, from where `compat` serves those names.
 """
 
 import ast

@@ -27,6 +27,7 @@ from tests.released_api import api
 from tests.support.writer_world import CREATE, WITNESS, elected
 
 FIXTURES = Path(__file__).parents[1] / "fixtures"
+IMPORTED_NAMES = Path(__file__).parents[2] / "mdcluster/compat/imported_names"
 OVERLOADED = {
     "bb6213a": ("mdcluster.core.tracks:Track(",),
     "227e223": ("mdcluster.md.member_io:MemberIo(",),
@@ -84,7 +85,7 @@ def test_changed_methods_and_fields_are_noticed(monkeypatch):
 
 def test_a_name_that_a_module_only_imported_is_still_there():
     """Each line has a released module, a name that it imported, and the name's own module."""
-    rows = {row for path in FIXTURES.rglob("imported-names.txt.xz") for row in api.read(path)}
+    rows = {row for path in IMPORTED_NAMES.iterdir() for row in api.read(path)}
     rows.remove("tools.inspection.verdicts Member core.model.array")  # An older `Member` hid it.
 
     def value(module, name):
