@@ -57,7 +57,12 @@ FAILURE_RETRY_TIMER = "failed"
 DEPARTURE_RETRY_TIMER = "left"
 SHUTDOWN_TIMER = "shutdown"
 
-NO_VOTER = "this node is no longer a voter"
+
+class _VoteLost(str):
+    """A reason to leave an array that ends when this node has its vote again."""
+
+
+NO_VOTER = _VoteLost("this node is no longer a voter")
 SHUTTING_DOWN = "this node is shutting down"
 
 DAEMON_STOPPING = "the daemon is stopping"
@@ -353,7 +358,7 @@ class Departures:
 
     def on_vote_restored(self) -> None:
         for array, why in list(self.left.items()):
-            if why == NO_VOTER and array in self._departure_committed:
+            if isinstance(why, _VoteLost) and array in self._departure_committed:
                 del self.left[array]
 
     def forget(self, array: ArrayId) -> None:
