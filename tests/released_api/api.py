@@ -4,11 +4,12 @@
 
 RELEASE must be importable. In `api.txt.xz` each name has one line: `module:name`, then the
 parameters of a function, constructor or method. `=` marks a parameter that has a default.
-`attributes.txt.xz` lists the attributes that methods assign. Move `imported-names.txt.xz` to
-`mdcluster/compat/imported_names/RELEASE.txt.xz`, from where `compat` serves those names.
+`attributes.txt.xz` lists the attributes that methods assign. Move `imported-names.txt.gz` to
+`mdcluster/compat/imported_names/RELEASE.txt.gz`, from where `compat` serves those names.
 """
 
 import ast
+import gzip
 import inspect
 import lzma
 import os
@@ -19,6 +20,7 @@ from importlib import import_module
 from inspect import Parameter
 from pathlib import Path
 
+CODECS = {".xz": lzma, ".gz": gzip}  # The product reads gzip, since a Python may lack lzma.
 POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
@@ -181,16 +183,20 @@ def incompatibility(old, new):
 
 
 def read(path):
-    return lzma.decompress(path.read_bytes()).decode().splitlines()
+    return CODECS[path.suffix].decompress(path.read_bytes()).decode().splitlines()
 
 
 def main(folder):
     os.environ["MDCLUSTER_COMPAT"] = "off"  # The old names are in the earlier releases' files.
     folder.mkdir(exist_ok=True)
-    files = {"api": record, "attributes": attributes, "imported-names": imported_names}
+    files = {
+        "api.txt.xz": record,
+        "attributes.txt.xz": attributes,
+        "imported-names.txt.gz": imported_names,
+    }
     for name, lines in files.items():
         text = "".join(f"{line}\n" for line in lines("mdcluster"))
-        (folder / f"{name}.txt.xz").write_bytes(lzma.compress(text.encode()))
+        (folder / name).write_bytes(CODECS[Path(name).suffix].compress(text.encode()))
 
 
 if __name__ == "__main__":
