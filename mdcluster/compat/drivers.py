@@ -51,6 +51,8 @@ class _Defaults(WithoutKernel):
 
     def check_sources_with(self, find_foreign_write: object) -> None: ...
 
+    def pass_over(self, array: ArrayId, devices: object) -> None: ...
+
     def io_counters(self) -> tuple[()]:
         return ()
 

@@ -11,7 +11,7 @@ sysfs offers for arrays with external metadata, and has the semantics of a stock
   this node's slot. An interrupted chunk is copied again in full (drivers/md/md-bitmap.c,
   md_bitmap_end_sync). The position only says where other nodes suspend writes; see `next_dirty`.
 * Without a bitmap, a RESYNC copies everything from its position on, and no bits can be set.
-* A RECOVER copies from the first in-sync member to the recovering members only. For new members it
+* A RECOVER copies from the best in-sync member to the recovering members only. For new members it
   starts at its position, but a bitmap-based recovery may start at 0. If no role is vacant, it may
   clear the bits of the copied chunks.
 * While a member with a role is out of sync, md runs only RECOVER (drivers/md/md.c,
@@ -262,6 +262,9 @@ class Driver(Protocol):
 
     def avoid_reads(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         """Read from these members only as a last resort, starting with the next `pin_reads`."""
+
+    def pass_over(self, array: ArrayId, devices: frozenset[DeviceId]) -> None:
+        """Like `avoid_reads`, but for pinned reads. The kernel's raid10 can do neither."""
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
         """Set the end of a spectator's read lease, on `boottime_ms`. The default is no limit.

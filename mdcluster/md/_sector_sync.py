@@ -70,7 +70,7 @@ class SectorSync:
         is_known, first = self._rules.holds_old_data(member), self._span[0]
         if old is None or old == new or (not is_known and _is_foreign(old, new)):
             return
-        for lo, hi in ranges.intersection(self._rules.disputed, (self._span,)):
+        for lo, hi in ranges.intersection(self._rules.worth_saving(member), (self._span,)):
             starts = range((lo - first) * SECTOR, (hi - first) * SECTOR, SECTOR)
             if found := [at for at in starts if old[at : at + SECTOR] != new[at : at + SECTOR]]:
                 data = old[found[0] : found[-1] + SECTOR]
@@ -103,7 +103,8 @@ class SectorSync:
                 new = kept if rules.equalizes else [mine or best for mine, best in pairs]
                 changed = self._changed(own, new)
                 spans = self._whole_units(changed)
-                losses = self._losses(member, own, new, every=rules.policy.saves)
+                wanted = (self._span,) if rules.policy.saves else rules.disputed
+                losses = self._losses(member, own, new, wanted)
             else:
                 new = [
                     rules.choose_for_target(sector, row, member, own[sector - lo])
@@ -135,13 +136,12 @@ class SectorSync:
     def _joined(self, column: _Column, span: Range) -> bytes:
         return b"".join(column[n - self._span[0]] or poison(n, n + 1) for n in range(*span))
 
-    def _losses(self, member: Member, old: _Column, new: _Column, *, every: bool) -> Iterator[Loss]:
-        """Yield the overwritten data that is disputed or has no other copy, or `every` part."""
+    def _losses(self, member: Member, old: _Column, new: _Column, wanted: Ranges) -> Iterator[Loss]:
+        """Yield the overwritten data that is in the `wanted` ranges, or has no other copy."""
         spans = ranges.union(
             (n, n + 1)
             for n, (before, after) in enumerate(zip(old, new, strict=True), self._span[0])
-            if before not in (None, after)
-            and (every or after is None or self._rules.is_disputed((n, n + 1)))
+            if before not in (None, after) and (after is None or ranges.overlaps(wanted, n, n + 1))
         )
         return (Loss(member.device, span[0], self._joined(old, span)) for span in spans)
 
@@ -156,7 +156,7 @@ class SectorSync:
             data if ranges.overlaps(written, n, n + 1) else None
             for n, data in enumerate(old, self._span[0])
         ]
-        losses = self._losses(member, old, new, every=False)
+        losses = self._losses(member, old, new, self._rules.worth_saving(member))
         yield from (loss for loss in losses if is_known or not _is_zero(loss.data))
 
 

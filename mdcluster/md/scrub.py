@@ -24,10 +24,13 @@ class Scrub:
         self.policy = policy or RepairPolicy()
         self.save_loss: SaveOverwritten = save or (lambda *_: None)
         self._copies = copies
+        self._rules: dict[SyncKind, SyncRules] = {}  # Each caches what it has worked out.
         self._found: tuple[Mismatch, ...] = ()
 
     def rules(self, kind: SyncKind) -> SyncRules:
-        return SyncRules(kind, self.policy, self._copies)
+        if kind not in self._rules:
+            self._rules[kind] = SyncRules(kind, self.policy, self._copies)
+        return self._rules[kind]
 
     def compare(self, lo_sectors: int, rows: Sequence[Versions], kind: SyncKind) -> int:
         """Count the copies that differ from the first, as md does. A check also lists them."""

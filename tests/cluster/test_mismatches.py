@@ -90,3 +90,22 @@ def test_of_two_copies_the_trusted_one_wins_in_the_listed_ranges(admin, level):
     assert [x["start_sectors"] for x in scrub(admin, "--action=check")] == [2048]
     assert scrub(admin, "--action=repair") == []
     admin.verify(*"abc")
+
+
+def test_reads_and_the_resync_keep_to_the_trusted_member_after_a_crash(admin):
+    cluster, legs = admin.cluster, admin.legs
+    create(admin, "-l1", "-n2", *legs[:2])
+    damage(legs[0], 4 * MIB - 512)
+    admin("b", "--sync-speed=16K")
+    admin("b", "--action=repair", f"--trust={legs[1]}", "r")
+    admin("b", "--pause", "r")
+    assert pattern_io(cluster, "write -P 7 4088k 4k")
+    cluster["a"].kill()
+    cluster.until_running("r", "bc")
+    assert b"oops" in legs[0].read_bytes()
+    admin.verify(*"bc")
+    admin("b", "--sync-speed=max")
+    admin("b", "--resume", "r")
+    cluster.until(lambda: cluster.detail("r").last_check, "the repair is complete")
+    assert not any(b"oops" in leg.read_bytes() for leg in legs)
+    assert saved(admin)[8191].startswith(b"oops")

@@ -24,7 +24,7 @@ from tests.scenarios.script import ScenarioError
         (IoLease, "on_preempted", "preempted", "expect holding a"),
         (WriterTerm, "is_failure_from_fenced_node", "preempted-next-writer", "expect member"),
         (Replica, "failed_but_maybe_in_use", "preempt-failed-member", "must-preempt"),
-        (reservations, "resync_sources", "preempt-source-last", "must-preempt"),
+        (reservations, "sync_sources", "preempt-source-last", "must-preempt"),
     ],
 )
 def test_is_caught(monkeypatch, owner, method, scenario, line):

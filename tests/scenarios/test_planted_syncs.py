@@ -7,6 +7,7 @@ from mdcluster.core.leader.reconciler import Reconciler
 from mdcluster.core.leader.sync import runner
 from mdcluster.core.leader.sync.job import SyncJob
 from mdcluster.core.local import _refresh_requests
+from mdcluster.core.rules import geometry
 from mdcluster.core.rules.sync import _scrubs
 from tests.scenarios.planted import assert_caught
 
@@ -15,6 +16,24 @@ _CONTENDER = SyncJob.contender.fget
 BUGS = {
     "a new writer copies all again": (runner, "resume_point", lambda *_: 0, "takeover-in-recovery"),
     "a repair trusts a recovered member": (_scrubs, "_hazard", lambda *_: None, "repair-continues"),
+    "trust ends with a replacement": (
+        _scrubs,
+        "_with_trust_in_replacement",
+        lambda scrub, *_: scrub,
+        "trust-follows-replacement",
+    ),
+    "trust ends before a crash is repaired": (
+        _scrubs,
+        "sync_sources",
+        geometry.resync_sources,
+        "repair-continues-after-crash",
+    ),
+    "a majority survives a resync": (
+        _scrubs,
+        "_hazard",
+        lambda *_: None,
+        "resync-overrules-majority",
+    ),
     "a stuck sync keeps the writer role": (SyncJob, "keeps_failing", False, "stuck-sync-yields"),
     "a resumed repair blocks": (_scrubs, "gives_way", lambda _: False, "resumed-repair-gives-way"),
     "the role hurries back": (Reconciler, "_stuck_mark", lambda *_: None, "stuck-sync-yields"),

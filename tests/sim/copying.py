@@ -265,6 +265,7 @@ class SyncSteps:
             )
         elif sync.kind is SyncKind.CHECK:
             sync.mismatches += self.world.check.scrubs.compare(array, block)
+        self.world.check.scrubs.copying(array, sync, block, value)
         delay_us = self.world.rng.randrange(200, 1500) + sources[0].disk.slow_us
         self.host.md_later(delay_us, self._copy_write, *again, sources[0], value)
 

@@ -22,6 +22,8 @@ from mdcluster.core.events import MemberFailed
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules._copies import reads
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.geometry import survives_without
 from tests.sim.disks import BLOCK_SECTORS, Disk, first_dirty_block, mask_of, whole_chunks
 from tests.sim.layout import layout_of
@@ -96,6 +98,7 @@ class MdArray:
         self.host = host
         self.uuid = state.uuid
         self.state = state  # the committed state that was applied last
+        self.passed_over = reads.passed_over(Copies(state))
         self.layout = layout_of(state)
         self.slot = slot
         self.members: list[MdMember] = []
@@ -147,7 +150,11 @@ class MdArray:
         ]
 
     def in_sync_with_copy(self, block: int) -> list[MdMember]:
-        return [leg for leg in self.members_with_copy(block) if leg.in_sync]
+        """Return the readable copies, with the source of syncs and of pinned reads first."""
+        legs = [leg for leg in self.members_with_copy(block) if leg.in_sync]
+        if self.passed_over:
+            legs.sort(key=lambda leg: leg.device in self.passed_over)
+        return legs
 
     def last_copies(self, without: Collection[DeviceId] = ()) -> tuple[DeviceId, ...]:
         """Return the members with the only in-sync copy of some data, ignoring `without`."""
@@ -473,6 +480,7 @@ class MdArray:
             self.apply_failed = True
             return LAST_GOOD_MEMBER_ERROR
         self.state, self.layout = state, layout_of(state)
+        self.passed_over = reads.passed_over(Copies(state))
         self.readonly = state.readonly
         self._apply_chunk_size(state.bitmap_chunk_sectors // BLOCK_SECTORS)
         self._apply_bitmap_mode(state.writes_bitmap)

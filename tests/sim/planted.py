@@ -53,7 +53,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import is_quorum
 from mdcluster.core.rules import arrays, bitmaps, snapshots
-from mdcluster.core.rules._copies import views
+from mdcluster.core.rules._copies import reads, views
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.rules.sync import _scrubs, crash_repair, mismatches
 from mdcluster.core.timing import Timing
@@ -896,6 +896,11 @@ PLANTED: dict[str, PlantedBug] = {
         ((mismatches, "repair_policy", lambda state: RepairPolicy(by_majority=True)),),
         scenes.config_factory(scrubbing.crash_in_a_repair, disks=3, **_LOSES_BITS),
         "(7) a repair changes",
+    ),
+    "resync_ignores_trust": PlantedBug(
+        ((reads, "passed_over", lambda copies: frozenset()),),
+        scenes.config_factory(scrubbing.crash_in_a_trusting_repair, disks=2),
+        "overrules the trust",
     ),
     "repair_votes_after_a_fence": PlantedBug(
         ((SyncJob, "pause", lambda job, why: why == runner.PAUSE_FOR_FENCE or _pause(job, why)),),

@@ -1,5 +1,7 @@
 """A check or repair by command is done, pending or cancelled, and covers every sector."""
 
+from dataclasses import replace
+
 from mdcluster.core.model._syncs import ScrubPhase
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, SyncKind
 from mdcluster.core.model.changes import (
@@ -29,6 +31,14 @@ class Request:
         self.members = _in_sync(state)  # those that have been in sync ever since
         self.position_sectors = 0
 
+    def follow_replacement(self, before, state):
+        """A member's replacement has its data, and so gets its trust."""
+        roles = {m.role for m in before.in_sync if m.device == self.sync.trusted}
+        for new in before.members:
+            if new.replacement and new.role in roles and new.device in _in_sync(state):
+                self.sync = replace(self.sync, trusted=new.device)
+                self.members.add(new.device)
+
 
 class RequestedWork:
     def __init__(self, world):
@@ -52,6 +62,7 @@ class RequestedWork:
             if state.scrub and state.scrub.is_open:
                 self.world.check.fail(f"(6) cancelled work goes on: {state.scrub}")
         elif request := self.requests.get(state.uuid):
+            request.follow_replacement(before.state, state)
             request.members &= _in_sync(state)
             request.blocks_left &= set(range(size_blocks(state)))
             is_open = state.scrub and state.scrub.is_open

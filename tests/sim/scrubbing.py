@@ -90,6 +90,15 @@ class ScrubModel:
         world.event_counts["first copies overruled"] += kept != content(first)
         return legs[contents.index(kept)].disk.data[block]
 
+    def copying(self, array, sync, block, value):
+        """Check that no sync spreads damage while a trusted member has the block intact."""
+        request = self.work.requests.get(array.uuid)
+        if request is None or sync.serial < request.sync.serial or not isinstance(value, Damaged):
+            return
+        for leg in array.in_sync_with_copy(block):
+            if leg.device == request.sync.trusted and type(leg.disk.data[block]) is int:
+                self.world.check.fail(f"(5) a {sync.kind} overrules the trust in block {block}")
+
     def _may_follow_crash(self, array):
         return self.world.check.lost_bits.enabled or array.state.repair_sectors is not None
 
@@ -152,7 +161,7 @@ def checks_and_repairs(run):
         world.after_us(2_500_000, checks_and_repairs, run)
 
 
-def crash_in_a_repair(run):
+def crash_in_a_repair(run, trusted=None):
     """A follower loses power in the middle of a write, while repairs follow each other."""
     world = run.world
     state = world.workload.array()
@@ -161,7 +170,9 @@ def crash_in_a_repair(run):
 
     def repair():
         if run.in_fault_phase:
-            world.workload.submit_command(BeginSync(state.uuid, SyncKind.REPAIR))
+            if trusted:
+                world.check.scrubs.damage()
+            world.workload.submit_command(BeginSync(state.uuid, SyncKind.REPAIR, trusted=trusted))
             world.after_us(100_000, repair)
 
     def crash():
@@ -178,3 +189,7 @@ def crash_in_a_repair(run):
 
     repair()
     world.after_us(200_000, crash)
+
+
+def crash_in_a_trusting_repair(run):
+    crash_in_a_repair(run, trusted=run.world.workload.array().members[-1].device)

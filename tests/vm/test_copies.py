@@ -32,9 +32,9 @@ def cluster(lab):
     lab.reset()
 
 
-def start(cluster):
+def start(cluster, level=1):
     cluster.start_all()
-    cluster.create("data", "d1", "d2", options="--assume-clean")
+    cluster.create("data", "d1", "d2", level=level, options="--assume-clean")
     cluster.lab["node1"].run(
         f"printf {GOOD} | dd of=/dev/md/data bs=4k seek={AT_MIB * 256} oflag=direct"
     )
@@ -62,6 +62,26 @@ def test_a_repair_with_trust_hides_the_damage_and_survives_a_kill_in_its_save(cl
     assert all(GOOD.encode() in cluster.image(disk).read_bytes() for disk in ("d1", "d2"))
     assert node.run(f"cd {SAVED}; cat $(ls -A)").out == BAD
     cluster.until(lambda: "(W)" not in cluster.mdstat("node1"), "both members are read again")
+
+
+@pytest.mark.parametrize("level", [1, 10])
+def test_trust_outlasts_a_power_cut(cluster, level):
+    node = start(cluster, level)
+    block = cluster.image("d1").read_bytes().index(GOOD.encode()) // 4096
+    node.run(f"printf {BAD} | dd of=/dev/mapper/d1 bs=4k seek={block} oflag=direct")
+    node.run("mdcadm --sync-speed=100K && mdcadm --action=repair --trust=/dev/mapper/d2 data")
+    node.run("mdcadm --pause data")
+    node.run(f"dd if=/dev/zero of=/dev/md/data bs=4k seek={AT_MIB * 256 + 1} count=1 oflag=direct")
+    cluster.power_cut("node1")
+    cluster.boot_and_start("node1")
+    cluster.until_running("data", "node1")
+    assert BAD.encode() in cluster.image("d1").read_bytes()
+    if level == 1:  # md's raid10 cannot avoid its first copy.
+        assert node.run(READ, timeout_s=TIMEOUT_S).out == GOOD
+    node.run("mdcadm --sync-speed=max && mdcadm --resume data", timeout_s=TIMEOUT_S)
+    cluster.until(lambda: cluster.detail().last_check, "the repair is complete")
+    assert all(GOOD.encode() in cluster.image(disk).read_bytes() for disk in ("d1", "d2"))
+    assert node.run(f"cd {SAVED}; cat $(ls -A)").out == BAD
 
 
 def test_a_disk_with_4_kib_sectors_joins_and_becomes_the_last_copy(cluster):

@@ -13,7 +13,7 @@ from mdcluster.core.quorum.current_term import WriterState
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules import _failover
-from mdcluster.core.rules.geometry import resync_sources
+from mdcluster.core.rules._copies.reads import sync_sources
 from mdcluster.core.rules.site_loss import unfenced_devices
 
 
@@ -102,9 +102,7 @@ def preemption_targets(node: ReservationContext, incarnation: Incarnation) -> Pr
     committed = node.term.commits.committed_arrays() if node.term else []
     deferred = {d for _, state in committed for d in unfenced_devices(state, incarnation)}
     obstacle = _why_not_reserve(node, frozenset(node.term.detector.fencing if node.term else ()))
-    sources = frozenset(
-        device for state in _stored_states(node) for device in resync_sources(state)
-    )
+    sources = frozenset(device for state in _stored_states(node) for device in sync_sources(state))
     return PreemptionTargets(
         tuple(sorted(required - deferred)),
         tuple(sorted(others - required)),

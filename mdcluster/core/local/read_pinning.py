@@ -1,9 +1,10 @@
 """Pinning reads to one member while the members may differ.
 
 A dead node's last writes may have reached only some members, and balanced reads would then return
-changing data. So every node reads from the first in-sync member, which is also the resync source,
-from the first suspicion until the dead node's dirty chunks are resynced. Reads are also pinned
-while any part of the array may differ, and while this node hears no writer.
+changing data. So every node reads from the first in-sync member that is not passed over for a
+better one (`_copies/reads.py`), which is also the resync source. That lasts from the first
+suspicion until the dead node's dirty chunks are resynced. Reads are also pinned while any part of
+the array may differ, and while this node hears no writer.
 
 Balanced reads avoid distrusted members, write-mostly members and members at another site.
 """

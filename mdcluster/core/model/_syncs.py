@@ -35,3 +35,8 @@ class Scrub:
     @property
     def is_open(self) -> bool:
         return self.phase in (ScrubPhase.DUE, ScrubPhase.POSTPONED)
+
+    def trusts(self, number: int) -> bool:
+        """A trusted member that has left is still the best copy when it returns."""
+        lasts = self.is_open or self.phase is ScrubPhase.TRUSTED_LEFT
+        return lasts and self.trusted_number == number

@@ -87,6 +87,7 @@ class EmbeddedArray:
             slot.dirty for slot in state.slots
         )
         self.avoided_members: frozenset[DeviceId] = frozenset()  # members to read as a last resort
+        self.passed_over: frozenset[DeviceId] = frozenset()  # the same, even for pinned reads
         self.resyncing = False
         self.read_lease_end_ms: int | None = None  # None except on a spectator
         self._has_torn_write = False
@@ -333,9 +334,9 @@ class EmbeddedArray:
         if damaged > 1:  # The copies may be damaged in different sectors, so try to merge them.
             unit = self.align_bytes // SECTOR
             listed = self.bad_sectors.unreadable
-            copies = [
-                x for *_, x in await self.bad_sectors.read_copies(piece, unit, IoPurpose.DATA)
-            ]
+            read = await self.bad_sectors.read_copies(piece, unit, IoPurpose.DATA)
+            read.sort(key=lambda one: one[0].entry.device in self.passed_over)
+            copies = [data for *_, data in read]
             whole = salvage(piece.lo_sectors, copies, SyncKind.CHECK, unit, listed)
             self._check_read_lease()
             if copies and not whole.unreadable:
@@ -349,7 +350,7 @@ class EmbeddedArray:
     def choose_read_source(
         self, piece: Piece, tried: set[DeviceId] | None = None, *, first: bool = False
     ) -> tuple[AttachedMember, Copy] | None:
-        """Pick a mirror to read. With `first` or pinned reads, pick the first in-sync member."""
+        """Pick a mirror to read. Pinned reads get the best in-sync member, `first` the first."""
         good = [
             (m, copy)
             for copy in piece.copies
@@ -358,6 +359,8 @@ class EmbeddedArray:
         ]
         if not good:
             return None
+        if self.passed_over and not first:
+            good = [one for one in good if one[0].entry.device not in self.passed_over] or good
         # Mirrors can differ during a write or after a partial one, so always read the same mirror.
         unequal = self._has_torn_write or self.writes.overlaps_in_flight(
             piece.lo_sectors, piece.hi_sectors

@@ -391,6 +391,9 @@ class EmbeddedDriver(WithoutKernel):
     def avoid_reads(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         self._get_array(array).array.avoided_members = frozenset(devices)
 
+    def pass_over(self, array: ArrayId, devices: frozenset[DeviceId]) -> None:
+        self._get_array(array).array.passed_over = devices
+
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
         self._get_array(array).array.reads_pinned = on
 

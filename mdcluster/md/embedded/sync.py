@@ -30,7 +30,7 @@ from mdcluster.md.embedded.array import EmbeddedArray
 from mdcluster.md.embedded.members import AttachedMember, BadSectorError
 from mdcluster.md.faults import IoPurpose
 from mdcluster.md.member_io import MemberIo
-from mdcluster.md.raid import Piece, differing_sectors
+from mdcluster.md.raid import Copy, Piece, differing_sectors
 from mdcluster.md.scrub import Scrub
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.write_gate import GateCheck
@@ -290,8 +290,13 @@ class SyncCopier:
                     raise DriverError(f"array {self._array.name}: {why}")
                 self._last_passed_source_check = self._source_checks_started
 
+    def _best_copy(self, piece: Piece) -> tuple[AttachedMember, Copy] | None:
+        in_role, rank = self._array.members.members_in_role, self.scrub.rules(self.kind).rank
+        good = [(m, copy) for copy in piece.copies for m in in_role(copy.role) if m.readable]
+        return min(good, key=lambda one: rank(one[0].entry), default=None)
+
     def _source(self, piece: Piece) -> tuple[AttachedMember, int]:
-        found = self._array.choose_read_source(piece, first=True)
+        found = self._best_copy(piece)
         if found is None:
             raise DriverError(
                 f"array {self._array.name}: no member in sync to copy sector"
@@ -302,7 +307,7 @@ class SyncCopier:
 
     def _targets(self, piece: Piece) -> list[tuple[AttachedMember, int]]:
         """Return (member, member sector) for each copy to write, or to compare with the source."""
-        source = self._array.choose_read_source(piece, first=True)
+        source = self._best_copy(piece)
         targets = []
         for copy in piece.copies:
             for member in self._array.members.members_in_role(copy.role):

@@ -48,6 +48,8 @@ def _targets(array: KernelArray, kind: SyncKind) -> list[AttachedMember]:
     table = array.table
     if kind is SyncKind.RECOVER:
         return table.recovering_members
+    if array.reads.passed_over:  # The first member may not be the source.
+        return list(table.members_with_role)
     first = min(table.in_sync_members, key=lambda member: member.entry.role, default=None)
     return [m for m in table.members_with_role if m is not first or table.geometry.level != 1]
 
@@ -97,7 +99,7 @@ class ThinCopier:
         span, listed = (piece.lo_sectors, piece.hi_sectors), self._array.bad_blocks.unreadable
         poisoned = ranges.union(listed, *(member.poisoned for member in self._fds))
         permit = None if ranges.overlaps(poisoned, *span) else self._rules.permit_copy(span)
-        _, source, targets = source_and_targets(piece, self._fds, self._kind)
+        _, source, targets = source_and_targets(piece, self._fds, self._rules)
         if not targets:
             return
         if permit and source:

@@ -25,7 +25,7 @@ from mdcluster.blockdev import read_attribute
 from mdcluster.core.local.read_pinning import must_pin
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.rules._copies.reads import distrusted
+from mdcluster.core.rules._copies.reads import distrusted, passed_over
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import ArrayBusyError, DriverError
@@ -473,8 +473,9 @@ class KernelArray:
         self.md.rejects_writes = not self.md.read_only and self.md.dir.state == "readonly"
         self.ranges.requested_sectors = (0, self.md.geometry.array_sectors)
         self.quiesced = False
-        if wrong := distrusted(Copies(committed)):  # Pinned reads could move to the damaged copy.
-            self.reads.pin(must_pin(committed, frozenset()), wrong)
+        self.reads.passed_over = passed_over(copies := Copies(committed))
+        if committed.level == 10 and distrusted(copies):  # Pinning could select the damaged copy.
+            self.reads.pinned = must_pin(committed, frozenset())
         if self.md.visible_sectors:
             self.link.create()
         self.md.should_run = True

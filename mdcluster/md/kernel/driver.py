@@ -185,12 +185,15 @@ class KernelDriver:
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
         target = self._arrays[array].array
-        target.reads.pin(on)
+        target.reads.pinned = on
         if target.md.dir.state != "inactive":
             await self._arrays[array].calls.run(target.reads.apply)
 
     def avoid_reads(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         self._arrays[array].array.reads.avoided_members = frozenset(devices)
+
+    def pass_over(self, array: ArrayId, devices: frozenset[DeviceId]) -> None:
+        self._arrays[array].array.reads.passed_over = devices
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
         await self._arrays.allow_reads(array, until_ms)

@@ -192,7 +192,7 @@ class KernelSync:
         return short or bool(array.table.recovering_members)
 
     def _permit_for_md(self) -> Permit | None:
-        if permit := self._rules.permit_copy((self._position_array_sectors, ALL_SECTORS)):
+        if permit := self._rules.permit_copy_of_first((self._position_array_sectors, ALL_SECTORS)):
             return permit
         permit = self._rules.permit_filling_blank_members()
         is_mirror = self._array.md.geometry.level == 1

@@ -24,6 +24,8 @@ from mdcluster.core._backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules._copies.reads import passed_over
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.errors import MdclusterError
 from mdcluster.md._interface import Driver
@@ -56,6 +58,7 @@ class _ArrayRecord:
     suspended_sectors: tuple[int, int] | None = (0, 0)  # None suspends the whole array.
     reads_pinned: bool = True
     avoid_reads_from: tuple[DeviceId, ...] = ()
+    passed_over: frozenset[DeviceId] | None = None  # None until the driver has been told
     writes_unblocked: bool = False
     takeover_done: bool = True  # False until any sync left by an earlier daemon has been stopped
     clean: bool = True  # False once a stop has left a write unfinished
@@ -154,9 +157,20 @@ class ArrayRecords:
         await self._applier.apply(state, self._restore_io_settings)
         if not self.is_running(array):
             self._drop(array)
-        elif one.writes_unblocked and not ran:
+        elif ran:
+            await self._move_reads(one, state)
+        elif one.writes_unblocked:
             await self._driver.activate(array)
         one.restart_tries = 0
+
+    async def _move_reads(self, one: _ArrayRecord, state: ArrayState) -> None:
+        """Follow a change of the best copy. This is part of a commit, so spectators do it too."""
+        wanted = passed_over(Copies(state))
+        if wanted != one.passed_over:
+            self._driver.pass_over(state.uuid, wanted)
+            if wanted or one.passed_over:
+                await self._driver.pin_reads(state.uuid, one.reads_pinned)
+            one.passed_over = wanted
 
     async def _restore_io_settings(self, array: ArrayId) -> None:
         """Restore suspended writes and read settings before applications can use the array.
@@ -166,6 +180,8 @@ class ArrayRecords:
         lo_sectors, hi_sectors = one.suspended_sectors or (0, array_size_sectors(one.state))
         if one.avoid_reads_from:
             self._driver.avoid_reads(array, one.avoid_reads_from)
+        one.passed_over = passed_over(Copies(one.state))
+        self._driver.pass_over(array, one.passed_over)
         await self._driver.pin_reads(array, one.reads_pinned)
         await self._driver.hold(array, lo_sectors, hi_sectors)
         await self._driver.hold_all(array, self.all_suspended)

@@ -13,6 +13,7 @@ from typing import Protocol
 
 import pytest
 
+from mdcluster.core.model._syncs import Scrub
 from mdcluster.core.model.array import (
     ArrayState,
     Member,
@@ -110,6 +111,10 @@ def member(number: int, state: MemberState = MemberState.IN_SYNC, role: int = -2
         DATA_OFFSET_SECTORS,
         SIZE_SECTORS,
     )
+
+
+def unfinished_repair(trusted_number, position_sectors=0, **fields):
+    return Scrub(True, position_sectors, 0, 2, trusted_number, **fields)
 
 
 THREE_COPIES = 103
@@ -1122,6 +1127,29 @@ class DriverSuite:
         await lab.driver.stop_sync(ARRAY)
         assert [lab.data_of(device(n))[:BLOCK] for n in range(3)] == [good] * 3
         assert lab.saved == [(device(0), 0, damage)]
+
+    @pytest.mark.parametrize("level", [1, 10])
+    @pytest.mark.parametrize("kind", [SyncKind.BITMAP, SyncKind.RECOVER])
+    async def test_another_sync_keeps_the_trust_of_an_unfinished_repair(self, lab, level, kind):
+        """The repair has passed the first of two blocks, in which a dead node's write was torn."""
+        damage, good, later = b"x" * BLOCK, b"g" * BLOCK, 1024
+        for sector in (0, later):
+            lab.put(device(0), sector, damage)
+            lab.put(device(1), sector, good)
+        await lab.start(replace(array(level), scrub=unfinished_repair(1, later)))
+        if kind is SyncKind.BITMAP:
+            target = device(0)
+            await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
+        else:
+            target, new = device(2), member(2, MemberState.RECOVERING, role=1)
+            await lab.driver.add(ARRAY, replace(new, replacement=True), lab.path(target))
+        await lab.start_sync(kind, 0)
+        for hi in (later, SIZE_SECTORS):
+            await lab.driver.limit_sync(ARRAY, hi)
+        await lab.driver.stop_sync(ARRAY)
+        assert lab.data_of(target) == lab.data_of(device(1))
+        assert lab.data_of(target).count(good) == 2
+        assert lab.saved == [(target, later, damage)] * (kind is SyncKind.BITMAP)
 
     async def test_refusals_change_nothing(self, lab: Lab) -> None:
         await lab.start(array())

@@ -8,8 +8,9 @@ import pytest
 
 import mdcluster
 from mdcluster.core.local.read_pinning import must_pin
+from mdcluster.core.model._syncs import ScrubPhase
 from mdcluster.core.model.array import ActiveSync, MemberState, Mismatch, RepairPolicy, SyncKind
-from mdcluster.core.rules._copies.reads import members_to_avoid
+from mdcluster.core.rules._copies.reads import members_to_avoid, sync_sources
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.sync import mismatches
 from mdcluster.md._sector_sync import SectorSync
@@ -17,7 +18,7 @@ from mdcluster.md.driver import DriverError
 from mdcluster.md.salvage import PartialRead
 from mdcluster.md.scrub import Scrub
 from mdcluster.members import sector_backups
-from tests.unit.md.driver_suite import array, device, member
+from tests.unit.md.driver_suite import array, device, member, unfinished_repair
 
 TIE, FIRST_OUTVOTED = ((0,), (1,)), ((1, 2), (0,))
 RETURNING = {"state": MemberState.RECOVERING, "bitmap_covered": True}
@@ -79,7 +80,7 @@ def test_a_recovery_gives_damage_no_majority(state, before, target, saved):
 def test_a_resync_saves_only_disputed_data_and_passes_over_an_outvoted_source():
     assert sync(mirror(2, TIE), SyncKind.BITMAP, "xn", "ao") == (["xn"] * 2, {1: "a"})
     state = mirror(3, FIRST_OUTVOTED)
-    assert sync(state, SyncKind.BITMAP, "xn", "ao", "ao") == (["an"] * 3, {0: "x"})
+    assert sync(state, SyncKind.BITMAP, "xn", "ao", "ao") == (["ao"] * 3, {0: "x"})
 
 
 @pytest.mark.parametrize(("trusted", "kept"), [(None, "aaa"), (device(0), "xaa")])
@@ -128,6 +129,32 @@ def test_a_repair_saves_exactly_the_data_that_it_overwrites():
 def test_a_repair_brings_a_recovering_member_no_poison(kind, target):
     state = mirror(2, last=NEW, unreadable=((1, 2),))
     assert copies_after(Scrub(), state, kind, ("a?aa", "oooo"), unit_sectors=2)[1] == target
+
+
+@pytest.mark.parametrize(
+    ("phase", "kept", "saved"),
+    [
+        (ScrubPhase.DUE, "a", {0: "x"}),
+        (ScrubPhase.TRUSTED_LEFT, "a", {0: "x"}),
+        (ScrubPhase.MEMBERS_CHANGED, "x", {1: "a"}),
+        (ScrubPhase.CANCELLED, "x", {}),
+    ],
+)
+def test_a_resync_respects_an_unfinished_repair(phase, kept, saved):
+    state = mirror(2, scrub=unfinished_repair(1, phase=phase))
+    assert sync(state, SyncKind.BITMAP, "x", "a") == ([kept] * 2, saved)
+    assert sync_sources(state) == {device("xa".index(kept))}
+
+
+@pytest.mark.parametrize(("trusted", "saved"), [(1, {1: "a"}), (0, {})])
+def test_a_returning_members_data_is_saved_if_it_was_trusted(trusted, saved):
+    state = mirror(
+        2, last=RETURNING, scrub=unfinished_repair(trusted, phase=ScrubPhase.TRUSTED_LEFT)
+    )
+    assert sync(state, SyncKind.RECOVER, "x", "a") == (["x"] * 2, saved)
+    assert bool(Scrub(copies=Copies(state)).rules(SyncKind.RECOVER).permit_copy((0, 1))) != bool(
+        saved
+    )
 
 
 def test_the_repair_of_a_bad_sector_leaves_its_neighbour():

@@ -23,6 +23,7 @@ from mdcluster.members.discovery.device_scan import scan_device
 from mdcluster.members.errors import MembersError
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.requests import RequestBuilder
+from tests.unit.md.driver_suite import unfinished_repair
 from tests.unit.members import kit
 from tests.unit.members.kit import ARRAY, Host
 from tests.unit.requests.kit import view
@@ -127,6 +128,14 @@ def test_an_import_has_the_data_of_one_moment(level, was_running, versions, sour
         assert ("".join(one.path for one in plan.sources), len(plan.risks)) == (sources, risks)
     else:
         assert plan.code == Code.INVALID
+
+
+def test_an_import_takes_the_member_that_an_unfinished_repair_trusts():
+    state = kit.state_after(None, kit.create_request("a", "b", clean=True), runners=())
+    state = replace(state, scrub=unfinished_repair(1))
+    rows = zip("ab", Copies(state), strict=True)
+    plan = importing.plan_import([importing.Image(path, NEW, state, copy) for path, copy in rows])
+    assert ([one.path for one in plan.sources], plan.are_equal) == (["b"], False)
 
 
 async def test_the_advice_after_wipefs_is_accepted(tmp_path):

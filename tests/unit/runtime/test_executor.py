@@ -135,6 +135,8 @@ class FakeDriver(WithoutKernel):
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
         return self.reshape_refusal if reshape else ""
 
+    def pass_over(self, array, devices): ...
+
     def write_count(self, array):
         return None
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules._copies.records import Content, Copy
+from mdcluster.core.rules._copies.records import Content, Copies, Copy
 from mdcluster.core.rules.geometry import mirror_sets
 
 
@@ -51,10 +51,11 @@ def plan_import(images: Sequence[Image]) -> ImportPlan | Reason:
     return ImportPlan(sources, are_equal, tuple(_risks(sources, whole)))
 
 
-def _rank(image: Image) -> tuple[bool, int]:
+def _rank(image: Image) -> tuple[bool, bool, int]:
     """Sort known damage last. During a resync, the array's data is that of the lowest role."""
     was_resyncing = image.state.resync_sectors is not None
-    return bool(image.copy.outvoted), image.copy.member.role if was_resyncing else 0
+    copy = image.copy
+    return not copy.is_trusted, bool(copy.outvoted), copy.member.role if was_resyncing else 0
 
 
 def _is_complete(state: ArrayState, roles: set[int]) -> bool:
@@ -64,7 +65,11 @@ def _is_complete(state: ArrayState, roles: set[int]) -> bool:
 def _was_clean(state: ArrayState) -> bool:
     was_written = state.running or any(slot.dirty for slot in state.slots)
     was_synced = state.resync_sectors is None and state.repair_sectors is None
-    return was_synced and not (was_written or state.mismatches or state.suspect_ranges)
+    return was_synced and not (was_written or _may_differ(state))
+
+
+def _may_differ(state: ArrayState) -> bool:
+    return bool(state.mismatches or state.suspect_ranges or Copies(state).unrepaired)
 
 
 def _risks(sources: Sequence[Image], whole: Sequence[Image]) -> Iterator[str]:
@@ -74,5 +79,5 @@ def _risks(sources: Sequence[Image], whole: Sequence[Image]) -> Iterator[str]:
     for one in (one for one in whole if one not in sources):
         if one.version != first.version:
             yield f"{one.path} is older than {first.path}, and would be overwritten"
-        elif one.copy.disputed or one.state.suspect_ranges:
+        elif _may_differ(one.state):
             yield f"{one.path} may have the only good copy of a sector, and would be overwritten"

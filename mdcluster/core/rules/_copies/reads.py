@@ -1,9 +1,9 @@
-"""The members that applications read from."""
+"""The members that applications and syncs read from."""
 
-from mdcluster.core.model.array import MemberState
+from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules._copies.records import Copies, Copy
-from mdcluster.core.rules.geometry import mirror_sets
+from mdcluster.core.rules.geometry import mirror_sets, ordered_mirror_sets
 
 
 def distrusted(copies: Copies) -> frozenset[DeviceId]:
@@ -14,6 +14,24 @@ def distrusted(copies: Copies) -> frozenset[DeviceId]:
         best = max((_rank(one) for one in mirrors if one.is_usable), default=(False, False))
         found.update(one.device for one in mirrors if _rank(one) < best)
     return frozenset(found)
+
+
+def passed_over(copies: Copies) -> frozenset[DeviceId]:
+    """Return the members that pinned reads and syncs take last, whatever their role.
+
+    Both must use the same member, or a resync could undo a dead node's write that was read. md's
+    raid10 can pin reads only to its first copy, so only the administrator's trust overrules that.
+    """
+    has_trust = any(one.is_trusted for one in copies)
+    return distrusted(copies) if copies.state.level == 1 or has_trust else frozenset()
+
+
+def sync_sources(state: ArrayState) -> frozenset[DeviceId]:
+    """Return the members that a resync copies from."""
+    last = passed_over(Copies(state))
+    orders = ordered_mirror_sets(state.level, state.layout, state.raid_disks)
+    mirrors = ([m.device for x in roles for m in state.in_sync if m.role == x] for roles in orders)
+    return frozenset(min(devices, key=last.__contains__) for devices in mirrors if devices)
 
 
 def _rank(copy: Copy) -> tuple[bool, bool]:

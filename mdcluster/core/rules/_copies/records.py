@@ -10,10 +10,11 @@ from enum import Enum, auto
 from typing import NamedTuple, assert_never
 
 from mdcluster.core.model import ranges
+from mdcluster.core.model._syncs import ScrubPhase
 from mdcluster.core.model.array import ArrayState, Member, MemberState, Mismatch
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.core.rules.geometry import mirror_sets
+from mdcluster.core.rules.geometry import mirror_sets, range_to_suspend
 
 
 class Finding(Enum):
@@ -47,7 +48,7 @@ class Copy:
     unreadable: Ranges
     disputed: Ranges  # a check has found that the copies differ here
     outvoted: Ranges  # the disputed sectors in which more members agree on other data
-    is_trusted: bool  # the running repair keeps this copy's data
+    is_trusted: bool  # an unfinished repair keeps this copy's data
 
     @property
     def device(self) -> DeviceId:
@@ -81,8 +82,7 @@ class Copies:
         state = self.state
         is_overwritten = evidence is not None and evidence.finding is Finding.OVERWRITTEN
         lost_votes = (one for one in state.mismatches if _is_outvoted(member, one))
-        scrub = state.scrub
-        stays_trusted = bool(scrub and scrub.is_open and scrub.trusted_number == member.number)
+        stays_trusted = bool(state.scrub and state.scrub.trusts(member.number))
         return Copy(
             member,
             Content.OVERWRITTEN if is_overwritten else _committed_content(state, member),
@@ -92,6 +92,16 @@ class Copies:
             outvoted=ranges.union((one.lo_sectors, one.hi_sectors) for one in lost_votes),
             is_trusted=stays_trusted or bool(state.sync and state.sync.trusted == member.device),
         )
+
+    @property
+    def unrepaired(self) -> Ranges:
+        """The sectors that a repair by command has yet to compare, even if it was abandoned."""
+        state, scrub = self.state, self.state.scrub
+        if scrub is None or not scrub.repairs or scrub.phase is ScrubPhase.CANCELLED:
+            return ()
+        if scrub.listed_only:
+            return self.disputed
+        return ranges.union([range_to_suspend(state, scrub.position_sectors, state.size_sectors)])
 
     def __iter__(self) -> Iterator[Copy]:
         return iter(self._by_device.values())

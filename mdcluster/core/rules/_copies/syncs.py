@@ -1,6 +1,8 @@
 """What a sync may overwrite, with which data, and what it must save first.
 
-* Only undisputed sectors are copied blindly from the first member.
+* Every kind of sync takes a trusted copy first, and a copy that pinned reads pass over last.
+* Sectors are disputed if a check has listed them, or an unfinished repair has yet to reach them.
+  Only undisputed sectors are copied blindly, and md copies only if the first member is the source.
 * An outvoted copy is a source only where no other copy can be read.
 * A repair of bad sectors rewrites nothing that it can read.
 * Data is saved before it is overwritten if it is disputed, or if no source can supply the sector.
@@ -16,7 +18,9 @@ from mdcluster.core.model.array import Member, RepairPolicy, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.rules._copies.permits import Permit
+from mdcluster.core.rules._copies.reads import passed_over
 from mdcluster.core.rules._copies.records import Content, Copies
+from mdcluster.core.rules.geometry import mirror_sets, resync_sources
 
 GUARDED_MAX_SECTORS: Final = 64 * 2048
 """Larger differences, as after `--assume-clean`, must not keep an array from recovering."""
@@ -51,8 +55,39 @@ class SyncRules:
         return self.kind not in (SyncKind.CHECK, SyncKind.RECOVER) and not self.is_for_bad_sectors
 
     @cached_property
+    def _passed_over(self) -> frozenset[DeviceId]:
+        return passed_over(self.copies) if self.copies else frozenset()
+
+    def rank(self, source: Member) -> tuple[bool, bool]:
+        """Return the key that sorts the best source first. Equal sources stay in md's order."""
+        return not self._is_trusted(source), source.device in self._passed_over
+
+    def _is_trusted(self, member: Member) -> bool:
+        copy = self.copies.get(member.device) if self.copies else None
+        return member.device == self.policy.trusted or bool(copy and copy.is_trusted)
+
+    @cached_property
     def disputed(self) -> Ranges:
-        """The sectors that need a closer look, which is too slow where much of an array differs."""
+        if self.copies is None or (self.kind is SyncKind.RECOVER and self._has_no_choice):
+            return self._listed
+        return ranges.union(self._listed, self.copies.unrepaired)
+
+    @property
+    def _has_no_choice(self) -> bool:
+        """Whether a recovery overwrites no trusted data, and cannot change a majority."""
+        assert self.copies is not None
+        state = self.copies.state
+        if any(self._is_trusted(m) for m in state.writable if m not in state.in_sync):
+            return False
+        return all(len(x) <= 2 for x in mirror_sets(state.level, state.layout, state.raid_disks))
+
+    def worth_saving(self, target: Member) -> Ranges:
+        """Return where a recovering member's data may be the best, rather than just outdated."""
+        return self.disputed if self._is_trusted(target) else self._listed
+
+    @cached_property
+    def _listed(self) -> Ranges:
+        """The mismatches that get a closer look, which is too slow if much of an array differs."""
         if (copies := self.copies) is None:
             return ()
         if self.kind is SyncKind.CHECK:
@@ -71,8 +106,14 @@ class SyncRules:
         return copy is not None and copy.content is Content.OLD
 
     def permit_copy(self, span: Range) -> Permit | None:
-        """Permit copying the first member over the others, without a look at them."""
+        """Permit copying the source of the best `rank` over the others, without a look at them."""
         return None if self.is_disputed(span) else Permit(span)
+
+    def permit_copy_of_first(self, span: Range) -> Permit | None:
+        """Permit md's own sync, which knows no other source than the first member."""
+        firsts = resync_sources(self.copies.state) if self.copies else frozenset()
+        is_wrong = self.kind is not SyncKind.CHECK and firsts & self._passed_over
+        return None if is_wrong else self.permit_copy(span)
 
     def permit_filling_blank_members(self) -> Permit | None:
         """Permit a blind recovery from the only member, as there is then nothing to choose."""
@@ -81,6 +122,8 @@ class SyncRules:
 
     def choose(self, sector: int, sources: Versions) -> bytes | None:
         """Return the data that in-sync members get, or None if no source can supply the sector."""
+        if self._passed_over:
+            sources = sorted(sources, key=lambda one: self.rank(one[0]))
         return self._best(sector, sources, by_majority=self.policy.by_majority)
 
     def choose_for_target(
@@ -101,7 +144,7 @@ class SyncRules:
         every = [data for _, data in readable]
         if len(set(every)) < 2:
             return every[0] if every else None
-        trusted = [data for member, data in readable if member.device == self.policy.trusted]
+        trusted = [data for member, data in readable if self._is_trusted(member)]
         sound = [data for member, data in readable if not self._is_outvoted(member, sector)]
         best = trusted or sound or every
         # Among equally common versions, `max` returns the first.

@@ -7,7 +7,8 @@ Either the work is completed, or `ArrayState.scrub` records why it is not.
 * It continues only with as many members as it had, so that no sector is passed uncompared.
 * A repair is abandoned once it could keep other data than the command meant. A trusted member that
   was out is recovered from distrusted ones. A lost or recovered member changes a majority. And
-  after a crash, the first copy overrules both.
+  after a crash, the first copy overrules a majority, since applications may have read it.
+* Trust outlasts a crash, and passes to a member's replacement. Other syncs copy from that member.
 """
 
 from dataclasses import replace
@@ -31,6 +32,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules import geometry
+from mdcluster.core.rules._copies.reads import sync_sources
 from mdcluster.core.rules.sync.crash_repair import is_repairing
 
 
@@ -66,7 +68,10 @@ def is_due(state: ArrayState) -> bool:
 
 def may_resume(state: ArrayState) -> bool:
     is_steady = state.active and state.old_size_sectors is None and not state.is_splitting
-    return is_due(state) and is_steady and not running(state) and geometry.may_scrub(state)
+    if not (is_due(state) and is_steady and not running(state) and geometry.may_scrub(state)):
+        return False
+    # The repair after a crash must end before the trust does, or reads would move to another copy.
+    return state.repair_sectors is None or sync_sources(state) == geometry.resync_sources(state)
 
 
 def resume(state: ArrayState) -> ArrayState:
@@ -130,6 +135,8 @@ def _next_request(before: ArrayState, after: ArrayState, change: ArrayChange) ->
         return None
     is_other_half = isinstance(change, AdoptArray)
     scrub = before.scrub if is_other_half else after.scrub or request_of(before)
+    if scrub and isinstance(change, EndSync):
+        scrub = _with_trust_in_replacement(scrub, before, after)
     if scrub is None or not scrub.is_open:
         return scrub
     if sync:
@@ -141,22 +148,24 @@ def _next_request(before: ArrayState, after: ArrayState, change: ArrayChange) ->
     return replace(scrub, position_sectors=position, phase=phase or scrub.phase)
 
 
+def _with_trust_in_replacement(scrub: Scrub, before: ArrayState, after: ArrayState) -> Scrub:
+    role = old.role if (old := _trusted_member(before, scrub)) else None
+    new = next((member for member in after.in_sync if member.role == role), None)
+    return replace(scrub, trusted_number=new.number) if new else scrub
+
+
 def _hazard(scrub: Scrub, before: ArrayState, after: ArrayState) -> ScrubPhase | None:
     """Return why an interrupted repair must not continue, if there is a reason."""
     if not scrub.repairs:
         return None
-    has_crashed = before.repair_sectors is None and after.repair_sectors is not None
-    first_wins = has_crashed or after.resync_sectors == 0
-    orders = geometry.ordered_mirror_sets(after.level, after.layout, after.raid_disks)
     if scrub.trusted_number is not None:
-        if (trusted := _trusted_member(after, scrub)) is None:
-            return ScrubPhase.TRUSTED_LEFT
-        role, roles = trusted.role, {member.role for member in after.in_sync}
-        earlier = {x for order in orders if role in order for x in order[: order.index(role)]}
-        return ScrubPhase.OVERRULED if first_wins and earlier & roles else None
+        return None if _trusted_member(after, scrub) else ScrubPhase.TRUSTED_LEFT
+    orders = geometry.ordered_mirror_sets(after.level, after.layout, after.raid_disks)
     if all(len(order) <= 2 for order in orders):
         return None  # Two copies have no majority.
     recovers = any(member.state is MemberState.RECOVERING for member in after.members)
     if recovers or len(after.in_sync) < scrub.member_count:
         return ScrubPhase.MEMBERS_CHANGED
-    return ScrubPhase.OVERRULED if first_wins else None
+    has_lost_bits = before.repair_sectors is None and after.repair_sectors is not None
+    resyncs = after.resync_sectors == 0 or any(slot.dirty for slot in after.slots)
+    return ScrubPhase.OVERRULED if has_lost_bits or resyncs else None

@@ -43,6 +43,8 @@ def advance(state: ArrayState, position_sectors: int, found: Iterable[Mismatch])
     sync = state.sync
     if sync is None or sync.span or sync.kind not in (SyncKind.CHECK, SyncKind.REPAIR):
         return state
+    if sync.background and position_sectors < geometry.sync_end_sectors(state):
+        return state  # The list decides which member is read, until the copies are equal again.
     ahead = _within(state.mismatches, _passed_sectors(state, position_sectors), _ALL_SECTORS)
     found = found if sync.kind is SyncKind.CHECK else ()
     listed = dict.fromkeys((*found, *ahead, *_of_absent_members(state)))

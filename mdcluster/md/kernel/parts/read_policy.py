@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
@@ -26,14 +26,10 @@ class ReadPolicy:
     pinned: bool = True  # All reads go to one copy.
     avoided_members: frozenset[DeviceId] = frozenset()  # A raid1 reads these only as a last resort.
     blocked: bool = False  # A spectator's read lease has ended, so reads fail (`read_only.py`).
-    # A restarted daemon also avoids these members, until the core has chosen where to read.
-    _distrusted_at_takeover: frozenset[DeviceId] = field(default=frozenset(), init=False)
-
-    def pin(self, on: bool, distrusted: frozenset[DeviceId] = frozenset()) -> None:
-        self.pinned, self._distrusted_at_takeover = on, distrusted
+    passed_over: frozenset[DeviceId] = frozenset()  # A raid1 avoids these even while pinned.
 
     def apply(self) -> None:
-        """Pin reads to the first in-sync member, or balance them over all members. A raid10 is
+        """Pin reads to the best in-sync member, or balance them over all members. A raid10 is
         pinned by `resync_start`, above which it reads its first copy (raid10.c, read_balance). A
         running sync sets that value to its own position. On Linux 6.12 a raid1 would then read even
         a recovering member (raid1.c, choose_first_rdev), so its other members become write-mostly
@@ -49,9 +45,11 @@ class ReadPolicy:
         if self.pinned and self.md.state.level == 1:
             members = self.table.members.values()
             good = [m for m in members if m.committed_in_sync and "in_sync" in m.dir.flags]
-            first = min(good, key=lambda m: m.entry.role, default=None)
+            first = min(
+                good, key=lambda m: (m.device in self.passed_over, m.entry.role), default=None
+            )
         all_write_mostly = self.uses_failfast
-        unwanted = self.avoided_members | self._distrusted_at_takeover
+        unwanted = self.avoided_members | self.passed_over
         avoided = unwanted if self.md.state.level == 1 and not self.pinned else ()
         wanted = {
             member: all_write_mostly

@@ -50,7 +50,7 @@ def copy_range(
     known_unreadable: Ranges,
     scrub: Scrub | None = None,
 ) -> tuple[int, int, Ranges]:
-    """Copy the array sectors `span` durably from the first in-sync copy to the other copies.
+    """Copy the array sectors `span` durably from the best in-sync copy to the other copies.
 
     RECOVER writes only to recovering members, REPAIR only differences, and CHECK nothing, but all
     kinds fix bad sectors. Every node must have suspended the range. `check` is called before each
@@ -65,7 +65,7 @@ def copy_range(
     copied = different = 0
     unreadable: Ranges = ()
     for piece in split_pieces(table.geometry.pieces(*span)):
-        locations, source, others = source_and_targets(piece, written, kind)
+        locations, source, others = source_and_targets(piece, written, scrub.rules(kind))
         if not others and kind is not SyncKind.REPAIR:  # REPAIR also reads data with one copy.
             continue
         if source is None:
@@ -87,12 +87,13 @@ def copy_range(
 
 
 def source_and_targets(
-    piece: Piece, members: Collection[AttachedMember], kind: SyncKind
+    piece: Piece, members: Collection[AttachedMember], rules: SyncRules
 ) -> tuple[list[_CopyLocation], _CopyLocation | None, list[_CopyLocation]]:
     """Return all copies of the piece, the copy that a sync reads, and those that it writes."""
     every = [(m, c.offset_sectors) for c in piece.copies for m in members if m.entry.role == c.role]
     in_sync = [place for place in every if place[0].committed_in_sync]
-    kept = in_sync if kind is SyncKind.RECOVER else in_sync[:1]
+    in_sync.sort(key=lambda place: rules.rank(place[0].entry))
+    kept = in_sync if rules.kind is SyncKind.RECOVER else in_sync[:1]
     return every, next(iter(in_sync), None), [place for place in every if place not in kept]
 
 
