@@ -1,6 +1,11 @@
 """Drivers that were written for an earlier release: subclasses, proxies and independent ones."""
 
+import asyncio
+import contextvars
+import copy
 from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
@@ -71,3 +76,69 @@ async def test_a_foreign_driver_is_completed_and_keeps_the_safeguards(tmp_path, 
     await lab.driver.slide_sync(ARRAY, SIZE_SECTORS, SIZE_SECTORS)
     await lab.driver.close()
     assert (proxy.syncs, lab.saved) == (1, [(device(0), 0, damage)])
+
+
+async def test_a_kernel_subclass_may_turn_a_sync_into_a_repair():
+    class Subclass(KernelDriver):
+        async def start_sync(self, array, kind, position_sectors):
+            await self.start_repair(array, position_sectors, Scrub(MAJORITY))
+
+    with pytest.raises(DriverError, match="not assembled"):
+        await Subclass(print).begin_sync(ARRAY, SyncKind.REPAIR, 0, Scrub())
+
+
+async def test_each_sync_keeps_its_policy_in_a_task_of_the_subclass(tmp_path):
+    class Subclass(EmbeddedDriver):
+        _begin_own_sync, context = AsyncMock(), None
+
+        async def start_sync(self, *args):  # like a worker that the first call starts
+            self.context = self.context or contextvars.copy_context()
+            await asyncio.create_task(super().start_sync(*args), context=self.context)
+
+    driver, policies = Subclass(tmp_path, print), [RepairPolicy(trusted=device(1)), MAJORITY]
+    for policy in policies:
+        await driver.start_repair(ARRAY, 0, Scrub(policy))
+    await driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+    used = [call.args[3].policy for call in driver._begin_own_sync.call_args_list]
+    assert used == [*policies, RepairPolicy()]
+
+
+async def test_a_proxy_of_the_embedded_driver_sees_each_limit(tmp_path):
+    proxy = Proxy(EmbeddedDriver(tmp_path, print), calls_of(Driver))
+    proxy.limit_sync = AsyncMock()
+    await OpenedDriver(proxy, "boot").driver.slide_sync(ARRAY, 8, 16)
+    proxy.limit_sync.assert_awaited_once_with(ARRAY, 8)
+
+
+class Own(MdDriver, ScrubbingSync):
+    """Inherits the protocols' empty methods, and uses two optional names for its own ends."""
+
+    io_counters = 0
+
+    def unreachable(self):
+        return True
+
+
+async def test_only_a_whole_optional_protocol_counts():
+    driver = OpenedDriver(Own(), "boot").driver
+    assert (driver.unreachable(), driver.io_counters()) == ([], ())
+    for policy in (None, MAJORITY):
+        assert await driver.begin_sync(ARRAY, SyncKind.REPAIR, 0, Scrub(policy)) is None
+
+
+def test_a_program_reads_its_driver_back():
+    opened = OpenedDriver(own := Own(), "boot")
+    assert opened == OpenedDriver(own, "boot") and opened.driver in {own}
+    assert isinstance(copy.deepcopy(opened).driver, Own)
+    with patch.object(opened.driver, "arrays", return_value=(ARRAY,)):
+        assert own.arrays() == (ARRAY,)
+    assert own.arrays() is None
+
+
+def test_a_listener_may_replace_its_callback(tmp_path):
+    driver, listener = EmbeddedDriver(tmp_path, print), SimpleNamespace(member_failed=print)
+    driver.listen(listener)
+    listener.member_failed = Mock()
+    driver._listeners[0].bad_sectors(ARRAY, ())
+    driver._listeners[0].member_failed(ARRAY, device(0), "why")
+    listener.member_failed.assert_called_once()
