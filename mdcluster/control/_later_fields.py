@@ -15,7 +15,7 @@ The constructor, `_replace`, comparison, pickling and JSON include the later fie
 from collections import namedtuple
 from collections.abc import Callable
 from inspect import signature
-from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, cast
 
 T = TypeVar("T")
 
@@ -54,10 +54,11 @@ class _LaterFields(tuple[Any, ...]):
         return record
 
     def _whole(self) -> Any:
-        return self._declared(*self, **vars(self))
+        return self._declared._make(getattr(self, name) for name in field_names(self))
 
     def _replace(self, /, **changes: Any) -> Self:
-        return type(self)(*self._whole()._replace(**changes))
+        # As in a named tuple, this skips the constructor of a subclass.
+        return _LaterFields.__new__(type(self), *self._whole()._replace(**changes))
 
     __replace__ = _replace
 
@@ -75,5 +76,7 @@ class _LaterFields(tuple[Any, ...]):
     def __repr__(self) -> str:
         return repr(self._whole())
 
-    def __setattr__(self, name: str, value: object) -> NoReturn:
-        raise AttributeError(f"cannot set {name}: the record is immutable; use _replace")
+    def __setattr__(self, name: str, value: object) -> None:
+        if name in field_names(self):
+            raise AttributeError(f"cannot set {name}: the record is immutable; use _replace")
+        super().__setattr__(name, value)

@@ -59,3 +59,14 @@ def test_a_request_omits_its_default_for_an_older_daemon(monkeypatch):
     monkeypatch.setitem(ARGS, Verb.DETAIL, Disk)
     assert build_request(1, Verb.DETAIL, Disk("a")).args == {"name": "a"}
     assert build_request(1, Verb.DETAIL, DISK).args["site"] == "east"
+
+
+def test_a_subclass_may_have_its_own_constructor_and_attributes():
+    class Noted(Disk):
+        def __new__(cls, note):
+            disk = super().__new__(cls, "a", 8, "east")
+            disk.note = note
+            return disk
+
+    assert Noted("spare") == DISK
+    assert Noted("spare")._replace(name="b").label == "b@east"
