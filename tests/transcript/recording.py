@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import threading
 import time
@@ -116,6 +117,8 @@ def record_commands(stage, mode):
             result["programs"] = stage.calls()[before:]
             if mode == "json" and result["out"].startswith(("{", "[")):
                 result["json"] = json.JSONDecoder().raw_decode(result["out"])[0]
+            elif {"--export", "--brief"} & set(row.split()):  # Scripts read these like JSON.
+                result["json"] = dict(re.findall(r"(\S+)=(\S*)", result["out"]))
             found[f"{mode}: {row}"] = result
     return found
 

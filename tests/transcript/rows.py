@@ -18,6 +18,8 @@ SCRIPT = """
 1 --wait r
 0 --wait-clean r
 0 --misc --detail --test r
+0 --detail --export r
+0 --detail --brief r
 1 --detail absent
 0 --mdstat
 0 --why
