@@ -24,6 +24,7 @@ from mdcluster.daemon.sandbox.files import _SERVICE_PROGRAM
 from mdcluster.tools.mdcadm import main as mdcadm_main
 from tests.cluster.harness import Cluster, Daemon, WaitTimeoutError
 from tests.demo.errors import CheckError
+from tests.timings import TIMEOUT_S
 
 ARRAY: Final = "data"
 SPEED_KIB: Final = 6 * 1024
@@ -41,7 +42,6 @@ IMAGE_MIB: Final = 40
 EVENTS_KEPT: Final = 2000
 POLL_S: Final = 0.1
 """The polling interval for changes that produce no event, such as the renewal of a lease."""
-LIMIT_S: Final = 20.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +88,7 @@ class EventFeed:
         self.until(lambda: bool(self.matching(wanted, since_s)), what)
         return self.matching(wanted, since_s)[0]
 
-    def until(self, reached: Callable[[], bool], what: str, limit_s: float = LIMIT_S) -> None:
+    def until(self, reached: Callable[[], bool], what: str, limit_s: float = TIMEOUT_S) -> None:
         """Wait until `reached` is true. It is tested after every event and periodically."""
         end_s = time.monotonic() + limit_s
         while not reached():
@@ -184,5 +184,5 @@ class DemoCluster(Cluster):
             dirty = now.bitmap.slots_dirty if now.bitmap else 0
             return now.sync is None and not dirty
 
-        self.feed.until(settled, "the array is in sync", 2 * LIMIT_S)
+        self.feed.until(settled, "the array is in sync")
         return self.detail()
