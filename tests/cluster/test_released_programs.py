@@ -9,6 +9,7 @@ import pytest
 from tests import released
 from tests.cluster.harness import TIMEOUT_S
 from tests.cluster.mixed_releases import CURRENT_PYTHON, MixedCluster
+from tests.walk.copies import daemon as walk_daemon
 
 pytestmark = pytest.mark.cluster
 
@@ -48,3 +49,10 @@ def test_programs_of_a_release(tmp_path, commit):
         legs = [cluster.image(f"d{n}", 8) for n in range(2)]
         cluster.mdcadm(CURRENT_PYTHON, "a", "-CR", "data", "-l1", "-n2", "--assume-clean", *legs)
         assert_still_works(old, "monitor.py", cluster["a"].socket, lines_min=2)
+
+
+@pytest.mark.extended
+def test_the_faulty_daemon_of_the_walks_loads_on_the_last_release(tmp_path):
+    old = released.install(tmp_path, COMMITS[-1])
+    shown = output(old, walk_daemon.__file__, "--config", tmp_path / "none.toml", "--version")
+    assert released.RELEASES[COMMITS[-1]][0] in "".join(shown)

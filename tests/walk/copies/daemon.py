@@ -28,7 +28,6 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from mdcluster.md.kernel._driver.calls import Lane
 from mdcluster.workers import Workers
 
 BAD = b"<a bad sector>"
@@ -36,6 +35,8 @@ BLOCK_BYTES = 4096
 SLOW_S = 0.25
 SYNC_READ_BYTES = 256 * 1024
 LATE_S = 1.5
+# The kernel driver starts its blocking calls in the first module, and up to 0.7 in the second.
+DRIVER_MODULES = ("mdcluster.md.kernel._driver.calls", "mdcluster.md.kernel.driver")
 _counting = threading.Lock()
 
 
@@ -59,7 +60,7 @@ def install_late_calls(folder):
 
     async def run(self, key, deadline_ms, call, *more):
         caller = sys._getframe(1)
-        is_driver = caller.f_code is Lane.run.__code__
+        is_driver = caller.f_globals["__name__"] in DRIVER_MODULES
         if not (is_driver and counts_down_to_zero(folder / "late")):
             return await real_run(self, key, deadline_ms, call, *more)
         print(f"late: {caller.f_back.f_back.f_code.co_name}, {key}", file=sys.stderr, flush=True)
