@@ -162,8 +162,8 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
         write_deadline_ms=timing.write_deadline_ms,
         stall_threshold_ms=timing.suspect_ms,
         watchdog=watchdog,
+        cluster_uuid=node.stable_state.cluster.uuid,
     )
-    runtime.cluster_uuid = node.stable_state.cluster.uuid
     owned.enter_context(reporting_thread_crashes(runtime.broken))
     history = History(settings.paths.state_dir, lambda: node.stable_state.term)
     owned.callback(history.close)

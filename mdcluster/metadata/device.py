@@ -63,9 +63,7 @@ def open_without_udev(path: str, flags: int) -> tuple[int, bool]:
 
     When a watched device file is closed after writing, udev probes the device and runs all rules.
     """
-    with suppress(
-        OSError
-    ):  # mknod needs root. The fallback, `open_direct`, reports other problems.
+    with suppress(OSError):  # mknod needs root. The fallback below reports other problems.
         found = os.stat(path)
         if stat.S_ISBLK(found.st_mode):
             node = f"/dev/.mdcluster-{uuid4().hex}"

@@ -84,6 +84,7 @@ class Runtime:
         stall_threshold_ms: int = 400,
         watchdog: WatchdogFeeder | None = None,
         clock_ms: Callable[[], int] = boottime_ms,
+        cluster_uuid: str = "",
     ) -> None:
         """A journal write counts as failed after `write_deadline_ms`. A timer that fires more than
         `stall_threshold_ms` late is reported as a stall of the process or the host."""
@@ -98,7 +99,7 @@ class Runtime:
         self.arrays_left_running: tuple[ArrayId, ...] = ()
         self.leave_records: tuple[LeaveRecord, ...] = ()
         self.persist_problem = ""
-        self.cluster_uuid = ""  # empty until this node has stored the cluster entry
+        self.cluster_uuid = cluster_uuid  # empty until this node has stored the cluster entry
         self.on_bootstrapped: Callable[[], None] = lambda: None
         self.on_cluster_stored: Callable[[], None] = lambda: None
         self.on_commit: Callable[[Entry], None] = lambda _: None

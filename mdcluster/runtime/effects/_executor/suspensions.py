@@ -51,9 +51,7 @@ class SuspensionEffects:
         array, clean, problem, hung = effect.array, True, "", False
         count = None
         try:
-            if (
-                self._run.is_running(array) and has_ended()
-            ):  # The request predates the array's restart.
+            if self._run.is_running(array) and has_ended():  # The request predates a restart.
                 clean, problem = False, "the array was restarted"
             elif self._run.is_running(array):
                 await self._driver.hold(array, effect.lo_sectors, effect.hi_sectors)
