@@ -9,14 +9,16 @@ import socket
 import subprocess
 import time
 from contextlib import ExitStack, suppress
+from hashlib import sha256
 from pathlib import Path
 
 from tests.vm.lab import qemu
 from tests.vm.lab.errors import LabError
+from tests.vm.lab.kernels import locked_cache
 from tests.vm.lab.processes import start
 from tests.vm.standalone.ports import UML_LINES
 
-NO_REBOOT = ("bash", "-c", 'exec -a /no-reboot "$0" "$@"')
+NO_REBOOT = ("bash", "-c", 'LD_PRELOAD="$LD_PRELOAD $UML_PRELOAD" exec -a /no-reboot "$0" "$@"')
 """The kernel reboots by executing its argv[0]. This invalid argv[0] makes it exit instead."""
 
 
@@ -61,8 +63,22 @@ class Process(qemu.Process):
         return ""  # The kernel's own errors are in the console log.
 
 
+def _xstate_library():
+    source = Path(__file__).with_name("uml_xstate.c")
+    with locked_cache() as cache:
+        library = cache / f"uml-xstate-{sha256(source.read_bytes()).hexdigest()[:16]}.so"
+        if not library.exists():
+            built = library.with_suffix(".new")
+            subprocess.run(
+                ["cc", "-O2", "-shared", "-fPIC", "-Wl,-z,now", "-o", built, source], check=True
+            )
+            built.rename(library)
+    return library
+
+
 def _command(machine, lines, card):
     return [
+        *("env", f"UML_PRELOAD={_xstate_library()}"),
         *(*machine.launcher, *NO_REBOOT, str(machine.kernel), f"mem={machine.memory_mib}M"),
         *(f"initrd={machine.initramfs}", f"uml_dir={machine.folder}"),
         *("con=null", "ssl=null", "con0=null,fd:1"),
