@@ -13,15 +13,18 @@ SAMPLE = (0, 3, *DAMAGED, IN_FLIGHT, NEARBY, BLOCKS - 1)
 
 
 def _eventually(scene, find_problem):
-    """A node may lag behind the writer, so only a problem that lasts is a violation."""
+    """A node may lag behind the writer, so only a problem that lasts is a violation.
+
+    Reads choose their member anew each time, so a problem has ended only if it stays away.
+    """
     problems = []
 
     def is_sound():
         problems.append(find_problem(scene))
-        return not problems[-1]
+        return not any(problems[-4:])
 
     if not scene.rig.within(scene.rig.detection_s, is_sound, poll_s=0.3):
-        raise Violation(problems[-1])
+        raise Violation(next(filter(None, reversed(problems))))
 
 
 def check_held(scene):
@@ -52,6 +55,8 @@ def _read_problem(scene):
         found = rig.read_at_once(node)
         if not found or scene.model.garbled or scene.bad_sectors:
             found += rig.read(node, DAMAGED if found else SAMPLE, times=2)
+        for first in (damaged - 4 for damaged in scene.model.garbled):
+            found += rig.read_at_once(node, first)  # An idle raid10 begins with its first copy.
         if not found and not rig.lost_paths:
             return f"false report: {node} is listed as serving, but has no device"
         for block, data in found:
@@ -79,10 +84,7 @@ def _is_decided(scene, block):
 
 def _must_read_first(scene, block):
     """Return whether the first copy is damaged, and docs/guide/SYNCS.md says that it is read."""
-    detail = scene.rig.detail()
-    is_resyncing = detail.sync and detail.sync.kind in ("resync", "bitmap")
-    has_crashed = detail.crash_repair or (detail.bitmap and detail.bitmap.slots_dirty)
-    is_pinned = is_resyncing or has_crashed or (scene.is_kernel and scene.level == 10)
+    is_pinned = scene.is_kernel and scene.level == 10
     return is_pinned and scene.copies(block)[FIRST].blocks()[block] == GARBLED
 
 

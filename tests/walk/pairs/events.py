@@ -97,9 +97,11 @@ def swap(scene):
 
 @event(Verb.ERASE)
 def erase(scene):
-    """Erase a faulty member or else one in sync, but not a stopped array's last copy."""
-    faulty, copies = scene.members(FAULTY), scene.copies()
-    return bool(faulty or copies[1:]) and scene.take_out((faulty or copies)[0], Verb.ERASE)
+    """Erase a stopped array's member that has a mirror, or else a member that was removed."""
+    if (copies := scene.copies())[1:] and not scene.rig.detail().running:
+        return scene.take_out(copies[FIRST], Verb.ERASE)
+    disk = _faulty_member(scene)
+    return scene.on_disk(Verb.REMOVE, disk) and scene.on_disk(Verb.ERASE, disk)
 
 
 @event(Verb.SPLIT)

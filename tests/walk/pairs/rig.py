@@ -1,6 +1,5 @@
 """The copy walk's rig, with holds that keep a state in place until they are lifted."""
 
-import asyncio
 import threading
 from concurrent.futures import Future, wait
 from functools import partial
@@ -115,15 +114,17 @@ class HoldingRig(Rig):
     def read(self, node, blocks, **options):
         return self.finish(f"a read on {node}", self.begin_read(node, blocks, **options))
 
-    def read_at_once(self, node):
-        """Read all blocks in one request, which md spreads over the members. [] is an error."""
+    def read_at_once(self, node, first=0):
+        """Read to the end in one request, which md spreads over the members. [] is an error."""
 
         async def work(client):
             if client.size_bytes < SIZE_BYTES:
                 raise Violation(f"wrong size: {node} serves only {client.size_bytes} bytes")
-            data = bytes(await asyncio.wait_for(client.read(0, SIZE_BYTES), self.io_s))
-            starts = map(offset_of, range(BLOCKS))
-            found.extend(enumerate(data[at : at + BLOCK_BYTES] for at in starts))
+            start = offset_of(first)
+            data = bytes(await client.read(start, SIZE_BYTES - start))
+            for block in range(first, BLOCKS):
+                at = offset_of(block) - start
+                found.append((block, data[at : at + BLOCK_BYTES]))
 
         found = []
         self.finish(f"a read on {node}", in_background(self._session, node, work))
