@@ -210,8 +210,8 @@ async def start_effect_handlers(
         reservations=reservations,
         header_poller=watch,
         saver_for_repair=lambda array: saved.saver_for_sync(lambda: disks.state(array)),
+        expected_metadata=snapshots.expected_metadata,
     )
-    watch.expected_metadata = snapshots.expected_metadata
     owned.push_async_callback(runtime.close)
     return EffectHandlers(executor, fencing, reservations, sampler)
 

@@ -14,7 +14,7 @@ An effect that has a completion event produces exactly one, even on error: the c
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 
 from mdcluster.core import effects, events
@@ -24,6 +24,7 @@ from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.md._interface import Driver
 from mdcluster.md.scrub import SaveOverwritten
+from mdcluster.members.foreign_writes import ExpectedMetadata
 from mdcluster.members.members import MemberDisks
 from mdcluster.runtime.effects._copy_checks import CopyChecks
 from mdcluster.runtime.effects._executor.commits import CommitEffects
@@ -53,6 +54,7 @@ class Executor:
         reservations: MemberReservations | None = None,
         header_poller: HeaderPoller | None = None,
         saver_for_repair: Callable[[ArrayId], SaveOverwritten | None] = lambda _array: None,
+        expected_metadata: Callable[[ArrayId], Mapping[DeviceId, ExpectedMetadata]] | None = None,
     ) -> None:
         self._fencing = fencing
         self.on_applied: Callable[[ArrayState], Awaitable[None]] | None = None
@@ -60,7 +62,7 @@ class Executor:
         for array in (inherited := set(inherited)):
             run.arrays.inherit(array)
         if header_poller is not None:
-            header_poller.expected_metadata = disks.expected_metadata
+            header_poller.expected_metadata = expected_metadata or disks.expected_metadata
         self._ownership = OwnershipGuard(run, driver, reservations, header_poller, inherited)
         guards = self._ownership, CopyChecks(driver, disks), reservations
         self._effect_handlers: Handlers = {
