@@ -311,6 +311,9 @@ class EmbeddedArray:
         self._check_read_lease()
         while (found := self.choose_read_source(piece, tried)) is not None:
             member, copy = found
+            if damaged and member.entry.device in self.passed_over:
+                damaged += 1  # A distrusted copy may supply only the sectors that the others lack.
+                break
             # Allocate outside the `try`, so that lack of memory is not taken for a member error.
             buffer = pooled_buffer(piece.length_sectors * SECTOR)
             self._read_retries_in_flight += bool(tried)
