@@ -38,6 +38,7 @@ from mdcluster.md._interface import ERROR_GATES_LEVEL, Driver
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel import _helper
 from mdcluster.md.open import OpenedDriver, may_lose_bits, open_driver
+from mdcluster.members._disks.membership import MARK_METHOD
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE
 from mdcluster.members.members import MemberDisks
 from mdcluster.members.ownership import Ownership
@@ -131,6 +132,20 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
             level,
         )
     driver.postpone_gates(until=lambda: node.stable_state.cluster.level >= ERROR_GATES_LEVEL)
+    journal = TimedJournal(store, str(store.path))
+    timing = settings.timing
+    runtime = Runtime(
+        me,
+        node,
+        gate,
+        journal,
+        retry_min_ms=timing.retry_min_ms,
+        retry_max_ms=timing.retry_max_ms,
+        write_deadline_ms=timing.write_deadline_ms,
+        stall_threshold_ms=timing.suspect_ms,
+        watchdog=watchdog,
+        cluster_uuid=node.stable_state.cluster.uuid,
+    )
     disks: MemberDisks = MemberDisks(
         me.node,
         gate,
@@ -145,25 +160,14 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
         ownership=ownership,
         version_on_members=node.stable_state.version_on_members,
         md_raises_block_size=driver.raises_block_size(),
+        call_node=runtime.remote_calls.call,
     )
     if opened_driver.has_error_gates:
         await owned.enter_async_context(failing_fast(settings, node.stable_state, disks.registry))
     owned.push_async_callback(cleanup.write_leave_records, store, disks)
     owned.push_async_callback(cleanup.close_devices, driver, disks)
-    journal = TimedJournal(store, str(store.path))
-    timing = settings.timing
-    cleanup.runtime = runtime = Runtime(
-        me,
-        node,
-        gate,
-        journal,
-        retry_min_ms=timing.retry_min_ms,
-        retry_max_ms=timing.retry_max_ms,
-        write_deadline_ms=timing.write_deadline_ms,
-        stall_threshold_ms=timing.suspect_ms,
-        watchdog=watchdog,
-        cluster_uuid=node.stable_state.cluster.uuid,
-    )
+    cleanup.runtime = runtime
+    runtime.remote_calls.methods[MARK_METHOD] = disks.mark_member
     owned.enter_context(reporting_thread_crashes(runtime.broken))
     history = History(settings.paths.state_dir, lambda: node.stable_state.term)
     owned.callback(history.close)

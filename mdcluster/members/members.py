@@ -27,6 +27,7 @@ from mdcluster.members._disks.blank_slots import is_slot_blank
 from mdcluster.members._disks.claiming import Claims
 from mdcluster.members._disks.erasing import Eraser
 from mdcluster.members._disks.identifying import with_twins
+from mdcluster.members._disks.membership import CallNode, Membership
 from mdcluster.members._disks.verifying import FoundDevices, Verifier
 from mdcluster.members._disks.writing import MemberWriter, WriteResults
 from mdcluster.members.discovery.device_scan import DeviceScan
@@ -44,6 +45,7 @@ class MemberDisks:
 
     `patterns`, `in_use` and `path_cache` are passed to `DeviceRegistry`. `entries` returns this
     node's newest entries. `version_on_members` returns a version that all of an array's disks have.
+    `call_node` calls `mark_member` on other nodes.
     """
 
     def __init__(
@@ -63,6 +65,7 @@ class MemberDisks:
         ownership: Ownership | None = None,
         version_on_members: Callable[[ArrayId], CommitVersion] = lambda _: ZERO_VERSION,
         md_raises_block_size: bool = False,
+        call_node: CallNode | None = None,
     ) -> None:
         self.md_raises_block_size = md_raises_block_size
         self.workers = Workers()
@@ -89,10 +92,11 @@ class MemberDisks:
         )
         self.registry.annotate = disks.annotate_scan
         disks.ownership.cluster_uuid = disks.cluster_uuid
-        self._claims = Claims(disks)
-        self._writer = MemberWriter(disks, self._claims)
-        self._verifier = Verifier(disks, self._claims)
-        self._eraser = Eraser(disks, self._claims)
+        self._membership = Membership(disks, call_node)
+        self._claims = Claims(disks, self._membership)
+        self._writer = MemberWriter(disks, self._claims, self._membership)
+        self._verifier = Verifier(disks, self._claims, self._membership)
+        self._eraser = Eraser(disks, self._claims, self._membership)
 
     @property
     def paths(self) -> dict[DeviceId, str]:
@@ -133,10 +137,17 @@ class MemberDisks:
     async def look(self, paths: Iterable[str]) -> dict[str, DeviceScan]:
         """Scan these devices now, and tell members from their clones."""
         scans = await self._disks.look(paths)
-        return dict(zip(scans, await with_twins(self._disks, [*scans.values()]), strict=True))
+        told_apart = await with_twins(self._disks, self._membership, [*scans.values()])
+        return dict(zip(scans, told_apart, strict=True))
 
     async def with_history(self, looks: Mapping[str, DeviceScan]) -> dict[str, DeviceScan]:
         return await self._disks.with_history(looks)
+
+    def note_attached(self, array: ArrayId) -> None:
+        self._membership.note_attached(array)
+
+    async def mark_member(self, caller: NodeId, argument: str) -> list[int] | None:
+        return await self._membership.mark_member(caller, argument)
 
     async def adoption(self, paths: Sequence[str], name: str | None, force: bool) -> AdoptArray:
         return await self._claims.adoption(paths, name, force)

@@ -10,7 +10,14 @@ from mdcluster.config.sites import SiteSettings
 from mdcluster.control import verbs
 from mdcluster.control.verbs import Args, MemberArgs, MemberStep, ReplaceArgs, Scope, Verb
 from mdcluster.core.model.array import ArrayState, Member
-from mdcluster.core.model.changes import AddMember, AdoptArray, ForgetArray, ReAddMember
+from mdcluster.core.model.changes import (
+    AddMember,
+    AdoptArray,
+    FailMember,
+    ForgetArray,
+    ReAddMember,
+    RemoveMember,
+)
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import MEMBERS_MAX, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
@@ -18,7 +25,7 @@ from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.core.rules import data_loss
 from mdcluster.core.rules._copies import survivors
 from mdcluster.core.rules._copies.fitting import block_size_refusal
-from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
 from mdcluster.core.rules._copies.twins import Clone
 from mdcluster.core.rules.hints import forget_command
 from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
@@ -426,7 +433,29 @@ class RequestBuilder:
         present = await self._devices.present() if args.device in build.DEVICE_KEYWORDS else {}
         requests = kinds[verb](args, arrays, scans, build.MemberPaths(self._known_paths, present))
         await self._refuse_forked_members(requests)
+        await self._keep_last_intact_copy(find_array(arrays, args.array), requests, scans)
         return requests
+
+    async def _keep_last_intact_copy(
+        self, state: ArrayState, requests: Changes, named: Iterable[str]
+    ) -> None:
+        """Read a stopped array's members before one is taken out, since no node watches them."""
+        changes = (request.change for request in requests)
+        leaving = {x.device for x in changes if isinstance(x, FailMember | RemoveMember)}
+        in_sync = {member.device for member in state.in_sync}
+        if state.running or leaving.isdisjoint(in_sync):
+            return
+        # A member beside its clone may not count as visible.
+        scans = await self._devices.look([*named, *await self._visible_paths(state.in_sync)])
+        intact = {
+            seen.device
+            for seen in (await self._devices.with_history(scans)).values()
+            if not (seen.is_old_copy or seen.lost_header or seen.plain_md_problem)
+        }
+        copies = Copies(state, dict.fromkeys(in_sync - intact, Evidence(Finding.OVERWRITTEN, 0)))
+        for device in sorted(leaving):
+            if refusal := survivors.failure_refusal(copies, device):
+                raise RequestError(refusal)
 
     async def _refuse_forked_members(self, requests: Sequence[ChangeRequest]) -> None:
         """Refuse to re-add a forked member here, as the writer would advise overwriting it."""

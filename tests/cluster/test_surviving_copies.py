@@ -1,5 +1,7 @@
 """Hosts on old LUNs, and the best surviving copy, as fixed steps of the copy walk."""
 
+import shutil
+
 import pytest
 
 from mdcluster.control.verbs import Verb
@@ -15,6 +17,24 @@ pytestmark = pytest.mark.cluster
 def test_no_host_runs_on_clones_and_no_disk_returns_without_a_source(mirror):
     assert views.old_luns(mirror)
     assert survivors.return_without_source(mirror)
+
+
+@pytest.mark.parametrize("mirror", [True], indirect=True)
+def test_an_array_does_not_move_to_a_writer_that_has_only_clones(mirror):
+    rig, writer = mirror.rig, mirror.rig.writer()
+    owner = next(node for node in rig.nodes.awake if node != writer)
+    assert mirror.stop() and rig.succeeds(owner, Verb.ACTIVATE)
+    clones = {}
+    for disk in rig.disks[:2]:
+        mark = rig.nodes.lost_path_mark(writer, disk.path)
+        clone = shutil.copyfile(disk.path, mark.with_name("cloning")).rename(f"{mark}=")
+        clones[clone] = clone.read_bytes()
+    assert rig.write(owner, [0]) and rig.succeeds(owner, Verb.DEACTIVATE)
+    assert not rig.succeeds(writer, Verb.ACTIVATE)
+    for clone, before in clones.items():
+        assert clone.read_bytes() == before
+        clone.unlink()
+    assert rig.succeeds(writer, Verb.ACTIVATE)
 
 
 @pytest.mark.soak

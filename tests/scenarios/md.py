@@ -14,7 +14,7 @@ from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, MemberState, Mismatch, SyncKind
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules._copies import survivors, views
+from mdcluster.core.rules._copies import survivors, verdicts, views
 from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
 from mdcluster.core.rules.geometry import survives_without, sync_end_sectors
 from mdcluster.core.rules.old_copies import min_current_version
@@ -68,6 +68,13 @@ class Md(HostBase):
         disk = self.world.disks[device]
         return disk.clones.get(self.name, disk)
 
+    def _is_disowned(self, device):
+        """Return whether this host has a clone, and a host that uses the member would say so."""
+        disk = self.disk(device)
+        users = {x.node for x in disk.entry.state.running} if disk.entry else set()
+        others = (self.world.hosts[name].disk(device) for name in users)
+        return self.name not in users and any(one is not disk for one in others)
+
     def _old_copy(self, effect):
         state, commit = effect.entry.state, effect.entry.version
         wanted = self.incarnation in state.running or (self.core.config.spectator and state.running)
@@ -105,6 +112,8 @@ class Md(HostBase):
                 failed.append((member.device, "it is write-protected"))
             elif member.state is MemberState.IN_SYNC and disk.version < least:
                 failed.append((member.device, "an old copy"))
+            elif self._is_disowned(member.device):
+                failed.append((member.device, verdicts.OnlyClone("a clone")))
             elif disk.plain and not disk.nonce and not entry.state.released:
                 failed.append((member.device, "its superblock is plain: it is not ours"))
             else:
@@ -165,7 +174,9 @@ class Md(HostBase):
         return ev.Prepared(effect.op, problem, tuple(found), tuple(missing))
 
     def _probe(self, effect: fx.ProbeMember, problem: str) -> ev.Event:
-        works = self.disk(effect.device).works_for(self.name)
+        works = self.disk(effect.device).works_for(self.name) and not self._is_disowned(
+            effect.device
+        )
         return ev.Probed(effect.op, problem or ("" if works else "I/O error"))
 
     # --- effects on md ---------------------------------------------------------------------

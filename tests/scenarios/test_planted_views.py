@@ -4,7 +4,7 @@ import pytest
 
 from mdcluster.core.local.read_lease import ReadLeases
 from mdcluster.core.model.ids import ZERO_VERSION
-from mdcluster.core.rules._copies import survivors, views
+from mdcluster.core.rules._copies import survivors, twins, views
 from tests.scenarios.planted import assert_caught
 
 BUGS = [
@@ -12,6 +12,7 @@ BUGS = [
     (views, "misplaced_nodes", lambda *_: {}, "old-luns"),
     (views, "must_stop", lambda *_: None, "old-luns"),
     (views, "unproven_members", lambda *_: (), "old-luns-writer"),
+    (twins, "cloned_members", lambda *_: (), "writer-on-clones"),
     (ReadLeases, "note_old_copies", lambda *_: None, "old-luns-spectator"),
     (survivors, "target_refusal", lambda *_: None, "re-add-without-source"),
     (survivors, "forbids_forgetting", lambda *_: True, "re-add-without-source"),

@@ -18,6 +18,7 @@ from mdcluster.errors import MdclusterError
 from mdcluster.members import _overwriting, errors
 from mdcluster.members._disks.access import DiskAccess
 from mdcluster.members._disks.identifying import with_twins
+from mdcluster.members._disks.membership import Membership
 from mdcluster.members.adoption import (
     PlainMember,
     check_for_newer_member,
@@ -33,8 +34,9 @@ PENDING_CLAIMS_MAX = 64
 class Claims:
     """The writer's claims on disks that are to become members."""
 
-    def __init__(self, disks: DiskAccess) -> None:
+    def __init__(self, disks: DiskAccess, membership: Membership) -> None:
         self._disks = disks
+        self._membership = membership
         self._claims_by_op: dict[int, list[ClaimedDisk]] = {}
         self._disks_being_claimed: set[DiskIdentity | None] = set()
 
@@ -106,7 +108,7 @@ class Claims:
             m.path for m in members
         )
         if any(seen.device != m.device for m, seen in zip(members, scans, strict=True)):
-            scans = await with_twins(self._disks, scans)
+            scans = await with_twins(self._disks, self._membership, scans)
         if adopt is not None and resolves_fork(adopt):
             problem = _why_fork_members_changed(adopt, scans)
         elif adopt is not None:

@@ -14,14 +14,16 @@ from mdcluster.members import _overwriting
 from mdcluster.members._disks.access import DiskAccess
 from mdcluster.members._disks.claiming import Claims
 from mdcluster.members._disks.identifying import with_twins
+from mdcluster.members._disks.membership import Membership
 from mdcluster.members.discovery.device_scan import DeviceScan
 
 
 class Eraser:
     """Finds the disk to erase, and checks that nothing needs it."""
 
-    def __init__(self, disks: DiskAccess, claims: Claims) -> None:
+    def __init__(self, disks: DiskAccess, claims: Claims, membership: Membership) -> None:
         self._disks = disks
+        self._membership = membership
         self._claims = claims
 
     async def erase(self, array: ArrayId, device: DeviceId, path: str, force: bool) -> str:
@@ -33,7 +35,7 @@ class Eraser:
         disks = self._disks
         seen = await disks.registry.scan_device(path, probe=False)
         if seen.member_ids is not None and at_path_only(seen.member_ids[1]) == device:
-            device, (seen,) = seen.member_ids[1], await with_twins(disks, [seen])
+            device, (seen,) = seen.member_ids[1], await with_twins(disks, self._membership, [seen])
         else:
             scans = await disks.registry.scan([path])
             same = [one for one in scans if one.member_ids == (array, device)]

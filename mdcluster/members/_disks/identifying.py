@@ -7,10 +7,13 @@ from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId
 from mdcluster.core.rules._copies import twins
 from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.members._disks.access import DiskAccess
+from mdcluster.members._disks.membership import Membership
 from mdcluster.members.discovery.device_scan import DeviceScan
 
 
-async def with_twins(disks: DiskAccess, named: Sequence[DeviceScan]) -> list[DeviceScan]:
+async def with_twins(
+    disks: DiskAccess, membership: Membership, named: Sequence[DeviceScan]
+) -> list[DeviceScan]:
     """Set `twin` in these scans. A disk that md has attached needs no search."""
     blank = {x.path for x in named if not (x.device or x.problem or disks.attached_as(x))}
     if moved := [device for device, path in disks.registry.paths.items() if path in blank]:
@@ -31,7 +34,9 @@ async def with_twins(disks: DiskAccess, named: Sequence[DeviceScan]) -> list[Dev
     scans = await disks.registry.scan(only=doubtful.values())
     visible = list({seen.identity: seen for seen in (*named, *scans) if not seen.problem}.values())
     return [
-        replace(seen, twin=await _identify(disks, seen, device, visible, least.get(device)))
+        replace(
+            seen, twin=await _identify(disks, membership, seen, device, visible, least.get(device))
+        )
         if (device := doubtful.get(seen.path))
         else seen
         for seen in named
@@ -40,6 +45,7 @@ async def with_twins(disks: DiskAccess, named: Sequence[DeviceScan]) -> list[Dev
 
 async def _identify(
     disks: DiskAccess,
+    membership: Membership,
     named: DeviceScan,
     device: DeviceId,
     visible: Sequence[DeviceScan],
@@ -54,6 +60,11 @@ async def _identify(
     }
     if len(same) > 1 or _version(named) < (least or ZERO_VERSION):
         same = await disks.with_history(same)  # A deposed writer may have reverted a superblock.
+    answer, runs = twins.Answer(), False
+    for state in disks.arrays():
+        if member := state.member(device):
+            answer = await membership.ask(state, member, [*same.values()])
+            runs = bool(state.running)
     known = {seen.identity for seen in visible if seen.path == disks.registry.path_of(device)}
     own, *others = (
         twins.Sighting(
@@ -65,8 +76,7 @@ async def _identify(
         )
         for seen in same.values()
     )
-    runs = any(state.running and state.member(device) for state in disks.arrays())
-    return twins.identify(own, others, is_in_use=runs and named.superblock is not None)
+    return twins.identify(own, others, answer, is_in_use=runs and named.superblock is not None)
 
 
 def _version(seen: DeviceScan) -> CommitVersion:

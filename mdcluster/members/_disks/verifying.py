@@ -19,6 +19,7 @@ from mdcluster.errors import MdclusterError
 from mdcluster.members import errors
 from mdcluster.members._disks.access import DiskAccess
 from mdcluster.members._disks.claiming import Claims
+from mdcluster.members._disks.membership import Membership
 from mdcluster.members.discovery.device_scan import DeviceScan, identity_of, lock_exclusive
 from mdcluster.members.ownership import adopted_elsewhere_message
 from mdcluster.metadata.scan import read_member
@@ -39,8 +40,9 @@ class FoundDevices:
 class Verifier:
     """Finds the disks that a change needs, and checks that this node can use them."""
 
-    def __init__(self, disks: DiskAccess, claims: Claims) -> None:
+    def __init__(self, disks: DiskAccess, claims: Claims, membership: Membership) -> None:
         self._disks = disks
+        self._membership = membership
         self._claims = claims
 
     async def paths_of(self, state: ArrayState) -> dict[DeviceId, str]:
@@ -104,6 +106,7 @@ class Verifier:
             if seen[0].lost_header and not claim.nonce:
                 why = why or _overwritten_hint(seen[0], self._disks.arrays())
             why = why or self._why_too_small_after_grow(seen[0], claim)
+            why = why or await self._clone_problem(seen[0], claim)
             if why := why or await self._in_use_problem(seen[0], claim):
                 missing.append((claim.device, why))
                 continue
@@ -122,6 +125,16 @@ class Verifier:
         present = (m for m in state.writable if m.device in paths)
         found = (_size_problem(scans[paths[m.device]], m, size_sectors) for m in present)
         return next(filter(None, found), "")
+
+    async def _clone_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
+        entry = self._disks.entries().get(seen.array or "")
+        state = entry.state if entry and not claim.nonce else None
+        if isinstance(state, ArrayState) and (member := state.member(claim.device)):
+            try:
+                await self._membership.refuse_clone(state, member, seen)
+            except MdclusterError as error:
+                return str(error)
+        return ""
 
     def _why_too_small_after_grow(self, seen: DeviceScan, claim: DeviceClaim) -> str:
         """Return an error if the array grew, but this host still sees the disk's old size."""

@@ -1,7 +1,7 @@
 """Writes to the metadata of members: commits, bitmap slots and probes."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from mdcluster.core.model.array import ArrayState, Member
@@ -16,6 +16,7 @@ from mdcluster.errors import MdclusterError
 from mdcluster.members import area, errors
 from mdcluster.members._disks.access import DiskAccess
 from mdcluster.members._disks.claiming import Claims
+from mdcluster.members._disks.membership import CloneError, Membership
 from mdcluster.members.foreign_writes import ExpectedMetadata, expected_metadata
 from mdcluster.members.slots import zero_slot
 from mdcluster.members.superblocks import require_uuid
@@ -23,14 +24,16 @@ from mdcluster.metadata.errors import WriteRejectedError
 from mdcluster.workers import IoTimeoutError
 from mdcluster.write_gate import WriteGateClosedError
 
+_Locate = Callable[[Member], Awaitable[str]]
 WriteResults = tuple[tuple[DeviceId, ...], tuple[tuple[DeviceId, verdicts.WriteVerdict], ...]]
 
 
 class MemberWriter:
     """Writes to all members of an array in parallel, and gives a result for each."""
 
-    def __init__(self, disks: DiskAccess, claims: Claims) -> None:
+    def __init__(self, disks: DiskAccess, claims: Claims, membership: Membership) -> None:
         self._disks = disks
+        self._membership = membership
         self._claims = claims
 
     async def write_superblocks(
@@ -77,7 +80,7 @@ class MemberWriter:
             self._claims.claim_of(commit_write.state.uuid, device) is not None,
         )
         try:
-            path = await self._disks.registry.find(device)
+            path = await self._membership.locate(commit_write.state, member)
             if late_writes and not (cache or locked) and await self._is_being_claimed(path, device):
                 return verdicts.StillClaimed(f"{path} was claimed by a former writer")
             if commit_write.state.released:
@@ -112,6 +115,8 @@ class MemberWriter:
             self._disks.registry.forget(
                 device
             )  # Search for the device next time, in case it has moved.
+            if isinstance(error, CloneError):
+                return verdicts.OnlyClone(str(error))
             answered = isinstance(
                 error, errors.WrongDeviceError | errors.OldCopyError | WriteRejectedError
             )
@@ -129,7 +134,8 @@ class MemberWriter:
 
     async def zero_slot(self, state: ArrayState, index: int) -> str:
         """Zero a dead incarnation's bitmap slot on all non-faulty members. Return errors, or ''."""
-        return await self._zero_slot_on_all(state, index, self._disks.gate.check)
+        locate = partial(self._membership.locate, state)
+        return await self._zero_slot_on_all(state, index, self._disks.gate.check, locate)
 
     async def clear_own_slot(self, state: ArrayState, index: int) -> str:
         """Zero our new bitmap slot before the array is assembled. Return the errors, or ''.
@@ -137,22 +143,30 @@ class MemberWriter:
         Only this node writes the slot, so no write gate applies. Never call this once the
         incarnation has run the array, because a resync after its crash depends on the bits.
         """
-        return await self._zero_slot_on_all(state, index, area.skip_write_gate)
+        find = self._disks.registry.find  # These disks have been checked, and md will open them.
+        return await self._zero_slot_on_all(
+            state, index, area.skip_write_gate, lambda m: find(m.device)
+        )
 
     async def _zero_slot_on_all(
-        self, state: ArrayState, index: int, check: Callable[[], None]
+        self, state: ArrayState, index: int, check: Callable[[], None], locate: _Locate
     ) -> str:
         answers = await asyncio.gather(
-            *(self._zero_slot_on_member(state, m, index, check) for m in state.writable)
+            *(self._zero_slot_on_member(state, m, index, check, locate) for m in state.writable)
         )
         return "; ".join(why for why in answers if why)
 
     async def _zero_slot_on_member(
-        self, state: ArrayState, member: Member, index: int, check: Callable[[], None]
+        self,
+        state: ArrayState,
+        member: Member,
+        index: int,
+        check: Callable[[], None],
+        locate: _Locate,
     ) -> str:
         try:
-            path = await self._disks.registry.find(member.device)
-        except errors.MembersError as error:
+            path = await locate(member)
+        except MdclusterError as error:
             return str(error)
         call = partial(zero_slot, path, state, member, index, check)
         checked = partial(self._disks.write_if_owned, path, call)
@@ -161,7 +175,10 @@ class MemberWriter:
     async def probe(self, state: ArrayState, device: DeviceId) -> str:
         """Test that this node can write and read the member. Return the error, or ''."""
         try:
-            path = await self._disks.registry.find(device)
+            if member := state.member(device):
+                path = await self._membership.locate(state, member)
+            else:
+                path = await self._disks.registry.find(device)
             ids = (
                 require_uuid(state.uuid, "array"),
                 require_uuid(device, "device"),

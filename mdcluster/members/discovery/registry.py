@@ -8,7 +8,7 @@ in parallel. A hung device delays only one scan, and only until its timeout.
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -16,7 +16,7 @@ from itertools import islice
 from pathlib import Path
 
 from mdcluster.blockdev import DiskIdentity
-from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.members.discovery.device_scan import DeviceScan, candidate_paths, scan_device
 from mdcluster.members.discovery.path_cache import load_path_cache, save_path_cache
 from mdcluster.members.errors import MembersError
@@ -32,6 +32,9 @@ class ClusterMember:
     cluster_uuid: str
     other_cluster: str = ""  # the cluster that owns the member, if that is not this cluster
 
+
+_Image = tuple[DeviceId | None, DiskIdentity | None, CommitVersion | None]
+"""A disk with its contents. A finding about a clone ends when either changes."""
 
 PARALLEL_SCANS = 16
 RESCAN_MIN_INTERVAL_MS = 1000
@@ -68,6 +71,8 @@ class DeviceRegistry:
         """Members that md has open, but whose disk has returned under a new device number."""
         self.twins: Mapping[DeviceId, list[str]] = {}
         """The paths of each device UUID that the latest scan found more than once."""
+        self._confirmed: dict[DeviceId, DiskIdentity | None] = {}  # by the nodes that run the array
+        self._clones: set[_Image] = set()
         self._listed: tuple[str, ...] = ()
         self.absent: set[DeviceId] = set()
         """Devices that once had a path, but that the latest scan did not find."""
@@ -123,6 +128,21 @@ class DeviceRegistry:
         if identity is not None:
             self._identities[device] = identity
 
+    def note_twins(
+        self, device: DeviceId, members: Sequence[DeviceScan], clones: Sequence[DeviceScan]
+    ) -> None:
+        """Record which disks are the member, and which not, as a node that uses it has said."""
+        self._clones = self._clones - {*map(_image_of, members)} | {*map(_image_of, clones)}
+        if members:
+            best = max(members, key=partial(self._is_same_disk_as_before, device))
+            if device not in self._paths or not self._is_same_disk_as_before(device, best):
+                self.remember(device, best.path, best.identity)
+            self._confirmed[device] = best.identity
+
+    def is_known_clone(self, seen: DeviceScan) -> bool:
+        """Return whether the disk was seen beside its member, or has lacked the member's mark."""
+        return _image_of(seen) in self._clones
+
     def add_path_hint(self, device: DeviceId, path: str) -> None:
         """Record an unverified path, which later scans try first."""
         if len(self._path_hints) >= KNOWN_PATHS_MAX and device not in self._path_hints:
@@ -140,6 +160,7 @@ class DeviceRegistry:
         """Drop the device's path, so that the next `find` scans for the device."""
         self._paths.pop(device, None)
         self._identities.pop(device, None)
+        self._confirmed.pop(device, None)
 
     async def save_paths(self) -> None:
         if not self._paths.items() <= self._cached_paths.items():
@@ -260,6 +281,7 @@ class DeviceRegistry:
             for device in seen.keys() & in_use.keys()
             if all(one.identity != in_use[device] for one in seen[device])
         )
+        self._record_clones(seen, {**self._confirmed, **in_use})
         for device, same in seen.items():
             # Of several disks with this UUID, trust only the one that md has open or we saw before.
             if device in in_use:
@@ -274,6 +296,18 @@ class DeviceRegistry:
                 self.remember(device, right[0].path, right[0].identity)
             elif device not in in_use or self._paths.get(device) in {one.path for one in same}:
                 self.forget(device)
+
+    def _record_clones(
+        self,
+        seen: Mapping[DeviceId, Sequence[DeviceScan]],
+        members: Mapping[DeviceId, DiskIdentity | None],
+    ) -> None:
+        """Note the disks beside a member, so that none takes its place when its path is lost."""
+        for device, same in seen.items():
+            others = [one for one in same if one.identity != members.get(device)]
+            if len(others) < len(same):
+                self._clones = {image for image in self._clones if image[0] != device}
+                self._clones.update(map(_image_of, others))
 
     def _is_same_disk_as_before(self, device: DeviceId, one: DeviceScan) -> bool:
         known = self._identities.get(device)
@@ -309,6 +343,10 @@ class DeviceRegistry:
         last = self._scanned_at_ms
         if last is None or _now_ms() - last >= RESCAN_MIN_INTERVAL_MS:
             await self.scan()
+
+
+def _image_of(seen: DeviceScan) -> _Image:
+    return seen.device, seen.identity, seen.version
 
 
 def _cluster_member_of(seen: DeviceScan) -> ClusterMember | None:

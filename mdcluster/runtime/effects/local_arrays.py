@@ -85,6 +85,7 @@ class LocalArrays:
             spectator=self._spectator,
         )
         await run_steps(self._driver, steps, before_run)
+        self._disks.note_attached(state.uuid)
         device = self._driver.status(state.uuid).device if wanted and state.exclusive else ""
         await self._page_caches.drop_if_due(state, device)
 

@@ -122,6 +122,7 @@ class Host:
         number: int = 0,
         timing: Timing = TIMING,
         in_use: Mapping[DeviceId, DiskIdentity] | None = None,
+        **more,
     ) -> None:
         voters = tuple(Voter(f"n{i}", node) for i, node in enumerate(NODES))
         cluster = ClusterState(str(CLUSTER), "lab", voters)
@@ -139,6 +140,7 @@ class Host:
             lambda: self.entries,
             lambda: NOW_S,
             lambda: self._open() if in_use is None else in_use,
+            **more,
         )
         self.runs_array = False  # whether this node runs the array, so that md has the members open
 

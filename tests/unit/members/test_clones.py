@@ -15,7 +15,14 @@ from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.rules._copies import importing
 from mdcluster.core.rules._copies.records import Copies
-from mdcluster.core.rules._copies.twins import Clone, Original, Sighting, Undecided, identify
+from mdcluster.core.rules._copies.twins import (
+    Answer,
+    Clone,
+    Original,
+    Sighting,
+    Undecided,
+    identify,
+)
 from mdcluster.core.rules.hints import restore_mirror_hint
 from mdcluster.handlers._clone_monitor import clone_waits
 from mdcluster.members import _overwriting
@@ -54,7 +61,7 @@ async def build(host, verb, *args, **more):
     ],
 )
 def test_which_twin_is_the_member(named, others, found):
-    assert identify(named, others, is_in_use=True) == found
+    assert identify(named, others, Answer(), is_in_use=True) == found
 
 
 async def test_a_clone_is_reported_and_erased_but_never_taken_for_the_member(tmp_path):
@@ -151,6 +158,23 @@ async def test_the_advice_after_wipefs_is_accepted(tmp_path):
     with pytest.raises(RequestError) as refused:
         await build(host, Verb.CREATE, "data", 1, 2, blank, run=True)
     assert list(map(str, refused.value.refusal.cures)) == ["mdcadm --forget data"]
+
+
+@pytest.mark.parametrize("verb", [Verb.FAIL, Verb.REMOVE])
+@pytest.mark.parametrize("wiped_at", [4096, 256 << 10], ids=["superblock", "cluster area"])
+async def test_a_stopped_array_keeps_its_only_intact_member(tmp_path, verb, wiped_at):
+    host, state, (a, b) = await mirror(tmp_path)
+    shutil.copy(a, f"{a}-clone")
+    host.set_entry(stop := kit.entry(kit.state_after(state, StopArray(ARRAY)), 3))
+    await host.members.write_superblocks(stop)
+    host.members.registry.forget(kit.device(0))
+    assert await build(host, verb, "data", a)
+    with open(b, "r+b") as file:
+        file.seek(wiped_at)
+        file.write(bytes(8192))
+    with pytest.raises(RequestError, match="last intact copy"):
+        await build(host, verb, "data", a, force=True)
+    assert await build(host, verb, "data", b)
 
 
 def test_a_paused_array_is_resumed_before_a_re_add():

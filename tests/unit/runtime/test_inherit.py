@@ -197,6 +197,9 @@ class FakeMembers:
     async def paths_of(self, state: ArrayState) -> dict[DeviceId, str]:
         return {}
 
+    def note_attached(self, array):
+        pass
+
     async def clear_own_slot(self, state: ArrayState, index: int) -> str:
         self.cleared.append(index)
         return ""

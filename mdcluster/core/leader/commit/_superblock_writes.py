@@ -22,7 +22,7 @@ from mdcluster.core.model.ids import (
     ZERO_VERSION,
     Incarnation,
 )
-from mdcluster.core.rules._copies import verdicts, views
+from mdcluster.core.rules._copies import twins, verdicts, views
 
 SUPERBLOCK_TIMER = "project"
 SUPERBLOCK_RETRY_MAX_MS = 8_000
@@ -38,10 +38,12 @@ class SuperblockWrites(Part):
         self.outages = SuperblockOutages(shared.env)
         # For each array whose newest commit starts it on a node: the nodes that may write instead.
         self._deputies: dict[str, tuple[Incarnation, ...]] = {}
+        self._previous_runners: dict[str, tuple[Incarnation, ...]] = {}  # before the newest commit
         self._pacer = _superblock_pacer.SuperblockPacer(shared.env, slots.has_backlog)
 
     def note_commit(self, before: object, state: object) -> None:
         if isinstance(before, ArrayState) and isinstance(state, ArrayState):
+            self._previous_runners[state.uuid] = before.running
             starts = not set(state.running) <= set(before.running)
             if starts and self.env.me not in state.running:
                 self._deputies[state.uuid] = before.running or state.running
@@ -177,8 +179,20 @@ class SuperblockWrites(Part):
         if self._seeks_deputy(state, ev):
             missed = " or ".join(m.device for m in views.unproven_members(state, ev.written))
             return f"a starting node could not tell {missed} from its clone"
+        has_sought = unrecorded or state.uuid in self._deputies
+        if not has_sought and self._seeks_runner(state, ev):
+            return "the writer sees a clone in place of a member"
         self._deputies.pop(state.uuid, None)
+        self._previous_runners.pop(state.uuid, None)
         return ""
+
+    def _seeks_runner(self, state: ArrayState, ev: SuperblocksWritten) -> bool:
+        """Seek a writer whose commit outdates the clones. Return whether the commit waits."""
+        if not (cloned := twins.cloned_members(state, ev.failed)):
+            return False
+        runners = self._previous_runners.get(state.uuid) or state.running
+        wanted = replace(state, members=cloned, running=runners)
+        return self.hooks.seek_write_path(wanted, ev.version)
 
     def _seeks_deputy(self, state: ArrayState, ev: SuperblocksWritten) -> bool:
         """Seek a writer for a start that has missed a member. Return whether the start waits."""

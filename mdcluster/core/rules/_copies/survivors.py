@@ -4,13 +4,14 @@
   An idle array does not notice that its last current member is gone.
 * If the source is lost afterwards, a re-added member still has every block, each old or current.
   It may then stand in for the source, on request.
+* No command takes the only intact copy out of a stopped array, where no node fails a damaged one.
 * Only a current copy keeps an array from being forgotten, so no older one has to be erased first.
 """
 
 from collections.abc import Collection, Container
 
 from mdcluster.core.model.array import MemberState
-from mdcluster.core.model.cures import Hint
+from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules._copies.records import Content, Copies
@@ -36,6 +37,22 @@ def target_refusal(copies: Copies, target: str, since_ms: int) -> Reason | None:
         f"{target} may be the best surviving copy of {state.name}, so it is left as it is: the "
         f"current data on {', '.join(unread)} cannot be read",
         Hint("restore access and try again; ", last_copy_lost_hint(state.name)),
+    )
+
+
+def failure_refusal(copies: Copies, device: DeviceId) -> Reason | None:
+    """Refuse to fail an intact member whose mirrors are in sync on record, but damaged or gone."""
+    state, copy = copies.state, copies.get(device)
+    damaged = [one.device for one in copies if one.content is Content.OVERWRITTEN]
+    if copy is None or not copy.is_usable or copies.can_spare(device):
+        return None
+    if not survives_without(state, device):
+        return None  # The writer refuses that, with its own advice.
+    return Reason(
+        Code.LAST_COPY,
+        f"{state.name}: cannot set {device} faulty: it has the last intact copy of some data; "
+        f"overwritten, outdated or not found on this node: {', '.join(damaged)}",
+        Hint("restore access, or run ", mdcadm(state.name, "--fail", *damaged), " instead"),
     )
 
 

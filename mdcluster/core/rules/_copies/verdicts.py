@@ -18,11 +18,15 @@ class _Verdict(Reason):
         return type(self), (str(self),)
 
 
-@final
 class Unreachable(_Verdict):
     """The disk was not found or did not answer. It may return with its data."""
 
     CODE = Code.UNAVAILABLE
+
+
+@final
+class OnlyClone(Unreachable):
+    """The disk that was found passes for the member, but the array runs on another disk."""
 
 
 @final

@@ -1,0 +1,133 @@
+"""A writer that does not run an array asks its owner which disks are the members."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from mdcluster.core.model.changes import DeviceClaim, StopArray
+from mdcluster.core.rules._copies.erasing import at_path_only
+from mdcluster.core.rules._copies.twins import Clone, Original
+from mdcluster.core.rules._copies.verdicts import OnlyClone, Unreachable
+from mdcluster.errors import MdclusterError
+from mdcluster.members.discovery.device_scan import scan_device
+from mdcluster.members.slots import area_layout
+from tests.unit.members import kit
+from tests.unit.members.kit import ARRAY, Host
+
+DEVICE = kit.device(0)
+
+
+class Pair:
+    """Node 1 runs a mirror. The writer has its own paths, and a snapshot of the first member."""
+
+    async def set_up(self, folder):
+        self.luns, self.dev, self.is_connected = folder / "luns", folder / "dev", True
+        self.luns.mkdir()
+        self.dev.mkdir()
+        self.owner = Host(self.luns, 1, call_node=self.call)
+        create = kit.create_request(*(kit.image(self.luns, name) for name in "ab"), clean=True)
+        await self.owner.create(create)
+        self.state = kit.state_after(None, create, runners=kit.INCARNATIONS[1:2])
+        self.owner.runs_array = True
+        self.owner.members.note_attached(ARRAY)
+        assert await self.commit(self.owner, self.state, 3) == {}
+        self.member, self.clone = self.dev / "a", Path(shutil.copy(self.luns / "a", self.dev / "s"))
+        (self.dev / "b").symlink_to(self.luns / "b")
+        self.restart_writer()
+        return self
+
+    def restart_writer(self):
+        self.writer = Host(self.dev, call_node=self.call, path_cache=self.dev.parent / "cache")
+        self.writer.entries = self.owner.entries
+
+    def restore_path(self):
+        self.member.symlink_to(self.luns / "a")
+
+    async def call(self, node, _method, argument, _deadline_s):
+        if not self.is_connected or node != kit.NODES[1]:
+            raise MdclusterError("its daemon is not connected")
+        return await self.owner.members.mark_member(kit.NODES[0], argument)
+
+    async def commit(self, host, state, seq=4):
+        host.set_entry(entry := kit.entry(state, seq))
+        _, failed = await host.members.write_superblocks(entry)
+        return {device: type(verdict) for device, verdict in failed}
+
+    async def erase(self, path):
+        return await self.writer.members.erase(ARRAY, at_path_only(DEVICE), str(path), True)
+
+
+@pytest.fixture
+async def pair(tmp_path):
+    return await Pair().set_up(tmp_path)
+
+
+async def test_the_member_is_not_taken_for_the_clone_after_an_outage(pair):
+    disks, member, clone = pair.writer.members, str(pair.member), str(pair.clone)
+    await disks.present()
+    pair.restore_path()
+    pair.is_connected = False
+    for path in (member, clone):
+        assert "has said which disk" in await pair.erase(path)
+        problem, _ = await disks.write_nonces(2, ARRAY, [kit.new_member(path, 2, -1)], True)
+        assert "has said which disk" in problem
+    pair.is_connected = True
+    assert "is a member" in await pair.erase(member)
+    scans = await disks.look([member, clone])
+    assert [seen.twin for seen in scans.values()] == [Original(), Clone(member)]
+    assert await pair.erase(clone) == ""
+    assert [scan_device(path).device for path in (member, clone)] == [DEVICE, None]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_nothing_is_written_to_a_clone_and_the_member_is_found_again(pair, restarts):
+    with pair.clone.open("r+b") as file:
+        file.seek(area_layout(pair.state).slot_offset_bytes(5))
+        file.write(b"bits")
+    before = pair.clone.read_bytes()
+    found = await pair.writer.members.prepare([DeviceClaim(DEVICE, "", b"")])
+    assert "is a clone" in dict(found.missing)[DEVICE]
+    if restarts:
+        pair.restart_writer()
+    assert "is a clone" in await pair.writer.members.zero_slot(pair.state, 5)
+    assert "is a clone" in await pair.writer.members.probe(pair.state, DEVICE)
+    assert await pair.commit(pair.writer, pair.state) == {DEVICE: OnlyClone}
+    pair.restore_path()
+    await pair.writer.members.present()
+    assert await pair.commit(pair.writer, pair.state) == {}
+    assert pair.clone.read_bytes() == before
+
+
+async def test_the_owner_answers_until_its_disks_record_the_stop(pair):
+    pair.owner.runs_array, stopped = False, kit.state_after(pair.state, StopArray(ARRAY))
+    assert await pair.commit(pair.writer, stopped) == {DEVICE: OnlyClone}
+    assert await pair.commit(pair.owner, stopped) == {}
+    shutil.copy(pair.luns / "a", pair.clone)  # A stopped array may move to new LUNs.
+    await pair.writer.members.present()
+    assert await pair.commit(pair.writer, pair.state, 5) == {}
+
+
+async def test_without_the_owner_commits_reach_all_disks_but_known_clones(pair):
+    assert "is a clone" in await pair.writer.members.probe(pair.state, DEVICE)
+    pair.is_connected = False
+    assert await pair.commit(pair.writer, pair.state) == {DEVICE: OnlyClone}
+
+
+async def test_another_disk_gets_no_commit_while_the_owner_may_yet_answer(pair):
+    pair.restore_path()
+    hidden = pair.clone.rename(pair.dev.parent / "unmapped")
+    assert await pair.writer.members.probe(pair.state, DEVICE) == ""
+    hidden.replace(pair.member)
+    pair.owner.members.registry.forget(DEVICE)
+    assert await pair.commit(pair.writer, pair.state) == {DEVICE: Unreachable}
+
+
+async def test_an_owner_that_loses_its_member_does_not_turn_to_the_clone(pair):
+    pair.clone.rename(pair.luns / "s")
+    await pair.owner.members.present()
+    pair.owner.runs_array = False
+    (pair.luns / "a").rename(pair.member)
+    await pair.owner.members.present()
+    stopped = kit.state_after(pair.state, StopArray(ARRAY))
+    assert await pair.commit(pair.owner, stopped) == {DEVICE: OnlyClone}
