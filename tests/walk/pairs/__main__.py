@@ -135,11 +135,12 @@ def work(given, player, cases, taken):
                     return
                 case = cases[taken.value]
                 taken.value += 1
-            for _ in range(TRIES_TO_HOLD if len(case.steps) == 2 else 1):
+            is_pair = len(case.steps) == 2
+            for _ in range(TRIES_TO_HOLD if is_pair else 1):
                 verdict, text = player.play(case)
                 if verdict is not Verdict.NOT_HELD:
                     break
-            if verdict not in GOOD:
+            if verdict is Verdict.FAILED or (is_pair and verdict is Verdict.NOT_HELD):
                 print(f"{verdict.upper()} {case}: {text}\n  {again} --case {case}", flush=True)
             row = {"case": str(case), "verdict": verdict, "text": text, "options": options}
             with given.results.open("a") as file:

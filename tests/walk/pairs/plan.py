@@ -36,6 +36,8 @@ IMPOSSIBLE = (
     ({"write_in_flight"}, {"late_write"}, "the state and the event are the same"),
     (set(SYNCS), set(SYNCS), "an array runs one sync at a time"),
     (set(SYNCS), {"stopped", "read_only", "writer_elsewhere"}, "a sync needs the writer's array"),
+    ({"stopped"}, {"migrating", "writer_elsewhere"}, "a stopped array runs nowhere"),
+    ({"split_off"}, {"growing"}, "an array with a split mirror keeps its size"),
     (GARBLING, GARBLING | {"unreadable", "growing"}, "both states overwrite the same blocks"),
 )
 """A case cannot occur if it has a name from each of a row's two sets."""
