@@ -14,6 +14,7 @@ from mdcluster.core.model.array import Member, MemberState
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel._bad_sectors import failed_reads, rewrites
 from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below
+from mdcluster.md.kernel._bad_sectors.rewrite_log import logged_rewrites
 from mdcluster.md.kernel._bad_sectors.syncs import may_hold_old_copy
 from mdcluster.md.kernel.array_watcher import ArrayWatcher
 from mdcluster.md.kernel.device.attached_member import AttachedMember
@@ -109,6 +110,54 @@ def test_a_mirror_that_is_away_proves_nothing(mirror, tmp_path):
 def test_a_rewrite_that_the_log_does_not_locate_fails_the_member(mirror, records):
     verifier, first, log, _ = mirror
     log[:] = records
+    verifier.verify()
+    assert verifier.diverged == {first}
+
+
+def failed(sector, at_s=0, array="md_a", disk="dm-0"):
+    return f"{at_s * 10**6},-;md/raid10:{array}: {disk}: rescheduling sector {sector}"
+
+
+def corrected(offset, at_s=0):
+    text = f"read error corrected (8 sectors at {OFFSET + offset} on dm-0)"
+    return f"{at_s * 10**6},-;md/raid10:md_a: {text}"
+
+
+def numbered(lines):
+    return [f"6,{number},{line}" for number, line in enumerate(lines)]
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        ([failed(512), corrected(0), corrected(16)], [512, 528]),
+        ([failed(512), failed(1024), corrected(8)], [520, 1032]),
+        ([failed(512), failed(128, disk="dm-2"), failed(0, array="md_b"), corrected(0)], [512]),
+        ([failed(512, disk="dm-1"), corrected(0)], [512]),
+        ([failed(512), corrected(0, 9000)], [512]),
+        ([*[failed(0)] * 10, failed(512, 9000), corrected(0, 9000)], [512]),
+        ([*(failed(512, at_s) for at_s in range(12)), corrected(0, 12)], [512]),
+        ([corrected(0)], None),
+        ([failed(512), corrected(0), corrected(0)], None),
+        ([*[failed(0, array="md_b")] * 9, failed(512), corrected(0)], None),
+    ],
+)
+def test_a_raid10_logs_a_rewrite_as_an_offset_in_a_failed_read(tmp_path, lines, expected):
+    stripes = Geometry(10, 4, 128, SIZE)
+    found = logged_rewrites(numbered(lines), "md_a", stripes, member(tmp_path, 0), -1)
+    assert ([lo for lo, _ in found.spans] if found.is_located else None) == expected
+
+
+def test_a_raid10_s_rewrite_is_compared_where_the_read_failed(mirror, tmp_path):
+    """md rewrites two pages of one read, and the daemon looks in between."""
+    verifier, first, log, repairs = mirror
+    verifier._array.md.geometry = Geometry(10, 4, 128, SIZE)
+    member(tmp_path, 1, (bytes(264 * 512) + b"new").ljust(SIZE * 512, b"\0"))
+    *log[:], second = numbered([failed(512), corrected(0), corrected(8)])
+    verifier.verify()
+    assert (verifier.diverged, repairs) == (set(), [((512, 520),)])
+    log.append(second)
+    first.dir.errors += 8
     verifier.verify()
     assert verifier.diverged == {first}
 

@@ -2,7 +2,7 @@
 
 Guarantee: a member stays in use only if each rewritten sector equals a mirror's.
 
-md stops only this host's writes for a rewrite (raid1.c, fix_read_error), so it can undo another
+md stops only this host's writes for a rewrite (fix_read_error), so it can undo another
 host's write to the very sector that is being read. Each rewrite is therefore compared twice: at
 once, and after a repair of its range has drained the writes that other hosts had in flight.
 
@@ -12,7 +12,6 @@ difference.
 """
 
 import logging
-import re
 import time
 from collections import deque
 from collections.abc import Callable
@@ -24,7 +23,8 @@ from typing import Final
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.md.kernel._bad_sectors.locations import array_ranges, pages
+from mdcluster.md.kernel._bad_sectors.locations import pages
+from mdcluster.md.kernel._bad_sectors.rewrite_log import LoggedRewrites, logged_rewrites
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.parts.read_errors import kernel_log
@@ -125,37 +125,27 @@ class Rewrites:
         bad_blocks, name = self._array.bad_blocks, member.dir.name
         # A sync counts its own rewrites too, without logging them. All writes are suspended there.
         in_sync = bad_blocks.sync_window is not None or member in bad_blocks.counted_in_sync
-        newest, extents = self._logged(member)
-        located = self._located.get(name, 0) + sum(length for _, length in extents)
-        spans = array_ranges(self._array.md.geometry, member, extents)
-        if (located < sectors and not in_sync) or self._differs(member, spans):
-            return False
-        self._last_records[name], self._located[name] = newest, max(located - sectors, 0)
-        self._note(member, spans)
-        return True
+        logged = self._logged(member)
+        located = self._located.get(name, 0) + logged.sectors
+        is_located = logged.is_located and (located >= sectors or in_sync)
+        passes = is_located and not self._differs(member, logged.spans)
+        self._last_records[name] = logged.last_record
+        self._located[name] = max(located - sectors, 0) if passes else 0
+        if passes and logged.spans:
+            self._note(member, logged)
+        return passes
 
-    def _note(self, member: AttachedMember, spans: Ranges) -> None:
-        if spans:
-            text = "%s could not read %d sectors; md has rewritten them from a mirror"
-            log.warning(text, member.path, ranges.total_sectors(spans))
-        if spans and self._is_shared:
-            self._undrained.append(_Rewrite(member, spans))
-            self._request_repair(spans)
+    def _note(self, member: AttachedMember, logged: LoggedRewrites) -> None:
+        text = "%s could not read %d sectors; md has rewritten them from a mirror"
+        log.warning(text, member.path, logged.sectors)
+        if self._is_shared:
+            self._undrained.append(_Rewrite(member, logged.spans))
+            self._request_repair(logged.spans)
 
-    def _logged(self, member: AttachedMember) -> tuple[int, list[tuple[int, int]]]:
-        """Return the last record's number, and (first, length) of the member's new rewrites."""
+    def _logged(self, member: AttachedMember) -> LoggedRewrites:
         time.sleep(LOG_DELAY_S)
-        pattern = re.compile(
-            rf"[0-7],(\d+),[^;]*;md/raid10?:{re.escape(self._array.md.dir.name)}: (?:active with|"
-            rf"read error corrected \((\d+) sectors at (\d+) on {member.dir.name}\))"
-        )
-        newest, extents = self._last_records.get(member.dir.name, -1), list[tuple[int, int]]()
-        for found in map(pattern.match, kernel_log()):
-            if found and int(found[1]) > newest:
-                newest = int(found[1])
-                # Records before the array's start belong to an earlier array of that name.
-                extents = [*extents, (int(found[3]), int(found[2]))] if found[2] else []
-        return newest, extents
+        md, after = self._array.md, self._last_records.get(member.dir.name, -1)
+        return logged_rewrites(kernel_log(), md.dir.name, md.geometry, member, after)
 
     def _differs(self, member: AttachedMember, spans: Ranges) -> bool:
         pieces = pages(self._array.md.geometry, spans)
