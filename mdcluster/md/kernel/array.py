@@ -473,6 +473,8 @@ class KernelArray:
         self.md.rejects_writes = not self.md.read_only and self.md.dir.state == "readonly"
         self.ranges.requested_sectors = (0, self.md.geometry.array_sectors)
         self.quiesced = False
+        if read_attribute(self.md.dir.path, "last_sync_action") not in ("", "none", "idle"):
+            self.reads.note_md_sync()
         self.reads.passed_over = passed_over(copies := Copies(committed))
         if committed.level == 10 and distrusted(copies):  # Pinning could select the damaged copy.
             self.reads.pinned = must_pin(committed, frozenset())

@@ -149,6 +149,7 @@ class KernelDriver:
         await self.add_gates(array)
 
     async def add_gates(self, array: ArrayId) -> None:
+        await self._arrays[array].syncs.rewind_position()
         await self._arrays[array].members.add_gates(may_create=self._gates.may_create())
 
     async def remove(self, array: ArrayId, device: DeviceId) -> None:
@@ -223,7 +224,9 @@ class KernelDriver:
         return await self._arrays[array].syncs.slide(hi_sectors, lead_sectors)
 
     async def stop_sync(self, array: ArrayId) -> None:
-        await self._arrays[array].syncs.stop()
+        syncs = self._arrays[array].syncs
+        await syncs.stop()
+        await syncs.rewind_position()
 
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
         running = self._arrays[array]

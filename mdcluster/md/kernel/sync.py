@@ -202,6 +202,7 @@ class KernelSync:
         return frozenset(member.device for member in self._array.table.members_with_role)
 
     def _start_in_md(self, _: Permit) -> None:
+        self._array.reads.note_md_sync()
         self._array.freezer.disable_refreeze()
         self._array.roles.prevent_auto_recovery()
         put = self._array.md.dir.write

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model.array import ArrayState, BitmapMode, MemberState, SyncKind
+from mdcluster.core.model.array import ArrayState, BitmapMode, MemberState, RepairPolicy, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel.device.array_device import kernel_version
@@ -285,6 +285,32 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.write(0, DATA)
         assert not any(lab.image(stranger).read_bytes())
         assert len(list(Path("/sys/block/md_data/md").glob("dev-*"))) == 2
+
+    @pytest.mark.parametrize("then", ["end", "failure", "takeover", "copy"])
+    async def test_a_raid10_pins_reads_below_its_last_sync_position(self, lab, then):
+        state, spare = array(level=10, disks=4), member(5, MemberState.SPARE, -1)
+        await lab.start(state)
+        await lab.driver.add(ARRAY, spare, lab.path(spare.device))
+        await lab.driver.pin_reads(ARRAY, False)
+        await lab.start_sync(SyncKind.CHECK, 0)
+        await lab.driver.limit_sync(ARRAY, SIZE_SECTORS if then == "end" else SIZE_SECTORS // 2)
+        lab.put(device(1), 0, damage := b"x" * SIZE_SECTORS * SECTOR)
+        if then == "takeover":
+            await inherit_with_new_driver(lab, state, "md_data")
+        if then == "failure":
+            await lab.driver.fail(ARRAY, device(3))
+        await lab.driver.stop_sync(ARRAY)
+        if then in ("takeover", "failure"):
+            await lab.driver.unblock(ARRAY, device(3))
+            await lab.driver.activate(ARRAY)
+        if then == "copy":
+            await lab.start_sync(SyncKind.REPAIR, 0, RepairPolicy(trusted=device(0)))
+        await lab.driver.pin_reads(ARRAY, True)
+        for _ in range(5):
+            assert (await lab.read(0, len(damage))).count(b"x") == 0
+        assert lab.data_of(device(1)) == damage
+        slots = Path("/sys/block/md_data/md").glob("rd*/state")
+        assert not any("spare" in one.read_text() for one in slots)
 
     async def test_a_half_assembled_array_does_not_block_a_new_daemon(self, lab: KernelLab) -> None:
         await lab.assemble(array())

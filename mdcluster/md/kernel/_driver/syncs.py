@@ -11,6 +11,7 @@ from mdcluster.core.rules.sync.bad_sectors import range_in_repair
 from mdcluster.core.rules.sync.crash_repair import is_repairing
 from mdcluster.md import driver as md
 from mdcluster.md.kernel._driver.calls import Calls, log
+from mdcluster.md.kernel._sync_position import is_rewind_due, rewind
 from mdcluster.md.kernel._thin_copy import has_thin_target
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.sync import KernelSync
@@ -81,6 +82,7 @@ class Syncs:
         if kind is SyncKind.RECOVER and sources.intersection(self._unwritable):
             # Copy in user space. md would rewrite the source's bitmap, and abort at the error.
             array.bad_blocks.recovery_source_failed = True
+        await self.rewind_position()
         sync = KernelSync(
             array, kind, position_sectors, check, scrub, is_crash_repair=self._is_crash_repair
         )
@@ -107,6 +109,14 @@ class Syncs:
             await self._stop_copying(sync)
             if self.current is sync:
                 self.current = None
+
+    async def rewind_position(self) -> None:
+        """Let a raid10 pin all reads again. If that must wait, the next commit tries again."""
+        try:
+            if is_rewind_due(self._array):
+                await self._calls.run(partial(rewind, self._array))
+        except (md.DriverError, IoTimeoutError) as error:
+            log.warning("array %s: cannot pin all reads yet: %s", self._array.md.name, error)
 
     async def _stop_copying(self, sync: KernelSync) -> None:
         """Stop the sync. Raise HungError if md hangs, because all other nodes are waiting."""

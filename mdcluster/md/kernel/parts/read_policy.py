@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
@@ -27,16 +27,29 @@ class ReadPolicy:
     avoided_members: frozenset[DeviceId] = frozenset()  # A raid1 reads these only as a last resort.
     blocked: bool = False  # A spectator's read lease has ended, so reads fail (`read_only.py`).
     passed_over: frozenset[DeviceId] = frozenset()  # A raid1 avoids these even while pinned.
+    # This raid10 cannot pin the reads below md's last sync position (`_sync_position.py`).
+    has_old_sync_position: bool = field(default=False, init=False)
+    _md_runs_sync: bool = field(default=False, init=False)
+
+    def note_md_sync(self) -> None:
+        """Record that md itself runs a sync, or has run one for an earlier daemon."""
+        self._md_runs_sync = True
+        self.has_old_sync_position = self.md.state.level == 10 and kernel_version() < (6, 12)
+
+    def note_rewound(self) -> None:
+        self.has_old_sync_position = False
+        self.apply()
 
     def apply(self) -> None:
         """Pin reads to the best in-sync member, or balance them over all members. A raid10 is
-        pinned by `resync_start`, above which it reads its first copy (raid10.c, read_balance). A
-        running sync sets that value to its own position. On Linux 6.12 a raid1 would then read even
+        pinned by `resync_start`, above which it reads its first copy (raid10.c, read_balance).
+        md owns that value while it runs a sync itself. On Linux 6.12 a raid1 would then read even
         a recovering member (raid1.c, choose_first_rdev), so its other members become write-mostly
         instead. That includes recovering members, which md reads below the recovery position."""
         self.admission.run_or_postpone("pin", self._set_write_mostly)
         self.set_read_error_policy()
-        if not self.freezer.syncing:
+        self._md_runs_sync &= self.freezer.syncing
+        if not (self.freezer.syncing if self.md.state.level == 1 else self._md_runs_sync):
             pinned = self.pinned and self.md.state.level != 1
             self.md.dir.write("resync_start", 0 if pinned else "none")
 
