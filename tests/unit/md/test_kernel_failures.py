@@ -859,6 +859,19 @@ async def test_a_gate_is_released_while_an_earlier_hasten_still_waits(md, tmp_pa
     gate.device.fail_io.assert_called_once()
 
 
+def test_gates_are_released_although_another_program_holds_md_s_lock(md, tmp_path, monkeypatch):
+    """`mdadm --stop` keeps the lock until its bitmap write has failed at the error gate."""
+    monkeypatch.setattr("mdcluster.md.kernel.parts.member_failures._LOCK_WAIT_S", 0)
+    found, io_failed, got_lock = md.kernel_array(tmp_path), Event(), []
+    gate = ErrorGate(Disk("/dev/x", (7, 1)), MagicMock(), GatePolicy(), GatePosition.CLOSED)
+    gate.wake_thread, gate.device.fail_io = lambda: None, io_failed.set
+    gate.handle(GateEvent.COMMITTED_FAULTY)
+    found.table.members[device(1)].gate = gate
+    found.md.set_faulty = lambda _: got_lock.append(io_failed.wait(TIMEOUT_S))
+    found.failures.stop_waiting_for_io(frozenset([device(1)]), applied_everywhere=True)
+    assert got_lock == [True]
+
+
 async def test_postponed_gates_are_reported_missing_and_added_later(md, tmp_path, monkeypatch):
     found, gates, upgraded = md.kernel_array(tmp_path), ErrorGates(GatePolicy()), Event()
     found.table.gates, found.roles.reattach, found.admission.writes_allowed = (

@@ -4,7 +4,7 @@ import asyncio
 import mmap
 import os
 import threading
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -16,11 +16,14 @@ from mdcluster.blockdev import read_attribute
 from mdcluster.core.model.array import MemberState, SyncKind
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel import _deletion
+from mdcluster.md.kernel._bad_sectors.rewrite_log import logged_rewrites
 from mdcluster.md.kernel.error_gates.device import GateDevice
 from mdcluster.md.kernel.error_gates.state import GatePolicy
 from mdcluster.md.kernel.linux.dm import DmDevice
 from mdcluster.md.kernel.linux.sysfs import SYS
+from mdcluster.md.kernel.parts.read_errors import kernel_log
 from mdcluster.md.kernel.selftest_fixtures import BLOCK, write
+from mdcluster.md.raid import geometry_of
 from mdcluster.members.discovery.device_scan import candidate_paths
 from tests.unit.md.driver_suite import (
     ARRAY,
@@ -609,3 +612,57 @@ async def test_scans_find_the_members_and_not_their_gates(lab):
         "gate" in p for p in probed
     )
     assert probed
+
+
+@pytest.mark.parametrize("lost", [(1,), (1, 3)], ids=["one", "two"])
+@pytest.mark.parametrize("verb", ["--stop", "--readonly"])
+async def test_stock_mdadm_ends_although_its_bitmap_write_waits_at_a_gate(lab, verb, lost):
+    """mdadm holds md's lock meanwhile, and the array cannot be opened."""
+    state, devices = await started(lab, array(10, 4)), [member(n).device for n in lost]
+    Path("/sys/block/md_data/md/bitmap/time_base").write_text("600")  # The next bit stays set.
+    await lab.write(0, DATA)
+    for number in lost:
+        lab.disks.set(number, "dead")
+    running = asyncio.create_task(asyncio.to_thread(sh, "mdadm", verb, "/dev/md_data"))
+    for number, device in zip(lost, devices, strict=True):
+        await lab.wait_for_failure(device)
+        lab.driver.committed(state := with_member_failed(state, number))
+        await lab.driver.fail(ARRAY, device)
+    assert not running.done()
+    with suppress(DriverError):  # The array may be gone before md is told of the failure.
+        await lab.driver.release_gates(ARRAY, devices)
+    await asyncio.wait_for(running, TIMEOUT_S)
+    if verb == "--stop":
+        assert not await lab.driver.stop(ARRAY, force=True)
+        return
+    for number in lost:
+        await unblock_member(lab, number)
+    await lab.write(0, OLD)
+    assert faulty_in_md() == len(lost)
+
+
+@pytest.fixture
+def checksummed(bench):
+    """Disk 0 fails reads of sectors that changed behind its back, until they are rewritten."""
+    sh("modprobe", "dm-integrity")
+    options = f"2 meta_device:{bench.path(3)} internal_hash:crc32c"
+    table = f"0 {DATA_OFFSET_SECTORS + SIZE_SECTORS} integrity {bench.path(0)} 0 4 D {options}"
+    sh("dmsetup", "create", "checked", stdin=table)
+    sh("dmsetup", "mknodes")
+    bench.substitutes[0] = path = "/dev/mapper/checked"
+    sh("dd", "if=/dev/zero", f"of={path}", "bs=1M", "count=3", "oflag=direct")
+    yield
+    sh("dmsetup", "remove", "--retry", "checked")
+    bench.clear()
+
+
+@LEVELS
+async def test_the_kernel_log_locates_a_rewrite(checksummed, lab, level):
+    geometry = geometry_of(await started(lab, array(level, 3)))
+    lo = 6 * 128 + 16
+    lab.put(member(0).device, next(geometry.pieces(lo, lo + 8)).copies[0].offset_sectors, DATA)
+    assert await lab.read(lo * 512 - BLOCK, 2 * BLOCK) == bytes(2 * BLOCK)
+    first = lab.driver._arrays[ARRAY].array.table.members[member(0).device]
+    assert logged_rewrites(kernel_log(), "md_data", geometry, first, -1).spans == ((lo, lo + 8),)
+    await wait_until(lambda: not first.dir.errors)
+    assert not lab.failures()

@@ -8,7 +8,8 @@ faulty when its I/O has returned, or when all other nodes are about to do the sa
 
 import threading
 import time
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -32,6 +33,8 @@ BAD_BLOCKS_MAX = 512
 """The capacity of md's bad block list (MAX_BADBLOCKS of include/linux/badblocks.h)."""
 GATE_RELEASE_DELAY_S = 1.0
 """How long an error gate stays closed after a failure commit, so that other nodes close theirs."""
+_LOCK_WAIT_S = 3.0
+"""How long a failed member's error gate stays closed while md is being told of the failure."""
 
 
 @dataclass(eq=False)
@@ -155,11 +158,13 @@ class MemberFailures:
             if applied_everywhere or gated:
                 self.blocked_writes.unblock(failed)
             return
-        for member in members:
-            if member in gated:
+        with _releasing_gates_if_stalled(gated):
+            for member in gated:
                 self._fail_gated_io_early(member)
-            elif (
+        for member in members:
+            if (
                 member.failed
+                and member not in gated
                 and not member.gate_holds_io
                 and self._may_have_writes_in_flight(member)
             ):
@@ -168,10 +173,8 @@ class MemberFailures:
     def fail_io_that_md_awaits(
         self, failed: frozenset[DeviceId], *, applied_everywhere: bool
     ) -> None:
-        """Fail the I/O held at these members' error gates, if md awaits that I/O under its lock."""
-        for member in (
-            list(self.table.members.values()) if self.blocked_writes.md_awaits_failed_writes else ()
-        ):
+        """Fail the I/O held at these members' error gates, as md may await it under its lock."""
+        for member in self.table.members.values():
             gate = member.gate
             if (
                 gate
@@ -217,7 +220,8 @@ class MemberFailures:
         if member is None:
             return
         if member.gate and member.failed:
-            self._set_faulty_and_fail_io(member)
+            with _releasing_gates_if_stalled([member]):
+                self._set_faulty_and_fail_io(member)
             self.reads.set_read_error_policy()
         status = status_of(member)
         blocks_writes = not status.faulty and (status.blocked or status.unacknowledged_errors)
@@ -268,6 +272,27 @@ class MemberFailures:
                 member.dir.write("bad_blocks", f"{first} {length}")
             if not extents:
                 return
+
+
+@contextmanager
+def _releasing_gates_if_stalled(failed: Iterable[AttachedMember]) -> Iterator[None]:
+    """Fail the I/O of these unused members if the body takes long. It may need md's lock, which
+    a program such as `mdadm --stop` holds while its bitmap write waits at their error gates."""
+    gates = [member.gate for member in failed if member.gate]
+    ended = threading.Event()
+
+    def release() -> None:
+        if not ended.wait(_LOCK_WAIT_S):
+            for gate in gates:
+                with suppress(DriverError):  # The error gate is being removed.
+                    gate.fail_io_for_good()
+
+    if gates:
+        threading.Thread(target=release, name="release gates", daemon=True).start()
+    try:
+        yield
+    finally:
+        ended.set()
 
 
 def _disable_read_repair(faulty: AttachedMember) -> None:
