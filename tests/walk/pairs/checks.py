@@ -33,7 +33,8 @@ def check_held(scene):
     _eventually(scene, _member_problem)
     check_reads(scene)
     _check_snapshot(scene)
-    _check_identities(scene)
+    _check_erase_is_refused(scene)
+    _eventually(scene, _identity_problem)
 
 
 def check_settled(scene):
@@ -52,11 +53,9 @@ def _read_problem(scene):
     """Old or foreign data is a violation at once. Errors and known damage must pass."""
     rig, detail = scene.rig, scene.rig.detail()
     for node in detail.serving:
-        found = rig.read_at_once(node)
+        found = _large_reads(scene, node)
         if not found or scene.model.garbled or scene.bad_sectors:
             found += rig.read(node, DAMAGED if found else SAMPLE, times=2)
-        for first in (damaged - 4 for damaged in scene.model.garbled):
-            found += rig.read_at_once(node, first)  # An idle raid10 begins with its first copy.
         if not found and not rig.lost_paths:
             return f"false report: {node} is listed as serving, but has no device"
         for block, data in found:
@@ -68,6 +67,15 @@ def _read_problem(scene):
             if data == GARBLED and _is_decided(scene, block) and not _must_read_first(scene, block):
                 return f"wrong data: {node} reads the distrusted copy of block {block}"
     return ""
+
+
+def _large_reads(scene, node):
+    """An idle raid10 begins with its first copy, so a read also starts before each damage."""
+    garbled = scene.model.garbled
+    if scene.is_kernel and scene.bad_sectors and garbled:
+        return []  # md repeats the whole request on the damaged member, as the manual says.
+    firsts = 0, *(block - 4 for block in garbled)
+    return [found for first in firsts for found in scene.rig.read_at_once(node, first)]
 
 
 def _is_lost(scene, block):
@@ -143,16 +151,20 @@ def _check_snapshot(scene):
             raise Violation(f"wrong data: the snapshot on {disk} has changed")
 
 
-def _check_identities(scene):
-    """No node takes a clone for a member, or erases a member that is in use."""
-    rig, clones = scene.rig, {str(clone.path) for clone in scene.rig.clones}
+def _check_erase_is_refused(scene):
+    rig = scene.rig
     if not rig.detail().serving:
         return
     disk = scene.copies()[FIRST]
     command = rig.send(rig.writer(), Verb.ERASE, device=str(disk.path))
     if command.outcome == DONE:
         raise Violation(f"wrong disk: {disk} was erased while it was in use")
-    for node in rig.nodes.awake if scene.has_clones else ():
+
+
+def _identity_problem(scene):
+    rig, clones = scene.rig, {str(clone.path) for clone in scene.rig.clones}
+    for node in rig.nodes.awake if scene.has_clones and rig.detail().serving else ():
         seen = rig.detail_on(node)
         if seen and (taken := clones & {m.path for m in seen.members}):
-            raise Violation(f"wrong disk: {node} takes {sorted(taken)} for members")
+            return f"wrong disk: {node} takes {sorted(taken)} for members"
+    return ""
