@@ -115,3 +115,14 @@ def test_a_scheduled_check_keeps_to_its_window_and_passes_a_stuck_sync(host):
     assert host.scheduled(code=1) == {"r": "failed", "s": "not_due"}
     host.run("--resume r")
     host.until_detail_has("Last Check")
+
+
+def test_a_scheduled_check_does_not_replace_a_repair(host):
+    host.run("--stop s")
+    host.run(f"--action=repair --trust={host.cluster.images}/r1 r")
+    host.run("--pause r")
+    assert "repair is unfinished" in host.run("--scheduled-check", code=1)
+    host.run("--resume r")
+    with patch.object(_check_run, "STUCK_AFTER_S", 0):
+        assert host.scheduled(code=1) == {"r": "failed"}
+    assert "repair is replaced" not in host.run("--history r")

@@ -48,6 +48,8 @@ class CheckRun:
             if not (busy := self._syncing_array()):
                 break
             self._wait(busy)
+        if _has_open_repair(self._detail(name)):  # A check would cancel it, and end its trust.
+            return "failed", "not checked: a repair is unfinished; see mdcadm --why"
         started_s = 0 if resumes else int(time.time())
         args = ActionArgs(new_proposal_id(), name, SyncActionName.CHECK)
         self._client.call(Verb.ACTION, args._replace(until_s=self._until_s, resume=resumes))
@@ -110,6 +112,12 @@ def _has_open_check(array: ArrayDetail) -> bool:
     return bool(
         work and work.kind is SyncKindName.CHECK and work.state is not UnfinishedState.ABANDONED
     )
+
+
+def _has_open_repair(array: ArrayDetail) -> bool:
+    if work := array.unfinished:
+        return work.kind is SyncKindName.REPAIR and work.state is not UnfinishedState.ABANDONED
+    return bool(array.sync and array.sync.kind is SyncKindName.REPAIR)
 
 
 def _is_postponed(array: ArrayDetail) -> bool:

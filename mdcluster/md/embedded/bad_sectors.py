@@ -1,6 +1,7 @@
 """Bad sectors of an embedded array: reading around them and reporting them to the cluster."""
 
 from collections.abc import Callable
+from contextlib import nullcontext, suppress
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.ranges import Ranges
@@ -49,16 +50,18 @@ class BadSectors:
 
     async def read_copies(
         self, piece: Piece, unit_sectors: int, purpose: IoPurpose
-    ) -> list[tuple[AttachedMember, int, bytes]]:  # Raises OSError if a whole member fails.
-        """Return (member, sector, data) per in-sync copy. Bad sectors read as poison."""
+    ) -> list[tuple[AttachedMember, int, bytes]]:
+        """Return (member, sector, data) per in-sync copy. Bad sectors read as poison.
+        If a whole member fails, a sync gets OSError, and an application gets the other copies."""
         found = []
         for copy in piece.copies:
             for member in self._members.members_in_role(copy.role):
                 if member.readable:
                     at = member.sector_of(copy)
                     span = piece.lo_sectors, piece.hi_sectors
-                    data = await self.read_copy(member, at, span, unit_sectors, purpose)
-                    found.append((member, at, data))
+                    with suppress(OSError) if purpose is IoPurpose.DATA else nullcontext():
+                        data = await self.read_copy(member, at, span, unit_sectors, purpose)
+                        found.append((member, at, data))
         return found
 
     async def read_copy(

@@ -1,7 +1,7 @@
 """The copy loop for a resync, recovery, check or repair in the embedded driver.
 
 The loop copies batches of up to 1 MiB, two at a time, so that reads and writes overlap. Each batch
-is locked against local writes, read from the first in-sync member and written to its mirrors. Other
+is locked against local writes, read from the best in-sync member and written to its mirrors. Other
 nodes have suspended their writes, so the source cannot change during the copy. The I/O thread
 checks the write gate right before each write. An unresolved member failure stops all copying.
 

@@ -817,14 +817,17 @@ async def test_a_step_that_needs_a_dropped_member_says_so(lab):
         await lab.driver.take_in(ARRAY, [device(0)])
 
 
-async def test_a_distrusted_member_supplies_only_the_bad_sector_of_a_read(lab):
+@pytest.mark.parametrize("lost", [(), (2,)])
+async def test_a_distrusted_member_supplies_only_the_bad_sector_of_a_read(lab, lost):
     def first_sector_is_bad(access):
         if access.lo_sectors <= DATA_OFFSET_SECTORS < access.hi_sectors:
             raise OSError(errno.EIO, "bad sector")
 
     lab.put(device(0), 0, b"x" * 2 * BLOCK)
     lab.put(device(1), 0, b"g" * 2 * BLOCK)
-    await lab.start(array())
-    lab.driver.pass_over(ARRAY, frozenset({device(0)}))
+    await lab.start(array(disks=2 + len(lost)))
+    lab.driver.pass_over(ARRAY, frozenset(map(device, (0, *lost))))
+    for number in lost:
+        lab.break_reads(device(number))
     lab.add_hook(device(1), first_sector_is_bad, Direction.READ)
     assert (await lab.read(0, 2 * BLOCK))[::BLOCK] == b"xg"

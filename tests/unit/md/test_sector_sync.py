@@ -10,9 +10,10 @@ import mdcluster
 from mdcluster.core.local.read_pinning import must_pin
 from mdcluster.core.model._syncs import ScrubPhase
 from mdcluster.core.model.array import ActiveSync, MemberState, Mismatch, RepairPolicy, SyncKind
-from mdcluster.core.rules._copies.reads import members_to_avoid, sync_sources
+from mdcluster.core.model.changes import AdoptArray
+from mdcluster.core.rules._copies.reads import members_to_avoid, passed_over, sync_sources
 from mdcluster.core.rules._copies.records import Copies
-from mdcluster.core.rules.sync import mismatches
+from mdcluster.core.rules.sync import _scrubs, mismatches
 from mdcluster.md._sector_sync import SectorSync
 from mdcluster.md.driver import DriverError
 from mdcluster.md.salvage import PartialRead
@@ -155,6 +156,47 @@ def test_a_returning_members_data_is_saved_if_it_was_trusted(trusted, saved):
     assert bool(Scrub(copies=Copies(state)).rules(SyncKind.RECOVER).permit_copy((0, 1))) != bool(
         saved
     )
+
+
+def test_a_full_recovery_saves_a_trusted_members_data_however_much_it_differs():
+    state = mirror(2, last=NEW, scrub=unfinished_repair(1, phase=ScrubPhase.TRUSTED_LEFT))
+    assert sync(state, SyncKind.RECOVER, "x" * 128, "a" * 128)[1] == {1: "a" * 128}
+    assert not Scrub(copies=Copies(state)).rules(SyncKind.RECOVER).permit_filling_blank_members()
+
+
+@pytest.mark.parametrize(("role", "avoided"), [(1, (0,)), (0, (0, 2))])
+def test_reads_may_take_a_trusted_members_replacement_as_soon_as_it_is_in_sync(role, avoided):
+    new = {**NEW, "role": role, "replacement": True}
+    copies = Copies(replace(mirror(3, last=new, scrub=unfinished_repair(1)), raid_disks=2))
+    assert passed_over(copies) == set(members_to_avoid(copies, "")) == set(map(device, avoided))
+
+
+def test_a_repair_keeps_the_first_copy_where_the_trusted_member_has_none():
+    state = replace(array(10, 5), sync=ActiveSync(1, SyncKind.REPAIR, 0, trusted=device(1)))
+    rules = Scrub(mismatches.repair_policy(state), copies=Copies(state)).rules(SyncKind.REPAIR)
+    assert rules.choose(128, [(member(2), b"first"), (member(3), b"second")]) == b"first"
+
+
+@pytest.mark.parametrize("due", ["repair_sectors", "resync_sectors"])
+def test_a_recovery_after_a_crash_brings_the_data_that_applications_read(due):
+    """The returning member may become the first. It lacks a torn write, as does one source."""
+    state = mirror(3, last=RETURNING, scrub=unfinished_repair(None, phase=ScrubPhase.OVERRULED))
+    assert sync(replace(state, **{due: 0}), SyncKind.RECOVER, "n", "o", "o")[0] == list("non")
+
+
+@pytest.mark.parametrize(
+    ("dropped", "kept", "source"),
+    [
+        (None, unfinished_repair(1), 1),
+        (unfinished_repair(0), unfinished_repair(1), 1),
+        (unfinished_repair(1, phase=ScrubPhase.TRUSTED_LEFT), None, 0),
+    ],
+)
+def test_only_the_trust_of_the_kept_half_outlasts_a_fork(dropped, kept, source):
+    half = mirror(2, scrub=kept, active=False)
+    change = AdoptArray(half.uuid, half, (), 0)
+    state = _scrubs.follow(mirror(2, scrub=dropped), half, change, level=7)
+    assert sync_sources(state) == {device(source)}
 
 
 def test_the_repair_of_a_bad_sector_leaves_its_neighbour():

@@ -13,7 +13,9 @@ def distrusted(copies: Copies) -> frozenset[DeviceId]:
         mirrors = [one for one in copies if one.member.role in roles]
         best = max((_rank(one) for one in mirrors if one.is_usable), default=(False, False))
         found.update(one.device for one in mirrors if _rank(one) < best)
-    return frozenset(found)
+    # Reads must not fall back to a distrusted member as a trusted one's replacement takes over.
+    trusted_roles = {one.member.role for one in copies if one.is_trusted and one.is_usable}
+    return frozenset(found - {m.device for m in state.members if m.role in trusted_roles})
 
 
 def passed_over(copies: Copies) -> frozenset[DeviceId]:

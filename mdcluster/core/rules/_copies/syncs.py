@@ -14,13 +14,13 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from mdcluster.core.model import ranges
-from mdcluster.core.model.array import Member, RepairPolicy, SyncKind
+from mdcluster.core.model.array import ArrayState, Member, RepairPolicy, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.rules._copies.permits import Permit
 from mdcluster.core.rules._copies.reads import passed_over
 from mdcluster.core.rules._copies.records import Content, Copies
-from mdcluster.core.rules.geometry import mirror_sets, resync_sources
+from mdcluster.core.rules.geometry import mirror_sets, range_to_suspend, resync_sources
 
 GUARDED_MAX_SECTORS: Final = 64 * 2048
 """Larger differences, as after `--assume-clean`, must not keep an array from recovering."""
@@ -77,9 +77,22 @@ class SyncRules:
         """Whether a recovery overwrites no trusted data, and cannot change a majority."""
         assert self.copies is not None
         state = self.copies.state
-        if any(self._is_trusted(m) for m in state.writable if m not in state.in_sync):
-            return False
-        return all(len(x) <= 2 for x in mirror_sets(state.level, state.layout, state.raid_disks))
+        sets = mirror_sets(state.level, state.layout, state.raid_disks)
+        return not self._recovers_trusted(state) and all(len(roles) <= 2 for roles in sets)
+
+    def _recovers_trusted(self, state: ArrayState) -> bool:
+        return any(self._is_trusted(m) for m in state.writable if m not in state.in_sync)
+
+    @cached_property
+    def _voted(self) -> Ranges:
+        """The sectors in which a recovery votes. Where a resync or the repair after a crash is due,
+        an unlisted difference may be a torn write, and the target needs the data that was read."""
+        if self.copies is None:
+            return ()
+        state = self.copies.state
+        due = (x for x in (state.resync_sectors, state.repair_sectors) if x is not None)
+        torn = ranges.union(range_to_suspend(state, lo, state.size_sectors) for lo in due)
+        return ranges.union(self._listed, ranges.difference(self.disputed, torn))
 
     def worth_saving(self, target: Member) -> Ranges:
         """Return where a recovering member's data may be the best, rather than just outdated."""
@@ -103,7 +116,7 @@ class SyncRules:
 
     def holds_old_data(self, member: Member) -> bool:
         copy = self.copies.get(member.device) if self.copies else None
-        return copy is not None and copy.content is Content.OLD
+        return copy is not None and (copy.content is Content.OLD or copy.is_trusted)
 
     def permit_copy(self, span: Range) -> Permit | None:
         """Permit copying the source of the best `rank` over the others, without a look at them."""
@@ -117,12 +130,15 @@ class SyncRules:
 
     def permit_filling_blank_members(self) -> Permit | None:
         """Permit a blind recovery from the only member, as there is then nothing to choose."""
-        is_alone = self.copies is not None and len(self.copies.state.in_sync) == 1
+        if self.copies is None or self._recovers_trusted(self.copies.state):
+            return None
+        is_alone = len(self.copies.state.in_sync) == 1
         return Permit(self) if is_alone and self.kind is SyncKind.RECOVER else None
 
     def choose(self, sector: int, sources: Versions) -> bytes | None:
         """Return the data that in-sync members get, or None if no source can supply the sector."""
-        if self._passed_over:
+        # A trusted member's raid10 neighbour is no worse than its own other mirror.
+        if self._passed_over and not (self.policy.trusted and self.policy.by_majority):
             sources = sorted(sources, key=lambda one: self.rank(one[0]))
         return self._best(sector, sources, by_majority=self.policy.by_majority)
 
@@ -134,7 +150,7 @@ class SyncRules:
         In a tie it keeps its own side, or that of the member it replaces, so that the recovery
         gives no side a majority. An old version that no source shares may be outdated.
         """
-        if self.equalizes or not self.is_disputed((sector, sector + 1)):
+        if self.equalizes or not ranges.overlaps(self._voted, sector, sector + 1):
             return self.choose(sector, sources)
         ordered = sorted(sources, key=lambda one: (one[0].role != target.role, one[1] != old))
         return self._best(sector, ordered, by_majority=True)

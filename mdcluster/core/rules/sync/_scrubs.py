@@ -133,8 +133,9 @@ def _next_request(before: ArrayState, after: ArrayState, change: ArrayChange) ->
         return _new_request(after, sync, change.until_s)
     if isinstance(change, EndSync) and running(before):
         return None
-    is_other_half = isinstance(change, AdoptArray)
-    scrub = before.scrub if is_other_half else after.scrub or request_of(before)
+    if isinstance(change, AdoptArray):
+        return _request_of_kept_half(before.scrub, after)
+    scrub = after.scrub or request_of(before)
     if scrub and isinstance(change, EndSync):
         scrub = _with_trust_in_replacement(scrub, before, after)
     if scrub is None or not scrub.is_open:
@@ -143,9 +144,19 @@ def _next_request(before: ArrayState, after: ArrayState, change: ArrayChange) ->
         return replace(scrub, position_sectors=sync.position_sectors)
     if after.released or (isinstance(change, CancelScrub) and not change.background):
         return replace(scrub, phase=ScrubPhase.CANCELLED)
-    phase = ScrubPhase.MEMBERS_CHANGED if is_other_half else _hazard(scrub, before, after)
+    phase = _hazard(scrub, before, after)
     position = min(scrub.position_sectors, geometry.sync_end_sectors(after))
     return replace(scrub, position_sectors=position, phase=phase or scrub.phase)
+
+
+def _request_of_kept_half(dropped: Scrub | None, half: ArrayState) -> Scrub | None:
+    """Only the kept half of a fork knows which of its members has the best data."""
+    if half.scrub and any(half.scrub.trusts(member.number) for member in half.in_sync):
+        return half.scrub
+    if dropped is None or dropped.phase is ScrubPhase.CANCELLED:
+        return dropped
+    position = min(dropped.position_sectors, geometry.sync_end_sectors(half))
+    return replace(dropped, position_sectors=position, phase=ScrubPhase.MEMBERS_CHANGED)
 
 
 def _with_trust_in_replacement(scrub: Scrub, before: ArrayState, after: ArrayState) -> Scrub:
