@@ -4,8 +4,8 @@ import threading
 from concurrent.futures import Future, wait
 from functools import partial
 
-from mdcluster.control.arrays import ArrayDetail
-from mdcluster.control.verbs import ArrayArgs, Verb
+from mdcluster.control.arrays import ArrayDetail, ArrayList
+from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
 from tests.timings import TIMEOUT_S
 from tests.walk.admin import DONE
 from tests.walk.copies.daemon import BLOCK_BYTES
@@ -89,6 +89,16 @@ class HoldingRig(Rig):
             return Rig.send(self, self.nodes.listening[0], verb, **args).outcome == DONE
 
         self.until(f"{verb} succeeds", succeeds)
+
+    def detail(self):
+        """Leave out a node that only syncs an array without an owner, as it offers no device."""
+        detail = super().detail()
+        if detail and detail.exclusive and detail.running:
+            seen = self.admin.query(detail.running[0], Verb.ARRAYS, NoArgs(), ArrayList)
+            arrays = seen.arrays if isinstance(seen, ArrayList) else ()
+            if any(array.unowned for array in arrays if array.name == self.name):
+                return detail._replace(running=(), serving=())
+        return detail
 
     def detail_on(self, node):
         found = self.admin.query(node, Verb.DETAIL, ArrayArgs(self.name), ArrayDetail)
