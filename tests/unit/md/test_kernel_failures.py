@@ -840,6 +840,18 @@ def test_a_pause_closes_all_gates_before_it_waits_for_a_member(md, tmp_path):
     assert calls == ["close"] * 2 + ["suspend_park_device", "park_queued_io"] * 2
 
 
+def test_a_gate_is_not_removed_while_its_thread_swaps_a_table(monkeypatch):
+    monkeypatch.setattr("mdcluster.md.kernel.error_gates.gates.REMOVE_WAIT_S", TIMEOUT_S)
+    gate = ErrorGate(Disk("/dev/x", (7, 1)), MagicMock(), GatePolicy(), GatePosition.CLOSED)
+    swapping, removed, overlaps = Event(), Event(), []
+    gate.device.fail_parked_io = lambda: (swapping.set(), overlaps.append(removed.wait(0.1)))
+    gate.device.remove = removed.set
+    gate.fail_io_for_good()
+    assert swapping.wait(TIMEOUT_S)
+    ErrorGates(GatePolicy()).remove(gate)
+    assert removed.is_set() and set(overlaps) == {False}
+
+
 async def test_a_gate_is_released_while_an_earlier_hasten_still_waits(md, tmp_path):
     """Linux 6.1 waits under md's lock for I/O at the error gate, and `hasten` waits for md."""
     found, md_returns = md.kernel_array(tmp_path), Event()

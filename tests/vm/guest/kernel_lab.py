@@ -79,7 +79,7 @@ class Disks:
         return self._folder / f"disk{number}"
 
     def _table(self, number: int, kind: str) -> str:
-        """Return the dm table for `kind`: linear, dead, bad_writes, bad_data, bad_reads, bad_slot.
+        """Return the dm table for `kind`, which is "linear" for a healthy disk.
 
         bad_writes, bad_data and bad_reads affect only the data area. dm-delay with a delay of 0
         serves to route reads, writes and flushes to different devices.
@@ -89,6 +89,8 @@ class Disks:
         lines = [f"0 {data} linear {loop} 0"]
         if kind == "dead":
             lines = [f"0 {self._sectors} delay {ERROR_DEVICE} 0 0"]
+        elif kind == "no_reads":
+            lines = [f"0 {self._sectors} delay {ERROR_DEVICE} 0 0 {loop} 0 0"]
         elif kind == "bad_writes":
             lines.append(f"{data} {rest} delay {loop} {data} 0 {ERROR_DEVICE} 0 0")
         elif kind == "bad_data":  # Flushes still work, because each bitmap write includes a flush.
@@ -301,7 +303,8 @@ class KernelLab(DriverLab[KernelDriver]):
         self.disks.set(_number(device), "bad_slot")
 
     def break_reads(self, device: DeviceId) -> None:
-        self.disks.set(_number(device), "bad_reads")
+        """A gate takes the failed reads of a disk that answers its probes for bad sectors."""
+        self.disks.set(_number(device), "no_reads" if self.has_error_gates else "bad_reads")
 
     def heal(self, device: DeviceId) -> None:
         self.disks.set(_number(device), "linear")

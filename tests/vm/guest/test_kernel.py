@@ -856,3 +856,16 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.start_sync(SyncKind.BITMAP, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         assert (lab.data_of(second), lab.failures()) == (data, [])
+
+    async def test_an_unreadable_data_area_is_reported_and_read_from_the_mirror(self, lab):
+        """The member counts as having bad sectors, or as failed if its probes are slow."""
+        suspects = []
+        lab.bad_sectors = lambda _array, found, _device=None: suspects.extend(found)
+        await lab.start(array())
+        await lab.write(0, DATA)
+        lab.disks.set(0, "bad_reads")
+        read = asyncio.create_task(lab.read(0, BLOCK))
+        await wait_until(lambda: lab.failures() or (read.done() and suspects))
+        if lab.failures():
+            await self._fail_and_unblock(lab, 0)
+        assert await read == DATA

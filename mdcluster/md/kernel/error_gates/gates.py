@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from mdcluster._programs import run_program
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.error_gates._read_errors import ReadErrorPasses
-from mdcluster.md.kernel.error_gates.device import GateDevice
+from mdcluster.md.kernel.error_gates.device import REMOVE_WAIT_S, GateDevice
 from mdcluster.md.kernel.error_gates.state import (
     INITIAL_PHASE_BY_POSITION,
     SLOW_PROBE_MS,
@@ -251,6 +251,13 @@ class ErrorGate:
         with suppress(DriverError):
             if is_open and not self.device.retry_in_flight:
                 self.device.prepare_for_no_daemon()
+
+    def remove_device(self) -> None:
+        """Let the gate's thread end its change first, since dm refuses two table swaps at once.
+        The wait is limited, because that change may wait for the I/O that a removal fails."""
+        if self._dm_change_lock.acquire(timeout=REMOVE_WAIT_S):
+            self._dm_change_lock.release()  # After `stop_managing`, no other change begins.
+        self.device.remove()
 
     def pause(self, on: bool) -> None:
         with self._lock:
@@ -500,7 +507,7 @@ class ErrorGates:
         gate.stop_managing()
         with self._lock:
             self._gates.pop(gate.disk.number, None)
-        gate.device.remove()
+        gate.remove_device()
 
     def close(self) -> None:
         """Stop managing all error gates. Each stays open or closed, as it is now."""
