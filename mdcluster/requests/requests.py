@@ -452,10 +452,11 @@ class RequestBuilder:
             for seen in (await self._devices.with_history(scans)).values()
             if not (seen.is_old_copy or seen.lost_header or seen.plain_md_problem)
         }
-        copies = Copies(state, dict.fromkeys(in_sync - intact, Evidence(Finding.OVERWRITTEN, 0)))
+        damage = dict.fromkeys(in_sync - intact, Evidence(Finding.OVERWRITTEN, 0))
         for device in sorted(leaving):
-            if refusal := survivors.failure_refusal(copies, device):
+            if refusal := survivors.failure_refusal(Copies(state, damage), device):
                 raise RequestError(refusal)
+            state = replace(state, members=tuple(m for m in state.members if m.device != device))
 
     async def _refuse_forked_members(self, requests: Sequence[ChangeRequest]) -> None:
         """Refuse to re-add a forked member here, as the writer would advise overwriting it."""

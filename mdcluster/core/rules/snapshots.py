@@ -37,6 +37,9 @@ def new_snapshot(
         return prefixed(context, problem)
     if member is None or member.state is not MemberState.IN_SYNC:
         return f"{context}: {change.device} is not an active member; name one that is in sync"
+    if state.scrub and state.scrub.is_open and state.scrub.trusts(member.number):
+        cause = f"{context}: an unfinished repair needs the data of {change.device}"
+        return Reason(Code.BUSY, cause, wait_for_sync_hint(state))
     if state.raid_disks == 2 and not force:
         cause = f"{context}: it would have no redundancy until the rejoin is complete"
         hint = Hint("add a third mirror with ", add_mirror_command(state), ", or use --force")

@@ -10,7 +10,7 @@ import pytest
 import mdcluster
 from mdcluster.control import verbs
 from mdcluster.control.verbs import Verb
-from mdcluster.core.model.changes import DeviceClaim, FailMember, SetPaused, StopArray
+from mdcluster.core.model.changes import DeviceClaim, FailMember, SetPaused, SplitMember, StopArray
 from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.rules._copies import importing
@@ -24,6 +24,7 @@ from mdcluster.core.rules._copies.twins import (
     identify,
 )
 from mdcluster.core.rules.hints import restore_mirror_hint
+from mdcluster.core.rules.snapshots import new_snapshot
 from mdcluster.handlers._clone_monitor import clone_waits
 from mdcluster.members import _overwriting
 from mdcluster.members.discovery.device_scan import scan_device
@@ -175,6 +176,29 @@ async def test_a_stopped_array_keeps_its_only_intact_member(tmp_path, verb, wipe
     with pytest.raises(RequestError, match="last intact copy"):
         await build(host, verb, "data", a, force=True)
     assert await build(host, verb, "data", b)
+
+
+async def test_one_command_cannot_fail_both_intact_members_of_a_stopped_array(tmp_path):
+    host, paths = Host(tmp_path), [kit.image(tmp_path, name) for name in "abc"]
+    state = await host.create(kit.create_request(*paths, raid_disks=3, clean=True))
+    host.set_entry(stop := kit.entry(kit.state_after(state, StopArray(ARRAY)), 3))
+    await host.members.write_superblocks(stop)
+    with open(paths[2], "r+b") as file:
+        file.write(bytes(8192))
+    steps = tuple(verbs.MemberStep(Verb.FAIL, path) for path in paths[:2])
+    assert await build(host, Verb.MANAGE, "data", steps[:1])
+    with pytest.raises(RequestError, match="last intact copy"):
+        await build(host, Verb.MANAGE, "data", steps)
+
+
+def test_the_member_that_an_unfinished_repair_trusts_is_not_split_off():
+    create = kit.create_request(*"abc", raid_disks=3, clean=True)
+    state = replace(kit.state_after(None, create), scrub=unfinished_repair(2))
+    other, trusted = (
+        new_snapshot(state, SplitMember(ARRAY, kit.device(n), "uuid", "backup", 0), (), force=True)
+        for n in (1, 2)
+    )
+    assert (other.device, trusted.code) == (kit.device(1), Code.BUSY)
 
 
 def test_a_paused_array_is_resumed_before_a_re_add():
