@@ -386,7 +386,8 @@ def heal_sector(scene):
     if not scene.bad_sectors:
         scene.spoil(scene.copies())
         if rig.read(scene.node, [FOCUS]):
-            rig.within(PATIENCE_S, rig.unreadable_blocks)
+            is_delayed = rig.holds_syncs or rig.holds_write() or rig.detail().readonly
+            rig.within(PATIENCE_S if is_delayed else rig.detection_s, rig.unreadable_blocks)
     healed = {x: data for x, data in scene.bad_sectors.items() if is_bad(x.blocks()[FOCUS])}
     scene.fault(
         f"the sector heals on {[*healed]}",
