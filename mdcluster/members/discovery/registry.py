@@ -17,6 +17,7 @@ from pathlib import Path
 
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
+from mdcluster.members.discovery._substitutes import Substitutes
 from mdcluster.members.discovery.device_scan import DeviceScan, candidate_paths, scan_device
 from mdcluster.members.discovery.path_cache import load_path_cache, save_path_cache
 from mdcluster.members.errors import MembersError
@@ -39,6 +40,7 @@ _Image = tuple[DeviceId | None, DiskIdentity | None, CommitVersion | None]
 PARALLEL_SCANS = 16
 RESCAN_MIN_INTERVAL_MS = 1000
 KNOWN_PATHS_MAX = 4096
+_REPORT_DELAY_MAX_S = 0.2
 _DEVICE_LISTING_TASK_NAME = "scan of the member directories"
 log = logging.getLogger(__name__)
 
@@ -73,6 +75,7 @@ class DeviceRegistry:
         """The paths of each device UUID that the latest scan found more than once."""
         self._confirmed: dict[DeviceId, DiskIdentity | None] = {}  # by the nodes that run the array
         self._clones: set[_Image] = set()
+        self._substitutes = Substitutes(KNOWN_PATHS_MAX)
         self._listed: tuple[str, ...] = ()
         self.absent: set[DeviceId] = set()
         """Devices that once had a path, but that the latest scan did not find."""
@@ -138,6 +141,7 @@ class DeviceRegistry:
             if device not in self._paths or not self._is_same_disk_as_before(device, best):
                 self.remember(device, best.path, best.identity)
             self._confirmed[device] = best.identity
+            self._substitutes.confirm(device, best)
 
     def is_known_clone(self, seen: DeviceScan) -> bool:
         """Return whether the disk was seen beside its member, or has lacked the member's mark."""
@@ -242,9 +246,14 @@ class DeviceRegistry:
         with suppress(IoTimeoutError):
             search = partial(candidate_paths, self._patterns)
             listed = await self._workers.run("search for new disks", self.deadline_ms, search)
-            if listed != self._listed:
+            if listed != self._listed or await self._has_original_returned():
                 self._listed = listed
                 await self.scan()
+
+    async def _has_original_returned(self) -> bool:
+        awaited = self._substitutes.awaited_paths
+        paths = {*awaited.values()} - {*self._paths.values()}
+        return any(one.device in awaited for one in await self.scan_devices(paths, probe=False))
 
     def _open_members_to_skip(
         self, devices: Collection[DeviceId], paths: Collection[str]
@@ -293,7 +302,10 @@ class DeviceRegistry:
                     if len(same) == 1 or self._is_same_disk_as_before(device, one)
                 ]
             if right:
-                self.remember(device, right[0].path, right[0].identity)
+                if device in in_use:
+                    self._substitutes.confirm(device, right[0])
+                best = self._substitutes.choose(device, right[0], same)
+                self.remember(device, best.path, best.identity)
             elif device not in in_use or self._paths.get(device) in {one.path for one in same}:
                 self.forget(device)
 
@@ -337,6 +349,14 @@ class DeviceRegistry:
     async def verify_cached_paths(self) -> None:
         """Scan unless that has been done, since until then every cached device seems missing."""
         if self._scanned_at_ms is None and self.former_paths:
+            await self.scan()
+        # A report must neither name a clone after an outage, nor wait for a disk that still hangs.
+        awaited, has_returned = {*self._substitutes.awaited_paths.values()}, False
+        if awaited and any(one.problem and one.path in awaited for one in self._last_scan[1]):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_REPORT_DELAY_MAX_S):
+                    has_returned = await self._has_original_returned()
+        if has_returned:
             await self.scan()
 
     async def refresh(self) -> None:
