@@ -445,8 +445,10 @@ class RequestBuilder:
         in_sync = {member.device for member in state.in_sync}
         if state.running or leaving.isdisjoint(in_sync):
             return
+        visible = await self._visible_paths(state.in_sync)
         # A member beside its clone may not count as visible.
-        scans = await self._devices.look([*named, *await self._visible_paths(state.in_sync)])
+        known = (path for device, path in self._known_paths.items() if device in in_sync)
+        scans = await self._devices.look([*named, *visible, *known])
         intact = {
             seen.device
             for seen in (await self._devices.with_history(scans)).values()

@@ -201,6 +201,19 @@ def test_the_member_that_an_unfinished_repair_trusts_is_not_split_off():
     assert (other.device, trusted.code) == (kit.device(1), Code.BUSY)
 
 
+async def test_a_mirror_beside_its_clone_counts_as_intact(tmp_path):
+    host, state, (a, b) = await mirror(tmp_path)
+    host.set_entry(stop := kit.entry(kit.state_after(state, StopArray(ARRAY)), 3))
+    await host.members.write_superblocks(stop)
+    other = kit.Host(tmp_path, path_cache=tmp_path / "cache")
+    other.entries = host.entries
+    await other.members.present()
+    await other.members.registry.save_paths()
+    shutil.copy(b, f"{b}-clone")
+    other.members.registry.forget(kit.device(1))
+    assert await build(other, Verb.FAIL, "data", a)
+
+
 def test_a_paused_array_is_resumed_before_a_re_add():
     changes = SetPaused(ARRAY, True, 1), FailMember(ARRAY, kit.device(0), "")
     create = kit.create_request("a", "b", clean=True)

@@ -52,7 +52,11 @@ def failure_refusal(copies: Copies, device: DeviceId) -> Reason | None:
         Code.LAST_COPY,
         f"{state.name}: cannot set {device} faulty: it has the last intact copy of some data; "
         f"overwritten, outdated or not found on this node: {', '.join(damaged)}",
-        Hint("restore access, or run ", mdcadm(state.name, "--fail", *damaged), " instead"),
+        Hint(
+            "use a node that sees the mirrors; if they are lost, run ",
+            mdcadm(state.name, "--fail", *damaged),
+            " instead",
+        ),
     )
 
 
