@@ -167,7 +167,9 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     owned.push_async_callback(cleanup.write_leave_records, store, disks)
     owned.push_async_callback(cleanup.close_devices, driver, disks)
     cleanup.runtime = runtime
-    runtime.remote_calls.methods[MARK_METHOD] = disks.mark_member
+    if not live.config.own_node.spectator:
+        runtime.remote_calls.methods[MARK_METHOD] = disks.mark_member
+        owned.callback(disks.stop_marking)
     owned.enter_context(reporting_thread_crashes(runtime.broken))
     history = History(settings.paths.state_dir, lambda: node.stable_state.term)
     owned.callback(history.close)

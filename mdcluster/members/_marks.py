@@ -5,6 +5,7 @@ Only that node writes there, so no write gate applies. A clone that is older tha
 """
 
 import struct
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from mdcluster.core.model.ids import NodeId
@@ -34,14 +35,16 @@ def users_of(seen: DeviceScan) -> list[NodeId]:
     return [NodeId(str(one.node_uuid)) for one in nodes if one.bitmap_slot is not None]
 
 
-def write_mark(seen: DeviceScan, me: NodeId, series: int, number: int) -> Mark | None:
+def write_mark(
+    seen: DeviceScan, me: NodeId, series: int, number: int, check: Callable[[], None]
+) -> Mark | None:
     """Return None if the disk has no block for this node, or a nonce that the mark would spoil."""
     nodes = seen.header.nodes if seen.header else ()
     block = next((one.voter_index for one in nodes if str(one.node_uuid) == me), None)
     if block is None or block >= MAX_NODES or seen.is_claimed:
         return None
     mark = Mark(block, series, number)
-    with DeviceWriter(seen.path, lambda: None, bypass_udev=True) as writer:
+    with DeviceWriter(seen.path, check, bypass_udev=True) as writer:
         writer.write(mark.offset_bytes, _FORMAT.pack(_MAGIC, series, number).ljust(BLOCK, b"\0"))
     return mark
 

@@ -146,6 +146,9 @@ class MemberDisks:
     def note_attached(self, array: ArrayId) -> None:
         self._membership.note_attached(array)
 
+    def stop_marking(self) -> None:
+        self._membership.stop_marking()
+
     async def mark_member(self, caller: NodeId, argument: str) -> list[int] | None:
         return await self._membership.mark_member(caller, argument)
 

@@ -23,6 +23,7 @@ log = logging.getLogger(__name__)
 RESULT_MAX_BYTES = LINE_MAX_BYTES * 3 // 4
 """The size limit of a remote call's result, which must fit in one reply on the control socket."""
 CONCURRENT_CALLS_MAX = 64
+"""The limit for each caller, since all nodes that join arrays ask the same node at once."""
 
 Method = Callable[[NodeId, str], Awaitable[Any]]
 """A function that peers may call. It gets the caller's ID, and may raise `MdclusterError`."""
@@ -54,7 +55,7 @@ class RemoteCalls:
         self._me = me
         self._send = send
         self._pending: dict[tuple[NodeId, int], asyncio.Future[CallReply]] = {}
-        self._serving_tasks: set[asyncio.Task[None]] = set()
+        self._serving_tasks: dict[NodeId, set[asyncio.Task[None]]] = {}
 
     async def call(self, node: NodeId, method: str, argument: str, deadline_s: float) -> Any:
         """Call a method on any node, even this one. Return JSON values or raise MdclusterError."""
@@ -87,10 +88,10 @@ class RemoteCalls:
             reply = self._pending.pop((node, message.token), None)
             if reply is not None and not reply.done():
                 reply.set_result(message)
-        elif len(self._serving_tasks) < CONCURRENT_CALLS_MAX:
+        elif len(tasks := self._serving_tasks.setdefault(node, set())) < CONCURRENT_CALLS_MAX:
             task = asyncio.create_task(self._serve(node, message))
-            self._serving_tasks.add(task)
-            task.add_done_callback(self._serving_tasks.discard)
+            tasks.add(task)
+            task.add_done_callback(tasks.discard)
 
     def disconnected(self, node: NodeId) -> None:
         for peer, token in [*self._pending]:

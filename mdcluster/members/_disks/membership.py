@@ -7,6 +7,7 @@ never reused: a clone can get a member's device number. `rules/_copies/twins.py`
 import asyncio
 import itertools
 import secrets
+from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
@@ -23,9 +24,13 @@ from mdcluster.members._disks.access import DiskAccess
 from mdcluster.members._marks import Mark, shows_mark, users_of, write_mark
 from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
 from mdcluster.members.errors import MembersError
+from mdcluster.write_gate import boottime_ms
 
 MARK_METHOD: Final = "mark_member"
 PARALLEL_CALLS: Final = 16
+TIMEOUTS_MAX: Final = 4
+"""After this many timeouts within `write_deadline_ms`, a node is asked only about twins.
+A node whose storage hangs would otherwise delay its failover by one timeout for each array."""
 
 CallNode = Callable[[NodeId, str, str, float], Awaitable[Any]]
 """The signature of `RemoteCalls.call`."""
@@ -51,12 +56,22 @@ class Membership:
         self._numbers = itertools.count()
         self._last_attached: dict[DeviceId, DiskIdentity] = {}
         self._last_found: dict[DeviceId, DiskIdentity | None] = {}
+        self._timeouts_ms: dict[NodeId, deque[int]] = defaultdict(partial(deque, (), TIMEOUTS_MAX))
+        self._is_exiting = False
+
+    @property
+    def _mark_deadline_ms(self) -> int:
+        return self._disks.timing.probe_deadline_ms // 4  # The caller can then try another node.
 
     # --- answering ------------------------------------------------------------------------
 
     def note_attached(self, array: ArrayId) -> None:
         """Remember md's disks, since the commit of a stop is written after md has closed them."""
         self._last_attached |= self._disks.in_use_by(array)
+
+    def stop_marking(self) -> None:
+        """Drop the marks that still wait for a thread, as they could overwrite a leave record."""
+        self._is_exiting = True
 
     async def mark_member(self, _caller: NodeId, argument: str) -> list[int] | None:
         """Mark the member "ARRAY DEVICE". Return None if this node cannot say which disk it is."""
@@ -67,20 +82,27 @@ class Membership:
         identity = attached or self._last_attached.get(device)
         if member is None or member not in state.writable or path is None or identity is None:
             return None
+        if disks.workers.is_overdue(path):
+            return None
         least = min_current_version(state, member, disks.version_on_members(state.uuid))
+        expires_ms = boottime_ms() + disks.timing.probe_deadline_ms
+
+        def check() -> None:
+            # While this daemon was frozen, the disk may have been put to another use.
+            if self._is_exiting or boottime_ms() > expires_ms:
+                raise MembersError(f"{path}: it is too late for a mark")
 
         def write() -> Mark | None:
             seen = scan_device(path, probe=False)
-            if (seen.identity, seen.member_ids) != (identity, (array, device)):
+            if (seen.identity, seen.device, seen.member_ids) != (identity, device, (array, device)):
                 return None
             if not attached and not (self._was_used_here(seen) and _version(seen) >= least):
                 return None
             disks.ownership.check(path)
-            return write_mark(seen, disks.me, self._series, next(self._numbers))
+            return write_mark(seen, disks.me, self._series, next(self._numbers), check)
 
-        deadline_ms = disks.timing.probe_deadline_ms // 4  # The caller can then try another node.
         with suppress(MdclusterError):
-            if mark := await disks.workers.run(f"{path} (mark)", deadline_ms, write):
+            if mark := await disks.workers.run(f"{path} (mark)", self._mark_deadline_ms, write):
                 return list(mark)
         return None
 
@@ -170,7 +192,8 @@ class Membership:
         self, nodes: Sequence[NodeId], argument: str, same: Sequence[DeviceScan]
     ) -> list[DeviceScan] | _NoMark:
         """Return the disks that show a new mark of one of the nodes."""
-        if isinstance(mark := await self._new_mark(nodes, argument), _NoMark):
+        mark = await self._new_mark(nodes, argument, skips_slow=len(same) == 1)
+        if isinstance(mark, _NoMark):
             return mark
         run, deadline_ms = self._disks.workers.run, self._disks.timing.probe_deadline_ms
         reads = (run(x.path, deadline_ms, partial(shows_mark, x.path, mark)) for x in same)
@@ -178,24 +201,42 @@ class Membership:
         if found := list(itertools.compress(same, shown)):
             return found
         # If that daemon has exited meanwhile, its leave record has replaced the mark.
-        again = await self._new_mark(nodes, argument)
+        again = await self._new_mark(nodes, argument, skips_slow=len(same) == 1)
         return [] if isinstance(again, Mark) and again.series == mark.series else _NoMark.NOT_NOW
 
-    async def _new_mark(self, nodes: Sequence[NodeId], argument: str) -> Mark | _NoMark:
-        assert self._call is not None
+    async def _new_mark(
+        self, nodes: Sequence[NodeId], argument: str, *, skips_slow: bool
+    ) -> Mark | _NoMark:
         deadline_s = self._disks.timing.probe_deadline_ms / 1000
         result = _NoMark.NOBODY
         try:
             async with self._calls, asyncio.timeout(deadline_s / 2):  # A probe round includes this.
                 for node in (one for one in nodes if one != self._disks.me):
                     with suppress(MdclusterError):
-                        match await self._call(node, MARK_METHOD, argument, deadline_s):
-                            case [int(block), int(series), int(number)]:
-                                return Mark(block, series, number)
+                        is_skipped = skips_slow and self._is_slow(node)
+                        if not is_skipped and (mark := await self._mark_of(node, argument)):
+                            return mark
                         result = _NoMark.NOT_NOW
         except TimeoutError:
             return _NoMark.NOT_NOW
         return result
+
+    async def _mark_of(self, node: NodeId, argument: str) -> Mark | None:
+        assert self._call is not None
+        deadline_s = self._disks.timing.probe_deadline_ms / 1000
+        mark, began_ms = None, boottime_ms()
+        try:
+            match await self._call(node, MARK_METHOD, argument, deadline_s):
+                case [int(block), int(series), int(number)]:
+                    mark = Mark(block, series, number)
+        finally:
+            if mark is None and boottime_ms() - began_ms >= self._mark_deadline_ms:
+                self._timeouts_ms[node].append(boottime_ms())
+        return mark
+
+    def _is_slow(self, node: NodeId) -> bool:
+        since_ms = boottime_ms() - self._disks.timing.write_deadline_ms
+        return sum(at_ms > since_ms for at_ms in self._timeouts_ms[node]) == TIMEOUTS_MAX
 
 
 def _version(seen: DeviceScan) -> CommitVersion:

@@ -1,5 +1,6 @@
 """A writer that does not run an array asks its owner which disks are the members."""
 
+import asyncio
 import shutil
 from pathlib import Path
 
@@ -10,6 +11,8 @@ from mdcluster.core.rules._copies.erasing import at_path_only
 from mdcluster.core.rules._copies.twins import Clone, Original
 from mdcluster.core.rules._copies.verdicts import OnlyClone, Unreachable
 from mdcluster.errors import MdclusterError
+from mdcluster.members._disks import membership
+from mdcluster.members._marks import shows_mark, write_mark
 from mdcluster.members.discovery.device_scan import scan_device
 from mdcluster.members.slots import area_layout
 from tests.unit.members import kit
@@ -131,3 +134,61 @@ async def test_an_owner_that_loses_its_member_does_not_turn_to_the_clone(pair):
     await pair.owner.members.present()
     stopped = kit.state_after(pair.state, StopArray(ARRAY))
     assert await pair.commit(pair.owner, stopped) == {DEVICE: OnlyClone}
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+async def test_a_returning_disk_displaces_its_substitute_unless_that_got_a_commit(pair, has_moved):
+    disks, pair.is_connected = pair.writer.members, False
+    pair.restore_path()
+    hidden = pair.clone.rename(pair.dev.parent / "unmapped")
+    await disks.present()
+    hidden.rename(pair.clone)
+    contents = pair.member.read_bytes()
+    pair.member.write_bytes(b"")  # The disk stays listed, but cannot be read.
+    disks.registry.forget(DEVICE)
+    await disks.registry.scan_if_disks_changed()
+    if has_moved:
+        assert await pair.commit(pair.writer, pair.state) == {}
+    pair.member.write_bytes(contents)
+    await disks.registry.scan_if_disks_changed()
+    assert disks.paths[DEVICE] == str(pair.clone if has_moved else pair.member)
+
+
+async def test_mark_format_1_is_unchanged(pair):
+    path, fixture = pair.luns / "a", Path(__file__).parents[2] / "fixtures/member-mark-1"
+    mark = write_mark(scan_device(str(path)), kit.NODES[1], 0x0102030405060708, 9, lambda: None)
+    assert path.read_bytes()[mark.offset_bytes :][:4096] == fixture.read_bytes().ljust(4096, b"\0")
+    assert shows_mark(str(path), mark)
+    assert await pair.owner.members.leave_records.read([pair.state], kit.INCARNATIONS[1]) == ()
+
+
+@pytest.mark.parametrize("event", ["overwritten", "exiting", "frozen"])
+async def test_no_mark_is_written_where_it_could_destroy_something(pair, monkeypatch, event):
+    path, disks = pair.luns / "a", pair.owner.members
+    if event == "overwritten":
+        with path.open("r+b") as file:
+            file.write(bytes(8192))
+    elif event == "exiting":
+        disks.stop_marking()
+    else:
+        monkeypatch.setattr(membership, "boottime_ms", iter([0, 3_600_000]).__next__)
+    before = path.read_bytes()
+    assert await disks.mark_member(kit.NODES[0], f"{ARRAY} {DEVICE}") is None
+    assert path.read_bytes() == before
+
+
+async def test_an_owner_whose_storage_hangs_is_not_awaited_for_each_member(pair, monkeypatch):
+    waits_ms = []
+
+    async def time_out(*_):
+        waits_ms.append(kit.TIMING.probe_deadline_ms // 4)
+
+    pair.call = time_out
+    pair.restart_writer()
+    monkeypatch.setattr(membership, "boottime_ms", lambda: sum(waits_ms))
+    probes = (pair.writer.members.probe(pair.state, kit.device(1)) for _ in range(10))
+    assert set(await asyncio.gather(*probes)) == {""}
+    assert len(waits_ms) == membership.TIMEOUTS_MAX
+    waits_ms[:] = [3_600_000]
+    await pair.writer.members.probe(pair.state, kit.device(1))
+    assert len(waits_ms) == 2
