@@ -27,6 +27,12 @@ BUGS = {
         lambda state, *_: replace(state, suspect_ranges=()),
         "bad-sectors",
     ),
+    "a restored sector waits for a check": (
+        bad_sectors,
+        "scrub_gives_way",
+        lambda _: False,
+        "check-awaits-restored-sector",
+    ),
     "a member stays out for a bad sector": (
         bad_sectors,
         "with_bad_sectors",

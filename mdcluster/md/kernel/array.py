@@ -30,6 +30,7 @@ from mdcluster.core.rules._copies.records import Copies
 from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel import _deletion, _helper, _syscalls
+from mdcluster.md.kernel._stale_marks import StaleMarks
 from mdcluster.md.kernel.device.array_device import DEV, WRITE_BLOCKING_STATES, ArrayDevice
 from mdcluster.md.kernel.device.attached_member import AttachedMember, flush_disk
 from mdcluster.md.kernel.device.block_size import start_readonly
@@ -115,6 +116,7 @@ class KernelArray:
         self.shape = ArrayShape(
             md, table, takeover_state, admission, ranges, freezer, reads, bitmap, roles
         )
+        self.stale_marks = StaleMarks(self.shape)
         self.link = NameLink(md)
         self._size_before_resize_sectors = state.old_size_sectors
         self.thin_devices: set[DeviceId] = set()
@@ -467,7 +469,8 @@ class KernelArray:
             raw = self.md.dir.read("bitmap/metadata") == "external"
             self.bitmap.slot = LocalBitmapSlot(self, notes.slot_offset_sectors, has_header=not raw)
             self.takeover.slot_offset_sectors = notes.slot_offset_sectors
-        self.bad_blocks.unreadable = ()  # The next commit then refills md's bad block lists.
+            self.stale_marks.note_missing_bitmap()
+        self.bad_blocks.inherit()
         self.table.was_degraded = True  # The array's history is unknown, so assume the worst.
         self.takeover.full_sync = notes.full_sync
         self.md.rejects_writes = not self.md.read_only and self.md.dir.state == "readonly"
@@ -490,6 +493,7 @@ class KernelArray:
                 # Suspend before freezing, because md can enter write-pending when its sync ends.
                 self.ranges.suspend_unless_blocked()
         self.freezer.freeze()
+        self.stale_marks.restore_bitmap()
         self.reads.apply()
         self.quiesced = True
 

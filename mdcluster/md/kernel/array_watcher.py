@@ -11,6 +11,7 @@ time, so each of these jobs has its own thread while it has work:
 * `_refreeze_job` freezes an array that another program has unfrozen. It may wait for a failed
   write, which only `_failure_job` can report.
 * `_bad_sector_job` follows up on failed reads (`_bad_sectors/`). It may wait for md's lock.
+* `_probe_job` reads the listed unreadable sectors again. It may wait for a failing disk.
 * `_broken_job` follows up on failed bitmap writes (`_broken.py`).
 """
 
@@ -84,6 +85,7 @@ class ArrayWatcher:
         self._bad_sector_job = _Job(f"sectors {array.md.dir.name}", self._follow_up_reads)
         self._rewrites = Rewrites(array, lambda found: report_bad_sectors(found, None))
         self._rewrite_probe = RewriteProbe(array)
+        self._probe_job = _Job(f"probe {array.md.dir.name}", self._probe_listed_sectors)
         self._rewrite_reports = RewriteReports(array.md.state)
         self._broken_check = BrokenCheck(array, self._poll_thread.failed_bitmap_writes)
         self._broken_job = _Job(f"broken {array.md.dir.name}", self._broken_check.attempt)
@@ -124,9 +126,10 @@ class ArrayWatcher:
         has_failed_read = bool(logged) and logged[-1].at_s > self._last_failed_read_s
         if has_failed_read and not array.table.was_degraded:
             self._last_failed_read_s, has_failed_read = logged[-1].at_s, False
-        is_due = self._rewrites.is_due or self._rewrite_probe.is_due
-        if (is_unhealthy or has_failed_read or is_due) and not array.md.read_only:
+        if (is_unhealthy or has_failed_read or self._rewrites.is_due) and not array.md.read_only:
             self._bad_sector_job.run()
+        if self._rewrite_probe.is_due and not array.md.read_only:
+            self._probe_job.run()
         pending = unfrozen = False
         with contextlib.suppress(OSError, DriverError):  # The array is being stopped.
             state = self._health_files.read_state()
@@ -167,14 +170,19 @@ class ArrayWatcher:
                 self._failure_job.run()
             if logged and (found := confirmed_on_last_copies(self._array, logged)):
                 self._report_bad_sectors(found, None)
+
+    def _probe_listed_sectors(self) -> None:
+        with contextlib.suppress(DriverError):  # The next `check` restarts this job.
             if self._rewrite_probe.is_due and (found := self._rewrite_probe.readable_again()):
                 self._report_bad_sectors(found, None)
 
     def _report_rewritten_sectors(self) -> None:
         if not self._array.bad_blocks.unreadable:
+            self._last_bad_blocks = []
             return
         with contextlib.suppress(DriverError):  # A member is being removed.
             marks = [member.dir.bad_blocks for member in self._array.table.in_sync_members]
+            marks.append(self._array.bad_blocks.unreadable)  # A new range may get no entry.
             has_changed = marks != self._last_bad_blocks
             rewritten = self._array.bad_blocks.rewritten_bad_ranges() if has_changed else ()
             self._last_bad_blocks = marks
@@ -183,7 +191,8 @@ class ArrayWatcher:
 
     def committed(self, state: ArrayState) -> None:
         self._rewrites.committed(state)
-        self._rewrite_reports.committed = self._rewrite_probe.reports.committed = state
+        self._rewrite_probe.committed(state)
+        self._rewrite_reports.committed = state
         if self._rewrites.is_due:
             self.wake()
 

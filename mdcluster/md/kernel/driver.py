@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from mdcluster.blockdev import DiskIdentity
-from mdcluster.core.model.array import ArrayState, Member, SyncKind
+from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, Member, SyncKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.md import driver as md
@@ -174,6 +174,7 @@ class KernelDriver:
 
     async def set_unreadable(self, array: ArrayId, unreadable: Ranges) -> None:
         await self._call(array, lambda it: it.bad_blocks.set_unreadable(unreadable))
+        self._arrays.wake_watcher(array)  # md announces nothing if it gets no new entry.
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         await self._arrays[array].holds.hold(lo_sectors, hi_sectors)
@@ -215,6 +216,8 @@ class KernelDriver:
     async def begin_sync(
         self, array: ArrayId, kind: SyncKind, position_sectors: int, scrub: Scrub
     ) -> None:
+        if kind in SCRUB_KINDS:  # Stale bad blocks cannot be removed during the hours that follow.
+            await self.add_gates(array)
         await self._arrays[array].syncs.begin(kind, position_sectors, scrub, self._check_write_gate)
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> md.SyncStep:

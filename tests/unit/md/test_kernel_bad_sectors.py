@@ -12,7 +12,7 @@ import pytest
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import Member, MemberState
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel._bad_sectors import failed_reads, rewrites
+from mdcluster.md.kernel._bad_sectors import failed_reads, read_back, rewrites
 from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below
 from mdcluster.md.kernel._bad_sectors.rewrite_log import logged_rewrites
 from mdcluster.md.kernel._bad_sectors.syncs import may_hold_old_copy
@@ -261,7 +261,7 @@ def test_only_an_in_sync_members_list_of_bad_blocks_causes_another_report():
 def test_a_busy_array_does_not_restart_the_repair_of_a_rewritten_sector(
     monkeypatch, repair_misses_it
 ):
-    monkeypatch.setattr(failed_reads, "read_member", lambda *_: bytes(4096))
+    monkeypatch.setattr(read_back, "read_member", lambda *_: bytes(4096))
     array, source, span = Mock(), Mock(), ((8, 16),)
     array.md.state = listed = replace(driver_suite.array(), unreadable=span)
     array.table.in_sync_members, array.table.geometry = [source], geometry_of(listed)

@@ -718,6 +718,7 @@ def inherited_array(md, root, notes=None, state=None, shown="default"):
     shape = {"raid_disks": 2, "component_size": SIZE_SECTORS // 2, "array_size": shown}
     for name, value in {**shape, "sync_completed": "none", "bitmap/metadata": "external"}.items():
         md.set_attribute(name, str(value))
+    md.set_attribute("bitmap/can_clear", "true")
     members = {str(number): ((7, number), device(number), "/dev/x") for number in (0, 1)}
     state = state or array()
     found = KernelArray(state, read_only=False, notes_dir=root / "run", root=root, dev=root)

@@ -7,6 +7,8 @@
   but only after the range is committed, so that no node can mistake the poison for data.
 * A range leaves `unreadable` only when a repair has read all of it on every member in use. It stays
   listed after a shrink, since growing the array would bring the poison back.
+* Other hosts cannot read a rewritten range before that repair, so it interrupts a requested check
+  or repair, which then continues from its checkpoint.
 """
 
 from collections.abc import Sequence
@@ -19,6 +21,7 @@ from mdcluster.core.model.changes import NoteBadSectors
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.geometry import array_size_sectors, needs_sync
+from mdcluster.core.rules.sync import _scrubs
 from mdcluster.core.rules.sync.crash_repair import with_full_recovery
 
 SUSPECT_RANGES_MAX: Final = 8
@@ -41,7 +44,15 @@ def note_bad_sectors(state: ArrayState, change: NoteBadSectors) -> ArrayState | 
         return state if listed == state.unreadable else replace(state, unreadable=listed)
     if ranges.intersection(ranges.intersection(found, range_in_repair(state)), state.unreadable):
         state = replace(state, sync=None)  # restart the repair, which may have missed this write
+    elif ranges.intersection(found, state.unreadable) and scrub_gives_way(state):
+        state = replace(state, sync=None)
     return _with_suspect_ranges(state, found)
+
+
+def scrub_gives_way(state: ArrayState) -> bool:
+    """Return whether a rewritten range would interrupt a requested check or repair. That needs a
+    feature level at which it continues, and no snapshot, which would keep the range listed."""
+    return bool(_scrubs.running(state) and state.scrub and state.snapshot is None)
 
 
 def unreadable_ranges(state: ArrayState) -> Ranges:

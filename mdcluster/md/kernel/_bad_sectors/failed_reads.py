@@ -9,26 +9,30 @@ import re
 import time
 from collections import deque
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from itertools import product
 from typing import Final
 
+from mdcluster.core._backoff import doubled
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ranges import Range, Ranges
+from mdcluster.core.rules.sync.bad_sectors import scrub_gives_way, unreadable_ranges
 from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below, pages
+from mdcluster.md.kernel._bad_sectors.read_back import PageContent, page_content
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.parts.read_errors import ASSUMED_READ_SECTORS
 from mdcluster.md.kernel.parts.userspace_copy import BadSectorError, read_member, split_pieces
 from mdcluster.md.kernel.poll_thread import FailedRead
 from mdcluster.md.raid import Piece
-from mdcluster.md.salvage import has_poison
 
 OWN_RECORD_DELAY_S: Final = 0.1
 """The longest time from a failed read by the daemon until its line in the kernel log is seen."""
 PROBE_PAUSE_MIN_S: Final = 1.0
 PROBE_PAUSE_FACTOR: Final = 30
 """A disk can take seconds to fail a read, so the pause is this many times a probe's duration."""
+REREAD_MIN_S: Final = 10.0
+REREAD_MAX_S: Final = 3600.0
 _NVME_PATH: Final = re.compile(r"^(nvme\d+)c\d+")
 
 
@@ -89,13 +93,16 @@ class RewriteReports:
     def take_due(self, found: Ranges) -> Ranges:
         state = self.committed
         listed = ranges.intersection(ranges.union(found, self._held), state.unreadable)
-        self._held = ranges.intersection(listed, state.suspect_ranges)
+        pending = () if scrub_gives_way(state) else state.suspect_ranges
+        self._held = ranges.intersection(listed, pending)
         return ranges.difference(listed, self._held)
 
 
 class RewriteProbe:
-    """A test for this host's writes to unreadable sectors that md does not list, and so cannot
-    take off its lists."""
+    """A test for listed sectors that hold data again, although md's lists do not show that.
+
+    Sectors without an entry are read whenever this host has written. All listed sectors are read at
+    growing intervals, because a disk can heal, and a host can die before it reports its write."""
 
     def __init__(self, array: KernelArray) -> None:
         self._array = array
@@ -103,11 +110,19 @@ class RewriteProbe:
         self._pages: deque[tuple[AttachedMember, Piece]] = deque()
         self._due_s = 0.0
         self.reports = RewriteReports(array.md.state)
+        self._reread_after(REREAD_MIN_S)
+
+    def committed(self, state: ArrayState) -> None:
+        before, self.reports.committed = self.reports.committed, state
+        if (before.unreadable, before.running) != (state.unreadable, state.running):
+            self._reread_after(REREAD_MIN_S)
+
+    def _reread_after(self, interval_s: float) -> None:
+        self._interval_s, self._reread_s = interval_s, time.monotonic() + interval_s
 
     @property
     def is_due(self) -> bool:
-        members = self._array.table.in_sync_members
-        return any(m.unmarked for m in members) and time.monotonic() >= self._due_s
+        return bool(self._array.bad_blocks.unreadable) and time.monotonic() >= self._due_s
 
     def readable_again(self) -> Ranges:
         began_s, found = time.monotonic(), []
@@ -115,22 +130,25 @@ class RewriteProbe:
         self._pages = self._pages or deque(self._pages_to_probe())
         while self._pages and time.monotonic() < self._due_s:
             member, page = self._pages.popleft()
-            span = page.lo_sectors, page.hi_sectors
-            for copy in (x for x in page.copies if x.role == member.entry.role):
-                with suppress(BadSectorError):
-                    if has_poison(
-                        span[0], read_member(member, copy.offset_sectors, page.length_sectors)
-                    ):
-                        self._array.bad_blocks.add_to_all_members((span,))
-                        member.unmarked = ranges.difference(member.unmarked, (span,))
-                    else:
-                        found.append(span)
+            if member not in self._array.table.in_sync_members:
+                continue
+            span, content = (page.lo_sectors, page.hi_sectors), page_content(member, page)
+            if content is PageContent.DATA:
+                found.append(span)
+            elif content is PageContent.POISON and ranges.overlaps(member.unmarked, *span):
+                self._array.bad_blocks.add_to_all_members((span,))
+                member.unmarked = ranges.difference(member.unmarked, (span,))
         self._due_s += (time.monotonic() - began_s) * PROBE_PAUSE_FACTOR
         return self.reports.take_due(ranges.union(found))
 
     def _pages_to_probe(self) -> Iterator[tuple[AttachedMember, Piece]]:
         table, before = self._array.table, self._inputs
-        members = list(filter(table.is_last_in_sync_copy, table.in_sync_members))
+        members = [member for member in table.in_sync_members if member.unmarked]
+        members = list(filter(table.is_last_in_sync_copy, members))
         self._inputs = self._array.md.dir.write_count, [m.unmarked for m in members]
-        for member in members if self._inputs != before or before[0] is None else ():
-            yield from ((member, page) for page in pages(table.geometry, member.unmarked))
+        if time.monotonic() >= self._reread_s:
+            self._reread_after(doubled(self._interval_s, REREAD_MAX_S))
+            listed = unreadable_ranges(self.reports.committed)
+            yield from product(table.in_sync_members, pages(table.geometry, listed))
+        elif self._inputs != before or before[0] is None:
+            yield from ((m, page) for m in members for page in pages(table.geometry, m.unmarked))

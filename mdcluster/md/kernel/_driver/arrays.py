@@ -39,6 +39,7 @@ class Arrays:
         self._takeover_dir, self._sysfs_root = takeover_dir, sysfs_root
         self.running: dict[ArrayId, RunningArray] = {}
         self._discarding: set[ArrayId] = set()  # arrays whose assembly has timed out
+        self._commits_before_start: dict[ArrayId, ArrayState] = {}
         self._unknown_arrays: tuple[ArrayDir, ...] = ()
         self._read_leases: dict[ArrayId, int] = {}
         self._listeners: list[Listener] = []
@@ -197,6 +198,8 @@ class Arrays:
         await running.calls.run_to_end(running.array.run)
         self._flush_monitor.start()
         watcher.start()
+        if committed := self._commits_before_start.pop(array, None):
+            running.drop_stale_marks_soon(committed)  # md marks each bit that it finds at a start.
         await running.holds.apply_gate_pause()
         if self._read_leases.get(array) == 0:
             await running.holds.block_reads()
@@ -210,11 +213,18 @@ class Arrays:
                 await running.holds.block_reads()
 
     def committed(self, state: ArrayState) -> None:
+        self._commits_before_start.pop(state.uuid, None)
         if running := self.running.get(state.uuid):
             self._watchers[running].committed(state)
             running.syncs.committed(state)
+            running.drop_stale_marks_soon(state)
             running.array.bad_blocks.committed(state)
             running.array.failures.close_dropped_members_gates(state)
+        elif state.running:
+            self._commits_before_start[state.uuid] = state
+
+    def wake_watcher(self, array: ArrayId) -> None:
+        self._watchers[self[array]].wake()
 
     async def close(self) -> None:
         """Stop managing the arrays, which keep running. On a spectator, reads fail from now on."""
@@ -227,6 +237,7 @@ class Arrays:
 
     def forget(self, running: RunningArray) -> None:
         self._watchers.pop(running).stop()
+        running.close()
         del self.running[running.array.md.state.uuid]
 
 

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final
 
 from mdcluster.core._backoff import doubled
+from mdcluster.core.model.array import ArrayState
 from mdcluster.md import driver as md
 from mdcluster.md._interface import NeedsRestart
 from mdcluster.md.activity import ActivitySample, RequestCounts
@@ -17,12 +18,16 @@ from mdcluster.md.kernel._driver.syncs import Syncs
 from mdcluster.md.kernel.array import CLOSE_RETRY_S, CLOSE_WAIT_S, KernelArray
 from mdcluster.md.kernel.device.block_size import block_bytes_of
 from mdcluster.md.kernel.linux.openers import find_opener
+from mdcluster.workers import IoTimeoutError
 
 STOP_RETRY_S: Final = 0.5
 STOP_RETRY_MAX_S: Final = 16.0
+MARKS_DELAY_S: Final = 1.0
+"""The time from a commit until md's stale marks are dropped. It doubles at each attempt."""
+MARKS_DELAY_MAX_S: Final = 60.0
 _WRITE_REFUSED_MESSAGE: Final = "the last copy has refused a write"
 _READ_FAILED_MESSAGE: Final = "the last copy has a bad sector"
-_STALE_BAD_BLOCKS_MESSAGE: Final = NeedsRestart("md hides sectors that another node has rewritten")
+_STALE_BAD_BLOCKS_MESSAGE: Final = NeedsRestart("md hides sectors that are readable again")
 _ARRAY_BROKEN_MESSAGE: Final = NeedsRestart("md has given up on the last copy")
 
 
@@ -33,6 +38,30 @@ class RunningArray:
         self.holds = Holds(array, self.calls)
         self.syncs = Syncs(array, self.calls)
         self.members = Members(array, self.calls, self.holds, self.syncs)
+        self._marks_task: asyncio.Task[None] | None = None
+        self._marks_delay_s = MARKS_DELAY_S
+
+    def drop_stale_marks_soon(self, committed: ArrayState) -> None:
+        self.array.stale_marks.committed(committed)
+        self._marks_delay_s = MARKS_DELAY_S
+        is_idle = self._marks_task is None or self._marks_task.done()
+        if is_idle and self.array.stale_marks.are_suspected:
+            self._marks_task = asyncio.create_task(self._drop_stale_marks())
+
+    async def _drop_stale_marks(self) -> None:
+        marks = self.array.stale_marks
+        while marks.are_suspected:
+            await asyncio.sleep(self._marks_delay_s)
+            self._marks_delay_s = doubled(self._marks_delay_s, MARKS_DELAY_MAX_S)
+            try:
+                if marks.may_drop:
+                    await self.calls.run_to_end(marks.drop)
+            except (md.DriverError, IoTimeoutError) as error:
+                log.info("array %s: old bitmap bits stay for now: %s", self.array.md.name, error)
+
+    def close(self) -> None:
+        if self._marks_task is not None:
+            self._marks_task.cancel()
 
     def _stop_awaits_copy(self) -> bool:
         return self.syncs.current is not None and self.syncs.current.stop_awaits_copy

@@ -49,6 +49,12 @@ class TakeoverState:
             self.full_sync = on
             self.save()
 
+    def forget_growth(self) -> None:
+        """Record that md has no marks left of a growth that another host has resynced."""
+        if self.has_unsynced_growth:
+            self.has_unsynced_growth = False
+            self.save()
+
     def mark_resynced(self) -> None:
         """Record that md has completed a resync, so that its next sync follows the bitmap."""
         self.full_sync = self.has_unsynced_growth = False

@@ -3,8 +3,18 @@
 md fails a read of a block that all members list. It removes a block from the lists when this host
 writes the block. The only other way to remove an entry is to attach the member again.
 
-A last copy cannot be attached again, so its entries would hide another host's later write. A shared
-array therefore gets none where the last copy itself fails the reads, and holds no poison.
+A last copy cannot be attached again, so its entries stay until the array restarts on this host.
+
+Entries keep md from reading poison. They also hide a sector that has healed or been rewritten, so
+an in-sync member gets none in two cases:
+
+* It has just returned data from the sector, and no poison. A repair takes a sector off the
+  committed list on the same evidence, and only a member that is not in sync gets poison there.
+* It is a last copy, and the sector has just become unreadable. The disk then fails the reads by
+  itself. A recovery writes poison only after every host has listed the sector. Poison that replaces
+  md's garbage comes earlier; its host notes it as `poisoned`, and `RewriteProbe` tells the others.
+
+A sector that cannot be read at the array's start may hold poison, so it does get an entry.
 """
 
 from contextlib import suppress
@@ -14,6 +24,8 @@ from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, SyncKind
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel._bad_sectors.locations import array_ranges
+from mdcluster.md.kernel._bad_sectors.read_back import ReadBack
 from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.device.member_table import MemberTable
@@ -32,12 +44,17 @@ class BadBlocks:
     md_aborted_scrub: bool = field(default=False, init=False)
     # After that, md gives these spares no role until they are attached again (`recovery_disabled`).
     disabled_spares: tuple[AttachedMember, ...] = field(default=(), init=False)
-    _is_exclusive: bool = field(default=False, init=False)
+    _read_back: ReadBack = field(default_factory=ReadBack, init=False)
     _unlisted: Ranges = field(default=(), init=False)  # sectors that have become readable again
     failed_reads: int = field(default=0, init=False)  # the confirmed read errors of a last copy
 
     def committed(self, state: ArrayState) -> None:
-        self._is_exclusive, self.repair_pending = state.exclusive, bool(state.suspect_ranges)
+        self.repair_pending = bool(state.suspect_ranges)
+
+    def inherit(self) -> None:
+        """Read md's lists back. The next commit adds the entries that they lack."""
+        entries = ranges.union(*map(self._entries, self.table.in_sync_members))
+        self._unlisted, self.unreadable = ranges.difference(entries, self.unreadable), ()
 
     def note_early_end(self, kind: SyncKind) -> None:
         if kind in SCRUB_KINDS:
@@ -49,13 +66,12 @@ class BadBlocks:
         self.recovery_source_failed &= kind is not SyncKind.RECOVER
 
     def set_unreadable(self, unreadable: Ranges) -> None:
-        new = ranges.difference(unreadable, self.unreadable)
+        added, self._read_back = ranges.difference(unreadable, self.unreadable), ReadBack()
         for member in self.table.members_with_role:
-            is_shared_last = not self._is_exclusive and self._is_only_copy(member)
-            if is_shared_last and not member.poisoned:
-                member.unmarked = ranges.union(member.unmarked, new)
+            if self._is_only_copy(member) and not member.poisoned:
+                member.unmarked = ranges.union(member.unmarked, self._without_entry(member, added))
             else:
-                self._add_acknowledged_blocks(member, self._to_device_sectors(member, new))
+                self._add_unless_readable(member, added)
             member.unmarked = ranges.intersection(member.unmarked, unreadable)
             member.poisoned = ranges.difference(member.poisoned, unreadable)
         self._unlisted = ranges.difference(
@@ -63,12 +79,25 @@ class BadBlocks:
         )
         self.unreadable = unreadable
 
+    def _entries(self, member: AttachedMember) -> Ranges:
+        return array_ranges(self.md.geometry, member, member.dir.bad_blocks)
+
+    def _without_entry(self, member: AttachedMember, spans: Ranges) -> Ranges:
+        return ranges.difference(spans, self._entries(member)) if spans else ()
+
+    def _add_unless_readable(self, member: AttachedMember, spans: Ranges) -> None:
+        if member.committed_in_sync:
+            missing = self._without_entry(member, spans)
+            good = self._read_back.sectors_with_data(self.md.geometry, member, missing)
+            spans = ranges.difference(spans, good)
+        self._add_acknowledged_blocks(member, self._to_device_sectors(member, spans))
+
     def _is_only_copy(self, member: AttachedMember) -> bool:
         return member.gate is not None and self.table.is_last_in_sync_copy(member)
 
     @property
     def hides_rewritten_sectors(self) -> bool:
-        """Whether a last copy still lists sectors that another host has written since."""
+        """Whether a last copy still lists sectors that have healed or been rewritten."""
         return bool(self._unlisted) and any(
             ranges.intersection(
                 _extents_to_ranges(m.dir.bad_blocks), self._to_device_sectors(m, self._unlisted)
@@ -82,7 +111,7 @@ class BadBlocks:
 
     def add_to_member(self, member: AttachedMember) -> None:
         """Add the unreadable ranges to a new member's bad blocks, before md can read the member."""
-        self._add_acknowledged_blocks(member, self._to_device_sectors(member, self.unreadable))
+        self._add_unless_readable(member, self.unreadable)
 
     @property
     def has_bad_blocks(self) -> bool:

@@ -6,8 +6,9 @@ only the chunks that md has marked as *needed*: chunks that were set when the ar
 set through `bitmap_set_bits`. An application's write sets a bit without marking it as needed.
 `LocalBitmapSlot._resync_bits` tracks the chunks that md is known to have marked.
 
-Only md's own sync removes a mark. The driver copies to thin members itself, so it keeps the range
-of a full sync from md. That range need not be durable, as the committed state implies it.
+Only md's own sync removes a mark, or a reload of the bitmap (`_stale_marks.py`). The driver copies
+to thin members itself, so it keeps the range of a full sync from md. That range need not be
+durable, as the committed state implies it.
 """
 
 import logging
@@ -51,6 +52,8 @@ class LocalBitmapSlot:
         self._resync_bits = bytearray(self._size_bytes)
         self.is_for_thin_sync = False  # md must not sync by these bits, as its marks differ.
         self._withheld_bits = bytearray(self._size_bytes)  # chunks to copy that md is not told of
+        self.may_have_marks = True  # An inherited array's marks are unknown.
+        self.has_header = has_header
         self._header = b""
         if has_header:
             self._header = bitmap_slot.encode_slot_header(
@@ -98,6 +101,7 @@ class LocalBitmapSlot:
     def load(self) -> None:
         """Read the bitmap slot before md starts. md will resync every chunk that it finds set."""
         self._add_resync_bits(self._read_union(self.offset_sectors))
+        self.may_have_marks = any(self._resync_bits)
         self.write_union_to_members()  # md reads just one copy, and never rewrites a set bit.
 
     def write_union_to_members(self) -> None:
@@ -178,6 +182,14 @@ class LocalBitmapSlot:
             raw.clear_range(self._resync_bits, first, end)
             raw.clear_range(self._withheld_bits, first, end)
 
+    def forget_marks(self) -> None:
+        self._resync_bits, self.may_have_marks = bytearray(self._size_bytes), False
+
+    def has_equal_copies(self) -> bool:
+        copies = self._read_copies(self.offset_sectors).values()
+        versions = {tuple(raw.extents(bits, self._chunk_count)) for bits in copies if bits}
+        return None not in copies and len(versions) == 1
+
     def sectors_to_copy(self, lo_sectors: int, hi_sectors: int) -> int:
         return sum(hi - lo for lo, hi in self.ranges_to_copy(lo_sectors, hi_sectors))
 
@@ -212,6 +224,7 @@ class LocalBitmapSlot:
                 self._array.md.dir.write("bitmap_set_bits", text)
                 text = ""
             text += word
+            self.may_have_marks = True
             raw.set_range(self._resync_bits, first, end)
         if text:
             self._array.md.dir.write("bitmap_set_bits", text)

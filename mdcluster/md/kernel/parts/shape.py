@@ -163,25 +163,28 @@ class ArrayShape:
         if self.freezer.syncing:
             raise DriverError(f"array {self.md.name}: cannot change its bitmap during a sync")
         with self.ranges.all_suspended():
-            # Look for failed writes: a raid1 counts them as drained, and a new bitmap lacks them.
-            for gap_s in (0, RECHECK_DELAY_S):
-                time.sleep(gap_s)
-                self.md.wait_until(lambda: self.md.raid_thread_idle, "md did not finish its writes")
-                self.admission.raise_if_writes_blocked()
+            self.require_no_failed_write()
             try:
                 if slot_offset_sectors < 0:
-                    self._set_bitmap_location("none")
+                    self.set_bitmap_location("none")
                 else:
                     fresh = chunk_sectors not in (0, self.md.state.bitmap_chunk_sectors)
                     if fresh:
                         self.md.state = replace(self.md.state, bitmap_chunk_sectors=chunk_sectors)
                     has_header = not (self.md.dir.path / "bitmap/metadata").exists()
                     self.bitmap.configure(slot_offset_sectors, has_header=has_header, fresh=fresh)
-                    self._set_bitmap_location(f"+{slot_offset_sectors}")
+                    self.set_bitmap_location(f"+{slot_offset_sectors}")
             finally:
                 self.bitmap.set_slot(self.bitmap.slot if self.bitmap.is_in_use() else None)
 
-    def _set_bitmap_location(self, location: str) -> None:
+    def require_no_failed_write(self) -> None:
+        """Raise if a write has failed: a raid1 counts it as drained, and a new bitmap lacks it."""
+        for gap_s in (0, RECHECK_DELAY_S):
+            time.sleep(gap_s)
+            self.md.wait_until(lambda: self.md.raid_thread_idle, "md did not finish its writes")
+            self.admission.raise_if_writes_blocked()
+
+    def set_bitmap_location(self, *locations: str) -> None:
         """Set `bitmap/location`, which md refuses while frozen (md-bitmap.c, location_store). The
         array is unfrozen meanwhile, but `sync_max` keeps md from copying."""
         self.roles.prevent_auto_recovery()
@@ -189,6 +192,7 @@ class ArrayShape:
         with self.reads.resync_start_cleared():
             try:
                 self.freezer.start_sync_action("idle")
-                self.table.retry_while_busy(partial(self.md.dir.write, "bitmap/location", location))
+                for one in locations:
+                    self.table.retry_while_busy(partial(self.md.dir.write, "bitmap/location", one))
             finally:
                 self.freezer.freeze()

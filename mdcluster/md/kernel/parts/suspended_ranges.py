@@ -42,6 +42,7 @@ class SuspendedRanges:
     _held_ranges: tuple[tuple[int, int], ...] = ()  # those of the open `also_suspended` contexts
     _move_lock: threading.Lock = field(default_factory=threading.Lock)
     _lock: threading.Lock = field(default_factory=threading.Lock)
+    lacks_bitmap: bool = field(default=False, init=False)  # Its reload was interrupted.
 
     def suspend(self, timeout_s: float = MD_TIMEOUT_S) -> None:
         """Move md's suspended range as requested, and return when its writes have drained. The
@@ -88,7 +89,7 @@ class SuspendedRanges:
 
     def _target_range(self) -> tuple[int, int]:
         end, held = self.md.geometry.array_sectors, self._held_ranges
-        if self.suspend_all_requested:
+        if self.suspend_all_requested or self.lacks_bitmap:
             return 0, end
         spans = [(lo, hi) for lo, hi in (self.requested_sectors, *held) if lo < hi]
         if not held or not spans:

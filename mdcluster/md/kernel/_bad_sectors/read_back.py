@@ -1,0 +1,60 @@
+"""Reading listed sectors from a member, to learn whether they hold data again."""
+
+import threading
+import time
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Final
+
+from mdcluster.core.model import ranges
+from mdcluster.core.model.ranges import Range, Ranges
+from mdcluster.md.kernel._bad_sectors.locations import pages
+from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.parts.userspace_copy import BadSectorError, MemberIoError, read_member
+from mdcluster.md.raid import Geometry, Piece
+from mdcluster.md.salvage import has_poison
+
+READ_BACK_MAX_S: Final = 1.0
+"""How long a start or a commit waits for these reads, as a disk can take a minute to fail one."""
+
+
+class PageContent(Enum):
+    DATA = auto()
+    POISON = auto()
+    NOTHING = auto()  # The member cannot read the page, or has no copy of it.
+
+
+def page_content(member: AttachedMember, page: Piece) -> PageContent:
+    for copy in (copy for copy in page.copies if copy.role == member.entry.role):
+        with suppress(BadSectorError):
+            data = read_member(member, copy.offset_sectors, page.length_sectors)
+            return PageContent.POISON if has_poison(page.lo_sectors, data) else PageContent.DATA
+    return PageContent.NOTHING
+
+
+class ReadBack:
+    """The reads of one start or commit, which share `READ_BACK_MAX_S`."""
+
+    def __init__(self) -> None:
+        self._left_s = READ_BACK_MAX_S
+
+    def sectors_with_data(
+        self, geometry: Geometry, member: AttachedMember, spans: Ranges
+    ) -> Ranges:
+        """Return the parts of `spans` where the member has returned data in time."""
+        found, end_s = list[Range](), time.monotonic() + self._left_s
+
+        def read() -> None:
+            with suppress(MemberIoError):
+                for page in pages(geometry, spans):
+                    if time.monotonic() >= end_s:
+                        return
+                    if page_content(member, page) is PageContent.DATA:
+                        found.append((page.lo_sectors, page.hi_sectors))
+
+        if spans and self._left_s > 0:
+            thread = threading.Thread(target=read, name="read back", daemon=True)
+            thread.start()
+            thread.join(self._left_s)
+            self._left_s = end_s - time.monotonic()
+        return ranges.union(list(found))

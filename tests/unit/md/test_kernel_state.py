@@ -1,0 +1,174 @@
+"""When the kernel driver gives md a bad block, and when it drops md's bitmap marks."""
+
+import threading
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import MagicMock, Mock
+
+import pytest
+
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel import _stale_marks
+from mdcluster.md.kernel._bad_sectors import failed_reads, read_back
+from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.parts.bad_blocks import BadBlocks
+from mdcluster.md.kernel.parts.userspace_copy import BadSectorError
+from mdcluster.md.raid import geometry_of
+from mdcluster.md.salvage import poison
+from tests.timings import TIMEOUT_S
+from tests.unit.md.driver_suite import DATA_OFFSET_SECTORS, array
+
+DATA, POISON, BAD = (8, 16), (24, 32), (40, 48)
+LISTED = DATA, POISON, BAD
+
+
+class BadBlockList:
+    bad_blocks = ()
+
+    def write(self, _name, text):
+        self.bad_blocks += (tuple(map(int, text.split())),)
+
+
+def entries(member):
+    found = ((at - DATA_OFFSET_SECTORS, count) for at, count in member.dir.bad_blocks)
+    return tuple(sorted({(at, at + count) for at, count in found}))
+
+
+def read_disk(member, at, count):
+    if at == BAD[0]:
+        raise BadSectorError("bad", member)
+    return poison(*POISON) if at == POISON[0] else bytes(count * 512)
+
+
+@pytest.fixture(params=[1, 10])
+def rig(request, monkeypatch):
+    """An exclusive array, whose first member holds the three pages of `LISTED`."""
+    monkeypatch.setattr(read_back, "read_member", read_disk)
+    monkeypatch.setattr(read_back, "READ_BACK_MAX_S", TIMEOUT_S)
+    state = replace(array(request.param), exclusive=True, unreadable=LISTED)
+    member = AttachedMember(state.members[0], "", (0, 0), BadBlockList(), True, gate=Mock())
+    md = Mock(state=state, geometry=geometry_of(state))
+    table = Mock(members_with_role=[member], in_sync_members=[member], geometry=md.geometry)
+    table.is_last_in_sync_copy.return_value = False
+    (bad_blocks := BadBlocks(md, table)).committed(state)
+    return SimpleNamespace(md=md, table=table, bad_blocks=bad_blocks, member=member)
+
+
+def test_a_sector_that_was_rewritten_before_its_commit_is_reported_and_not_hidden(rig):
+    rig.bad_blocks.set_unreadable(LISTED)
+    assert entries(rig.member) == (POISON, BAD)
+    assert rig.bad_blocks.rewritten_bad_ranges() == (DATA,)
+
+
+@pytest.mark.parametrize(("is_in_sync", "hidden"), [(True, (POISON, BAD)), (False, LISTED)])
+def test_a_start_hides_all_that_may_be_or_become_poison(rig, is_in_sync, hidden):
+    rig.bad_blocks.unreadable, rig.member.committed_in_sync = LISTED, is_in_sync
+    rig.bad_blocks.add_to_member(rig.member)
+    assert entries(rig.member) == hidden
+
+
+def test_a_commit_does_not_wait_for_a_hanging_read(rig, monkeypatch):
+    answers = threading.Event()
+    monkeypatch.setattr(read_back, "READ_BACK_MAX_S", 0.01)
+    monkeypatch.setattr(read_back, "read_member", lambda *_: bytes(answers.wait(TIMEOUT_S)))
+    rig.bad_blocks.set_unreadable(LISTED)
+    answers.set()
+    assert entries(rig.member) == LISTED
+
+
+def test_a_last_copy_fails_its_own_reads(rig):
+    rig.table.is_last_in_sync_copy.return_value = True
+    rig.bad_blocks.set_unreadable((BAD,))
+    assert entries(rig.member) == rig.bad_blocks.rewritten_bad_ranges() == ()
+
+
+@pytest.mark.parametrize("listed", [(), (POISON,)])
+def test_the_next_daemon_knows_what_a_last_copy_hides(rig, listed):
+    rig.table.is_last_in_sync_copy.return_value = True
+    rig.bad_blocks.add_to_all_members((POISON,))
+    rig.bad_blocks.unreadable = listed
+    rig.bad_blocks.inherit()
+    assert rig.bad_blocks.hides_rewritten_sectors == (not listed)
+    rig.bad_blocks.set_unreadable(listed)
+    assert rig.bad_blocks.hides_rewritten_sectors == (not listed)
+
+
+def test_a_healed_sector_is_found_without_a_write_at_growing_intervals(rig, monkeypatch):
+    monkeypatch.setattr(failed_reads, "time", clock := Mock(monotonic=Mock(return_value=0)))
+    probe = failed_reads.RewriteProbe(rig)
+    for now_s, found in ((9, ()), (10, (DATA,)), (29, ()), (30, (DATA,))):
+        clock.monotonic.return_value = now_s
+        assert probe.readable_again() == found
+
+
+@pytest.fixture
+def shape():
+    """The parts of a whole and idle array, whose bitmap has marks."""
+    parts = MagicMock()
+    parts.attributes = {"degraded": "0", "bitmap/can_clear": "true"}
+    parts.md.configure_mock(state=array(), rejects_writes=False, is_stopped=False)
+    parts.md.dir.read = parts.attributes.get
+    parts.table.configure_mock(vacant_roles=(), recovering_members=(), io_waits_at_gate=False)
+    parts.bitmap.slot.configure_mock(has_header=False, offset_sectors=64, may_have_marks=True)
+    parts.freezer.syncing = parts.ranges.suspend_all_requested = False
+    return parts
+
+
+def is_reloaded(shape, *commits):
+    marks = _stale_marks.StaleMarks(shape)
+    for state in commits:
+        marks.committed(state)
+    marks.drop()
+    assert shape.bitmap.slot.forget_marks.called == shape.set_bitmap_location.called
+    return shape.set_bitmap_location.called
+
+
+def test_marks_are_dropped_only_after_an_outage_has_ended(shape):
+    shape.bitmap.slot.may_have_marks, degraded = False, replace(array(), raid_disks=3)
+    assert not is_reloaded(shape, array())
+    assert not is_reloaded(shape, degraded, degraded)
+    assert is_reloaded(shape, degraded, array())
+
+
+@pytest.mark.parametrize(
+    "work",
+    [
+        {"resync_sectors": 0},
+        {"old_size_sectors": 8},
+        {"slots": [Mock(dirty=True)]},
+        {"sync": Mock()},
+    ],
+)
+def test_marks_stay_while_the_cluster_has_work_left(shape, work):
+    assert not is_reloaded(shape, replace(array(), **work))
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("md.dir.read", {"degraded": "1"}.get),
+        ("table.is_idle_and_healthy", False),
+        ("table.io_waits_at_gate", True),
+        ("table.recovering_members", [Mock()]),
+        ("bitmap.slot.has_equal_copies.return_value", False),
+    ],
+)
+def test_marks_stay_unless_md_and_the_disks_agree(shape, name, value):
+    shape.configure_mock(**{name: value})
+    assert not is_reloaded(shape, array())
+
+
+def test_writes_stay_suspended_until_a_failed_load_has_succeeded(shape, monkeypatch):
+    monkeypatch.setattr(_stale_marks, "LOAD_RETRY_S", 0)
+    suspended = []
+
+    def load(*_):
+        suspended.append(shape.ranges.lacks_bitmap is True)
+        if len(suspended) < 3:
+            shape.attributes["bitmap/can_clear"] = ""
+            raise DriverError("no memory")
+
+    shape.set_bitmap_location.side_effect = load
+    with pytest.raises(DriverError, match="no memory"):
+        is_reloaded(shape, array())
+    assert (*suspended, shape.ranges.lacks_bitmap) == (False, True, True, False)
