@@ -164,7 +164,8 @@ pairs-fixed: $(READY)
 kernel-walk: uml-tools $(READY) ## both walks on the kernel driver, and 500 steps against plain md
 	$(BIN)/python -m tests.walk --kernel uml $(WALK)
 	$(BIN)/python -m tests.walk.copies --kernel uml $(WALK)
-	$(BIN)/python -m tests.walk.oracle --steps 500 $(if $(WALK_SEED),--seed $(WALK_SEED))
+	$(BIN)/python -m tests.walk.oracle --steps 300 $(if $(WALK_SEED),--seed $(WALK_SEED))
+	$(BIN)/python -m tests.walk.oracle --steps 200 --hosts 2 $(if $(WALK_SEED),--seed $(WALK_SEED))
 
 # The oracle's one guest leaves a core for the embedded driver's walk.
 kernel-walk-fixed: uml-tools $(READY)

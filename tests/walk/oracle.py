@@ -2,6 +2,7 @@
 
 What plain md can read, the twin can. Where its recovery ends, the twin's does, with as many
 members. A program sees the same device. `DIFFERENCES` has the exceptions.
+With `--hosts 2`, a second host shares the twin's I/O, paths are lost, and the writer changes.
 Exit code 0: passed; 1: a violation.
 """
 
@@ -13,8 +14,11 @@ import shutil
 import signal
 import struct
 import sys
+import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 
 from tests.cluster.harness import WaitTimeoutError
 from tests.walk import backend
@@ -30,16 +34,19 @@ from tests.walk.twins import CHUNK_BYTES, SIZES_BYTES, ClusterArray, PlainArray,
 
 RECENT_CHUNK = "A re-added member has a sector's only copy, in a chunk written just before it left."
 REWRITTEN = "An unreadable sector is rewritten while a member is out."
+RESTORED = "Another host reads an unreadable sector that was just rewritten."
 DIFFERENCES = {
     "A member rejects a write.": ("keeps the member", "fails the member"),
     RECENT_CHUNK: ("keeps it", "saves it to a file"),
     REWRITTEN: ("re-adds by the bitmap", "copies everything"),
+    RESTORED: ("has one host", "fails for a few seconds"),
     "`mdadm --stop` on an unused shared array": ("stops it", "starts it again"),
     "`mdadm --readonly` on an unused array": ("refuses writes", "undoes it"),
 }
 """What plain md and mdcluster do. KERNEL.md has the same rows, with the reasons."""
 SHAPES = ((1, 2), (1, 2), (1, 3), (10, 4))
 BLOCKS = 24
+OUTAGE_S = 2
 ARRAY_STEPS = 25
 BOOT_STEPS = 250
 
@@ -51,7 +58,8 @@ class Oracle:
         self.nodes, self.report = nodes, report
         self.twins = self.plain, self.ours = PlainArray(nodes, report), ClusterArray(nodes, report)
         self._serials = itertools.count()
-        nodes.start("a")
+        for name in nodes.topology.voters:
+            nodes.start(name)
 
     def start_anew(self, shape=None, firsts=()):
         rng = self.rng
@@ -59,6 +67,7 @@ class Oracle:
         self.report.log(f"=== {self.shape}")
         for twin in self.twins:
             twin.create(self.shape)
+        self.ours.wait()
         self.failed = None  # the role that is out
         pages = range(BLOCK_BYTES, self.shape.array_bytes, BLOCK_BYTES)
         firsts = firsts or (*rng.sample(pages[:-2:2], BLOCKS // 2 - 1), pages[-2])
@@ -66,15 +75,21 @@ class Oracle:
         offsets = [at + n for at in firsts for n in (0, BLOCK_BYTES)]
         self.expected = dict.fromkeys(offsets)
         self.copies_all = False
+        self.failed_reads = set()
+        self.restored_by = {}  # the host that has overwritten each unreadable block
         self.recent = set()  # the bitmap chunks that the twin may still have marked on its disks
         self.write(offsets)
         if not shape and rng.random() < 0.6:
             self.ours.restart()
+            self.ours.wait()
             self.recent.clear()
 
     @property
     def roles(self):
         return [role for role in range(self.shape.disks) if role != self.failed]
+
+    def _any_of(self, hosts):
+        return self.rng.choice(hosts) if len(hosts) > 1 else hosts[0]
 
     def same(self, what, probe):
         plain, ours = map(probe, self.twins)
@@ -87,7 +102,11 @@ class Oracle:
         if not all(holds):
             raise Violation(f"{row} {DIFFERENCES[row]} is {holds}")
 
-    def _new_data(self, offset):
+    def _new_data(self, offset, host="a"):
+        if offset in self.failed_reads or (
+            len(self.ours.hosts) > 1 and self.ours.is_listed(offset)
+        ):
+            self.restored_by[offset] = host
         self.recent.add(offset // CHUNK_BYTES)
         self.copies_all |= self.failed is not None and self.ours.is_listed(offset)
         self.expected[offset] = f"{offset:15} {next(self._serials):15} ".encode() * 128
@@ -126,20 +145,34 @@ class Oracle:
     def read(self, offsets=None):
         for offset in offsets or self.expected:
             mode, right = self.rng.choice(MODES), self.expected[offset]
-            plain, ours = (twin.request(mode, "read", offset) for twin in self.twins)
+            host = self._any_of(self.ours.hosts)
+            read = partial(self.ours.request, mode, "read", offset, host=host)
+            plain, ours = self.plain.request(mode, "read", offset), read()
+            if ours is None and plain == right and self.restored_by.get(offset, host) != host:
+                ours = self._await_restored(read)
             if ours not in (right, None):
                 raise Violation(f"wrong data: a {mode} read at {offset} gives {ours[:32]}")
             if ours is None and plain == right:
                 raise Violation(f"lost data: only plain md can read at {offset} ({mode})")
+            if ours is None:
+                self.failed_reads.add(offset)
             self.report.count("failed reads" if ours is None else "reads")
 
-    def write(self, offsets=None):
+    def _await_restored(self, read):
+        if self.failed is not None:  # md keeps a last copy's bad blocks.
+            self.ours.restart()
+        found = self.ours.until(RESTORED, read)
+        self.differs(RESTORED, found)
+        return found
+
+    def write(self, offsets=None, host=None):
         for offset in offsets or self.rng.sample(list(self.expected), 3):
-            mode, data = self.rng.choice(MODES), self._new_data(offset)
+            by = host or self._any_of(self.ours.hosts)
+            mode, data = self.rng.choice(MODES), self._new_data(offset, by)
             action = self.rng.choice(("write",) * 8 + ("trim", "zeroes"))
             self.expected[offset] = data if action == "write" else bytes(BLOCK_BYTES)
-            plain, ours = (twin.request(mode, action, offset, data) for twin in self.twins)
-            if ours is None:
+            plain = self.plain.request(mode, action, offset, data)
+            if self.ours.request(mode, action, offset, data, by) is None:
                 raise Violation(f"a {mode} {action} at {offset} fails; plain md gives {plain}")
 
     def bad_sectors(self):
@@ -174,6 +207,42 @@ class Oracle:
         yield
         mark.unlink()
 
+    @contextmanager
+    def _path_lost(self, host, role):
+        self.report.log(f"{host} loses its path to role {role}")
+        (mark := self.nodes.lost_path_mark(host, self.ours.members[role])).touch()
+        yield
+        mark.unlink()
+
+    def path_outage(self):
+        """A host writes without its path to a member. Plain md loses that member by a command."""
+        if self.failed is not None:
+            return False
+        host, (offset, role, _) = self._any_of(self.ours.hosts), self.rng.choice([*self.copies()])
+        self.failed, self.copies_all = role, False
+        self.plain.fail(role)
+        with self._path_lost(host, role):
+            self.write([offset], host)
+        self.ours.fail(role)
+        return True
+
+    def last_path_outage(self):
+        """A write waits for the path to the last copy, and costs no member."""
+        if self.failed is None or self.shape.disks != 2:
+            return False
+        host, offset = self._any_of(self.ours.hosts), self.rng.choice(list(self.expected))
+        with ThreadPoolExecutor(1) as pool, self._path_lost(host, self.roles[0]):
+            written = pool.submit(self.write, [offset], host)
+            time.sleep(OUTAGE_S)
+        return written.result()
+
+    def idle(self):
+        """All hosts clear their bits once the array is whole."""
+        if self.failed is not None or not self.shape.bitmap:
+            return False
+        self.ours.until("its bitmaps are cleared", lambda: not self.ours.dirty_chunks())
+        return self.recent.clear()
+
     # --- commands ----------------------------------------------------------------------------
 
     def fail(self, role=None):
@@ -203,6 +272,7 @@ class Oracle:
                     REWRITTEN if self.copies_all else RECENT_CHUNK, any(saved) or not any(data)
                 )
                 self.ours.request("direct", "write", offset, data)
+                self.restored_by[offset] = "a"
         return True
 
     def replace(self):
@@ -220,7 +290,10 @@ class Oracle:
         return True
 
     def restart_daemon(self):
-        self.nodes.restart("a")
+        self.nodes.restart(self._any_of(self.nodes.topology.voters))
+
+    def new_writer(self):
+        self.ours.make_writer(self._any_of(self.nodes.topology.voters))
 
     def late_call(self):
         self.nodes.set_countdown("a", "late", self.rng.randint(1, 3))
@@ -315,10 +388,16 @@ WEIGHTS = {
     Oracle.exclusive_open: 0.5,
     Oracle.stock_mdadm: 0.7,
 }
+TWO_HOST_WEIGHTS = {
+    Oracle.path_outage: 2,
+    Oracle.last_path_outage: 2,
+    Oracle.new_writer: 1,
+    Oracle.idle: 0.7,
+}
 
 
-def walk(folder, report, steps_max, nodes):
-    arguments = folder, Topology("a"), report, nodes.kernel, KERNEL_SETTINGS, nodes.python
+def walk(folder, report, steps_max, nodes, hosts):
+    arguments = folder, Topology(hosts), report, nodes.kernel, KERNEL_SETTINGS, nodes.python
     with GuestNodes(*arguments) as guests:
         oracle, left = Oracle(guests, report), 0
         for number in itertools.count():
@@ -343,13 +422,16 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.walk.oracle", description=__doc__)
     parser.add_argument("--steps", type=int, default=100)
     parser.add_argument("--seed", type=int, default=random.randrange(10**8))
-    steps = [step.__name__ for step in WEIGHTS]
+    parser.add_argument("--hosts", type=int, choices=(1, 2), default=1)
+    steps = [step.__name__ for step in WEIGHTS | TWO_HOST_WEIGHTS]
     parser.add_argument("--without", nargs="+", choices=steps, default=(), metavar="STEP")
     backend.add_options(parser, "uml")
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # SIGTERM must stop the guests too.
+    if given.hosts == 2:
+        WEIGHTS.update(TWO_HOST_WEIGHTS)
     for step in given.without:
-        del WEIGHTS[getattr(Oracle, step)]
+        WEIGHTS.pop(getattr(Oracle, step), None)
     base, nodes = backend.prepare(given, "oracle-")
     print(f"seed {given.seed}, {given.steps} steps, logs in {base}", flush=True)
     counts, number = Counter(), 0
@@ -359,7 +441,7 @@ def main():
         with (folder / "walk.log").open("w", buffering=1) as log:
             report = Report(log)
             try:
-                walk(folder, report, min(left, BOOT_STEPS), nodes)
+                walk(folder, report, min(left, BOOT_STEPS), nodes, "ab"[: given.hosts])
             except (Violation, WaitTimeoutError) as error:
                 report.log(f"VIOLATION {error}")
                 report.count("violations")

@@ -1,4 +1,4 @@
-"""An mdadm array and a cluster array in one guest, behind one interface for `oracle.py`."""
+"""An mdadm array and a cluster array on the same host, behind one interface for `oracle.py`."""
 
 import os
 import time
@@ -7,6 +7,8 @@ from typing import NamedTuple
 from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.verbs import ARGS, Verb
 from mdcluster.core.model.waits import WaitCause
+from mdcluster.metadata.bitmap_slot import strip_header
+from mdcluster.metadata.layout import area_for_slots
 from tests.vm.lab import LabTimeoutError
 from tests.walk.admin import DONE, Admin
 from tests.walk.copies.daemon import BLOCK_BYTES
@@ -18,6 +20,8 @@ CHUNK_BYTES = 64 * 1024
 SIZES_BYTES = (2 * MIB, 3 * MIB)
 IMAGE_BYTES = DATA_OFFSET_BYTES + SIZES_BYTES[-1]
 DISKS = 5
+AREA = area_for_slots(32, BLOCK_BYTES)
+"""The largest cluster area that fits before `DATA_OFFSET_BYTES`."""
 PROGRESS_S = 15
 """The limit of a wait, which is multiplied by the machine's slowdown."""
 
@@ -57,15 +61,15 @@ class Twin:
             time.sleep(0.03 * self.nodes.slowdown)
         return result
 
-    def request(self, mode, action, offset, data=b""):
+    def request(self, mode, action, offset, data=b"", host="a"):
         """Return the data of a read, "" after a write, or None after an error."""
         arguments = self.path, mode, action, offset, BLOCK_BYTES, inside.pack(data)
         try:
-            number, found = self.guest.call(inside.request, *arguments)
+            number, found = self.nodes[host].guest.call(inside.request, *arguments)
         except LabTimeoutError:
             raise Violation(f"no progress: {self.name}: a {mode} {action} at {offset}") from None
         if number or action != "read":
-            self.report.log(f"{self.name}: {mode} {action} at {offset}: errno {number}")
+            self.report.log(f"{self.name}: {mode} {action} at {offset} on {host}: errno {number}")
         return None if number else found and inside.unpack(found)
 
     def is_writable(self):
@@ -161,6 +165,14 @@ class ClusterArray(Twin):
         wait_s = PROGRESS_S * self.nodes.slowdown
         self.until(verb, lambda: self._admin.change("a", verb, args, wait_s).outcome == DONE)
 
+    def make_writer(self, host):
+        def is_writer():
+            status = self._admin.status(host)
+            return status and status.writer == host
+
+        if not is_writer():
+            self.change(Verb.TRANSFER, node=host)
+
     def detail(self):
         return self.until("the daemon answers", lambda: self._admin.detail(self))
 
@@ -171,9 +183,23 @@ class ClusterArray(Twin):
             is_whole = states.count(MemberStateName.IN_SYNC) == detail.raid_disks
             repairs = is_whole and any(x.cause == WaitCause.DEGRADED for x in detail.problems)
             is_due = MemberStateName.RECOVERING in states or repairs
-            return detail.serving and not detail.sync and not is_due
+            return len(detail.serving) == len(self.hosts) and not detail.sync and not is_due
 
         self.until("its sync ends", is_idle)
+
+    @property
+    def hosts(self):
+        return "a" if self._exclusive else self.nodes.topology.voters
+
+    def dirty_chunks(self):
+        """Return the number of bits in all bitmap slots of all members."""
+        count = 0
+        for path in self.members:
+            with path.open("rb", buffering=0) as file:
+                for at in map(AREA.slot_offset_bytes, range(AREA.slot_count)):
+                    bits = strip_header(os.pread(file.fileno(), BLOCK_BYTES, at))
+                    count += int.from_bytes(bits).bit_count()
+        return count
 
     def is_listed(self, offset):
         return any(0 <= offset // 512 - lo < count for lo, count in self.detail().unreadable)
