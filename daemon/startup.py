@@ -217,6 +217,7 @@ async def start_effect_handlers(
         header_poller=watch,
         saver_for_repair=lambda array: saved.saver_for_sync(lambda: disks.state(array)),
         expected_metadata=snapshots.expected_metadata,
+        may_skip_blank=lambda: live.settings.resync.skip_blank,
     )
     owned.push_async_callback(runtime.close)
     return EffectHandlers(executor, fencing, reservations, sampler)

@@ -4,6 +4,7 @@ import ctypes
 import errno
 import fcntl
 import struct
+import time
 
 RESPONSE_BYTES = 32 * 1024
 SG_IO = 0x2285
@@ -21,27 +22,34 @@ RESCAP = 31  # the offset of the reservation capabilities in Identify Namespace
 NVME_REPORT = 0x0E
 COMMAND_ATTEMPTS = 4
 """How often a command is tried, because each pending SCSI UNIT ATTENTION fails one command."""
-_LBA_STATUS = struct.Struct(">I4xQIB3x")  # the header and one descriptor
+_LBA_EXTENT = struct.Struct(">QIB3x")
+_LBA_STATUS_BYTES = 8 + 255 * _LBA_EXTENT.size
+_LBA_STATUS_TIMEOUT_S = 30
+"""This is Linux's default for reads. A shorter one would make it reset a LUN that is only slow."""
 _DEALLOCATED, _ANCHORED = 1, 2
 
 
 def reserve_in(fd: int, action: int) -> bytes:
     request = struct.pack(">BB5xHx", 0x5E, action, RESPONSE_BYTES)
-    return _scsi_read(fd, "PERSISTENT RESERVE IN", request, RESPONSE_BYTES, COMMAND_ATTEMPTS)
+    return _scsi_read(fd, "PERSISTENT RESERVE IN", request, RESPONSE_BYTES)
 
 
-def lba_status(fd: int, block: int) -> tuple[int, bool]:
-    """Return the end of the extent at `block`, and whether it is unmapped."""
-    request = struct.pack(">BBQI2x", 0x9E, 0x12, block, _LBA_STATUS.size)
-    answer = _scsi_read(fd, "GET LBA STATUS", request, _LBA_STATUS.size, attempts=3)
+def lba_status(fd: int, block: int) -> list[tuple[int, bool]]:
+    """Return adjacent extents from `block` on: the end of each, and whether it is unmapped."""
+    request = struct.pack(">BBQI2x", 0x9E, 0x12, block, _LBA_STATUS_BYTES)
+    answer = _scsi_read(fd, "GET LBA STATUS", request, _LBA_STATUS_BYTES, _LBA_STATUS_TIMEOUT_S)
     return parse_lba_status(answer, block)
 
 
-def parse_lba_status(answer: bytes, block: int) -> tuple[int, bool]:
-    length, first, count, status = _LBA_STATUS.unpack(answer)
-    if length + 4 < _LBA_STATUS.size or not first <= block < first + count:
-        return block + 1, False  # tgt reports a count of 0 for a multiple of 2**32 blocks.
-    return first + count, status & 0x0F in (_DEALLOCATED, _ANCHORED)
+def parse_lba_status(answer: bytes, block: int) -> list[tuple[int, bool]]:
+    end, extents = min(int.from_bytes(answer[:4]) + 4, len(answer)), []
+    for offset in range(8, end - _LBA_EXTENT.size + 1, _LBA_EXTENT.size):
+        first, count, status = _LBA_EXTENT.unpack_from(answer, offset)
+        if not first <= block < first + count:
+            break  # tgt reports each count modulo 2**32.
+        block = first + count
+        extents.append((block, status & 0x0F in (_DEALLOCATED, _ANCHORED)))
+    return extents or [(block + 1, False)]
 
 
 def identify_namespace(fd: int) -> bytes | None:
@@ -53,16 +61,20 @@ def reservation_report(fd: int, extended: int) -> bytes | None:
     return _nvme_read(fd, NVME_IOCTL_IO_CMD, NVME_REPORT, RESPONSE_BYTES, dwords)
 
 
-def _scsi_read(fd: int, name: str, request: bytes, length_bytes: int, attempts: int) -> bytes:
+def _scsi_read(fd: int, name: str, request: bytes, length_bytes: int, timeout_s: int = 0) -> bytes:
+    """No attempt begins after `timeout_s`. With 0, each has the kernel's limit of 60 s."""
     command = ctypes.create_string_buffer(request, len(request))
     data = ctypes.create_string_buffer(length_bytes)
     where = ctypes.addressof(data), ctypes.addressof(command)
-    fields = ord("S"), SG_FROM_DEVICE, len(command), 0, 0, len(data), *where, *[0] * 14
-    for _ in range(attempts):
-        header = bytearray(SG_HEADER.pack(*fields))
+    fields = ord("S"), SG_FROM_DEVICE, len(command), 0, 0, len(data), *where, 0, 1000 * timeout_s
+    end_s = time.monotonic() + timeout_s
+    for _ in range(COMMAND_ATTEMPTS):
+        header = bytearray(SG_HEADER.pack(*fields, *[0] * 12))
         fcntl.ioctl(fd, SG_IO, header)
         if not any(SG_HEADER.unpack(header)[index] for index in SG_STATUS_INDEXES):
             return data.raw
+        if timeout_s and time.monotonic() >= end_s:
+            break
     raise OSError(errno.EIO, f"{name} has failed")
 
 

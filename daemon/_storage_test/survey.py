@@ -11,11 +11,18 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from mdcluster import blockdev
-from mdcluster.control._storage_test import AREA_MIB, DiskInfo, StorageTestError, Target
+from mdcluster.control._storage_test import (
+    AREA_MIB,
+    DiskInfo,
+    Provisioning,
+    StorageTestError,
+    Target,
+)
 from mdcluster.daemon._storage_test.marked import MAGIC
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.pr_commands import Lun, ReservationError
 from mdcluster.files import open_fd
+from mdcluster.md._thin.survey import GRAIN_SECTORS, Query, survey_member
 from mdcluster.members.discovery.device_scan import (
     DeviceScan,
     ExclusiveLock,
@@ -24,7 +31,7 @@ from mdcluster.members.discovery.device_scan import (
     scan_device,
 )
 from mdcluster.members.discovery.disks import stable_name
-from mdcluster.metadata.device import DeviceReader
+from mdcluster.metadata.device import DeviceReader, open_direct
 
 T = TypeVar("T")
 IO_TIMEOUT_S: Final = 40
@@ -187,6 +194,20 @@ def find_marked(target: Target, patterns: Iterable[str], mark: bytes) -> str | N
     return found[0] if found else None
 
 
+def _provisioning(path: str) -> Provisioning:
+    """Ask for the map of the first block, to which the test has just written its mark."""
+    fd, _ = open_direct(path, os.O_RDONLY)
+    try:
+        found = survey_member(fd, 0, Query(((0, GRAIN_SECTORS),), (0, 0)))
+    finally:
+        os.close(fd)
+    if found.is_wrong:
+        return Provisioning.WRONG_MAP
+    if not found.unit_bytes:
+        return Provisioning.THICK
+    return Provisioning.THIN if found.mapped is None else Provisioning.THIN_WITH_MAP
+
+
 def describe(path: str) -> DiskInfo:
     device, disks, reservable = blockdev.sysfs_dir(path), _disks_below(path), False
 
@@ -206,4 +227,5 @@ def describe(path: str) -> DiskInfo:
         blockdev.write_cache_mode(device) if device else "",
         attribute("queue/fua") == "1",
         reservable,
+        _provisioning(path),
     )

@@ -77,6 +77,7 @@ class ResyncSettings:
     window_min_kib: int = 1024
     window_max_kib: int = 1024 * 1024
     repair_after_crash: bool = True
+    skip_blank: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -312,6 +313,7 @@ _VALIDATORS: dict[str, _Validators] = {
         "window_min_kib": _integer_validator(*WINDOW_KIB_LIMITS),
         "window_max_kib": _integer_validator(*WINDOW_KIB_LIMITS),
         "repair_after_crash": _boolean,
+        "skip_blank": _boolean,
     },
     "quorum": {
         "disk": _absolute_or_none,

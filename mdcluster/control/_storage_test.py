@@ -83,6 +83,14 @@ class HostInfo(NamedTuple):
     fences_by_reservations: bool
 
 
+class Provisioning(StrEnum):
+    UNKNOWN = ""  # A node before 0.8 does not tell.
+    THICK = "thick"
+    THIN = "thin"
+    THIN_WITH_MAP = "thin-with-map"
+    WRONG_MAP = "wrong-map"
+
+
 class DiskInfo(NamedTuple):
     path: str
     vendor: str
@@ -91,6 +99,7 @@ class DiskInfo(NamedTuple):
     write_cache: str
     fua: bool
     reservable: bool
+    provisioning: Provisioning = Provisioning.UNKNOWN
 
 
 class PathState(StrEnum):

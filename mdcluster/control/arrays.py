@@ -9,6 +9,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from mdcluster.control._failover import FailoverInfo
+from mdcluster.control._later_fields import tuple_length
 from mdcluster.core.model.cures import Cure
 
 
@@ -62,6 +63,7 @@ class MemberStateName(StrEnum):
     FAULTY = "faulty"
 
 
+@tuple_length(13)
 class MemberInfo(NamedTuple):
     """One member. `path`, `major` and `minor` are '' and 0 if this node cannot find the device."""
 
@@ -78,6 +80,7 @@ class MemberInfo(NamedTuple):
     fua: bool = False
     ordering: str = ""  # how writes are ordered: flush+fua, flush, drain or fsync
     snapshot: str = ""  # the snapshot's name if this member was split off; it then shows as faulty
+    thin: bool = False  # True if syncs allocate no space for zeroes; set only for --detail
 
 
 class SyncKindName(StrEnum):

@@ -138,7 +138,7 @@ class MemberIo:
         ).future
         self.size_bytes = max(self.size_bytes, size_bytes)
 
-    async def survey(self, data_offset_sectors: int, query: Query) -> Survey:
+    async def survey(self, data_offset_sectors: int, query: Query | None) -> Survey:
         def survey() -> Survey:
             if self.identity[0]:
                 _check_image_file(self._fd, self.size_bytes, self.path)

@@ -7,20 +7,23 @@ from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules._copies.syncs import SyncRules, Versions
 from mdcluster.core.rules.sync.mismatches import merged
+from mdcluster.md._thin.map_policy import MapPolicy
 
 SaveOverwritten = Callable[[DeviceId, int, bytes], None]
 """Durably saves a member's data from an array sector on. It blocks, and may raise DriverError."""
 
 
 class Scrub:
-    """One sync's policy for differences, and the differences that it has found."""
+    """One sync's policies for differences and blank space, and the differences found so far."""
 
     def __init__(
         self,
         policy: RepairPolicy | None = None,
         save: SaveOverwritten | None = None,
         copies: Copies | None = None,
+        maps: MapPolicy | None = None,
     ) -> None:
+        self.maps = maps or MapPolicy()
         self.policy = policy or RepairPolicy()
         self.save_loss: SaveOverwritten = save or (lambda *_: None)
         self._copies = copies

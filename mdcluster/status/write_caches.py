@@ -1,10 +1,12 @@
-"""The write caches of an array's members on this host, for `--detail`."""
+"""The write caches and provisioning of an array's members on this host, for `--detail`."""
 
 import asyncio
 import os
+from contextlib import suppress
 
 from mdcluster.blockdev import read_attribute, sysfs_dir
 from mdcluster.control.arrays import ArrayDetail, MemberInfo
+from mdcluster.md._thin.survey import thin_storage
 
 READ_TIMEOUT_S = 1.0
 """The timeout for sysfs reads, which block while the kernel freezes a hanging disk's queue."""
@@ -19,6 +21,8 @@ async def with_write_caches(detail: ArrayDetail) -> ArrayDetail:
 
 
 def _with_cache(member: MemberInfo) -> MemberInfo:
+    with suppress(OSError):
+        member = member._replace(thin=thin_storage(os.stat(member.path)) is not None)
     device = sysfs_dir(member.path)
     if device is None:
         is_file = os.path.isfile(member.path)

@@ -99,6 +99,11 @@ def test_a_path_to_another_disk_ends_the_checks(rig, monkeypatch):
     assert rig.other.stat().st_blocks == 0
 
 
+def test_a_map_that_omits_fresh_data_fails(rig, monkeypatch):
+    monkeypatch.setattr("mdcluster.md._thin.survey._file_extents", lambda *_: [(SIZE, True)])
+    assert "skip_blank" in rig.failures(rig.mark())["thin"]
+
+
 def test_a_read_cache_in_each_host_fails(rig, monkeypatch):
     read, cache = marked.MarkedDisk.read, {}
     target = rig.mark()

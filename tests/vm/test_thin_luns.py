@@ -116,6 +116,7 @@ def assert_equal_and_thin(lab, disks, pages):
 def test_create_and_replace_with_a_killed_daemon(cluster, lab, level):
     create(cluster, level, "10238G")
     assert_equal_and_thin(lab, ("d1", "d2"), 0)
+    assert "Thin Members : 0, 1" in run(cluster, "mdcadm --detail data")
     write(follower(cluster), PLACES, b"data")
     write(follower(cluster), [7 * TIB], b"garbage", "/dev/mapper/d3")
 

@@ -9,6 +9,7 @@ from mdcluster.control._storage_test import (
     Op,
     PathResults,
     PathState,
+    Provisioning,
     StorageTestError,
     Target,
 )
@@ -18,6 +19,12 @@ from mdcluster.tools._storage_test.report import LunView, Report, Topic, Verdict
 
 COHERENCE_ROUNDS: Final = 5
 """Each round reads the blocks that the next one overwrites, so that a read cache shows."""
+_PROVISIONING_TEXTS: Final = {  # The worst comes first.
+    Provisioning.WRONG_MAP: "it reports data as blank space; set [resync] skip_blank = false",
+    Provisioning.THICK: "not thin, or without a guarantee of zeroes, so syncs fill it",
+    Provisioning.THIN: "syncs keep it thin, but read its blank space",
+    Provisioning.THIN_WITH_MAP: "syncs keep it thin, and can skip its blank space",
+}
 
 
 class LunChecks:
@@ -32,6 +39,7 @@ class LunChecks:
             (Topic.PATHS, "trying every path", self._check_paths),
             (Topic.COHERENCE, "reading each other's writes", self._check_coherence),
             (Topic.FLUSH, "trying flush and FUA", self._check_flush),
+            (Topic.THIN, "judging its provisioning", self._check_provisioning),
             (Topic.LATENCY, "measuring the latency", self._measure),
             (Topic.RESERVATIONS, "trying reservations", self._check_reservations),
         ):
@@ -99,6 +107,12 @@ class LunChecks:
         ]
         text = "it reports no cache, so Linux sends none" if silent else "flush and FUA succeed"
         self._report.judge(Topic.FLUSH, self._device, problems, text)
+
+    def _check_provisioning(self) -> None:
+        seen = {view.disk.provisioning for view in self._views.values()}
+        if worst := next((kind for kind in _PROVISIONING_TEXTS if kind in seen), None):
+            verdict = Verdict.FAILED if worst is Provisioning.WRONG_MAP else Verdict.PASSED
+            self._report.add(Topic.THIN, self._device, verdict, _PROVISIONING_TEXTS[worst])
 
     def _measure(self) -> None:
         for node, view in self._views.items():

@@ -22,6 +22,7 @@ class Topic(StrEnum):
     PATHS = "paths"
     COHERENCE = "coherence"
     FLUSH = "flush"
+    THIN = "thin"
     LATENCY = "latency"
     RESERVATIONS = "reservations"
     CABLES = "cables"

@@ -206,6 +206,8 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
             text = f"{member.write_cache}, {'FUA' if member.fua else 'no FUA'}"
             text += f", ordering: {member.ordering}"
             yield _row(f"Member {member.number} Cache", printable(text))
+    if thin := [str(member.number) for member in array.members if member.thin]:
+        yield _row("Thin Members", ", ".join(thin))
     yield from _site_rows(array)
     yield from _snapshot_rows(array)
     if array.block_bytes != 512:

@@ -4,15 +4,19 @@ Space is skipped only inside a window, and by surveys made after all nodes have 
 there. The look beyond the window only sizes the next one, which is surveyed again.
 """
 
+import logging
 from collections.abc import Collection, Sequence
 from typing import Final
 
 from mdcluster.core.events import BlankSpace
 from mdcluster.core.model import ranges
 from mdcluster.core.model.ranges import Range, Ranges
+from mdcluster.md._thin.map_policy import MapPolicy
 from mdcluster.md._thin.survey import Query, Survey
 from mdcluster.md.driver import DriverError
 from mdcluster.md.raid import Geometry
+
+log = logging.getLogger(__name__)
 
 LEAP_MIN_SECTORS: Final = 256 * 2048
 """Less blank space than this takes only a few ordinary windows."""
@@ -23,16 +27,19 @@ LEAP_DATA_MAX_SECTORS: Final = 256 * 2048
 class BlankFinder:
     """Turns the surveys of one sync's members into the array ranges that it has to copy."""
 
-    def __init__(self, name: str, geometry: Geometry) -> None:
-        self._name, self._geometry = name, geometry
+    def __init__(self, name: str, geometry: Geometry, maps: MapPolicy) -> None:
+        self._name, self._geometry, self._maps = name, geometry, maps
         self._announced_sectors = 0
 
-    def query(self, extents: Sequence[Range], hi_sectors: int) -> Query:
-        """Return the query for these array ranges, in a window that ends at this sync position."""
+    def query(self, extents: Sequence[Range], hi_sectors: int) -> Query | None:
+        """Return the query for these array ranges, in a window that ends at this sync position.
+        Return None if the window is to be read without asking."""
         position, size = self._geometry.sync_position, self._geometry.size_sectors
         reach = 2 * self._geometry.chunk_sectors or 1  # A raid10's copies wrap into the next row.
         spans = ((position(lo), min(position(hi - 1) + reach, size)) for lo, hi in extents)
-        return Query(ranges.union(spans), (hi_sectors, size))
+        query = Query(ranges.union(spans), (hi_sectors, size))
+        is_leap = ranges.overlaps(query.spans, 0, self._announced_sectors)
+        return query if self._maps.is_trusted and (is_leap or self._maps.is_worth_asking) else None
 
     def narrow(
         self, extents: Sequence[Range], hi_sectors: int, surveys: Collection[Survey]
@@ -43,6 +50,13 @@ class BlankFinder:
         of that space now holds data, so that the core retries with a window of ordinary size.
         """
         geometry = self._geometry
+        if any(one.is_wrong for one in surveys):
+            self._maps.distrust()
+            log.error(
+                "array %s: a member's storage reports data as blank space, so syncs may have "
+                "skipped data; set [resync] skip_blank = false on all nodes, and run a check",
+                self._name,
+            )
         whole = needed = ranges.union(extents)
         maps = [one.mapped for one in surveys if one.mapped is not None]
         if maps and len(maps) == len(surveys):
@@ -51,9 +65,13 @@ class BlankFinder:
         surprise = ranges.intersection(
             needed, (geometry.range_to_copy(0, self._announced_sectors),)
         )
+        cost_s = sum(one.cost_s for one in surveys)
         if ranges.total_sectors(surprise) > LEAP_DATA_MAX_SECTORS:
+            self._maps.charge(cost_s, 0)
             raise DriverError(f"array {self._name}: space that was blank may now hold data")
         end = min((one.unmapped_to_sectors for one in surveys), default=0)
         end = end if end - hi_sectors >= LEAP_MIN_SECTORS else 0
         self._announced_sectors = max(self._announced_sectors, end)
-        return needed, BlankSpace(ranges.total_sectors(whole) - ranges.total_sectors(needed), end)
+        skipped = ranges.total_sectors(whole) - ranges.total_sectors(needed)
+        self._maps.charge(cost_s, skipped)
+        return needed, BlankSpace(skipped, end)

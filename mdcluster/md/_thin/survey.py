@@ -1,7 +1,12 @@
-"""The search for unmapped space on one member. In any doubt, space counts as mapped."""
+"""The search for unmapped space on one member. In any doubt, space counts as mapped.
+
+The window's writes wait meanwhile, so a search ends when reading would have been as fast. Storage
+has been known to report data as unmapped, so samples of that space are read.
+"""
 
 import errno
 import os
+import random
 import stat
 import time
 from collections.abc import Callable, Iterator
@@ -10,18 +15,31 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from mdcluster import _passthrough
-from mdcluster.core.model.ranges import Range, Ranges, union
+from mdcluster.core.model.ranges import Range, Ranges, difference, total_sectors, union
 from mdcluster.files import open_fd
 from mdcluster.md._thin import luns
+from mdcluster.md._thin.map_policy import READ_SECTORS_PER_S
+from mdcluster.md.buffers import aligned_buffer
 from mdcluster.metadata.superblock import BLOCK, SECTOR
 
 GRAIN_SECTORS: Final = 2048
 """Mapped space is rounded outward to this, since reading a small gap costs less than asking."""
-SEARCH_S: Final = 2.0
+SEARCH_MIN_S: Final = 0.1
+SEARCH_MAX_S: Final = 2.0
 LOOK_AHEAD_S: Final = 0.05
+SAMPLES: Final = 8
+SAMPLE_SECTORS: Final = 128
 
-_ExtentAt = Callable[[int], tuple[int, bool]]
-"""Returns the end of the extent at a sector of the data area, and whether it is unmapped."""
+_Extents = list[tuple[int, bool]]
+"""Adjacent extents of the data area: the end of each, and whether it is unmapped."""
+
+
+class Survey(NamedTuple):
+    unit_bytes: int = 0  # the amount that the storage allocates at a time; 0 if it is not thin
+    mapped: Ranges | None = None  # None if the storage cannot tell, or was not asked
+    unmapped_to_sectors: int = 0  # the end of the unmapped space at the start of `Query.ahead`
+    cost_s: float = 0.0  # the time that the storage took to answer
+    is_wrong: bool = False  # The storage insists that space with data is unmapped.
 
 
 class Query(NamedTuple):
@@ -30,52 +48,99 @@ class Query(NamedTuple):
     spans: Ranges
     ahead: Range
 
+    def after(self, survey: Survey) -> "Query | None":
+        """Return the query for the next member: the space that may still be blank, if any."""
+        if survey.mapped is None:
+            return None
+        spans, lo = difference(self.spans, survey.mapped), self.ahead[0]
+        hi = survey.unmapped_to_sectors
+        return Query(spans, (lo, hi)) if spans or hi > lo else None
 
-class Survey(NamedTuple):
-    unit_bytes: int = 0  # the amount that the storage allocates at a time; 0 if it is not thin
-    mapped: Ranges | None = None  # None if the storage cannot tell
-    unmapped_to_sectors: int = 0  # the end of the unmapped space at the start of `Query.ahead`
+
+def thin_storage(status: os.stat_result) -> luns.ThinLun | None:
+    """Describe a sparse file or a thin LUN. This blocks."""
+    if stat.S_ISREG(status.st_mode):
+        return luns.ThinLun(BLOCK) if status.st_blocks * SECTOR < status.st_size else None
+    return luns.find_thin_lun(os.major(status.st_rdev), os.minor(status.st_rdev))
 
 
-def survey_member(fd: int, data_offset_sectors: int, query: Query) -> Survey:
-    """Ask the storage of an open member. This blocks."""
-    found = Survey()
+def survey_member(fd: int, data_offset_sectors: int, query: Query | None) -> Survey:
+    """Ask the storage of an open member; without a query, only for its unit. This blocks."""
+    found, lun = Survey(), None
     with suppress(OSError):
-        status = os.fstat(fd)
-        if stat.S_ISREG(status.st_mode):
-            if status.st_blocks * SECTOR < status.st_size:
-                found = Survey(BLOCK)
-                return _search(fd, BLOCK, partial(_file_extent, fd, data_offset_sectors), query)
-        elif lun := luns.find_thin_lun(os.major(status.st_rdev), os.minor(status.st_rdev)):
-            found = Survey(lun.unit_bytes)
-            if lun.scsi_path:
-                with open_fd(lun.scsi_path, os.O_RDONLY) as whole:
-                    start = lun.start_sectors + data_offset_sectors
-                    extent_at = partial(_scsi_extent, whole, start, lun.block_sectors)
-                    return _search(fd, lun.unit_bytes, extent_at, query)
-    return found
+        lun = thin_storage(status := os.fstat(fd))
+        if lun and query and stat.S_ISREG(status.st_mode):
+            ask = partial(_file_extents, fd, data_offset_sectors)
+            found = _Search(fd, data_offset_sectors, ask).run(query)
+        elif lun and query and lun.scsi_path:
+            with open_fd(lun.scsi_path, os.O_RDONLY) as whole:
+                start = lun.start_sectors + data_offset_sectors
+                ask = partial(_scsi_extents, whole, start, lun.block_sectors)
+                found = _Search(fd, data_offset_sectors, ask).run(query)
+    return found._replace(unit_bytes=lun.unit_bytes if lun else 0)
 
 
-def _search(fd: int, unit_bytes: int, extent_at: _ExtentAt, query: Query) -> Survey:
-    os.fdatasync(fd)  # The storage may map a cached write only when it stores it.
-    end_s = time.monotonic() + SEARCH_S
-    mapped = union(*(_mapped(extent_at, span, end_s) for span in query.spans))
-    ahead = _mapped(extent_at, query.ahead, time.monotonic() + LOOK_AHEAD_S)
-    return Survey(unit_bytes, mapped, next((lo for lo, _ in ahead), query.ahead[1]))
+class _Search:
+    """One survey. `ask` returns the extents from a sector on."""
+
+    def __init__(self, fd: int, data_offset_sectors: int, ask: Callable[[int], _Extents]) -> None:
+        self._fd, self._data_offset_sectors, self._ask = fd, data_offset_sectors, ask
+        self._answer: _Extents = []
+        self._asked_at = 0
+        self._cost_s = 0.0
+
+    def run(self, query: Query) -> Survey:
+        found = Survey()
+        with suppress(OSError):
+            found = self._search(query)
+        return found._replace(cost_s=self._cost_s)
+
+    def _search(self, query: Query) -> Survey:
+        os.fdatasync(self._fd)  # The storage may map a cached write only when it stores it.
+        reading_s = total_sectors(query.spans) / READ_SECTORS_PER_S
+        limit_s = min(max(reading_s, SEARCH_MIN_S), SEARCH_MAX_S)
+        mapped = union(one for span in query.spans for one in self._mapped(span, limit_s))
+        for at in self._sampled_data(difference(query.spans, mapped)):
+            os.fdatasync(self._fd)  # A write may have come since, so the storage is asked again.
+            return Survey(is_wrong=self._ask(at)[0][1])
+        ahead = self._mapped(query.ahead, min(self._cost_s, limit_s) + LOOK_AHEAD_S)
+        return Survey(0, mapped, next((lo for lo, _ in ahead), query.ahead[1]))
+
+    def _mapped(self, span: Range, limit_s: float) -> Iterator[Range]:
+        at, hi = span
+        while at < hi:
+            end, is_unmapped = self._extent_at(at, limit_s) or (hi, False)
+            if not is_unmapped:
+                end += -end % GRAIN_SECTORS
+                yield at - at % GRAIN_SECTORS, end
+            at = end
+
+    def _extent_at(self, at: int, limit_s: float) -> tuple[int, bool] | None:
+        if not (self._answer and self._asked_at <= at < self._answer[-1][0]):
+            if self._cost_s > limit_s:
+                return None
+            began_s = time.monotonic()
+            try:
+                self._asked_at, self._answer = at, self._ask(at)
+            finally:
+                self._cost_s += time.monotonic() - began_s
+        return next(extent for extent in self._answer if extent[0] > at)
+
+    def _sampled_data(self, blank: Ranges) -> Iterator[int]:
+        """Yield sectors that are not zero. Read the start of some ranges, and random places."""
+        if not blank:
+            return
+        buffer, page = aligned_buffer(SAMPLE_SECTORS * SECTOR), BLOCK // SECTOR
+        chosen = random.choices(blank, [hi - lo for lo, hi in blank], k=SAMPLES)
+        for lo, hi in {*chosen, *((random.randrange(lo, hi), hi) for lo, hi in chosen)}:
+            at = lo + -(self._data_offset_sectors + lo) % page
+            count = os.preadv(self._fd, [buffer], (self._data_offset_sectors + at) * SECTOR)
+            data = bytes(buffer[: min(count, max(hi - at, 0) * SECTOR)])
+            if data != bytes(len(data)):
+                yield at + (len(data) - len(data.lstrip(b"\0"))) // SECTOR
 
 
-def _mapped(extent_at: _ExtentAt, span: Range, end_s: float) -> Iterator[Range]:
-    at, hi = span
-    while at < hi:
-        is_late = at > span[0] and time.monotonic() > end_s
-        end, is_unmapped = (hi, False) if is_late else extent_at(at)
-        if not is_unmapped:
-            end += -end % GRAIN_SECTORS
-            yield at - at % GRAIN_SECTORS, end
-        at = end
-
-
-def _file_extent(fd: int, start: int, at: int) -> tuple[int, bool]:
+def _file_extents(fd: int, start: int, at: int) -> _Extents:
     try:
         data_bytes = os.lseek(fd, (start + at) * SECTOR, os.SEEK_DATA)
     except OSError as error:
@@ -83,9 +148,9 @@ def _file_extent(fd: int, start: int, at: int) -> tuple[int, bool]:
             raise
         data_bytes = os.fstat(fd).st_size  # The missing part of a truncated file is not a hole.
     end = data_bytes // SECTOR - start
-    return max(end, at + 1), end > at
+    return [(max(end, at + 1), end > at)]
 
 
-def _scsi_extent(fd: int, start: int, block_sectors: int, at: int) -> tuple[int, bool]:
-    end, is_unmapped = _passthrough.lba_status(fd, (start + at) // block_sectors)
-    return end * block_sectors - start, is_unmapped
+def _scsi_extents(fd: int, start: int, block_sectors: int, at: int) -> _Extents:
+    extents = _passthrough.lba_status(fd, (start + at) // block_sectors)
+    return [(end * block_sectors - start, is_unmapped) for end, is_unmapped in extents]

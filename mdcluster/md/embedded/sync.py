@@ -69,7 +69,7 @@ class SyncCopier:
         self._copied_sectors = 0
         self._mismatched_sectors = 0
         self._unreadable_ranges: Ranges = ()
-        self._blank_finder = BlankFinder(array.name, array.geometry)
+        self._blank_finder = BlankFinder(array.name, array.geometry, self.scrub.maps)
         self._surveys: dict[AttachedMember, Survey] = {}
         array.resyncing = kind in BITMAP_SYNC_KINDS
 

@@ -62,7 +62,7 @@ class ThinCopier:
     ) -> None:
         self._array, self._kind, self._check, self._scrub = array, kind, check, scrub
         self._rules = scrub.rules(kind)
-        self._finder = BlankFinder(array.md.name, array.md.geometry)
+        self._finder = BlankFinder(array.md.name, array.md.geometry, scrub.maps)
         self._fds: dict[AttachedMember, int] = {}
         self._surveys: dict[AttachedMember, Survey] = {}
         self._salvage_lock = threading.Lock()
@@ -79,10 +79,10 @@ class ThinCopier:
                 for m in table.members_with_role
             }
             query = self._finder.query(extents, hi_sectors)
-            self._surveys = {
-                m: survey_member(fd, m.entry.data_offset_sectors, query)
-                for m, fd in self._fds.items()
-            }
+            self._surveys = {}
+            for member in sorted(self._fds, key=targets.__contains__):  # Sources have more data.
+                found = survey_member(self._fds[member], member.entry.data_offset_sectors, query)
+                self._surveys[member], query = found, query and query.after(found)
             needed, blank = self._finder.narrow(extents, hi_sectors, self._surveys.values())
             self._unreadable = ()
             pieces = (piece for span in needed for piece in table.geometry.pieces(*span))

@@ -55,6 +55,7 @@ class Executor:
         header_poller: HeaderPoller | None = None,
         saver_for_repair: Callable[[ArrayId], SaveOverwritten | None] = lambda _array: None,
         expected_metadata: Callable[[ArrayId], Mapping[DeviceId, ExpectedMetadata]] | None = None,
+        may_skip_blank: Callable[[], bool] = lambda: True,
     ) -> None:
         self._fencing = fencing
         self.on_applied: Callable[[ArrayState], Awaitable[None]] | None = None
@@ -70,7 +71,9 @@ class Executor:
             **CommitEffects(run, driver, applier, *guards, self._on_applied).handlers(),
             **DiskEffects(run, driver, disks, *guards).handlers(),
             **SuspensionEffects(run, driver).handlers(),
-            **SyncEffects(run, driver, disks, header_poller, saver_for_repair).handlers(),
+            **SyncEffects(
+                run, driver, disks, header_poller, saver_for_repair, may_skip_blank
+            ).handlers(),
             effects.Fence: self._begin_fence,
         }
         driver.listen(self)

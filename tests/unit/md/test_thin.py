@@ -10,9 +10,11 @@ from types import SimpleNamespace
 import pytest
 
 from mdcluster import _passthrough, blockdev
+from mdcluster.control.arrays import MemberInfo
 from mdcluster.core.model.array import MemberState, SyncKind
-from mdcluster.md._thin import luns
+from mdcluster.md._thin import luns, map_policy, survey
 from mdcluster.md._thin.blank import BlankFinder
+from mdcluster.md._thin.map_policy import MapPolicy
 from mdcluster.md._thin.survey import Query, Survey, survey_member
 from mdcluster.md._thin.zeroes import parts_to_write
 from mdcluster.md.driver import DriverError
@@ -21,6 +23,7 @@ from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.linux.dm import DmDevice
 from mdcluster.md.raid import Geometry, geometry_of
 from mdcluster.md.scrub import Scrub
+from mdcluster.status import write_caches
 from mdcluster.write_gate import WriteGateClosedError
 from tests.support.sparse import allocated_pages
 from tests.unit.md.driver_suite import ARRAY, BLOCK, DATA_OFFSET_SECTORS, SECTOR, array, device
@@ -29,6 +32,14 @@ MIB = 2048
 SIZE = 24 * MIB
 START_BYTES = DATA_OFFSET_SECTORS * SECTOR
 WINDOWS = [(lo, lo + 3 * MIB) for lo in range(0, SIZE, 3 * MIB)]
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch):
+    made = SimpleNamespace(now_s=0, monotonic=lambda: made.now_s)
+    for module in survey, map_policy, _passthrough:
+        monkeypatch.setattr(module, "time", made)
+    return made
 
 
 async def embedded_sync(lab, state, kind):
@@ -53,6 +64,7 @@ async def kernel_sync(lab, state, kind):
         recovering_members=[m for m in members if not m.committed_in_sync],
     )
     parts = SimpleNamespace(md=table, table=table, bad_blocks=SimpleNamespace(unreadable=()))
+    parts.reads = SimpleNamespace(passed_over=())
     copier = ThinCopier(parts, kind, lab.check_gate, Scrub())
     steps = [copier.copy([table.geometry.range_to_copy(lo, hi)], hi) for lo, hi in WINDOWS]
     return sum(blank.skipped_sectors for _, blank in steps)
@@ -114,6 +126,67 @@ async def test_a_closed_gate_stops_the_copy(lab, sync):
     assert allocated_pages(lab.path(device(1)), START_BYTES) == 0
 
 
+@pytest.mark.parametrize(("sync", "queries"), [(embedded_sync, 2), (kernel_sync, 1)])
+async def test_a_slow_map_is_asked_once(lab, clock, monkeypatch, sync, queries):
+    """The embedded driver asks all members at the same time."""
+    state, asked = thin_array(lab, kind=SyncKind.RECOVER), []
+
+    def ask(_fd, _start, at):
+        clock.now_s += 1.5
+        asked.append(at)
+        return [(at + 8, False)]
+
+    monkeypatch.setattr(survey, "_file_extents", ask)
+    lab.put(device(1), SIZE - 8, b"x")
+    await sync(lab, state, SyncKind.RECOVER)
+    assert len(asked) == queries
+    assert allocated_pages(lab.path(device(0)), START_BYTES) == 1
+
+
+def test_a_slow_map_is_asked_again_after_a_pause_or_if_it_saves_time(clock):
+    size = 1 << 34
+    finder = BlankFinder("data", Geometry(1, 2, 0, size), MapPolicy())
+    finder.narrow([(0, MIB)], MIB, [Survey(BLOCK, cost_s=2)])
+    assert not finder.query([(MIB, 2 * MIB)], 2 * MIB)
+    clock.now_s += 40
+    for window in (MIB, 2 * MIB), (2 * MIB, size // 2), (size // 2, size):
+        assert finder.query([window], window[1])
+        finder.narrow([window], window[1], [Survey(BLOCK, (), size // 2, cost_s=2)])
+
+
+@both_drivers
+async def test_a_map_that_hides_data_is_not_used_again(lab, monkeypatch, caplog, sync):
+    state = thin_array(lab, kind=SyncKind.RECOVER)
+    for at in 0, SIZE - 8:
+        lab.put(device(1), at, b"x")
+    monkeypatch.setattr(survey, "_file_extents", lambda *_: [(SIZE, True)])
+    assert await sync(lab, state, SyncKind.RECOVER) == 0
+    assert allocated_pages(lab.path(device(0)), START_BYTES) == 2
+    assert caplog.text.count("reports data as blank") == 1
+
+
+def test_a_write_during_the_survey_does_not_discredit_the_map(tmp_path, monkeypatch):
+    answers = iter(([(SIZE, True)], [(8, False)]))
+    monkeypatch.setattr(survey, "_file_extents", lambda *_: next(answers))
+    with (tmp_path / "image").open("w+b") as file:
+        file.write(b"x")
+        file.truncate(SIZE * SECTOR)
+        assert survey_member(file.fileno(), 0, Query(((0, MIB),), (MIB, SIZE))) == Survey(BLOCK)
+
+
+def test_the_setting_switches_all_queries_off():
+    finder = BlankFinder("data", Geometry(1, 2, 0, SIZE), MapPolicy(lambda: False))
+    assert finder.query([(0, MIB)], MIB) is None
+
+
+def test_detail_tells_thin_members_from_others(tmp_path):
+    for name in "full", "sparse":
+        (tmp_path / name).write_bytes(os.urandom(BLOCK))
+    os.truncate(tmp_path / "sparse", SIZE * SECTOR)
+    members = (MemberInfo(0, 0, "in_sync", path=str(tmp_path / x)) for x in ("full", "sparse", "x"))
+    assert [write_caches._with_cache(one).thin for one in members] == [False, True, False]
+
+
 def test_only_gaps_below_the_allocation_unit_are_written():
     data = memoryview(b"".join(bytes([x]) * BLOCK for x in (0, 1, 0, 1, 0, 0, 1)))
     expected = [slice(BLOCK, 4 * BLOCK), slice(6 * BLOCK, 7 * BLOCK)]
@@ -125,16 +198,19 @@ def test_missing_or_unflushed_space_is_not_blank(tmp_path, monkeypatch):
         raise OSError(errno.EIO, "no path")
 
     query = Query(((0, 3 * MIB),), (3 * MIB, 4 * MIB))
-    with (tmp_path / "image").open("wb") as file:
+    with (tmp_path / "image").open("w+b") as file:
         file.truncate(2 * MIB * SECTOR)
-        assert survey_member(file.fileno(), 0, query) == (BLOCK, ((2 * MIB, 3 * MIB),), 3 * MIB)
+        assert survey_member(file.fileno(), 0, query)[:3] == (BLOCK, ((2 * MIB, 3 * MIB),), 3 * MIB)
         monkeypatch.setattr(os, "fdatasync", fail)
         assert survey_member(file.fileno(), 0, query).mapped is None
 
 
 def test_a_huge_window_is_abandoned_if_the_storage_stops_answering():
     size = 1 << 34
-    finder, blank = BlankFinder("data", Geometry(1, 2, 0, size)), Survey(BLOCK, (), size)
+    finder, blank = (
+        BlankFinder("data", Geometry(1, 2, 0, size), MapPolicy()),
+        Survey(BLOCK, (), size),
+    )
     assert finder.narrow([(0, MIB)], MIB, [blank, blank]) == ((), (MIB, size))
     with pytest.raises(DriverError):
         finder.narrow([(MIB, size)], size, [blank, Survey(BLOCK)])
@@ -153,7 +229,25 @@ def test_a_huge_window_is_abandoned_if_the_storage_stops_answering():
     ],
 )
 def test_only_a_clear_answer_for_that_block_counts(answer, expected):
-    assert _passthrough.parse_lba_status(struct.pack(">I4xQIB3x", *answer), 100) == expected
+    assert _passthrough.parse_lba_status(struct.pack(">I4xQIB3x", *answer), 100) == [expected]
+
+
+def test_extents_count_up_to_the_first_gap_or_the_stated_length():
+    extents = b"".join(struct.pack(">QIB3x", *x) for x in ((0, 8, 0), (8, 8, 1), (24, 8, 1)))
+    for length, expected in (20, [(8, False)]), (9000, [(8, False), (16, True)]):
+        assert _passthrough.parse_lba_status(struct.pack(">I4x", length) + extents, 0) == expected
+
+
+def test_a_query_that_has_timed_out_is_not_repeated(clock, monkeypatch):
+    def time_out(_fd, _request, header):
+        fields = [*_passthrough.SG_HEADER.unpack(header)]
+        clock.now_s, fields[17] = clock.now_s + fields[9] / 1000, 3
+        header[:] = _passthrough.SG_HEADER.pack(*fields)
+
+    monkeypatch.setattr("fcntl.ioctl", time_out)
+    with pytest.raises(OSError, match="GET LBA STATUS"):
+        _passthrough.lba_status(0, 0)
+    assert clock.now_s == 30
 
 
 def test_a_namespace_must_be_thin_and_read_zeroes():

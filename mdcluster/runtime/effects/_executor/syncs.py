@@ -12,6 +12,7 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.md import driver as md
 from mdcluster.md._interface import BitsOnlyOnTargetsError, Driver
+from mdcluster.md._thin.map_policy import MapPolicy
 from mdcluster.md.scrub import SaveOverwritten, Scrub
 from mdcluster.members.members import MemberDisks
 from mdcluster.members.slots import slot_offset_sectors
@@ -30,6 +31,8 @@ class SyncEffects:
     _disks: MemberDisks
     _header_poller: HeaderPoller | None
     _saver_for_repair: Callable[[ArrayId], SaveOverwritten | None]
+    _may_skip_blank: Callable[[], bool]
+    _maps: dict[ArrayId, MapPolicy] = field(default_factory=dict)
     _start_errors: dict[ArrayId, str] = field(default_factory=dict)  # of the last `StartSync`
     _stop_counts: dict[ArrayId, int] = field(default_factory=dict)  # A stop cancels queued windows.
 
@@ -84,7 +87,8 @@ class SyncEffects:
         self._start_errors.pop(effect.array, None)
         try:
             copies = Copies(self._disks.state(effect.array))
-            scrub = Scrub(effect.repair, self._saver_for_repair(effect.array), copies)
+            maps = self._maps.setdefault(effect.array, MapPolicy(self._may_skip_blank))
+            scrub = Scrub(effect.repair, self._saver_for_repair(effect.array), copies, maps)
             await self._driver.begin_sync(effect.array, effect.kind, effect.position_sectors, scrub)
         except EXPECTED_ERRORS as error:
             log.error("array %s: cannot start the resync: %s", effect.array, error_text(error))
