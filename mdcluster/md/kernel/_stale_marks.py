@@ -18,14 +18,17 @@ Guarantee: no bit is lost that a resync or a re-add needs.
   the bitmap missing, and loads it before it resumes them.
 
 Since Linux 6.18, a missing bitmap means an unfinished start (`array.py`), so the marks stay there.
+They also stay while the array has a spare: after a failure in mid-reload, md would begin to recover
+that spare, and then refuse to load the bitmap.
 """
 
 import logging
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.parts.shape import ArrayShape
@@ -52,7 +55,8 @@ class StaleMarks:
         if state is None or slot is None or slot.has_header or not state.trusts_bitmap:
             return False
         has_work = state.degraded or state.sync or needs_sync(state) or state.old_size_sectors
-        return slot.may_have_marks and not (has_work or state.readonly)
+        has_spare = any(member.state is MemberState.SPARE for member in state.members)
+        return slot.may_have_marks and not (has_work or state.readonly or has_spare)
 
     @property
     def may_drop(self) -> bool:
@@ -60,8 +64,9 @@ class StaleMarks:
         is_writable = md.should_run and shape.admission.writes_allowed and not md.rejects_writes
         is_whole = not (table.vacant_roles or table.recovering_members or table.io_waits_at_gate)
         is_busy = shape.freezer.syncing or shape.ranges.suspend_all_requested
-        # The reload clears `resync_start`, which pins a raid10's reads.
-        is_pinned = shape.reads.pinned and md.state.level == 10
+        # The reload clears `resync_start`, which pins a raid10's reads. Marking lowers it, which
+        # makes a raid1 read its first member, even a distrusted one (raid1.c, choose_first_rdev).
+        is_pinned = shape.reads.passed_over or (shape.reads.pinned and md.state.level == 10)
         return self.are_suspected and is_writable and is_whole and not (is_busy or is_pinned)
 
     def drop(self) -> None:
@@ -79,7 +84,9 @@ class StaleMarks:
                 try:
                     shape.set_bitmap_location("none", f"+{slot.offset_sectors}")
                 finally:
-                    self.note_missing_bitmap()
+                    shape.ranges.lacks_bitmap = True  # Assume the worst if md cannot be asked.
+                    with suppress(DriverError):
+                        self.note_missing_bitmap()
                     self.restore_bitmap()
         slot.forget_marks()
         shape.takeover.forget_growth()

@@ -7,6 +7,8 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
+from mdcluster.core.model.array import MemberState
+from mdcluster.core.rules.sync.bad_sectors import ranges_to_retry
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel import _stale_marks
 from mdcluster.md.kernel._bad_sectors import failed_reads, read_back
@@ -16,6 +18,7 @@ from mdcluster.md.kernel.parts.userspace_copy import BadSectorError
 from mdcluster.md.raid import geometry_of
 from mdcluster.md.salvage import poison
 from tests.timings import TIMEOUT_S
+from tests.unit.md import driver_suite
 from tests.unit.md.driver_suite import DATA_OFFSET_SECTORS, array
 
 DATA, POISON, BAD = (8, 16), (24, 32), (40, 48)
@@ -76,6 +79,19 @@ def test_a_commit_does_not_wait_for_a_hanging_read(rig, monkeypatch):
     assert entries(rig.member) == LISTED
 
 
+@pytest.mark.parametrize("poisoned", [(), (POISON,)])
+def test_an_entry_over_poison_is_not_stale_before_its_commit(rig, poisoned):
+    rig.member.poisoned, rig.member.dir.unacknowledged_bad_blocks = poisoned, ()
+    rig.bad_blocks.add_to_all_members((POISON,))
+    assert rig.bad_blocks.members_with_stale_entries() == ([] if poisoned else [rig.member])
+
+
+def test_no_retry_spoils_a_re_add_that_could_restore_another_sector():
+    absent = replace(driver_suite.member(1, MemberState.FAULTY, -1), bitmap_covered=True)
+    state = replace(array(), unreadable=LISTED)
+    assert (ranges_to_retry(state), ranges_to_retry(state.with_member(absent))) == (LISTED, ())
+
+
 def test_a_last_copy_fails_its_own_reads(rig):
     rig.table.is_last_in_sync_copy.return_value = True
     rig.bad_blocks.set_unreadable((BAD,))
@@ -111,6 +127,7 @@ def shape():
     parts.table.configure_mock(vacant_roles=(), recovering_members=(), io_waits_at_gate=False)
     parts.bitmap.slot.configure_mock(has_header=False, offset_sectors=64, may_have_marks=True)
     parts.freezer.syncing = parts.ranges.suspend_all_requested = False
+    parts.reads.passed_over = frozenset()
     return parts
 
 
@@ -137,6 +154,7 @@ def test_marks_are_dropped_only_after_an_outage_has_ended(shape):
         {"old_size_sectors": 8},
         {"slots": [Mock(dirty=True)]},
         {"sync": Mock()},
+        {"members": (*array().members, driver_suite.member(2, MemberState.SPARE, -1))},
     ],
 )
 def test_marks_stay_while_the_cluster_has_work_left(shape, work):
@@ -149,6 +167,7 @@ def test_marks_stay_while_the_cluster_has_work_left(shape, work):
         ("md.dir.read", {"degraded": "1"}.get),
         ("table.is_idle_and_healthy", False),
         ("table.io_waits_at_gate", True),
+        ("reads.passed_over", {"first"}),
         ("table.recovering_members", [Mock()]),
         ("bitmap.slot.has_equal_copies.return_value", False),
     ],

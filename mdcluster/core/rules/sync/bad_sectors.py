@@ -55,6 +55,15 @@ def scrub_gives_way(state: ArrayState) -> bool:
     return bool(_scrubs.running(state) and state.scrub and state.snapshot is None)
 
 
+def ranges_to_retry(state: ArrayState) -> Ranges:
+    """Return the listed ranges to read again unasked. A healed one costs an absent member its
+    re-add by the bitmap, which might have restored the others."""
+    listed = unreadable_ranges(state)
+    absent = (m for m in (*state.members, *state.removed) if m.state is MemberState.FAULTY)
+    may_return = any(m.bitmap_covered and not m.full_recovery for m in absent)
+    return () if may_return and len(listed) > 1 else listed
+
+
 def unreadable_ranges(state: ArrayState) -> Ranges:
     return ranges.intersection(state.unreadable, ((0, array_size_sectors(state)),))
 

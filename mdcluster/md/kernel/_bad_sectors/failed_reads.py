@@ -16,7 +16,7 @@ from mdcluster.core._backoff import doubled
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ranges import Range, Ranges
-from mdcluster.core.rules.sync.bad_sectors import scrub_gives_way, unreadable_ranges
+from mdcluster.core.rules.sync.bad_sectors import ranges_to_retry, scrub_gives_way
 from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below, pages
 from mdcluster.md.kernel._bad_sectors.read_back import PageContent, page_content
 from mdcluster.md.kernel.array import KernelArray
@@ -148,7 +148,7 @@ class RewriteProbe:
         self._inputs = self._array.md.dir.write_count, [m.unmarked for m in members]
         if time.monotonic() >= self._reread_s:
             self._reread_after(doubled(self._interval_s, REREAD_MAX_S))
-            listed = unreadable_ranges(self.reports.committed)
+            listed = ranges_to_retry(self.reports.committed)
             yield from product(table.in_sync_members, pages(table.geometry, listed))
         elif self._inputs != before or before[0] is None:
             yield from ((m, page) for m in members for page in pages(table.geometry, m.unmarked))

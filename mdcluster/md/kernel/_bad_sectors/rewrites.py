@@ -127,7 +127,8 @@ class Rewrites:
         in_sync = bad_blocks.sync_window is not None or member in bad_blocks.counted_in_sync
         logged = self._logged(member)
         located = self._located.get(name, 0) + logged.sectors
-        is_located = logged.is_located and (located >= sectors or in_sync)
+        may_hide_a_write = self._is_shared and not logged.is_located
+        is_located = not may_hide_a_write and (located >= sectors or in_sync)
         passes = is_located and not self._differs(member, logged.spans)
         self._last_records[name] = logged.last_record
         self._located[name] = max(located - sectors, 0) if passes else 0

@@ -120,6 +120,9 @@ class BadBlocks:
 
     def members_with_stale_entries(self) -> list[AttachedMember]:
         """Return the members whose bad block lists include blocks that are readable again."""
+        poisoned = (m for m in self.table.members_with_role if m.poisoned)
+        if any(ranges.intersection(m.poisoned, self._entries(m)) for m in poisoned):
+            return []  # Until a commit lists that poison, only these entries keep it from readers.
         in_sync = (m for m in self.table.members_with_role if m.committed_in_sync)
         good = (m for m in in_sync if not m.dir.unacknowledged_bad_blocks)
         return [
