@@ -157,7 +157,7 @@ kernel-pairs: uml-tools $(READY) ## those pairs on the kernel driver that have n
 	$(PAIRS) --kernel uml --results .pairs-results.jsonl
 
 pairs-fixed: $(READY)
-	$(IN_MEMORY) $(PAIRS) --seed 1 --states checking recovering mismatched degraded \
+	$(IN_MEMORY) $(PAIRS) --seed 1 --clusters 3 --states trusting_last recovering degraded \
 		--events replace_first kill_user late_write --layouts raid1x3-shared raid10x4-shared
 
 .PHONY: kernel-walk kernel-walk-fixed oracle-fixed
