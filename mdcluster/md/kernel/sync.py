@@ -27,6 +27,7 @@ The driver copies in user space (`userspace_copy.py`) where md would go wrong:
 * At the end of a replacement, md would drop the old member while other nodes still read it. The
   driver therefore copies the last sectors itself, and calls `take_in` only after the commit.
 * md aborts a check or repair at a block that has a bad sector on every copy (sync_request_write).
+  A raid10 skips that block in silence, even in a resync, so the driver repeats the window.
 * md allocates all of a thin member (`_thin_copy.py`).
 * md only counts differences, so a check rereads each window that has any.
 * md can neither choose among disputed copies nor save one. Even its check overwrites a
@@ -109,6 +110,7 @@ class KernelSync:
         )[0]
         # The source of a recovery has been checked for unreadable sectors up to here.
         self._readable_up_to_sectors = self._position_array_sectors
+        self._repeat_up_to_sectors = 0  # md may have skipped a block below this array sector.
         self._mismatched_sectors = 0
         # The members' I/O counter at the start of the next window, if md may be copying ahead.
         self._io_baseline_sectors: int | None = None
@@ -302,8 +304,7 @@ class KernelSync:
         self._raise_if_failure_pending()
         if array.bad_blocks.has_bad_blocks:
             raise DriverError(f"array {array.md.name}: md met a bad sector in the {self.kind}")
-        found = self._new_mismatched_sectors()
-        mismatches = self._locate_mismatches(end_sectors) if found else ()
+        found, unreadable, mismatches = self._findings(end_sectors, allowed_sectors)
         moved = max((after - before) // copies + uncounted - in_lead, 0)
         # Extra I/O is credited to the next window, up to the amount md can have copied ahead.
         lead_max = copies * (allowed_sectors - end_sectors)
@@ -318,7 +319,28 @@ class KernelSync:
             array.bitmap.slot.mark_copied(self._position_array_sectors, end_sectors)
         self.position_sectors, self._position_array_sectors = hi, end_sectors
         copied, next_dirty = min(moved, planned), self._next_position_to_copy(hi)
-        return SyncStep(hi, planned, copied, next_dirty, found, mismatches=mismatches)
+        return SyncStep(hi, planned, copied, next_dirty, found, unreadable, mismatches)
+
+    def _findings(
+        self, end_sectors: int, allowed_sectors: int
+    ) -> tuple[int, Ranges, tuple[Mismatch, ...]]:
+        """Return the mismatched sectors, unreadable ranges and mismatches of md's last window."""
+        array, counted = self._array, self._new_mismatched_sectors()
+        skips = array.md.geometry.level == 10 and self.kind is not SyncKind.RECOVER
+        if skips and array.bad_blocks.take_failed_mirror_set():
+            self._repeat_up_to_sectors = allowed_sectors
+        if self._position_array_sectors >= self._repeat_up_to_sectors:
+            return counted, (), self._locate_mismatches(end_sectors) if counted else ()
+        _, found, unreadable = self._copy_in_userspace(self._extents_up_to(end_sectors))
+        self._raise_if_failure_pending()
+        found = max(found, counted) if self.kind is SyncKind.CHECK else found + counted
+        return found, unreadable, self._scrub.take_mismatches()
+
+    def _extents_up_to(self, end_sectors: int) -> list[Range]:
+        slot, window = self._array.bitmap.slot, (self._position_array_sectors, end_sectors)
+        if slot is not None and self.uses_bitmap:
+            return list(slot.ranges_to_copy(*window))
+        return [window]
 
     def _locate_mismatches(self, end_sectors: int) -> tuple[Mismatch, ...]:
         """Return the differences that md's check has counted in the current window."""
@@ -378,9 +400,7 @@ class KernelSync:
             raise DriverError(
                 f"array {self._array.md.name}: the members changed during the {self.kind}"
             )
-        extents = [(self._position_array_sectors, end_sectors)]
-        if slot is not None and self.uses_bitmap:
-            extents = list(slot.ranges_to_copy(*extents[0]))
+        extents = self._extents_up_to(end_sectors)
         known_unreadable = self._array.bad_blocks.unreadable  # A commit may add ranges meanwhile.
         if self._thin_copier:
             with self._copying((self._position_array_sectors, end_sectors)):

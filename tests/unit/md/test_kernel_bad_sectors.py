@@ -54,7 +54,7 @@ def mirror(tmp_path, monkeypatch):
     array = SimpleNamespace(
         md=SimpleNamespace(geometry=MIRROR, state=state(), dir=Counter(name="md_a")),
         table=SimpleNamespace(members_with_role=members, in_sync_members=members),
-        bad_blocks=SimpleNamespace(sync_window=None, counted_in_sync=set()),
+        bad_blocks=Mock(sync_window=None, counted_in_sync=set()),
     )
     return rewrites.Rewrites(array, repairs.append), members[0], log, repairs
 

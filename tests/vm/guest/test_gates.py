@@ -643,17 +643,18 @@ async def test_stock_mdadm_ends_although_its_bitmap_write_waits_at_a_gate(lab, v
 
 @pytest.fixture
 def checksummed(bench):
-    """Disk 0 fails reads of sectors that changed behind its back, until they are rewritten."""
+    """Disks 0 and 1 fail reads of sectors that changed behind their back, until a rewrite."""
+    sh("modprobe", "brd", "rd_size=4096")
     sh("modprobe", "dm-integrity")
-    options = f"2 meta_device:{bench.path(3)} internal_hash:crc32c"
-    table = f"0 {DATA_OFFSET_SECTORS + SIZE_SECTORS} integrity {bench.path(0)} 0 4 D {options}"
-    sh("dmsetup", "create", "checked", stdin=table)
-    sh("dmsetup", "mknodes")
-    bench.substitutes[0] = path = "/dev/mapper/checked"
-    sh("dd", "if=/dev/zero", f"of={path}", "bs=1M", "count=3", "oflag=direct")
+    for n in 0, 1:
+        options = f"2 meta_device:/dev/ram{n} internal_hash:crc32c"
+        table = f"0 {DATA_OFFSET_SECTORS + SIZE_SECTORS} integrity {bench.path(n)} 0 4 D {options}"
+        sh("dmsetup", "create", f"checked{n}", stdin=table)
+        sh("dmsetup", "mknodes")
+        bench.substitutes[n] = path = f"/dev/mapper/checked{n}"
+        sh("dd", "if=/dev/zero", f"of={path}", "bs=1M", "count=3", "oflag=direct")
     yield
-    sh("dmsetup", "remove", "--retry", "checked")
-    bench.clear()
+    sh("dmsetup", "remove", "--retry", "checked0", "checked1")
 
 
 @LEVELS
@@ -665,4 +666,21 @@ async def test_the_kernel_log_locates_a_rewrite(checksummed, lab, level):
     first = lab.driver._arrays[ARRAY].array.table.members[member(0).device]
     assert logged_rewrites(kernel_log(), "md_data", geometry, first, -1).spans == ((lo, lo + 8),)
     await wait_until(lambda: not first.dir.errors)
+    assert not lab.failures()
+
+
+@pytest.mark.parametrize("kind", [SyncKind.CHECK, SyncKind.REPAIR, SyncKind.RESYNC])
+async def test_a_raid10_syncs_a_block_with_a_bad_sector_on_every_copy(checksummed, lab, kind):
+    """The block lies in the lead of the first window. Only its third page has no good copy."""
+    await started(lab, array(10))
+    lo = 1024
+    for number, at in (0, lo), (1, lo + 8), (0, lo + 16), (1, lo + 16):
+        lab.put(member(number).device, at, DATA)
+    if kind is SyncKind.RESYNC:
+        await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
+    await lab.start_sync(kind, 0)
+    assert not (await lab.driver.slide_sync(ARRAY, lo, 2 * lo)).unreadable
+    assert (await lab.driver.limit_sync(ARRAY, 2 * lo)).unreadable == ((lo + 16, lo + 24),)
+    for number in 0, 1:
+        assert not any(lab.data_of(member(number).device)[lo * 512 : (lo + 16) * 512])
     assert not lab.failures()

@@ -116,6 +116,7 @@ class Rewrites:
             self._compared[member] = counted
         if any(one.member is member for one in self._undrained):
             return True
+        self._array.bad_blocks.note_read_errors(member)
         member.dir.write("errors", 0)
         self._compared[member] = 0
         self._array.bad_blocks.counted_in_sync.discard(member)

@@ -41,6 +41,7 @@ class BadBlocks:
     recovery_source_failed: bool = False  # A trial read of a recovery's source has failed.
     # The members whose `errors` may come from a sync that has ended.
     counted_in_sync: set[AttachedMember] = field(default_factory=set, init=False)
+    _roles_with_sync_errors: set[int] = field(default_factory=set, init=False)
     md_aborted_scrub: bool = field(default=False, init=False)
     # After that, md gives these spares no role until they are attached again (`recovery_disabled`).
     disabled_spares: tuple[AttachedMember, ...] = field(default=(), init=False)
@@ -150,6 +151,19 @@ class BadBlocks:
             if any(ranges.difference(self._to_device_sectors(m, (span,)), bad) for m, bad in listed)
         )
 
+    def note_read_errors(self, member: AttachedMember) -> None:
+        """Call this before the member's `errors` is reset."""
+        if self.sync_window is not None:
+            self._roles_with_sync_errors.add(member.entry.role)
+
+    def take_failed_mirror_set(self) -> bool:
+        """Return whether all copies of some data have had read errors in md's syncs, since this
+        last returned True."""
+        failed = any(x <= self._roles_with_sync_errors for x in self.md.geometry.mirror_sets)
+        if failed:
+            self._roles_with_sync_errors.clear()
+        return failed
+
     def clear_sync_read_errors(self) -> bool:
         """Reset md's error records for bad sectors in the sync window, so that they fail no member.
         md repairs such a sector from a mirror and counts it in `errors`. If the repair fails, md
@@ -162,12 +176,14 @@ class BadBlocks:
             with suppress(DriverError):  # The member is being removed.
                 # md repairs no application read of a last copy, or with `max_read_errors` at 0.
                 # The count then comes from the sync (raid10.c, __end_sync_read), and is harmless.
-                if member.dir.errors and (
+                if errors := member.dir.errors:
+                    self.note_read_errors(member)
+                if errors and (
                     self.md.dir.read("max_read_errors") == "0"
                     or self.table.is_last_in_sync_copy(member)
                 ):
                     member.dir.write("errors", 0)
-                elif member.dir.errors:
+                elif errors:
                     self.counted_in_sync.add(member)
                 blocked = _extents_to_ranges(member.dir.unacknowledged_bad_blocks)
                 if blocked and "write_error" not in member.dir.flags:
