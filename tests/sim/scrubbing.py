@@ -87,7 +87,8 @@ class ScrubModel:
         outvoted = 2 * contents.count((kept[0], False)) > len(contents)
         if kept[1] and outvoted and trusted is None and not self._may_follow_crash(array):
             world.check.fail(f"(5) a repair copies the damage in block {block} over good copies")
-        world.event_counts["first copies overruled"] += kept != content(first)
+        by_role = (content(x.disk.data[block]) for x in array.members_with_copy(block) if x.in_sync)
+        world.event_counts["first copies overruled"] += kept != next(filter(None, by_role))
         return legs[contents.index(kept)].disk.data[block]
 
     def copying(self, array, sync, block, value):
