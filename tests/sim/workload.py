@@ -280,8 +280,6 @@ class Workload:
         """Whether `request` turned its mode on, and no later or pending command `ends` it."""
         assert isinstance(request.change, SetReadonly | SetPaused)
         array, after = request.change.array, False
-        if request.is_finished:  # This repeats an answer, and the mode may have ended in between.
-            return False
         if ends is _ends_readonly and request.proposal in self.superseded_proposals.get(array, ()):
             return False
         for other in self.commands.values():
