@@ -3,6 +3,7 @@
 import threading
 import time
 from contextlib import suppress
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
 
@@ -32,11 +33,11 @@ def page_content(member: AttachedMember, page: Piece) -> PageContent:
     return PageContent.NOTHING
 
 
+@dataclass
 class ReadBack:
     """The reads of one start or commit, which share `READ_BACK_MAX_S`."""
 
-    def __init__(self) -> None:
-        self._left_s = READ_BACK_MAX_S
+    _left_s: float = field(default_factory=lambda: READ_BACK_MAX_S)
 
     def sectors_with_data(
         self, geometry: Geometry, member: AttachedMember, spans: Ranges
