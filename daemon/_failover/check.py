@@ -9,11 +9,12 @@ from typing import Final
 from mdcluster._mounts import unescape
 from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover import systemd
+from mdcluster.daemon._failover.address import FloatingAddress
 from mdcluster.daemon._failover.cgroups import unified_hierarchy
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.names import mount_unit_name, spec_problems
-from mdcluster.daemon._failover.parts import FloatingAddress, PartError
+from mdcluster.daemon._failover.part import PartError
 from mdcluster.daemon._failover.records import HostSetup, Spec, Volume
 
 _STARTERS: Final = ("WantedBy", "RequiredBy", "BoundBy", "UpheldBy", "TriggeredBy")

@@ -16,13 +16,9 @@ from mdcluster.core._backoff import doubled
 from mdcluster.core.model._failover import Action, ServiceState
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.names import spec_problems
-from mdcluster.daemon._failover.parts import (
-    Part,
-    PartError,
-    Programs,
-    parts_of,
-    stop_premature_units,
-)
+from mdcluster.daemon._failover.part import Part, PartError
+from mdcluster.daemon._failover.parts import parts_of, stop_premature_units
+from mdcluster.daemon._failover.programs import Programs
 from mdcluster.daemon._failover.records import HostSetup, Progress
 from mdcluster.daemon._failover.systemd import SystemdError
 from mdcluster.errors import MdclusterError

@@ -1,0 +1,46 @@
+"""The part that runs the administrator's start and stop programs."""
+
+import asyncio
+
+from mdcluster.daemon._failover.commands import Commands
+from mdcluster.daemon._failover.part import Part, PartError
+from mdcluster.daemon._failover.records import Progress
+
+
+class Programs(Part):
+    def __init__(self, commands: Commands, progress: Progress) -> None:
+        self._commands, self._progress = commands, progress
+
+    async def start(self) -> None:
+        await self._run("start", self._progress.setup.start_program)
+
+    async def is_up(self) -> bool:
+        if self._progress.start_error:
+            raise PartError(self._progress.start_error)
+        return True
+
+    async def stop(self) -> None:
+        await self._run("stop", self._progress.setup.stop_program)
+
+    async def _run(self, action: str, path: str) -> None:
+        spec, setup = self._progress.job.spec, self._progress.setup
+        env = {
+            "MDCLUSTER_ACTION": action,
+            "MDCLUSTER_NODE": setup.node,
+            "MDCLUSTER_ARRAY": spec.name,
+            "MDCLUSTER_DEVICES": "\n".join(self._progress.devices),
+            "MDCLUSTER_MOUNT_POINTS": "\n".join(one.mount_point for one in spec.volumes),
+            "MDCLUSTER_MOUNT_OPTIONS": "\n".join(one.mount_options for one in spec.volumes),
+            "MDCLUSTER_ADDRESS": spec.address,
+            "MDCLUSTER_INTERFACE": spec.interface,
+            "MDCLUSTER_UNITS": "\n".join(one.removesuffix(".service") for one in spec.units),
+        }
+        try:
+            async with asyncio.timeout(setup.timeout_ms / 1000):
+                code = await self._commands.run_program(path, env)
+        except TimeoutError:
+            raise PartError(f"{action}_program has exceeded [failover] timeout_ms") from None
+        except OSError as error:
+            raise PartError(f"cannot run {action}_program {path}: {error.strerror}") from None
+        if code:
+            raise PartError(f"{action}_program has exited with code {code}")
