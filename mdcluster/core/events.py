@@ -422,6 +422,7 @@ class ServicesObserved:
 
     readiness: _failover.Readiness
     statuses: tuple[_failover.ServiceStatus, ...]
+    unfit: tuple[_failover.Unfitness, ...] = ()
 
 
 Event = (

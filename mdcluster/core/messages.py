@@ -358,6 +358,7 @@ class ServiceReport:
     term: U32
     readiness: _failover.Readiness
     statuses: tuple[_failover.ServiceStatus, ...]
+    unfit: tuple[_failover.Unfitness, ...] = added((), since=8, optional=True)
 
 
 @dataclass(frozen=True, slots=True)

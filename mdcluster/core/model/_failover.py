@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar, Final
 
+from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import ArrayId, Incarnation, Text
 
 GROUPS_MAX: Final = 32
@@ -145,6 +146,18 @@ class ServiceStatus:
     epoch: int
     state: ServiceState
     detail: Text = ""
+    # A step of the start that is known to take long, such as fsck. It is never a failure.
+    step: Text = added("", since=8, optional=True)
+    # Why clients are not served, if a restart on this host would not help, as without a carrier.
+    fault: Text = added("", since=8, optional=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Unfitness:
+    """Why a host could not serve a group's clients now, whether or not it is the owner."""
+
+    group: ArrayId
+    detail: Text
 
 
 class Readiness(StrEnum):
