@@ -44,6 +44,7 @@ from mdcluster.members.members import MemberDisks
 from mdcluster.members.ownership import Ownership
 from mdcluster.members.sector_backups import SectorBackups
 from mdcluster.mesh.hello import Hello
+from mdcluster.metadata._own_writes import has_writes_in_flight
 from mdcluster.runtime import observe
 from mdcluster.runtime.effects._snapshot_watch import SnapshotWatch
 from mdcluster.runtime.effects.executor import Executor
@@ -270,7 +271,7 @@ def _open_state_dir(
 ) -> tuple[NodeId, Store, int]:
     """Lock the state directory. Return the node ID, the journal and the last run's `lease_ms`."""
     lock = StateLock.acquire(settings.paths.state_dir)
-    owned.callback(cleanup.release_if_journal_idle, lock.release)
+    owned.callback(cleanup.release_state_lock, lock)
     identity = load_or_create_identity(lock)
     store = Store.open(settings.paths.state_dir, fresh=identity.new)
     owned.callback(cleanup.release_if_journal_idle, store.close)
@@ -391,6 +392,12 @@ class _Cleanup:
         last I/O, but kernel arrays keep running unless the core reports that none is left."""
         ended = driver_kind == "embedded" or watchdog.may_disarm
         watchdog.close(stop=self._io_drained and ended)
+
+    def release_state_lock(self, lock: StateLock) -> None:
+        if has_writes_in_flight():
+            log.error("a write to a disk is still pending; the next daemon can start once it ends")
+        else:
+            self.release_if_journal_idle(lock.release)
 
     def release_if_journal_idle(self, release: Callable[[], None]) -> None:
         """Call `release` unless a journal write is still in flight. That write could corrupt the

@@ -21,6 +21,7 @@ from typing import Final, Self, TypeVar
 from uuid import uuid4
 
 from mdcluster.metadata import errors
+from mdcluster.metadata._own_writes import write_in_flight
 from mdcluster.metadata.superblock import BLOCK
 
 BLKGETSIZE64: Final = 0x80081272  # linux/fs.h, _IOR(0x12, 114, size_t)
@@ -278,7 +279,7 @@ class DeviceWriter(_Device):
         self._require_size(offset_bytes + len(data), location)
         with mmap.mmap(-1, len(data)) as buffer:
             buffer[:] = data
-            with memoryview(buffer) as view:
+            with memoryview(buffer) as view, write_in_flight():
                 self._write_all(view, offset_bytes, location, unit_bytes)
 
     def _write_all(

@@ -28,6 +28,7 @@ from mdcluster.md.open import OpenedDriver
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.mesh.roster import LinkState, PeerSpec
+from mdcluster.metadata.device import DeviceWriter
 from mdcluster.runtime import effect_queue, observe
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.store import Record, Store
@@ -90,6 +91,21 @@ async def test_the_state_directory_stays_locked_while_a_write_hangs(
     assert disk.thread is not None
     await asyncio.to_thread(disk.thread.join, LIMIT_S)
     assert Store.open(tmp_path / "state", fresh=False).contents.hard_state.term == 1
+
+
+async def test_the_state_directory_stays_locked_while_a_copy_hangs(tmp_path):
+    """The next daemon would let hosts write to the range, before the old data lands on it."""
+    (image := tmp_path / "member").write_bytes(bytes(4096))
+    daemon, hold = Service(single_node_config(tmp_path), SystemdNotifier()), threading.Barrier(2)
+    with DeviceWriter(str(image), lambda: [hold.wait(LIMIT_S) for _ in range(2)]) as writer:
+        copy = asyncio.create_task(asyncio.to_thread(writer.write_sectors, 0, bytes(4096)))
+        await asyncio.to_thread(hold.wait, LIMIT_S)
+        daemon.request_stop()
+        await daemon.run()
+        hold.wait(LIMIT_S)
+        await copy
+    with pytest.raises(StateInUseError):
+        StateLock.acquire(tmp_path / "state")
 
 
 async def test_a_signal_during_the_start_reloads_at_its_end(

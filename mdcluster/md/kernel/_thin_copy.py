@@ -30,6 +30,7 @@ from mdcluster.md.kernel.parts.userspace_copy import (
 from mdcluster.md.member_io import read_all, write_all
 from mdcluster.md.raid import Piece
 from mdcluster.md.scrub import Scrub
+from mdcluster.metadata._own_writes import write_in_flight
 from mdcluster.metadata.device import open_direct, open_without_udev
 from mdcluster.metadata.superblock import SECTOR
 
@@ -124,8 +125,9 @@ class ThinCopier:
             parts = parts_to_write(unit_bytes, data, self._read(member, at, len(data)))
         start = (member.entry.data_offset_sectors + at) * SECTOR
         for part in parts:
-            self._check()
-            write_all(self._fds[member], data[part], start + part.start, False, member.path)
+            with write_in_flight():
+                self._check()
+                write_all(self._fds[member], data[part], start + part.start, False, member.path)
 
 
 @contextmanager
