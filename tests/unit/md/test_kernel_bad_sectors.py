@@ -59,8 +59,29 @@ def mirror(tmp_path, monkeypatch):
     return rewrites.Rewrites(array, repairs.append), members[0], log, repairs
 
 
-def state(*suspect):
-    return SimpleNamespace(running="ab", suspect_ranges=suspect)
+def state(*suspect, running="ab", mismatches=()):
+    return SimpleNamespace(running=running, suspect_ranges=suspect, mismatches=mismatches)
+
+
+@pytest.mark.parametrize(
+    ("running", "copies", "is_listed", "stays"),
+    [
+        ("ab", "aab", True, True),
+        ("ab", "aab", False, False),
+        ("ab", "abb", True, False),
+        ("a", "abb", True, True),
+    ],
+)
+def test_a_listed_mismatch_is_no_undone_write(mirror, tmp_path, running, copies, is_listed, stays):
+    array = mirror[0]._array
+    members = [member(tmp_path, n, x.encode() * SIZE * 512) for n, x in enumerate(copies)]
+    array.table.in_sync_members[:], members[0].dir.errors = members, 8
+    listed = [Mock(lo_sectors=8, hi_sectors=16)] * is_listed
+    array.md.geometry = Geometry(1, 3, 0, SIZE)
+    array.md.state = state(running=running, mismatches=listed)
+    verifier = rewrites.Rewrites(array, Mock())
+    verifier.verify()
+    assert (not verifier.diverged) == stays
 
 
 def test_a_rewrite_that_has_undone_a_write_fails_the_member(mirror, tmp_path):

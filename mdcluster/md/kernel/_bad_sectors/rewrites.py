@@ -9,6 +9,9 @@ once, and after a repair of its range has drained the writes that other hosts ha
 md counts the rewritten sectors in the member's `errors`, and names them in the kernel log. Both
 outlive the daemon, and the count is reset last. A rewrite that cannot be located counts as a
 difference.
+
+Where a check has found the copies to differ already, one equal mirror is enough, since an undone
+write has reached all mirrors. An array that this host has never shared needs no mirror there.
 """
 
 import logging
@@ -63,7 +66,8 @@ class _Rewrite:
 class Rewrites:
     def __init__(self, array: KernelArray, request_repair: Callable[[Ranges], None]) -> None:
         self._array, self._request_repair = array, request_repair
-        self._is_shared = len(array.md.state.running) > 1
+        self._is_shared = self._was_shared = len(array.md.state.running) > 1
+        self._mismatches = array.md.state.mismatches
         self._last_records: dict[str, int] = {}  # by a member's kernel name
         self._located: dict[str, int] = {}  # sectors that were logged before they were counted here
         self._compared: dict[AttachedMember, int] = {}  # the part of `errors` that has passed once
@@ -71,7 +75,8 @@ class Rewrites:
         self.diverged: set[AttachedMember] = set()
 
     def committed(self, state: ArrayState) -> None:
-        self._is_shared = len(state.running) > 1
+        self._is_shared, self._mismatches = len(state.running) > 1, state.mismatches
+        self._was_shared |= self._is_shared
         for one in list(self._undrained):
             if ranges.intersection(one.spans, state.suspect_ranges):
                 one.stage = _Stage.IN_REPAIR
@@ -156,6 +161,10 @@ class Rewrites:
     def _keeps_differing(self, member: AttachedMember, piece: Piece) -> bool:
         offsets = {copy.role: copy.offset_sectors for copy in piece.copies}
         mirrors = [m for m in self._array.table.in_sync_members if m.entry.role in offsets]
+        disputed = ranges.union((one.lo_sectors, one.hi_sectors) for one in self._mismatches)
+        is_disputed = ranges.overlaps(disputed, piece.lo_sectors, piece.hi_sectors)
+        if is_disputed and not self._was_shared:
+            return False
         first = None
         for gap_s in SAMPLE_GAPS_S:
             time.sleep(gap_s)
@@ -163,12 +172,12 @@ class Rewrites:
                 own = read_member(member, offsets[member.entry.role], piece.length_sectors)
             except BadSectorError:
                 return False
-            first, copies = first or own, {own}
+            first, copies = first or own, set()
             for mirror in (m for m in mirrors if m is not member):
                 with suppress(BadSectorError):  # The member may have the only good copy.
                     copies.add(
                         read_member(mirror, offsets[mirror.entry.role], piece.length_sectors)
                     )
-            if len(copies) == 1 or own != first:
+            if copies <= {own} or (is_disputed and own in copies) or own != first:
                 return False
         return True
