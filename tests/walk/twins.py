@@ -145,6 +145,9 @@ class PlainArray(Twin):
     def restart(self):
         self.sh(f"mdadm --stop {self.path}")
         self._mdadm(f"--assemble {self.path} {self._paths()}")
+        # Debian starts it as auto-read-only. md then neither repairs nor lists a bad sector.
+        if self._attribute("array_state") == "read-auto":
+            self.set_read_only(False)
 
     def resize(self, size_bytes):
         self._mdadm(f"--grow {self.path} --size={size_bytes // 1024}")
