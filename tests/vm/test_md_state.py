@@ -104,6 +104,37 @@ def test_the_next_daemon_loads_a_bitmap_that_was_being_reloaded(oracle):
     assert ours.dirty_chunks() == 1
 
 
+def add_spare(ours):
+    ours.change(Verb.ADD, device=str(next(x for x in ours.images if x not in ours.members)))
+
+
+@LEVELS
+def test_the_bits_of_a_growth_are_cleared_beside_a_spare(oracle, shape):
+    add_spare(ours := start(oracle, shape))
+    ours.resize(SIZES_BYTES[1])
+    oracle.idle()
+    assert [m.state for m in ours.detail().members].count("spare") == 1
+
+
+@LEVELS
+def test_a_spare_that_md_takes_in_mid_reload_becomes_a_spare_again(oracle, shape):
+    add_spare(ours := start(oracle, shape))
+    oracle.idle()
+    oracle.nodes.kill_daemon("b")
+    guest = oracle.nodes["b"].guest
+    guest.run(
+        f"cd {MD}; echo 0 >suspend_lo; cat ../size >suspend_hi; echo none >resync_start; "
+        "echo idle >sync_action; until echo none >bitmap/location; do sleep 0.1; done; "
+        "echo want_replacement >rd0/state; while grep -q none dev-*/slot; do sleep 0.1; done"
+    )
+    oracle.nodes.start("b")
+    ours.wait()
+    oracle.write([FIRST], "b")
+    ours.until("it is a spare", lambda: "(S)" in guest.read_text("/proc/mdstat"))
+    assert ours.in_sync() == shape.disks
+    assert guest.read_text(f"{MD}/bitmap/can_clear").strip()
+
+
 @LEVELS
 @pytest.mark.parametrize("exclusive", [False, True], ids=["shared", "exclusive"])
 def test_a_last_copy_is_read_again_when_its_sector_has_healed(oracle, shape, exclusive):

@@ -16,10 +16,10 @@ Guarantee: no bit is lost that a resync or a re-add needs.
   the bits of all copies, which also ends its clearing, and the copies are read back and compared.
 * Writes stay suspended while md has no bitmap, even if the daemon dies. The next daemon then finds
   the bitmap missing, and loads it before it resumes them.
+* After a failure in mid-reload, md may give a spare a role, and then refuse to load the bitmap. It
+  copies nothing, as `sync_max` is 0. The driver detaches that spare, and the next commit adds it.
 
 Since Linux 6.18, a missing bitmap means an unfinished start (`array.py`), so the marks stay there.
-They also stay while the array has a spare: after a failure in mid-reload, md would begin to recover
-that spare, and then refuse to load the bitmap.
 """
 
 import logging
@@ -28,7 +28,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from mdcluster.core.model.array import ArrayState, MemberState
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.parts.shape import ArrayShape
@@ -55,8 +55,7 @@ class StaleMarks:
         if state is None or slot is None or slot.has_header or not state.trusts_bitmap:
             return False
         has_work = state.degraded or state.sync or needs_sync(state) or state.old_size_sectors
-        has_spare = any(member.state is MemberState.SPARE for member in state.members)
-        return slot.may_have_marks and not (has_work or state.readonly or has_spare)
+        return slot.may_have_marks and not (has_work or state.readonly)
 
     @property
     def may_drop(self) -> bool:
@@ -88,6 +87,7 @@ class StaleMarks:
                     with suppress(DriverError):
                         self.note_missing_bitmap()
                     self.restore_bitmap()
+                    shape.roles.remove_spares_with_role()
         slot.forget_marks()
         shape.takeover.forget_growth()
 
@@ -103,6 +103,7 @@ class StaleMarks:
         shape, slot, problem = self._shape, self._shape.bitmap.slot, ""
         while slot is not None and shape.ranges.lacks_bitmap and not shape.md.is_stopped:
             try:
+                shape.roles.remove_spares_with_role()
                 shape.set_bitmap_location("none", f"+{slot.offset_sectors}")
                 shape.ranges.lacks_bitmap = False
             except DriverError as error:

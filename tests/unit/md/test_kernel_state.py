@@ -154,7 +154,6 @@ def test_marks_are_dropped_only_after_an_outage_has_ended(shape):
         {"old_size_sectors": 8},
         {"slots": [Mock(dirty=True)]},
         {"sync": Mock()},
-        {"members": (*array().members, driver_suite.member(2, MemberState.SPARE, -1))},
     ],
 )
 def test_marks_stay_while_the_cluster_has_work_left(shape, work):

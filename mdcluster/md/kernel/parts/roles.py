@@ -340,6 +340,18 @@ class MemberRoles:
             if member.committed_in_sync and not member.failed and member.entry.role not in replaced:
                 member.set_flag("want_replacement", "want_replacement", on=False)
 
+    def remove_spares_with_role(self) -> None:
+        """Remove the spares that md has begun to recover by itself. The array must be frozen."""
+        for member in self.table.members.values():
+            if member.entry.state is MemberState.SPARE and member.dir.slot >= 0:
+                self.takeover.set_full_sync(True)
+                member.set_in_transition(True)
+                self.md.set_faulty(member.md_major_minor)
+                member.dir.write("state", "-blocked")
+                self._detach(member.dir, member.md_major_minor)
+                self.table.remove(member.device)
+                self.takeover.save()
+
     def _remove_unknown_device(self, member_dir: MemberDir) -> None:
         """Remove a device left by an interrupted `attach` or by `mdadm -I`. mdadm sets no data
         offset, so a recovery would overwrite the superblock (md.c, md_add_new_disk)."""
