@@ -62,8 +62,9 @@ class Frontend:
         effects: EffectHandlers,
         network: Network,
         more_checks: Sequence[Callable[[], Awaitable[list[Finding]]]] = (),
+        more_advice: Sequence[Callable[[], Awaitable[list[Finding]]]] = (),
     ) -> None:
-        self._more_checks = more_checks
+        self._more_checks, self._more_advice = more_checks, more_advice
         self._live_config, self._core, self._effects, self._network = (
             live_config,
             core,
@@ -113,7 +114,12 @@ class Frontend:
         shutdown = Shutdown(runtime.wait_exchange, view, driver, service.request_stop)
         events_after, stall_ms = history.entries_after, self._effects.fencing.stall_ms
         checker = NodeChecker(
-            live.snapshot, view, disks.registry, self._live_findings, self._more_checks
+            live.snapshot,
+            view,
+            disks.registry,
+            self._live_findings,
+            self._more_checks,
+            self._more_advice,
         )
         bundle = SupportBundle(live.snapshot, queries.metrics_snapshot, events_after)
         drill = FenceDrill(runtime.remote_calls, node.view, stall_ms, runtime.fall_silent)

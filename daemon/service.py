@@ -86,7 +86,8 @@ class Service:
         self._failover.start()
         owned.push_async_callback(self._failover.close)
         self._network, self._can_reload = network, True
-        self._frontend = Frontend(live, core, effects, network, [self._failover.findings])
+        checks, advice = [self._failover.findings], [self._failover.queries.advice]
+        self._frontend = Frontend(live, core, effects, network, checks, advice)
         effects.executor.on_applied = (await self._frontend.start(owned, self)).on_applied
         # Record the start only now, so that repeated failed starts cannot flood the event log.
         start, me = core.store.contents.start_record.start_count, core.runtime.me

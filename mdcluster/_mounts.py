@@ -12,6 +12,7 @@ class Mount(NamedTuple):
     number: str  # MAJOR:MINOR, which is not a block device's for btrfs and overlays
     point: Path
     source: str  # a device, or an overlay's upper directory
+    options: tuple[str, ...] = ()  # those of the mount, then those of its file system
 
 
 def mounts_of(process: Path) -> dict[str, Mount]:
@@ -26,7 +27,8 @@ def _parse_mounts(table: str) -> dict[str, Mount]:
         mount_id, _, number, _, point, *rest = line.split(" ")
         upper = re.search(r"\bupperdir=([^,]+)", rest[-1])
         source = upper[1] if upper else rest[rest.index("-") + 2]
-        mounts[mount_id] = Mount(number, Path(unescape(point)), unescape(source))
+        options = tuple(unescape(f"{rest[0]},{rest[-1]}").split(","))
+        mounts[mount_id] = Mount(number, Path(unescape(point)), unescape(source), options)
     return mounts
 
 

@@ -13,9 +13,10 @@ from mdcluster.daemon._failover.address import FloatingAddress
 from mdcluster.daemon._failover.cgroups import unified_hierarchy
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.layer_check import layer_problems
 from mdcluster.daemon._failover.names import mount_unit_name, spec_problems
 from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.records import HostSetup, Spec, Volume
+from mdcluster.daemon._failover.records import MAPPER, HostSetup, Spec, Volume
 
 _STARTERS: Final = ("WantedBy", "RequiredBy", "BoundBy", "UpheldBy", "TriggeredBy")
 _BOOT_TARGETS: Final = {"default.target", "multi-user.target", "graphical.target", "basic.target"}
@@ -31,6 +32,8 @@ async def host_problems(
         found += await asyncio.to_thread(lambda: [*_file_problems(host, setup, spec)])
         if spec.address and not setup.is_embedded:
             found += _address_problems(host, spec, running)
+        is_running = any(one.name == spec.name for one in running)
+        found += [text async for text in layer_problems(host, setup, spec, is_running=is_running)]
         if setup.has_systemd:
             found += [text async for text in _systemd_problems(host, setup, spec)]
     except (systemd.SystemdError, OSError) as error:
@@ -52,11 +55,19 @@ def _file_problems(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
 def _fstab_problems(host: Host, volume: Volume, device: str) -> Iterator[str]:
     for line in read_attribute(host.root, "etc/fstab").splitlines():
         source, point, _, options, *_ = *map(unescape, line.split()), "", "", "", ""
-        is_ours = source in (device, f"/dev/md/{volume.array}")
+        is_ours = source in (device, _alias(volume))
         is_ours |= os.path.normpath(point) == volume.mount_point
         is_manual = "noauto" in options.split(",") and "x-systemd.automount" not in options
         if is_ours and not is_manual and not source.startswith("#"):
             yield f"/etc/fstab mounts {point}; remove that line, and run systemctl daemon-reload"
+
+
+def _alias(volume: Volume) -> str:
+    """Return /dev/md/NAME or /dev/GROUP/VOLUME."""
+    if volume.is_array:
+        return f"/dev/md/{volume.array}"
+    name = volume.array.removeprefix(MAPPER)
+    return "/dev/" + "-".join(part.replace("-", "/") for part in name.split("--"))
 
 
 def _mount_problems(host: Host, volume: Volume, device: str) -> Iterator[str]:
@@ -88,7 +99,7 @@ def _address_problems(host: Host, spec: Spec, running: Sequence[Spec]) -> Iterat
 
 async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterator[str]:
     commands, units = host.commands_of("agent"), spec.units if setup.runs_units else ()
-    for unit in (*(f"mdcluster-activate@{one.array}.service" for one in spec.volumes), *units):
+    for unit in (*(f"mdcluster-activate@{array}.service" for array in spec.arrays), *units):
         if starter := await _boot_starter(commands, unit):
             how = "" if starter == unit else f" through {starter}"
             cure = f"run systemctl disable {starter}"

@@ -9,8 +9,17 @@ from mdcluster._mounts import mounts_of
 from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.network import Network
-from mdcluster.daemon._failover.records import HostSetup, Mailbox, Spec
+from mdcluster.daemon._failover.records import MAPPER, HostSetup, Mailbox, Spec
 from mdcluster.devnames import kernel_names
+
+
+def array_device(root: Path, array: str) -> str:
+    """Return the array's device, present or future. /dev/md/NAME could be a foreign array."""
+    block, names = root / "sys/block", kernel_names(array)
+    kinds = {name: read_attribute(block / name, "md/metadata_version") for name in names}
+    ours = [name for name in names if kinds[name] == "external:mdcluster"]
+    free = [name for name in names if not kinds[name]]
+    return f"/dev/{(*ours, *free, names[-1])[0]}"
 
 
 @dataclass(frozen=True)
@@ -31,18 +40,24 @@ class Host:
         return self.mailbox.directory / f"{spec.name}.runs-here"
 
     def device(self, array: str, setup: HostSetup) -> str:
-        """Return the array's device, present or future. /dev/md/NAME could be a foreign array."""
+        """Return the device of a `Volume`, present or future."""
+        if array.startswith(MAPPER):
+            return array
         if setup.is_embedded:
             return f"{setup.nbd_dir}/{array}.sock"
-        block, names = self.root / "sys/block", kernel_names(array)
-        kinds = {name: read_attribute(block / name, "md/metadata_version") for name in names}
-        ours = [name for name in names if kinds[name] == "external:mdcluster"]
-        free = [name for name in names if not kinds[name]]
-        return f"/dev/{(*ours, *free, names[-1])[0]}"
+        return array_device(self.root, array)
+
+    def block_dir(self, device: str) -> Path:
+        """Return the device's directory in sysfs, which does not exist if the device does not."""
+        block, name = self.root / "sys/block", os.path.basename(device)
+        if not device.startswith(MAPPER):
+            return block / name
+        found = (one for one in block.glob("dm-*") if read_attribute(one, "dm/name") == name)
+        return next(found, block / "dm-absent")
 
     def mount_points(self, device: str) -> tuple[set[str], set[str]]:
         """Return the device's mount points, and all others. This never waits for held I/O."""
-        number = read_attribute(self.root / "sys/block" / os.path.basename(device), "dev")
+        number = read_attribute(self.block_dir(device), "dev")
         mounts = {*mounts_of(self.root / "proc/self").values()}
         own = {one for one in mounts if one.number == number or one.source == device}
         return {str(one.point) for one in own}, {str(one.point) for one in mounts - own}

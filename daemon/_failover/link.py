@@ -18,7 +18,8 @@ from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
 from mdcluster.daemon._failover.launcher import POLL_S, Launcher
 from mdcluster.daemon._failover.names import full_unit_name
-from mdcluster.daemon._failover.records import HostSetup, Job, Plan, Spec, Volume, json_line
+from mdcluster.daemon._failover.queries import HostQueries
+from mdcluster.daemon._failover.records import MAPPER, HostSetup, Job, Plan, Spec, Volume, json_line
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime.loop import Runtime
 
@@ -47,6 +48,7 @@ class AgentLink:
         self._next_publish: asyncio.TimerHandle | None = None
         self._recent_checks = 0
         self._is_leaving = False
+        self.queries = HostQueries(self._setup, self._candidacies)
 
     def start(self) -> None:
         runtime, on_stored = self._runtime, self._runtime.on_cluster_stored
@@ -57,6 +59,8 @@ class AgentLink:
 
         runtime.on_cluster_stored = on_cluster_stored
         runtime.remote_calls.methods["failover_check"] = self._on_check
+        runtime.remote_calls.methods["failover_stack"] = self.queries.on_stack
+        runtime.remote_calls.methods["failover_nfs_check"] = self.queries.on_nfs_check
         runtime.route(ControlServices, self._on_order)
         runtime.route(AllowServices, self._on_lease)
         runtime.route(RebootHost, self._on_reboot)
@@ -233,7 +237,7 @@ class AgentLink:
 
     async def _on_check(self, _: NodeId, argument: str) -> list[str]:
         try:
-            asked = from_json(Spec, json.loads(argument), "services", strict=False)
+            asked = from_json(model.Services, json.loads(argument), "services", strict=False)
         except (ValueError, RecursionError):
             raise MdclusterError("the services to check are not valid JSON") from None
         return await self._check(_spec(asked, (self._name_of(x.array) for x in asked.volumes)))
@@ -261,8 +265,11 @@ class AgentLink:
         self.publish()
 
 
-def _spec(services: model.Services | Spec, names: Iterable[str]) -> Spec:
+def _spec(services: model.Services, names: Iterable[str]) -> Spec:
     mounts = [(one.mount_point, one.mount_options) for one in services.volumes]
     volumes = tuple(Volume(name, *mount) for name, mount in zip(names, mounts, strict=True))
+    volumes += tuple(
+        Volume(MAPPER + x.name, x.mount_point, x.mount_options) for x in services.mapped
+    )
     units = tuple(map(full_unit_name, services.units))
-    return Spec(volumes, services.address, services.interface, units)
+    return Spec(volumes, services.address, services.interface, units, services.layers)

@@ -6,7 +6,8 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from mdcluster.daemon._failover.records import HostSetup, Spec, Volume
+from mdcluster.core.model._failover import LayerKind
+from mdcluster.daemon._failover.records import MAPPER, HostSetup, Spec, Volume
 
 AGENT_UNIT: Final = "mdcluster-failover.service"
 DAEMON_UNIT: Final = "mdclusterd.service"
@@ -26,15 +27,28 @@ def full_unit_name(unit: str) -> str:
 
 
 def mount_unit_name(point: str) -> str:
-    """Escape a path as `systemd-escape --path --suffix=mount` does."""
-    name = re.sub(rb"^\.|[^\w:./]", lambda x: rb"\x%02x" % x[0][0], os.fsencode(point.strip("/")))
-    return f"{name.decode().replace('/', '-')}.mount"
+    return f"{_escaped(point.strip('/'))}.mount"
+
+
+def luks_unit_name(name: str) -> str:
+    return f"systemd-cryptsetup@{_escaped(name)}.service"
+
+
+def luks_units(spec: Spec) -> list[str]:
+    return [luks_unit_name(one.name) for one in spec.layers if one.kind is LayerKind.LUKS]
+
+
+def _escaped(text: str) -> str:
+    """Escape a part of a unit's name as `systemd-escape` does."""
+    name = re.sub(rb"^\.|[^\w:./]", lambda x: rb"\x%02x" % x[0][0], os.fsencode(text))
+    return name.decode().replace("/", "-")
 
 
 def spec_problems(spec: Spec, setup: HostSetup) -> Iterator[str]:
     """Yield the reasons why no name of this group may reach a unit file or a command."""
     for volume in spec.volumes:
         yield from _volume_problems(volume)
+    yield from _layer_problems(spec, setup)
     for unit in spec.units:
         if not _UNIT.fullmatch(unit) or len(unit) > _UNIT_CHARS_MAX:
             yield f"{unit!r} is not a service; name the services that use the array"
@@ -53,9 +67,20 @@ def spec_problems(spec: Spec, setup: HostSetup) -> Iterator[str]:
         yield f"mounts and addresses need the kernel driver; use it, or {programs}"
 
 
+def _layer_problems(spec: Spec, setup: HostSetup) -> Iterator[str]:
+    mapped = (one.array.removeprefix(MAPPER) for one in spec.volumes if not one.is_array)
+    for name in (*(layer.name for layer in spec.layers), *mapped):
+        if not re.fullmatch(r"\w[\w.+-]{0,126}", name, re.ASCII):
+            yield f"{name!r} cannot be a volume's name; use only letters, digits and . _ + -"
+    if spec.layers and setup.is_embedded:
+        yield "LVM and LUKS need the kernel driver; use it"
+    elif luks_units(spec) and not setup.has_systemd:
+        yield "systemd does not run this daemon, so it cannot open LUKS; use mdclusterd.service"
+
+
 def _volume_problems(volume: Volume) -> Iterator[str]:
     array, point, options = volume
-    if not re.fullmatch(r"\w[\w.:+-]{0,63}", array, re.ASCII):
+    if volume.is_array and not re.fullmatch(r"\w[\w.:+-]{0,63}", array, re.ASCII):
         yield f"{array!r} is not the name of an array; see mdcadm --detail --scan"
     if _SYSTEM_DIRECTORY.fullmatch(point):
         yield f"the host itself needs {point}; choose another mount point"

@@ -3,6 +3,7 @@
 from mdcluster.daemon._failover.address import FloatingAddress
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.layers import Layers
 from mdcluster.daemon._failover.mounts import Mount, UnitMount
 from mdcluster.daemon._failover.part import Part
 from mdcluster.daemon._failover.programs import Programs
@@ -16,6 +17,8 @@ def parts_of(host: Host, commands: Commands, progress: Progress) -> list[Part]:
     if not progress.devices:
         return []
     if not setup.is_embedded:
+        if spec.layers:
+            parts.append(Layers(host, commands, setup, spec))
         kind = UnitMount if setup.has_systemd else Mount
         pairs = sorted(zip(spec.volumes, progress.devices, strict=True), key=_depth)
         parts += [kind(host, commands, one, device) for one, device in pairs if one.mount_point]

@@ -11,16 +11,23 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from mdcluster.control.json_records import from_json, to_json
-from mdcluster.core.model._failover import Action, ServiceState
+from mdcluster.core.model._failover import Action, Layer, ServiceState
 
 UNIT_RUN_DIR: Final = Path("/run/mdcluster")
 """The run directory of an agent that systemd starts."""
+MAPPER: Final = "/dev/mapper/"
 
 
 class Volume(NamedTuple):
-    array: str  # its name
+    # An array's name, or a layer's device in `MAPPER`. An agent that knows no layers refuses
+    # the latter, instead of starting the units without their mounts.
+    array: str
     mount_point: str = ""
     mount_options: str = ""
+
+    @property
+    def is_array(self) -> bool:
+        return not self.array.startswith(MAPPER)
 
 
 class Spec(NamedTuple):
@@ -30,6 +37,11 @@ class Spec(NamedTuple):
     address: str = ""
     interface: str = ""
     units: tuple[str, ...] = ()
+    layers: tuple[Layer, ...] = ()
+
+    @property
+    def arrays(self) -> tuple[str, ...]:
+        return tuple(volume.array for volume in self.volumes if volume.is_array)
 
     @property
     def name(self) -> str:

@@ -15,6 +15,7 @@ from typing import Any, Final, Protocol
 from mdcluster.core._backoff import doubled
 from mdcluster.core.model._failover import Action, ServiceState
 from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.layers import name_clashes
 from mdcluster.daemon._failover.names import spec_problems
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.parts import parts_of, stop_premature_units
@@ -181,8 +182,10 @@ class Run:
     def _permit(self) -> None:
         spec, setup = self.progress.job.spec, self.progress.setup
         if not self.progress.devices:
-            if problem := next(spec_problems(spec, setup), None):
-                raise PartError(problem)
+            if problems := [*spec_problems(spec, setup)] or [
+                *name_clashes(self._host, setup, spec)
+            ]:
+                raise PartError(problems[0])
             self._update(devices=tuple(self._host.device(x.array, setup) for x in spec.volumes))
         self._host.permit(spec).touch()
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
-from mdcluster.daemon._failover.names import DAEMON_UNIT, mount_unit_name, spec_problems
+from mdcluster.daemon._failover.names import DAEMON_UNIT, luks_units, mount_unit_name, spec_problems
 from mdcluster.daemon._failover.records import HostSetup, Spec
 from mdcluster.errors import MdclusterError
 
@@ -107,6 +107,9 @@ class UnitFiles:
         permit = f"AssertPathExists={self._host.permit(spec)}"
         # With Requires=, a restart of the daemon would stop the units.
         order, asserts = [f"After={DAEMON_UNIT}"], [permit]
+        for unit in luks_units(spec):
+            # `Layers` closes the device. The timeout ends a question for the passphrase.
+            yield f"{unit}.d/{_DROP_IN}", [permit, "[Service]", "ExecStop=", "TimeoutStartSec=90"]
         for array, point, options in spec.volumes:
             if point and not setup.is_embedded:
                 lines = [f"Description=mdcluster: array {array}", permit, f"After={DAEMON_UNIT}"]

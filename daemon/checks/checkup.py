@@ -60,8 +60,9 @@ class NodeChecker:
         registry: DeviceRegistry,
         live_findings: Callable[[], list[Finding]],
         more_checks: Sequence[Callable[[], Awaitable[list[Finding]]]] = (),
+        more_advice: Sequence[Callable[[], Awaitable[list[Finding]]]] = (),
     ) -> None:
-        self._more_checks = more_checks
+        self._more_checks, self._more_advice = more_checks, more_advice
         self._configuration = configuration
         self._view = view
         self._registry = registry
@@ -80,6 +81,8 @@ class NodeChecker:
                 self._check_power(config.running),
                 asyncio.gather(*(check() for check in self._more_checks)),
             )
+            for advise in self._more_advice:
+                advice += await advise()
         of_agent = (f"the fence agent fails for {x.node}: {x.problem}" for x in power if x.problem)
         found = [*of_host, *of_witness, *of_members, *self._live_findings()]
         found += (finding for findings in more for finding in findings)

@@ -12,22 +12,29 @@ __all__ = [
     "DaemonSilentError", "Diagnostics", "DiagnosticsArgs", "DryRunData", "EraseArgs", "EventLine",
     "EventsArgs", "ExclusiveArgs", "FailoverArgs", "FailoverInfo", "FailoverMoveArgs",
     "FailureInfo", "Finding", "GrowArgs", "Health", "HistoryArgs", "HistoryData", "HistoryEntry",
-    "LinkInfo", "ManageArgs", "ManageResult", "MdstatArray", "MdstatData", "MemberArgs",
-    "MemberCounters", "MemberInfo", "MemberIoData", "MemberPaths", "MemberStateName", "MemberStep",
-    "MismatchInfo", "MonitorsArgs", "NoArgs", "NoDaemonError", "NodeArgs", "NodeCounters",
-    "NodeInfo", "NodePlan", "NodeRole", "PowerStatus", "ProtocolError", "QuorumInfo",
-    "RefusalCount", "RefusedError", "RejoinArgs", "ReleaseArgs", "ReloadArgs", "ReplaceArgs",
-    "Reply", "ReplyState", "ResolveForkArgs", "Scope", "SectorRange", "ServiceFailure", "Setting",
-    "Severity", "ShutdownArgs", "SiteInfo", "SnapshotInfo", "SplitArgs", "StartResult", "StopArgs",
-    "StorageTestArgs", "SyncActionName", "SyncBudgetArgs", "SyncBudgetInfo", "SyncInfo",
-    "SyncKindName", "SyncSpeedArgs", "SyncState", "Topic", "UnfinishedInfo", "UnfinishedState",
-    "Verb", "VolumeInfo", "WaitInfo", "WaitResult", "WhyData", "WitnessInfo", "socket_path",
+    "LayerInfo", "LinkInfo", "ManageArgs", "ManageResult", "MappedInfo", "MdstatArray",
+    "MdstatData", "MemberArgs", "MemberCounters", "MemberInfo", "MemberIoData", "MemberPaths",
+    "MemberStateName", "MemberStep", "MismatchInfo", "MonitorsArgs", "NoArgs", "NoDaemonError",
+    "NodeArgs", "NodeCounters", "NodeInfo", "NodePlan", "NodeRole", "PowerStatus", "ProtocolError",
+    "QuorumInfo", "RefusalCount", "RefusedError", "RejoinArgs", "ReleaseArgs", "ReloadArgs",
+    "ReplaceArgs", "Reply", "ReplyState", "ResolveForkArgs", "Scope", "SectorRange",
+    "ServiceFailure", "Setting", "Severity", "ShutdownArgs", "SiteInfo", "SnapshotInfo",
+    "SplitArgs", "StartResult", "StopArgs", "StorageTestArgs", "SyncActionName", "SyncBudgetArgs",
+    "SyncBudgetInfo", "SyncInfo", "SyncKindName", "SyncSpeedArgs", "SyncState", "Topic",
+    "UnfinishedInfo", "UnfinishedState", "Verb", "VolumeInfo", "WaitInfo", "WaitResult", "WhyData",
+    "WitnessInfo", "socket_path",
 ]  # fmt: skip
 
 _MODULES = "client errors verbs protocol arrays status dry_run history checkup member_io _failover"
 
 if TYPE_CHECKING:
-    from mdcluster.control._failover import FailoverInfo, ServiceFailure, VolumeInfo
+    from mdcluster.control._failover import (
+        FailoverInfo,
+        LayerInfo,
+        MappedInfo,
+        ServiceFailure,
+        VolumeInfo,
+    )
     from mdcluster.control.arrays import *
     from mdcluster.control.checkup import (
         Checkup,

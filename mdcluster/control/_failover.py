@@ -5,6 +5,8 @@ Modes, states and causes are plain strings, so that a client can show those of a
 
 from typing import Final, NamedTuple
 
+from mdcluster.control._later_fields import tuple_length
+
 FAULT_TEXTS: Final = {
     "host_lost": "{node} was lost",
     "storage_lost": "{node} lost the storage",
@@ -28,11 +30,23 @@ class VolumeInfo(NamedTuple):
     mount_options: str = ""
 
 
+class LayerInfo(NamedTuple):
+    kind: str  # luks or lvm
+    name: str
+
+
+class MappedInfo(NamedTuple):
+    name: str  # in /dev/mapper
+    mount_point: str
+    mount_options: str = ""
+
+
 class ServiceFailure(NamedTuple):
     node: str
     detail: str
 
 
+@tuple_length(17)
 class FailoverInfo(NamedTuple):
     """A group as the cluster has stored it. `docs/json/cluster.json` describes the fields."""
 
@@ -53,6 +67,8 @@ class FailoverInfo(NamedTuple):
     candidates: tuple[str, ...] = ()
     preferred: tuple[str, ...] = ()
     reboots: bool = False
+    layers: tuple[LayerInfo, ...] = ()
+    mapped: tuple[MappedInfo, ...] = ()
 
 
 def state_text(info: FailoverInfo) -> str:
@@ -73,8 +89,13 @@ def summary(info: FailoverInfo) -> str:
 
 def settings_of(info: FailoverInfo) -> dict[str, str]:
     """Return the text of each setting by its label. It is empty if the setting is not in use."""
+    mounts = [one for one in info.volumes if one.mount_point or not info.layers]
+    mounts += [VolumeInfo(*one) for one in info.mapped]
+    below = ", ".join(one.array for one in info.volumes if not one.mount_point)
+    layers = ", ".join(f"{one.kind.upper()} {one.name}" for one in info.layers)
     return {
-        "Mounts": ", ".join(map(_volume_text, info.volumes)),
+        "Layers": layers and f"{layers} (on {below})",
+        "Mounts": ", ".join(map(_volume_text, mounts)),
         "Address": " on ".join(filter(None, (info.address, info.interface))),
         "Units": ", ".join(info.units),
         "Candidates": ", ".join(info.candidates) or "all voters",

@@ -1,13 +1,14 @@
-"""Conversion between named tuples and JSON values, with validation of every field.
+"""Conversion between records and JSON values, with validation of every field.
 
-The supported types are `bool`, `int` (64 bits), `float`, `str`, string enums, nested named tuples,
-`tuple[X, ...]` and `X | None`. Fields with defaults are optional. Dataclasses can only be encoded.
+The supported types are `bool`, `int` (64 bits), `float`, `str`, string enums, named tuples,
+dataclasses, `tuple[X, ...]` and `X | None`. Fields with defaults are optional.
 """
 
 import types
 from collections.abc import Callable
 from enum import StrEnum
 from functools import cache
+from inspect import signature
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
 from mdcluster.control._later_fields import field_names
@@ -48,7 +49,7 @@ def from_json(cls: type[T], raw: object, where: str, *, strict: bool = True) -> 
     if not isinstance(raw, dict):
         raise ProtocolError(f"{where}: expected an object, got {_describe_value(raw)}")
     kinds = _field_types(cls)
-    optional = getattr(cls, "_field_defaults", {})
+    optional = getattr(cls, "_field_defaults", None) or _dataclass_defaults(cls)
     unknown = sorted(key for key in raw if key not in kinds)
     if strict and unknown:
         known = ", ".join(kinds) or "none"
@@ -60,6 +61,12 @@ def from_json(cls: type[T], raw: object, where: str, *, strict: bool = True) -> 
         elif name not in optional:
             raise ProtocolError(f"{where}: field {name!r} is missing")
     return cls(**values)
+
+
+def _dataclass_defaults(cls: type) -> set[str]:
+    if not hasattr(cls, "__dataclass_fields__"):
+        return set()
+    return {name for name, one in signature(cls).parameters.items() if one.default is not one.empty}
 
 
 def _decode_value(kind: Any, raw: object, where: str, strict: bool) -> Any:
@@ -74,8 +81,9 @@ def _decode_value(kind: Any, raw: object, where: str, strict: bool) -> Any:
             raise ProtocolError(f"{where}: {len(raw)} items, at most {ITEMS_MAX} are allowed")
         item = get_args(kind)[0]
         return tuple(_decode_value(item, one, f"{where}[{i}]", strict) for i, one in enumerate(raw))
-    if hasattr(kind, "_fields"):
+    if hasattr(kind, "_fields") or hasattr(kind, "__dataclass_fields__"):
         return from_json(kind, raw, where, strict=strict)
+    kind = getattr(kind, "__supertype__", kind)  # A `NewType` is not a class.
     if issubclass(kind, StrEnum):
         if raw not in tuple(kind):
             raise ProtocolError(

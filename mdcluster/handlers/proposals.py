@@ -70,9 +70,11 @@ class Proposals:
         # The caller of `propose` removes the request's task from here once it needs no outcome.
         self.submissions: dict[str, asyncio.Task[ClientReply | None]] = {}
 
-    async def dry_run(self, verb: Verb, args: Args, sink: ReplySink) -> DryRunData | None:
+    async def dry_run(
+        self, verb: Verb, args: Args, sink: ReplySink, built: Changes = ()
+    ) -> DryRunData | None:
         """Return the request's plan, or None after sending the writer's refusal to `sink`."""
-        if not (requests := await self._builder.build_changes(verb, args)):
+        if not (requests := built or await self._builder.build_changes(verb, args)):
             return dry_run.empty_plan(self._node.names())
         changes, force = tuple(request.change for request in requests), requests[-1].force
         reply = await self._node.submit(DryRunRequested(f"dry-run/{uuid4()}", changes, force), sink)
@@ -84,7 +86,10 @@ class Proposals:
             plan = plan._replace(risks=(*plan.risks, requests[0].warning))
         return plan._replace(waits=tuple(map(self._node.with_paths, plan.waits)))
 
-    async def propose(self, verb: Verb, args: verbs.ChangeArgs, sink: ReplySink) -> None:
+    async def propose(
+        self, verb: Verb, args: verbs.ChangeArgs, sink: ReplySink, built: Changes = ()
+    ) -> None:
+        """`built` has the request's changes if the caller has built them already."""
         proposal = args.proposal
         if proposal not in self._changes_by_proposal:
             await self._wait_for_earlier_attempt(proposal, sink)
@@ -97,7 +102,7 @@ class Proposals:
             # This node cannot send a proposal until its journal is writable again.
             cause = f"{self._node.runtime.persist_problem}; run the command on another node"
             raise RequestError(Reason(Code.UNAVAILABLE, cause, refusal_texts.NOTHING_CHANGED))
-        requests = await self._changes_for(verb, args, proposal)
+        requests = await self._changes_for(verb, args, proposal, built)
         if len(requests) > 1 and not retried:
             await self._validate_all(proposal, requests, sink)
         if self._snapshots:
@@ -246,10 +251,11 @@ class Proposals:
             )
             await self._node.next_event()
 
-    async def _changes_for(self, verb: Verb, args: Args, proposal: str) -> Changes:
+    async def _changes_for(self, verb: Verb, args: Args, proposal: str, built: Changes) -> Changes:
         """Return the request's changes. A retry gets the same changes as the first attempt."""
         if proposal not in self._changes_by_proposal:
-            requests = await self._builder.build_changes(verb, self._without_committed_steps(args))
+            left = self._without_committed_steps(args)
+            requests = built or await self._builder.build_changes(verb, left)
             self._changes_by_proposal[proposal] = ((verb, args), requests)
             while len(self._changes_by_proposal) > CACHED_REQUESTS_MAX:
                 self._changes_by_proposal.popitem(last=False)

@@ -27,6 +27,7 @@ WORDS_MAX: Final = 4096
 _HELP_OPTIONS: Final = ("help", "help-options", "help-config")
 _SINGLE_ARRAY_MODES: Final = (Mode.CREATE, Mode.BUILD, Mode.ASSEMBLE, Mode.MANAGE, Mode.GROW)
 _REPEAT_ERRORS: Final = {
+    "mount": "--mount given twice: {old} and {new}; to take all mounted volumes, give --mount=auto",
     "chunk": "chunk/rounding may only be specified once. Second value is {new}.",
     "size": "size may only be specified once. Second value is {new}.",
     "array-size": "array-size may only be specified once. Second value is {new}.",
@@ -54,7 +55,7 @@ _MISC_KINDS: Final = (
     OptionKind.NODE,
 )
 _LAST_VALUE_WINS: Final = (
-    *("prefer", "homehost", "auto", "symlinks", "write-behind", "socket", "increment", "nodes"),
+    *("homehost", "auto", "symlinks", "write-behind", "socket", "increment", "nodes"),
     *("home-cluster", "bitmap-chunk", "consistency-policy"),
 )
 _FIRST_VALUE_WINS: Final = ("mail", "program", "delay", "pid-file")

@@ -209,7 +209,8 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
 _FAILOVER_OPTIONS: Final = (
     _own_action("failover", "keep an exclusive array and its services running on one node",
         note="when repeated, it changes only the settings given; an empty value clears one"),
-    _failover_setting("mount", "with --failover: the mount point", "DIRECTORY"),
+    _failover_setting("mount", "with --failover: the mount point, or auto for all mounted volumes",
+        "DIRECTORY"),
     _failover_setting("mount-options", "with --failover: mount options, as in fstab", "OPTIONS"),
     _failover_setting("unit", "with --failover: a systemd service; repeat it, in starting order",
         "UNIT"),

@@ -74,7 +74,7 @@ complete -c mdcadm -l continue-without -d 'two nodes, no witness - go on alone; 
 complete -c mdcadm -l init-quorum-disk -d 'format a device or file as the clusters witness'
 complete -c mdcadm -l admit -d 'let NODE vote again after it lost its state' -r
 complete -c mdcadm -l failover -d 'keep an exclusive array and its services running on one node'
-complete -c mdcadm -l mount -d 'with --failover - the mount point' -r
+complete -c mdcadm -l mount -d 'with --failover - the mount point, or auto for all mounted volumes' -r
 complete -c mdcadm -l mount-options -d 'with --failover - mount options, as in fstab' -r
 complete -c mdcadm -l unit -d 'with --failover - a systemd service; repeat it, in starting order' -r
 complete -c mdcadm -l address -d 'with --failover - a floating address, such as 192.0.2.10/24' -r

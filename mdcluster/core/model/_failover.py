@@ -26,14 +26,47 @@ class Volume:
     mount_options: str = ""
 
 
+class LayerKind(StrEnum):
+    LUKS = "luks"
+    LVM = "lvm"
+
+
+@dataclass(frozen=True, slots=True)
+class Layer:
+    """A LUKS device or a volume group above the arrays. Each host has the keys by itself."""
+
+    kind: LayerKind
+    name: str
+
+    def __str__(self) -> str:
+        return f"{'LUKS device' if self.kind is LayerKind.LUKS else 'volume group'} {self.name}"
+
+
+@dataclass(frozen=True, slots=True)
+class FileSystem:
+    name: str  # of its device in /dev/mapper
+    mount_point: str
+    mount_options: str = ""
+
+
 @dataclass(frozen=True, slots=True)
 class Services:
-    """Everything that the owner starts, in this order, and stops in reverse."""
+    """Everything that the owner starts: the layers, the mounts, the address, then the units."""
 
     volumes: tuple[Volume, ...]  # the first array identifies the group, and gives it its name
     address: str = ""  # with its prefix length, as in 192.0.2.10/24
     interface: str = ""  # '' means the interface that is already in the address's network
     units: tuple[str, ...] = ()
+    layers: tuple[Layer, ...] = added((), since=8)  # the lowest first
+    mapped: tuple[FileSystem, ...] = added((), since=8)  # the file systems on the layers
+
+    @property
+    def mounts(self) -> tuple[Volume | FileSystem, ...]:
+        return (*(one for one in self.volumes if one.mount_point), *self.mapped)
+
+    @property
+    def mount_points(self) -> tuple[str, ...]:
+        return tuple(one.mount_point for one in self.mounts)
 
 
 @dataclass(frozen=True, slots=True)

@@ -152,18 +152,34 @@ def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) ->
     for array in new.arrays:
         if refusal := unfit_array_refusal(array, arrays.get(array)):
             return refusal
-    for other in others:
-        for shared in _resources(other.config.services, arrays):
-            if shared in _resources(config.services, arrays):
-                name = _name_of(other.key, arrays)
-                return Reason(Code.CONFLICT, f"{shared} belongs to the failover of {name}")
     old, name = group_of(cluster, new.key), _name_of(new.key, arrays)
+    for other in others:
+        if refusal := _overlap_refusal(config.services, old, other, arrays):
+            return refusal
     if old and old.ownership and old.config.services != config.services:
         cause = f"the arrays, mounts, address and units of {name} cannot change while it runs"
         return Reason(Code.CONFLICT, cause, run_first("--failover-stop", name))
     if old and old.mode is Mode.REMOVED:
         return replace(old, config=config, mode=Mode.AUTOMATIC)
     return replace(old, config=config) if old else new
+
+
+def _overlap_refusal(
+    services: Services, old: Group | None, other: Group, arrays: Arrays
+) -> Reason | None:
+    name = _name_of(other.key, arrays)
+    for shared in _resources(other.config.services, arrays):
+        if shared in _resources(services, arrays):
+            return Reason(Code.CONFLICT, f"{shared} belongs to the failover of {name}")
+    # Release 0.7 accepted nested mount points, and such a group must remain changeable.
+    accepted = old.config.services.mount_points if old else ()
+    for ours in (point for point in services.mount_points if point not in accepted):
+        for theirs in other.config.services.mount_points:
+            if ours.startswith(f"{theirs}/") or theirs.startswith(f"{ours}/"):
+                cause = f"{ours} and {theirs}, which the failover of {name} mounts, are nested"
+                hint = "choose another mount point, or move both together with --with-array"
+                return Reason(Code.CONFLICT, cause, hint)
+    return None
 
 
 def unfit_array_refusal(array: ArrayId, state: ArrayState | None) -> Reason | None:
@@ -180,7 +196,9 @@ def _config_refusal(cluster: ClusterState, config: FailoverConfig) -> Reason | N
     services, nodes = config.services, (*config.nodes, *config.preferred)
     if not 0 < len(services.volumes) <= model.GROUP_ARRAYS_MAX:
         return Reason(Code.LIMIT, f"a failover has 1 to {model.GROUP_ARRAYS_MAX} arrays")
-    mounts = (volume.mount_point + volume.mount_options for volume in services.volumes)
+    mounts = [volume.mount_point + volume.mount_options for volume in services.volumes]
+    mounts += [f"{one.name} {one.mount_point} {one.mount_options}" for one in services.mapped]
+    mounts += map(str, services.layers)
     words = " ".join((*mounts, services.address, services.interface, *services.units, *nodes))
     if len(words.encode()) > model.CONFIG_BYTES_MAX:
         cause = f"the paths and names of a failover exceed {model.CONFIG_BYTES_MAX} bytes"
@@ -199,7 +217,8 @@ def _resources(services: Services, arrays: Arrays) -> list[str]:
     """Return everything that only one group can have, since any two may meet on one host."""
     return [
         *(f"the array {_name_of(volume.array, arrays)}" for volume in services.volumes),
-        *(f"the mount point {one.mount_point}" for one in services.volumes if one.mount_point),
+        *(f"the {layer}" for layer in services.layers),
+        *(f"the mount point {point}" for point in services.mount_points),
         *(f"the unit {unit}" for unit in services.units),
         *([f"the address {services.address.partition('/')[0]}"] if services.address else []),
     ]

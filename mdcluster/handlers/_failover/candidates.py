@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from dataclasses import replace
+from contextlib import suppress
 from typing import Final
 
 from mdcluster.control.json_records import to_json
@@ -10,6 +10,7 @@ from mdcluster.core.model._failover import FailoverConfig, Services, Volume
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.rules._failover import group_of
 from mdcluster.errors import MdclusterError
+from mdcluster.requests._failover.values import NFS_UNIT
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.wire.schema import STR_MAX_BYTES
 
@@ -20,9 +21,32 @@ async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverCo
     """Return each problem once, with the nodes that have it. The owner needs no check."""
     group = group_of(cluster, config.services.volumes[0].array)
     owners = (group.ownership.owner.node,) if group and group.ownership else ()
-    listed = (voter for voter in cluster.voters if not config.nodes or voter.name in config.nodes)
-    voters = [voter for voter in listed if voter.node not in owners]
+    voters = [voter for voter in _candidates(cluster, config) if voter.node not in owners]
     answers = await asyncio.gather(*(_ask(calls, voter, config.services) for voter in voters))
+    return _merged(voters, answers)
+
+
+async def warnings(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:
+    """Return the findings that do not keep the services from running."""
+
+    async def ask(voter: Voter) -> list[str]:
+        points = "\n".join(config.services.mount_points)
+        with suppress(MdclusterError):  # `problems` reports a node that is down.
+            if voter.node:
+                return [
+                    *await calls.call(voter.node, "failover_nfs_check", points, _CHECK_TIMEOUT_S)
+                ]
+        return []
+
+    voters = _candidates(cluster, config) if NFS_UNIT in config.services.units else []
+    return _merged(voters, await asyncio.gather(*map(ask, voters)))
+
+
+def _candidates(cluster: ClusterState, config: FailoverConfig) -> list[Voter]:
+    return [voter for voter in cluster.voters if not config.nodes or voter.name in config.nodes]
+
+
+def _merged(voters: list[Voter], answers: list[list[str]]) -> list[str]:
     nodes: dict[str, list[str]] = {}
     for voter, texts in zip(voters, answers, strict=True):
         for text in dict.fromkeys(texts):
@@ -47,9 +71,12 @@ def arguments(services: Services) -> list[str]:
     if len((whole := _json(services)).encode()) <= STR_MAX_BYTES:
         return [whole]
     bare = (Volume(services.volumes[0].array),)
+    arrays = tuple(Volume(volume.array) for volume in services.volumes)
     return [
         *(_json(Services((volume,))) for volume in services.volumes),
-        _json(replace(services, volumes=bare, units=())),
+        *(_json(Services(arrays, layers=(layer,))) for layer in services.layers),
+        *(_json(Services(bare, mapped=(one,))) for one in services.mapped),
+        _json(Services(bare, services.address, services.interface)),
         *(_json(Services(bare, units=(unit,))) for unit in services.units),
     ]
 

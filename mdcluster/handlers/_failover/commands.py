@@ -9,14 +9,21 @@ from mdcluster.control.protocol import NO_ID, Reply
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
 from mdcluster.core.model._failover import Stage
+from mdcluster.core.model.changes import SetFailover
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
-from mdcluster.handlers._failover import candidates
+from mdcluster.handlers._failover import candidates, stacks
 from mdcluster.handlers._failover.goals import Goal
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import TAKE_EFFECT_TIMEOUT_S, Proposals
-from mdcluster.requests._failover.changes import AnyFailoverArgs, new_config, node_name
+from mdcluster.requests._failover.changes import (
+    AnyFailoverArgs,
+    arrays_to_search,
+    new_config,
+    node_name,
+)
+from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.errors import RequestError
 from mdcluster.status._failover.groups import info_of, infos
 from mdcluster.status.views import WRITER_ROLE
@@ -35,8 +42,8 @@ class FailoverCommands:
         self._view = node.view_without_waits
 
     async def plan(self, verb: Verb, args: AnyFailoverArgs, sink: ReplySink) -> DryRunData | None:
-        risks = await self._check_candidates(args, sink)
-        if (plan := await self._proposals.dry_run(verb, args, sink)) is None:
+        changes, risks = await self._check_candidates(args, sink)
+        if (plan := await self._proposals.dry_run(verb, args, sink, changes)) is None:
             return None
         if verb in (Verb.FAILOVER_MOVE, Verb.FAILOVER_STOP, Verb.FAILOVER_REMOVE, Verb.DRAIN):
             for goal in self._goals(verb, args).values():
@@ -51,25 +58,35 @@ class FailoverCommands:
                 sink.waiting(reply.text)
 
         is_retry = self._proposals.is_cached_or_stored(args.proposal)
-        warnings = [] if is_retry else await self._check_candidates(args, sink)
+        changes, warnings = ((), []) if is_retry else await self._check_candidates(args, sink)
         goals = self._goals(verb, args)
-        await self._proposals.propose(verb, args, ReplySink(NO_ID, relay_progress, sink.caller))
+        await self._proposals.propose(
+            verb, args, ReplySink(NO_ID, relay_progress, sink.caller), changes
+        )
         await self._committed_view(args.proposal)
         goals = self._goals(verb, args) | goals  # A group may just have come to a drained node.
         results = [await self._wait(array, goal, sink) for array, goal in goals.items()]
         sink.done("; ".join(warnings), {"failovers": [info for info in results if info]})
 
-    async def _check_candidates(self, args: AnyFailoverArgs, sink: ReplySink) -> list[str]:
-        """Return the problems that `force` has overridden."""
+    async def _check_candidates(
+        self, args: AnyFailoverArgs, sink: ReplySink
+    ) -> tuple[Changes, list[str]]:
+        """Return the checked change, and the warnings with the problems that `force` overrides."""
         if not isinstance(args, FailoverArgs):
-            return []
-        config = new_config(args, view := self._view())
+            return (), []
+        stack = await stacks.find(self._node, arrays_to_search(args, self._view()))
+        config = new_config(args, view := self._view(), stack)
         sink.waiting("waiting for the check of each candidate")
-        found = await candidates.problems(self._node.runtime.remote_calls, view.cluster, config)
+        found = [text async for text in stacks.unmountable_arrays(self._node, config.services)]
+        if found and not args.force:
+            raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join((*found, *stack.problems))))
+        calls = self._node.runtime.remote_calls
+        found += await candidates.problems(calls, view.cluster, config)
         if found and not args.force:
             hint = "fix that, name other nodes with --candidates, or give --force"
             raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(found), hint))
-        return found
+        found += await candidates.warnings(calls, view.cluster, config)
+        return (ChangeRequest(SetFailover(config)),), found
 
     def _goals(self, verb: Verb, args: AnyFailoverArgs) -> dict[ArrayId, Goal]:
         view = self._view()

@@ -16,11 +16,11 @@ from mdcluster.core.model.changes import (
     SetFailoverMode,
 )
 from mdcluster.core.model.cures import steps_to_raise_level
-from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules._failover import change_failover, group_of
 from mdcluster.core.view import NodeView
 from mdcluster.requests._failover import values
+from mdcluster.requests._failover.stacks import AUTO, Stack, with_stack
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array, find_nodes
 from mdcluster.status.views import array_states, connected_nodes, node_names
@@ -57,13 +57,24 @@ def node_name(text: str, view: NodeView) -> str:
     return text if view.cluster.voter_named(text) else names[find_nodes(names, text)[0]]
 
 
-def new_config(args: FailoverArgs, view: NodeView) -> FailoverConfig:
-    """Return the group's present settings, with those that `args` gives replaced."""
+def _present_config(args: FailoverArgs, view: NodeView) -> FailoverConfig:
     _require_level(view)
-    states = array_states(view)
-    array = find_array(states, args.array).uuid
+    array = find_array(array_states(view), args.array).uuid
     group = group_of(view.cluster, array)
-    old = group.config if group else FailoverConfig(Services((Volume(array),)))
+    return group.config if group else FailoverConfig(Services((Volume(array),)))
+
+
+def arrays_to_search(args: FailoverArgs, view: NodeView) -> list[ArrayState]:
+    """Return the group's future arrays if the command names a mount, or else none."""
+    if not (args.mount or any(":/" in word for word in args.with_arrays or ())):
+        return []
+    old, states = _present_config(args, view).services.volumes, array_states(view)
+    return [find_array(states, volume.array) for volume in _volumes(args, old, states)]
+
+
+def new_config(args: FailoverArgs, view: NodeView, found: Stack | None = None) -> FailoverConfig:
+    """Return the group's present settings, with those that `args` gives replaced."""
+    old, states = _present_config(args, view), array_states(view)
     address = values.address(_given(args.address, old.services.address))
     interface = values.interface(_given(args.interface, old.services.interface if address else ""))
     if interface and not address:
@@ -72,8 +83,14 @@ def new_config(args: FailoverArgs, view: NodeView) -> FailoverConfig:
     # A node may have been removed since. An empty list of candidates would admit every voter.
     candidates = tuple(filter(view.cluster.voter_named, old.nodes)) or old.nodes
     preferred = tuple(filter(view.cluster.voter_named, old.preferred))
+    services = Services(_volumes(args, old.services.volumes, states), address, interface, units)
+    names = [find_array(states, volume.array).name for volume in services.volumes]
+    services = with_stack(services, old.services, args, found or Stack(), names)
+    for point in services.mount_points:
+        if point not in old.services.mount_points and not args.force:
+            values.refuse_slip(point)
     config = FailoverConfig(
-        Services(_volumes(args, array, old.services.volumes, states), address, interface, units),
+        services,
         _node_names(_given(args.candidates, candidates), view),
         _node_names(_given(args.prefer, preferred), view),
         _given(args.reboot, old.reboots),
@@ -101,10 +118,11 @@ def _node_names(words: Iterable[str], view: NodeView) -> tuple[str, ...]:
 
 
 def _volumes(
-    args: FailoverArgs, array: ArrayId, old: tuple[Volume, ...], states: Sequence[ArrayState]
+    args: FailoverArgs, old: tuple[Volume, ...], states: Sequence[ArrayState]
 ) -> tuple[Volume, ...]:
-    known = {volume.array: volume for volume in old}
-    known[array] = _with_mount(known[array], args.mount, args.mount_options)
+    known, array = {volume.array: volume for volume in old}, find_array(states, args.array).uuid
+    mount = "" if args.mount == AUTO else args.mount
+    known[array] = _with_mount(known[array], mount, args.mount_options)
     volumes = list(known.values())
     if args.with_arrays is not None:
         if array != old[0].array:
@@ -113,12 +131,15 @@ def _volumes(
         del volumes[1:]
         for word in args.with_arrays:
             name, slash, path = word.partition(":/")  # A name or a UUID may contain colons too.
+            if "," in name:
+                raise RequestError("--with-array takes one array; repeat it for each")
             other = find_array(states, name).uuid
             volumes.append(
                 _with_mount(known.get(other, Volume(other)), f"/{path}" if slash else None, None)
             )
     paths = [volume.mount_point for volume in volumes if volume.mount_point]
-    for at, path in enumerate(paths):
+    # The agent mounts by depth, so any order of the mounts that `--mount=auto` has found works.
+    for at, path in enumerate(paths if tuple(volumes) != old else ()):
         if hidden := [earlier for earlier in paths[:at] if earlier.startswith(f"{path}/")]:
             raise RequestError(f"mounting {path} would hide {hidden[0]}; name its array first")
     return tuple(volumes)
@@ -128,5 +149,5 @@ def _with_mount(volume: Volume, path: str | None, options: str | None) -> Volume
     path = values.mount_point(_given(path, volume.mount_point))
     options = values.mount_options(_given(options, volume.mount_options if path else ""))
     if options and not path:
-        raise RequestError("--mount-options needs --mount")
+        raise RequestError("--mount-options needs --mount=DIRECTORY")
     return replace(volume, mount_point=path, mount_options=options)

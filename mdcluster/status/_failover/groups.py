@@ -4,6 +4,8 @@ from collections.abc import Iterator, Mapping
 
 from mdcluster.control._failover import (
     FailoverInfo,
+    LayerInfo,
+    MappedInfo,
     ServiceFailure,
     VolumeInfo,
     settings_of,
@@ -70,6 +72,8 @@ def describe(group: Group, cluster: ClusterState, names: ArrayNames) -> Failover
         candidates=config.nodes,
         preferred=config.preferred,
         reboots=config.reboots,
+        layers=tuple(LayerInfo(one.kind.value, one.name) for one in services.layers),
+        mapped=tuple(MappedInfo(x.name, x.mount_point, x.mount_options) for x in services.mapped),
     )
 
 

@@ -6,17 +6,21 @@ from dataclasses import replace
 
 import pytest
 
+from mdcluster.control._failover import settings_of
 from mdcluster.control.arrays import WaitInfo
+from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import FailoverArgs, Verb
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import Cause, FailoverConfig, Mode, Services, Stage, Volume
 from mdcluster.core.model.changes import MoveFailover
 from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.features import required_level
 from mdcluster.core.rules._failover import change_failover
 from mdcluster.handlers._failover.candidates import arguments
 from mdcluster.handlers._failover.goals import Goal
 from mdcluster.metrics.snapshot import metric_families
-from mdcluster.requests._failover.changes import new_config
+from mdcluster.requests._failover.changes import arrays_to_search, new_config
+from mdcluster.requests._failover.stacks import Stack
 from mdcluster.requests.errors import RequestError
 from mdcluster.status import views
 from mdcluster.status._failover.cures import adapt_wait
@@ -25,6 +29,7 @@ from mdcluster.status.health import HealthAssessment
 from mdcluster.status.request_options import request_options
 from mdcluster.status.speed import SyncSpeeds
 from mdcluster.tools.cli import _failover, grammar
+from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.live.alerts import AlertDetector, ClusterPoll, MonitorOptions
 from mdcluster.tools.live.watch_view import WatchState, snapshot_text
 from mdcluster.wire.schema import STR_MAX_BYTES
@@ -38,6 +43,11 @@ FULL = (
     "--mount=/srv//data/ --mount-options=noatime --unit=pg@15.2 --unit a.service,b --reboot "
     "--address=192.0.2.10/255.255.255.0 --interface=eth0 --prefer=n1,n0 --with-array=logs:/srv/l"
 )
+STACK = Stack(
+    (model.Layer(model.LayerKind.LUKS, "secret"), model.Layer(model.LayerKind.LVM, "vg")),
+    (model.FileSystem("vg-a", "/srv/a", "noatime"), model.FileSystem("vg-b", "/srv/b")),
+)
+STACKED = FailoverConfig(replace(PLAIN.services, layers=STACK.layers, mapped=STACK.mapped))
 GIVEN_UP = model.Group(PLAIN, Mode.FAILED, failures=(model.Failure("n1", "no socket"),) * 4)
 
 
@@ -90,6 +100,13 @@ def test_the_history_shows_options_that_mean_the_same(options):
     [
         ("--mount=//", "the host needs it"),
         ("--mount=/dev/md/data", "the host needs it"),
+        ("--mount=/var/log", "the host needs it"),
+        ("--mount=/usr/lib", "the host needs it"),
+        ("--with-array=logs:/etc/systemd/system", "the host needs it"),
+        ("--mount=/srv/a,/srv/b", "give one directory"),
+        ("--with-array=logs:/srv/l,more:/srv/m", "repeat --with-array"),
+        ("--with-array=logs,more", "takes one array"),
+        ("--mount=auto", "nothing is mounted"),
         ("--mount=srv", "absolute path"),
         ("--mount=/srv/..", "absolute path"),
         ("'--mount=/srv/a\nb'", "control characters"),
@@ -112,6 +129,64 @@ def test_a_bad_value_is_refused_with_advice(options, advice):
         new_config(typed(options), view())
 
 
+@pytest.mark.parametrize("name", ["prefer", "candidates", "mount", "mount-options", "address"])
+def test_a_second_value_of_an_option_is_refused(name):
+    with pytest.raises(UsageError, match=f"--{name} given twice"):
+        typed(f"--{name}=a --{name}=b")
+
+
+def mounted(state, point):
+    return model.Group(FailoverConfig(Services((Volume(state.uuid, point),))))
+
+
+def test_the_mount_points_of_two_failovers_may_not_be_nested():
+    seen = view(mounted(LOGS, "/srv/a"))
+    for point in ("/srv", "/srv/a/b"):
+        with pytest.raises(RequestError, match="which the failover of logs mounts, are nested"):
+            new_config(typed(f"--mount={point}"), seen)
+    assert new_config(typed("--mount=/srv/ab"), seen) == mounted(DATA, "/srv/ab").config
+
+
+def test_a_mount_point_that_an_earlier_release_accepted_stays_valid():
+    seen = view(mounted(LOGS, "/var/log/a"), mounted(DATA, "/var/log"))
+    assert new_config(typed("--mount=/var/log --reboot"), seen).reboots
+
+
+@pytest.mark.parametrize("mount", ["auto", "/srv/b/"])
+def test_one_command_takes_the_whole_stack(mount):
+    assert new_config(typed(f"--mount={mount}"), view(), STACK) == STACKED
+    assert required_level(STACKED) == 8
+    shown = settings_of(*infos(view(model.Group(STACKED))))
+    assert shown["Layers"] == "LUKS secret, LVM vg (on data)"
+    assert shown["Mounts"] == "vg-a on /srv/a (noatime), vg-b on /srv/b"
+
+
+def test_a_stack_is_left_to_the_units_unless_one_of_its_mounts_is_named():
+    assert arrays_to_search(typed("--with-array=logs"), view()) == []
+    assert not new_config(typed("--mount=/srv/c --with-array=logs"), view(), STACK).services.layers
+
+
+def test_a_stored_stack_outlasts_other_changes():
+    seen = view(model.Group(STACKED))
+    remounted = STACK._replace(mapped=tuple(replace(x, mount_options="ro") for x in STACK.mapped))
+    for options, found in (("", None), ("--mount=/srv/a", None), ("--mount=auto", remounted)):
+        assert new_config(typed(options), seen, found) == STACKED
+    changed = new_config(typed("--mount=/srv/b --mount-options=nodev"), seen).services
+    assert [one.mount_options for one in changed.mounts] == ["noatime", "nodev"]
+    with pytest.raises(RequestError, match="must be found anew"):
+        new_config(typed("--mount="), seen)
+    plain = Stack(direct=(model.FileSystem("data", "/srv/d"),))
+    assert new_config(typed("--mount=auto"), seen, plain) == mounted(DATA, "/srv/d").config
+
+
+def test_a_stack_that_cannot_move_is_refused():
+    with pytest.raises(RequestError, match="also uses sda"):
+        new_config(typed("--mount=auto"), view(), STACK._replace(problems=("also uses sda",)))
+    twin = model.Group(FailoverConfig(Services((Volume(LOGS.uuid),), layers=STACK.layers[1:])))
+    with pytest.raises(RequestError, match="volume group vg belongs to the failover of logs"):
+        new_config(typed("--mount=auto"), view(twin), STACK)
+
+
 def test_failover_needs_level_7():
     with pytest.raises(RequestError, match="needs feature level 7"):
         new_config(typed(""), view(level=6))
@@ -119,9 +194,15 @@ def test_failover_needs_level_7():
 
 def test_a_large_group_is_checked_in_parts():
     volumes = tuple(Volume(uuid(n), f"/{n}" + '"' * 198, '"' * 200) for n in range(2))
-    parts = arguments(Services(volumes, units=("a.service",)))
+    parts = arguments(replace(STACKED.services, volumes=volumes, units=("a.service",)))
     assert max(map(len, parts)) <= STR_MAX_BYTES
-    assert all(json.dumps(word) in "".join(parts) for word in (volumes[1].mount_point, "a.service"))
+    for word in (volumes[1].mount_point, "a.service", "secret", "vg-b"):
+        assert json.dumps(word) in "".join(parts)
+
+
+def test_the_check_understands_this_release_and_the_last():
+    assert from_json(Services, json.loads(*arguments(STACKED.services)), "") == STACKED.services
+    assert from_json(Services, {"volumes": [{"array": DATA.uuid}]}, "") == PLAIN.services
 
 
 def test_a_move_is_done_only_once_the_services_run_on_its_node():

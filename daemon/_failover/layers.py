@@ -1,0 +1,126 @@
+"""The LUKS devices and volume groups between a group's arrays and its file systems.
+
+* systemd opens a LUKS device from the host's /etc/crypttab, so mdcluster never sees a key.
+* LVM is shown only the group's own devices. It then neither waits for another array's held I/O,
+  nor needs an entry in the host's devices file.
+* The stop only removes mappings. `vgchange` and `cryptsetup` would first read their metadata,
+  which hangs or fails once the storage is gone.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from mdcluster.core.model._failover import Layer, LayerKind
+from mdcluster.daemon._failover.cgroups import Cgroups
+from mdcluster.daemon._failover.commands import Commands
+from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.names import luks_unit_name, luks_units
+from mdcluster.daemon._failover.part import Part, PartError
+from mdcluster.daemon._failover.records import HostSetup, Spec
+from mdcluster.daemon._failover.stack import Devices
+
+
+def devices_of(host: Host, setup: HostSetup, spec: Spec) -> Devices:
+    unmounted = (one.array for one in spec.volumes if one.is_array and not one.mount_point)
+    return Devices(host.root, (host.device(array, setup) for array in unmounted))
+
+
+def name_clashes(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
+    """Yield a problem for each layer whose name would lead to another disk of this host."""
+    for layer in spec.layers:
+        if layer in devices_of(host, setup, spec).foreign_layers():
+            cure = "rename one of them, or name that disk's array with --with-array"
+            yield f"this host also has a {layer} on another disk; {cure}"
+
+
+class GroupReport(NamedTuple):
+    """The fields are columns of `vgs`."""
+
+    vg_missing_pv_count: str
+    vg_shared: str
+    vg_autoactivation: str
+    vg_systemid: str
+
+
+class VolumeGroup:
+    def __init__(self, commands: Commands, devices: Devices, name: str) -> None:
+        self._commands, self._devices, self._name = commands, devices, name
+
+    async def report(self) -> GroupReport:
+        columns = f"--options=vg_name,{','.join(GroupReport._fields)}"
+        output = await self._lvm("vgs", "--noheadings", "--binary", "--separator=|", columns)
+        for name, *fields in (line.strip().split("|") for line in output.splitlines()):
+            if name == self._name and len(fields) == len(GroupReport._fields):
+                return GroupReport(*fields)
+        raise PartError(f"vgs does not list the volume group {self._name}; see vgs --foreign")
+
+    async def activate(self) -> None:
+        if self._devices.are_read_only:
+            setting = f'--config=activation/read_only_volume_list=["{self._name}"]'
+            await self._lvm("vgchange", setting, "--activate=y")
+            return
+        # The flag is in the group's metadata, so it stops udev on every host, also at boot.
+        if (await self.report()).vg_autoactivation == "1":
+            await self._lvm("vgchange", "--setautoactivation=n")
+        await self._lvm("vgchange", "--activate=y")
+
+    async def _lvm(self, verb: str, *options: str) -> str:
+        devices, own = self._devices, Layer(LayerKind.LVM, self._name)
+        below = (one for one in (*devices.arrays, *devices.above()) if devices.layer(one) != own)
+        only = f"--devices={','.join(map(devices.path, below))}"
+        done = await self._commands.run("lvm", verb, only, *options, self._name)
+        if done.code:
+            raise PartError(f"{verb} has failed for {self._name}: {done.summary}")
+        return done.output
+
+
+class Layers(Part):
+    def __init__(self, host: Host, commands: Commands, setup: HostSetup, spec: Spec) -> None:
+        self._commands, self._spec = commands, spec
+        self._devices = devices_of(host, setup, spec)
+        self._unlockers = Cgroups(host, luks_units(spec))
+
+    async def start(self) -> None:
+        for layer in self._spec.layers:
+            if layer.kind is LayerKind.LVM:
+                await VolumeGroup(self._commands, self._devices, layer.name).activate()
+            elif layer not in self._devices.open_layers():
+                await self._unlock(layer)
+        await self.is_up()
+
+    async def _unlock(self, layer: Layer) -> None:
+        unit = luks_unit_name(layer.name)
+        await self._commands.run("systemctl", "reset-failed", "--", unit)
+        # The unit still counts as active if its device was closed without it.
+        await self._commands.run("systemctl", "restart", "--", unit)
+        if layer not in self._devices.open_layers():
+            cure = f"see /etc/crypttab and journalctl -u '{unit}'"
+            raise PartError(f"cannot open the {layer}; {cure}")
+
+    async def is_up(self) -> bool:
+        layers, paths = (
+            self._devices.open_layers(),
+            {*map(self._devices.path, self._devices.above())},
+        )
+        missing = [f"the {layer}" for layer in self._spec.layers if layer not in layers]
+        missing += [x.array for x in self._spec.volumes if not x.is_array and x.array not in paths]
+        if missing:
+            raise PartError(f"{missing[0]} is not active; see lsblk")
+        return True
+
+    async def stop(self) -> None:
+        # Without the permit, no further unit starts. One that has begun could still open a device.
+        self._unlockers.kill()
+        unlocking = self._unlockers.pids()
+        for device in self._devices.above():
+            if name := self._devices.name(device):
+                # udev may itself be waiting for the storage.
+                await self._commands.run("dmsetup", "remove", "--retry", "--noudevsync", "--", name)
+            if self._devices.name(device):
+                path = self._devices.path(device)
+                raise PartError(f"{path} is still open; find its users with fuser -v")
+        if unlocking:
+            raise PartError(f"process {min(unlocking)} of systemd-cryptsetup has not ended yet")
+        if units := luks_units(self._spec):
+            # In a shutdown, systemd stops these units only after the daemon.
+            await self._commands.run("systemctl", "stop", "--no-block", "--", *units)

@@ -1,0 +1,55 @@
+"""The questions about a failover that the daemon answers without its agent."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from mdcluster._programs import run_program
+from mdcluster.control.checkup import Finding, Topic, warnings
+from mdcluster.core.model.ids import NodeId
+from mdcluster.daemon._failover import nfs
+from mdcluster.daemon._failover.host import array_device
+from mdcluster.daemon._failover.records import HostSetup, Spec
+from mdcluster.daemon._failover.stack import find_stack
+from mdcluster.requests._failover.stacks import Stack
+from mdcluster.requests._failover.values import NFS_UNIT
+
+_ROOT: Final = Path("/")
+_SYSTEMD_TIMEOUT_S: Final = 10.0
+
+
+class HostQueries:
+    """The argument of each remote call has one item per line."""
+
+    def __init__(
+        self, setup: Callable[[], HostSetup], candidacies: Callable[[], Sequence[Spec]]
+    ) -> None:
+        self._setup, self._candidacies = setup, candidacies
+
+    async def on_stack(self, _: NodeId, arrays: str) -> Stack:
+        if self._setup().is_embedded:
+            return Stack()
+        return await asyncio.to_thread(
+            lambda: find_stack(_ROOT, {x: array_device(_ROOT, x) for x in arrays.splitlines()})
+        )
+
+    async def on_nfs_check(self, _: NodeId, mount_points: str) -> list[str]:
+        return await self._nfs_warnings(mount_points.splitlines())
+
+    async def advice(self) -> list[Finding]:
+        found = []
+        for spec in (one for one in self._candidacies() if NFS_UNIT in one.units):
+            texts = await self._nfs_warnings([x.mount_point for x in spec.volumes if x.mount_point])
+            found += warnings(Topic.HOST, *(f"the failover of {spec.name}: {x}" for x in texts))
+        return found
+
+    async def _nfs_warnings(self, mount_points: Sequence[str]) -> list[str]:
+        if not self._setup().runs_units:
+            return []
+        return await asyncio.to_thread(nfs.lock_warnings, _ROOT, _unit_property, mount_points)
+
+
+def _unit_property(unit: str, names: str) -> str:
+    command = "systemctl", "show", "--value", f"--property={names}", unit
+    return run_program(command, _SYSTEMD_TIMEOUT_S).stdout

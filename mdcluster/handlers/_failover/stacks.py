@@ -1,0 +1,70 @@
+"""The search for LVM and LUKS on the arrays of a new failover."""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from typing import Final
+
+from mdcluster.control.json_records import from_json
+from mdcluster.core.model._failover import Services
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.rules.geometry import mirror_sets
+from mdcluster.errors import MdclusterError
+from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.metadata.device import DeviceReader
+from mdcluster.requests._failover.stacks import MOUNT_FIRST, Stack
+from mdcluster.status.views import node_names
+
+_TIMEOUT_S: Final = 10.0
+_SECTOR_BYTES: Final = 512
+_LABEL_SECTORS: Final = 4
+"""LVM's label is in one of the first four sectors."""
+
+
+async def find(node: NodeAccess, states: Sequence[ArrayState]) -> Stack:
+    """Ask the node that has the arrays active."""
+    owners = [one.node for state in states if not state.sync_only for one in state.running]
+    if not owners:
+        return Stack()
+    arrays = "\n".join(state.name for state in states)
+    try:
+        reply = await node.runtime.remote_calls.call(
+            owners[0], "failover_stack", arrays, _TIMEOUT_S
+        )
+        found = from_json(Stack, reply, "stack", strict=False)
+    except MdclusterError as error:
+        found = Stack(problems=(str(error),))
+    name = node_names(node.view_without_waits()).get(owners[0], owners[0])
+    return found._replace(problems=tuple(f"{name}: {text}" for text in found.problems))
+
+
+async def unmountable_arrays(node: NodeAccess, services: Services) -> AsyncIterator[str]:
+    """Yield a problem for each array that is to be mounted, but holds LVM or LUKS."""
+    # With the embedded driver, the start program decides how to mount an array.
+    for volume in services.volumes if node.driver.outlives_daemon else ():
+        state, point = node.array(volume.array), volume.mount_point
+        if point and (kind := layer_name(await _first_sectors(node, state))):
+            yield f"{state.name} holds {kind}, and no volume of it is on {point}; {MOUNT_FIRST}"
+
+
+def layer_name(head: bytes) -> str:
+    if head.startswith(b"LUKS\xba\xbe"):
+        return "LUKS"
+    has_label = any(head.startswith(b"LABELONE", at) for at in range(0, len(head), _SECTOR_BYTES))
+    return "LVM" if has_label else ""
+
+
+async def _first_sectors(node: NodeAccess, state: ArrayState) -> bytes:
+    """Read from a member, since the array may be active elsewhere, or nowhere."""
+    roles = mirror_sets(state.level, state.layout, state.raid_disks)[0]
+    for member in state.in_sync:
+        if member.role in roles and (path := node.registry.path_of(member.device)):
+            with suppress(MdclusterError, TimeoutError):
+                async with asyncio.timeout(_TIMEOUT_S):
+                    return await asyncio.to_thread(_read, path, member.data_offset_sectors)
+    return b""
+
+
+def _read(path: str, offset_sectors: int) -> bytes:
+    with DeviceReader(path) as device:
+        return device.read(offset_sectors * _SECTOR_BYTES, _LABEL_SECTORS * _SECTOR_BYTES)

@@ -1,0 +1,201 @@
+"""LVM, LUKS and NFS in a failover, on a fake host."""
+
+import shutil
+from itertools import count
+
+import pytest
+
+from mdcluster.core.model._failover import FileSystem, Layer, LayerKind
+from mdcluster.daemon._failover import nfs
+from mdcluster.daemon._failover.check import host_problems
+from mdcluster.daemon._failover.commands import Outcome
+from mdcluster.daemon._failover.layers import Layers
+from mdcluster.daemon._failover.part import PartError
+from mdcluster.daemon._failover.records import HostSetup, Spec, Volume
+from mdcluster.daemon._failover.stack import find_stack
+from mdcluster.handlers._failover.stacks import layer_name
+from tests.support.failover_host import FakeHost
+
+LUKS, LVM = Layer(LayerKind.LUKS, "secret"), Layer(LayerKind.LVM, "my-vg")
+SPEC = Spec((Volume("data"), Volume("/dev/mapper/my--vg-a", "/srv/a")), layers=(LUKS, LVM))
+SETUP = HostSetup("a", has_systemd=True)
+UNIT = "systemd-cryptsetup@secret.service"
+
+
+class MapperHost(FakeHost):
+    """It also has device-mapper, and the commands that open and close `SPEC`."""
+
+    def __init__(self, root):
+        super().__init__(root)
+        self.report, self.busy, self._numbers = "0|0|1|", set(), count()
+        self.dirs = {name: root / "sys/block" / name for name in ("md_data", "md_logs", "sda")}
+        for name in self.dirs:
+            self.write(f"sys/block/{name}/size", "8")
+        (root / "sys/class").mkdir(exist_ok=True)
+        (root / "sys/class/block").symlink_to("../block")
+        for name in ("usr/sbin/lvm", "usr/sbin/dmsetup", "etc/key", "proc/1/mountinfo"):
+            self.write(name, "")
+        self.write("etc/crypttab", "secret /dev/md/data /etc/key noauto")
+
+    def map(self, name, uuid, *below):
+        number = next(self._numbers)
+        self.dirs[name] = own = self.root / f"sys/block/dm-{number}"
+        for key, value in {"dm/name": name, "dm/uuid": uuid, "dev": f"253:{number}"}.items():
+            self.write(own / key, value)
+        for lower in map(self.dirs.get, below):
+            for links, target in ((own / "slaves", lower), (lower / "holders", own)):
+                links.mkdir(exist_ok=True)
+                (links / target.name).symlink_to(target)
+
+    def mount(self, name, point, options="rw"):
+        number = (self.dirs[name] / "dev").read_text()
+        with (self.root / "proc/1/mountinfo").open("a") as table:
+            print(next(self._numbers), 1, number, "/", point, "rw - xfs x", options, file=table)
+
+    async def run(self, program, *words):
+        if program not in ("lvm", "dmsetup") and words[0] not in ("restart", "stop"):
+            return await super().run(program, *words)
+        self.steps.append(" ".join(words))
+        if words[0] == "restart" and UNIT not in self.failing:
+            self.map("secret", "CRYPT-LUKS2-1", "md_data")
+        elif "--activate=y" in words and "my--vg-a" not in self.dirs:
+            self.map("my--vg-a", "LVM-1", "secret")
+        elif words[0] == "remove" and words[-1] not in self.busy:
+            own = self.dirs.pop(words[-1])
+            assert not any(own.glob("holders/*"))
+            for link in [*self.root.glob(f"sys/block/*/holders/{own.name}")]:
+                link.unlink()
+            shutil.rmtree(own)
+        return Outcome(0, f"  WARNING: any\n  my-vg|{self.report}\n")
+
+    @property
+    def layers(self):
+        return Layers(self.host, self, SETUP, SPEC)
+
+    def found(self, *arrays):
+        return find_stack(self.root, {name: f"/dev/md_{name}" for name in arrays})
+
+    async def problems(self):
+        return await host_problems(self.host, SETUP, SPEC, [])
+
+
+@pytest.fixture
+def host(tmp_path):
+    return MapperHost(tmp_path)
+
+
+def test_luks_is_found_on_lvm_with_the_options_that_were_chosen(host):
+    host.map("my--vg-a", "LVM-1", "md_data")
+    host.map("my--vg-b", "LVM-2", "md_data")
+    host.map("secret", "CRYPT-LUKS1-1", "my--vg-a")
+    host.mount("my--vg-b", "/srv/a/b", "rw,attr2,inode64,prjquota")
+    host.mount("secret", "/srv/a")
+    mapped = FileSystem("secret", "/srv/a"), FileSystem("my--vg-b", "/srv/a/b", "prjquota")
+    assert host.found("data") == ((LVM, LUKS), mapped, (), ())
+
+
+def test_a_group_on_two_arrays_needs_both_and_comes_after_the_luks_device_of_either(host):
+    host.map("my--vg-a", "LVM-1", "md_data")
+    host.map("secret", "CRYPT-LUKS2-1", "md_logs")
+    host.map("my--vg-b", "LVM-2", "md_data", "secret")
+    assert host.found("data", "logs") == ((LUKS, LVM), (), (), ())
+    assert "my--vg-b also uses /dev/mapper/secret" in host.found("data").problems[0]
+
+
+def test_a_stack_that_no_other_host_could_rebuild_has_problems(host):
+    host.map("plain", "CRYPT-PLAIN-1", "md_data")
+    host.mount("plain", "/srv/a")
+    host.mount("plain", "/srv/b")
+    assert [text.partition(";")[0] for text in host.found("data", "more").problems] == [
+        "more is not active there",
+        "/dev/mapper/plain is neither a logical volume nor a LUKS device",
+        "/dev/mapper/plain is mounted twice",
+    ]
+
+
+def test_a_closed_layer_is_known_by_its_first_sectors():
+    heads = b"LUKS\xba\xbe", bytes(512) + b"LABELONE", b"XFSB LABELONE", b""
+    assert [*map(layer_name, heads)] == ["LUKS", "LVM", "", ""]
+
+
+async def test_the_start_ends_autoactivation_and_can_be_repeated(host):
+    await host.layers.start()
+    host.report = "0|0|0|"
+    await host.layers.start()
+    vgchange = "vgchange --devices=/dev/md_data,/dev/mapper/secret"
+    assert [step for step in host.steps if step.startswith(("restart", "vgchange"))] == [
+        f"restart -- {UNIT}",
+        f"{vgchange} --setautoactivation=n my-vg",
+        *[f"{vgchange} --activate=y my-vg"] * 2,
+    ]
+
+
+async def test_a_wrong_key_fails_the_start(host):
+    host.failing.add(UNIT)
+    with pytest.raises(PartError, match="cannot open the LUKS device secret"):
+        await host.layers.start()
+
+
+async def test_the_stop_reads_no_metadata_and_closes_later_volumes_but_no_foreign_ones(host):
+    await host.layers.start()
+    host.map("my--vg-new", "LVM-2", "secret")
+    host.map("system-root", "LVM-3", "sda")
+    host.steps, host.busy = [], {"my--vg-new"}
+    with pytest.raises(PartError, match="my--vg-new is still open"):
+        await host.layers.stop()
+    with pytest.raises(PartError, match="my--vg-a is not active"):
+        await host.layers.is_up()
+    host.busy.clear()
+    await host.layers.stop()
+    assert {step.split()[0] for step in host.steps} == {"remove", "stop"}
+    assert [*host.dirs] == ["md_data", "md_logs", "sda", "system-root"]
+
+
+@pytest.mark.parametrize(
+    ("path", "text", "problem"),
+    [
+        ("etc/crypttab", "#secret x", "lacks the LUKS device secret"),
+        ("etc/crypttab", "secret x /etc/key", "add the option noauto"),
+        ("etc/crypttab", "secret x /etc/other noauto", "/etc/other of secret is missing"),
+        ("etc/crypttab", "secret x none noauto", "would ask for a passphrase"),
+        ("etc/crypttab", "secret x none noauto,keyscript=a", "ignores the keyscript"),
+        ("etc/crypttab", "secret x none noauto,tpm2-device=auto", ""),
+        ("etc/fstab", "/dev/my-vg/a /mnt xfs defaults", "/etc/fstab mounts /mnt"),
+    ],
+)
+async def test_the_check_reads_the_hosts_tables(host, path, text, problem):
+    host.write(path, text)
+    assert [problem in one for one in await host.problems()] == [True] * bool(problem)
+
+
+@pytest.mark.parametrize(
+    ("report", "problem"), [("1|0|0|", "outside"), ("0|1|0|", "lvmlockd"), ("0|0|0|a", "systemid")]
+)
+async def test_the_check_refuses_a_group_that_another_host_cannot_activate(host, report, problem):
+    await host.layers.start()
+    host.report = report
+    assert [problem in one for one in await host.problems()] == [True]
+
+
+async def test_the_check_refuses_a_host_with_a_group_of_the_same_name(host):
+    host.map("my--vg-root", "LVM-3", "sda")
+    assert ["my-vg on another disk" in one for one in await host.problems()] == [True]
+
+
+def test_an_nfs_server_is_warned_of_until_every_part_of_the_recipe_is_there(host):
+    units = {"nfsdcld.service": "", "nfs-server.service": "argv[]=/usr/sbin/rpc.nfsd"}
+
+    def warning():
+        return "".join(nfs.lock_warnings(host.root, lambda unit, _: units[unit], ["/srv/a"]))
+
+    host.write("etc/nfs.conf", "[nfsdcld]\nstoragedir=/srv/ab\n[nfsd]\n# scope=a")
+    assert "because /srv/ab is not on the array" in warning()
+    host.write("etc/nfs.conf.d/a.conf", "[nfsdcld]\n storagedir = /srv/a/nfs # shared")
+    assert "because nfsdcld does not stop" in warning()
+    units["nfsdcld.service"] = "nfs-server.service"
+    assert "because each host has its own server scope" in warning()
+    units["nfs-server.service"] = "argv[]=unshare --uts sh"
+    assert not warning()
+    host.write("etc/nfs.conf.d/a.conf", "[nfsdcld]\nstoragedir=/state/nfsdcld")
+    (host.root / "state").symlink_to("/srv/a/state")
+    assert not warning()
