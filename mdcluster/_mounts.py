@@ -13,6 +13,7 @@ class Mount(NamedTuple):
     point: Path
     source: str  # a device, or an overlay's upper directory
     options: tuple[str, ...] = ()  # those of the mount, then those of its file system
+    kind: str = ""  # the type of the file system
 
 
 def mounts_of(process: Path) -> dict[str, Mount]:
@@ -26,9 +27,10 @@ def _parse_mounts(table: str) -> dict[str, Mount]:
     for line in filter(None, table.split("\n")):
         mount_id, _, number, _, point, *rest = line.split(" ")
         upper = re.search(r"\bupperdir=([^,]+)", rest[-1])
-        source = upper[1] if upper else rest[rest.index("-") + 2]
+        kind, source, *_ = rest[rest.index("-") + 1 :]
+        source = upper[1] if upper else source
         options = tuple(unescape(f"{rest[0]},{rest[-1]}").split(","))
-        mounts[mount_id] = Mount(number, Path(unescape(point)), unescape(source), options)
+        mounts[mount_id] = Mount(number, Path(unescape(point)), unescape(source), options, kind)
     return mounts
 
 

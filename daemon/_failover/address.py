@@ -2,13 +2,20 @@
 
 from contextlib import suppress
 from ipaddress import ip_interface
+from typing import Final
 
+from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.network import Assignment, Network
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.records import Spec
 
+GAP_MAX_MS: Final = 10_000
+"""How long the interface or the host's own address may be missing, as in a network's restart."""
 
-class FloatingAddress(Part):
+
+class FloatingAddress:
+    """Questions about an address, which this host need not have."""
+
     def __init__(self, network: Network, spec: Spec) -> None:
         self._network, self._interface = network, spec.interface
         self._address = ip_interface(spec.address)
@@ -27,18 +34,62 @@ class FloatingAddress(Part):
         best = max(near, key=lambda one: one.address.network.prefixlen)
         return Assignment(best.interface, self._address)
 
+    def link_problem(self) -> str:
+        """Return why no client could reach the address on this host, or ''."""
+        try:
+            number = self.wanted().interface
+        except PartError as error:
+            return str(error)
+        for name, other in self._network.interfaces().items():
+            if other == number and not self._network.has_carrier(name):
+                return f"{name} has no carrier for {self._address.ip}; see ip link show {name}"
+        return ""
+
+    def claimant(self) -> str:
+        """Return the MAC address of another host with this address, or ''. This takes a second."""
+        return "" if self.link_problem() else self._network.claimant(self.wanted())
+
+
+class HeldAddress(FloatingAddress, Part):
+    def __init__(self, host: Host, spec: Spec) -> None:
+        super().__init__(host.network, spec)
+        self._host = host
+        self._missing_since_ms: int | None = None
+
     async def start(self) -> None:
+        with suppress(OSError):
+            self._yield_to_host()
         try:
             if not self.present():
                 self._network.add(self.wanted())
         except OSError as error:
             raise PartError(f"cannot add the address {self._address}: {error.strerror}") from None
+        self._missing_since_ms = None
         with suppress(OSError):  # The link is down. Every check announces the address again.
             for one in self.present():
                 self._network.announce(one)
 
+    def _yield_to_host(self) -> None:
+        """Leave the subnet's first place to the host, whose connections take it as their source."""
+        for one in self.present() if self._address.version == 4 else ():
+            plan = self._host.mailbox.plan()
+            floating = {x.address for x in (*plan.candidacies, *(job.spec for job in plan.jobs))}
+            subnet = [
+                address
+                for interface, address in self._network.assignments()
+                if (interface, address.network) == (one.interface, one.address.network)
+            ]
+            if subnet[:1] == [one.address] and {*map(str, subnet[1:])} - floating:
+                self._network.demote(one)
+
     async def is_up(self) -> bool:
-        await self.start()  # A pause or a network manager may have removed the address.
+        try:
+            await self.start()  # A pause or a network manager may have removed the address.
+        except PartError:
+            self._missing_since_ms = self._missing_since_ms or self._host.now_ms()
+            if self._host.now_ms() - self._missing_since_ms >= GAP_MAX_MS:
+                raise
+            return False
         return True
 
     async def stop(self) -> None:

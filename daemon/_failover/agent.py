@@ -1,8 +1,9 @@
 """The failover agent, which carries out the daemon's plan and enforces the service lease.
 
 The daemon stays connected to the agent's socket, where a newline from either side means that its
-file has changed. A connection that begins with a `Spec` asks for a check instead. The agent ends
-when no daemon is connected and nothing runs.
+file has changed. A connection that begins with a `Spec` asks for a check instead, and one with
+`USERS_KEY` for the other users of a group. The agent ends when no daemon is connected and nothing
+runs.
 """
 
 import asyncio
@@ -15,10 +16,17 @@ from typing import Any, Final
 
 from mdcluster.control.json_records import from_json
 from mdcluster.core.model._failover import Action
-from mdcluster.daemon._failover import systemd
+from mdcluster.daemon._failover import link_watch, systemd
 from mdcluster.daemon._failover.check import host_problems
 from mdcluster.daemon._failover.host import Host
-from mdcluster.daemon._failover.records import HostSetup, Progress, Report, Spec, json_line
+from mdcluster.daemon._failover.records import (
+    USERS_KEY,
+    HostSetup,
+    Progress,
+    Report,
+    Spec,
+    json_line,
+)
 from mdcluster.daemon._failover.run import Run
 from mdcluster.errors import MdclusterError
 
@@ -42,6 +50,7 @@ class Agent:
         self._host, self._is_outdated = host, is_outdated
         self._commands = host.commands_of("agent")
         self._unit_files = systemd.UnitFiles(host)
+        self._links = link_watch.LinkWatch(host)
         self._plan, self._saved = host.mailbox.plan(), host.mailbox.report()
         self._runs = {one.job.group: Run(host, self, one) for one in self._saved.runs}
         self._daemons: set[asyncio.StreamWriter] = set()
@@ -94,7 +103,8 @@ class Agent:
 
     def _sleep_s(self) -> float | None:
         if self._daemons and not self._live_runs and self._saved == self._report():
-            return None
+            has_addresses = any(spec.address for spec in self._plan.candidacies)
+            return link_watch.POLL_MS / 1000 if has_addresses else None
         left_ms = self._host.lease_left_ms()
         return min(left_ms / 1000, TICK_S) if left_ms > 0 else TICK_S
 
@@ -102,8 +112,9 @@ class Agent:
         live = self._live_runs
         if self._chores:
             return None
-        # The next daemon retries a failed stop. Until then, a sandbox must leave no process behind.
-        if self._is_alone and all(x.stop_error and x.progress.setup.is_embedded for x in live):
+        # A failed stop is repeated for ever, but a deleted sandbox must leave no process behind.
+        has_failed = all(x.stop_error and x.progress.setup.is_embedded for x in live)
+        if self._is_alone and has_failed and not (live and self._host.mailbox.directory.exists()):
             return Ending.IDLE
         has_time = not live or self._host.lease_left_ms() >= REPLACEMENT_MS
         if self._wants_replacement and has_time and all(run.is_steady for run in live):
@@ -116,6 +127,9 @@ class Agent:
             self._is_rebooting = self._is_leaving = True
             self._spawn(self._chores, self._reboot())
         self._steer_runs()
+        self._links.poll(self._specs(), plan.setup)
+        for run in self._runs.values():
+            run.report_fault(self._links.fault(run.progress.job.spec))
         self.save()
         if plan.setup.has_systemd and self._installed != (self._specs(), plan.setup):
             self._installed = self._specs(), plan.setup
@@ -145,7 +159,8 @@ class Agent:
             run.steer(action, self._plan.setup)
 
     def _report(self) -> Report:
-        return Report(tuple(run.progress for run in self._runs.values()), self._is_leaving)
+        runs = tuple(run.progress for run in self._runs.values())
+        return Report(runs, self._is_leaving, self._links.unfit)
 
     def save(self) -> bool:
         if (report := self._report()) != self._saved:
@@ -193,15 +208,20 @@ class Agent:
             await self._commands.run(*(command.split() if has_systemd else ["reboot"]))
 
     async def _on_connection(self, reader: asyncio.StreamReader, to: asyncio.StreamWriter) -> None:
-        with suppress(ConnectionError, asyncio.CancelledError):
+        with suppress(ConnectionError, systemd.SystemdError, asyncio.CancelledError):
             if request := (await reader.readline()).strip():
-                spec = from_json(Spec, json.loads(request), "check", strict=False)
-                running = [run.progress.job.spec for run in self._live_runs]
-                setup = self._host.mailbox.plan().setup
-                to.write(json_line(await host_problems(self._host, setup, spec, running)))
+                to.write(json_line(await self._answer(json.loads(request))))
             else:
                 await self._follow_daemon(reader, to)
         to.close()
+
+    async def _answer(self, request: dict[str, Any]) -> object:
+        if USERS_KEY in request:
+            runs = [x for x in self._live_runs if x.progress.job.group == request[USERS_KEY]]
+            return {USERS_KEY: await runs[0].other_users() if runs else []}
+        spec = from_json(Spec, request, "check", strict=False)
+        running = [run.progress.job.spec for run in self._live_runs]
+        return await host_problems(self._host, self._host.mailbox.plan().setup, spec, running)
 
     async def _follow_daemon(self, reader: asyncio.StreamReader, to: asyncio.StreamWriter) -> None:
         self._daemons.add(to)

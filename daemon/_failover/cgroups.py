@@ -1,6 +1,7 @@
 """Freezing and killing of units without systemd's help. Nothing here waits for a process."""
 
 import os
+import re
 import signal
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -43,6 +44,12 @@ class Cgroups:
             found.update(map(int, read_attribute(group, "cgroup.procs").split()))
             groups += _children(group)
         return found - {0}  # 0 stands for a process of another PID namespace.
+
+    def cpu_ms(self) -> int:
+        tables = (
+            read_attribute(x, "cpu.stat") for x in self._groups(unified_hierarchy(self._host))
+        )
+        return sum(map(int, re.findall(r"\busage_usec (\d+)", " ".join(tables)))) // 1000
 
     def _groups(self, parent: Path | None) -> Iterator[Path]:
         for child in _children(parent) if parent else ():

@@ -145,9 +145,7 @@ async def _boot_starter(commands: Commands, unit: str) -> str | None:
         shown = await systemd.show(commands, [*starters], "UnitFileState", *_STARTERS)
         below, starters = starters, {}
         for name, found in shown.items():
-            # systemctl quotes a name that has a backslash.
-            words = " ".join(found[key] for key in _STARTERS).replace("\\\\", "\\").split()
-            parents = {word.strip('"') for word in words}
+            parents = systemd.related_units(found, _STARTERS)
             if parents & _BOOT_TARGETS or (name == unit and found["UnitFileState"] == "enabled"):
                 return below[name]
             for parent in sorted(parents - seen):

@@ -6,12 +6,19 @@ import signal
 import subprocess
 from collections.abc import Mapping
 from contextlib import suppress
+from enum import StrEnum
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
 from mdcluster.daemon._shutdown_guard.processes import stat_fields
 
 _PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_POLL_S: Final = 0.1
+
+
+class _Kind(StrEnum):
+    CHILD = "child"
+    LASTING = "lasting"
 
 
 class Outcome(NamedTuple):
@@ -30,16 +37,37 @@ class Commands:
         self._directory, self._owner = directory, owner
 
     async def run(self, *argv: str) -> Outcome:
-        with open(os.memfd_create("output"), errors="replace") as output:
-            code = await self._run(argv, {}, output)
-            output.seek(0)
-            return Outcome(code, output.read())
+        return await self._capture(argv, _Kind.CHILD)
+
+    async def run_to_end(self, *argv: str) -> Outcome:
+        """Run a command that survives a cancellation and the agent. Wait for an earlier one."""
+        while self._living(_Kind.LASTING):  # noqa: ASYNC110 - it may not be our child
+            await asyncio.sleep(_POLL_S)
+        return await self._capture(argv, _Kind.LASTING)
+
+    async def interrupt(self) -> None:
+        """Ask the command of `run_to_end` to end, and wait for that."""
+        self.signal_lasting(signal.SIGTERM)
+        while self._living(_Kind.LASTING):  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_S)
+
+    def signal_lasting(self, number: signal.Signals) -> None:
+        for pid in self._living(_Kind.LASTING):
+            _kill_group(pid, number)
 
     async def run_program(self, path: str, env: Mapping[str, str]) -> int:
         """Run a program whose output, and that of its children, goes to the agent's log."""
-        return await self._run((path,), env, None)
+        return await self._run((path,), env, None, _Kind.CHILD)
 
-    async def _run(self, argv: tuple[str, ...], env: Mapping[str, str], out: IO[str] | None) -> int:
+    async def _capture(self, argv: tuple[str, ...], kind: _Kind) -> Outcome:
+        with open(os.memfd_create("output"), errors="replace") as output:
+            code = await self._run(argv, {}, output, kind)
+            output.seek(0)
+            return Outcome(code, output.read())
+
+    async def _run(
+        self, argv: tuple[str, ...], env: Mapping[str, str], out: IO[str] | None, kind: _Kind
+    ) -> int:
         process = subprocess.Popen(  # noqa: ASYNC220 - asyncio's would delay the marker
             argv,
             stdin=subprocess.DEVNULL,
@@ -49,7 +77,7 @@ class Commands:
             cwd="/",
             start_new_session=True,
         )
-        marker = self._directory / f"{self._owner}.{process.pid}.child"
+        marker = self._directory / f"{self._owner}.{process.pid}.{kind}"
         with suppress(OSError):  # A full run directory must not prevent a stop.
             marker.write_text(_start_time(process.pid))
         loop, ended, pidfd = asyncio.get_running_loop(), asyncio.Event(), os.pidfd_open(process.pid)
@@ -65,17 +93,21 @@ class Commands:
         try:
             await ended.wait()
         finally:
-            if not ended.is_set():
+            if not ended.is_set() and kind is _Kind.CHILD:
                 _kill_group(process.pid)
         return process.returncode
 
     def kill_leftovers(self) -> list[int]:
         """Kill the children of cancelled calls and earlier agents. Return those that still live."""
+        for pid in (alive := self._living(_Kind.CHILD)):
+            _kill_group(pid)
+        return alive
+
+    def _living(self, kind: _Kind) -> list[int]:
         alive = []
-        for marker in self._directory.glob(f"{self._owner}.*.child"):
+        for marker in self._directory.glob(f"{self._owner}.*.{kind}"):
             pid = int(marker.name.split(".")[-2])
             if (started := _start_time(pid)) and started == marker.read_text():
-                _kill_group(pid)
                 alive.append(pid)
             else:
                 marker.unlink()
@@ -87,6 +119,6 @@ def _start_time(pid: int) -> str:
     return fields[19] if fields and fields[0] != "Z" else ""
 
 
-def _kill_group(pid: int) -> None:
+def _kill_group(pid: int, number: signal.Signals = signal.SIGKILL) -> None:
     with suppress(ProcessLookupError):
-        os.killpg(pid, signal.SIGKILL)
+        os.killpg(pid, number)

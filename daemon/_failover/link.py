@@ -5,7 +5,7 @@ import json
 import logging
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
-from typing import Final
+from typing import Any, Final
 
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors
@@ -19,13 +19,24 @@ from mdcluster.core.node import Node
 from mdcluster.daemon._failover.launcher import POLL_S, Launcher
 from mdcluster.daemon._failover.names import full_unit_name
 from mdcluster.daemon._failover.queries import HostQueries
-from mdcluster.daemon._failover.records import MAPPER, HostSetup, Job, Plan, Spec, Volume, json_line
+from mdcluster.daemon._failover.records import (
+    MAPPER,
+    USERS_KEY,
+    HostSetup,
+    Job,
+    Plan,
+    Spec,
+    Volume,
+    json_line,
+)
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime.loop import Runtime
 
 log = logging.getLogger("mdcluster.daemon")
 
 CHECK_TIMEOUT_S: Final = 28.0
+USERS_TIMEOUT_S: Final = 9.0
+USERS_NAMED_MAX: Final = 8
 LINGER_S: Final = 30.0
 """How long the agent stays after a check, which a new group usually follows."""
 RETRY_S: Final = 0.2
@@ -61,6 +72,7 @@ class AgentLink:
         runtime.remote_calls.methods["failover_check"] = self._on_check
         runtime.remote_calls.methods["failover_stack"] = self.queries.on_stack
         runtime.remote_calls.methods["failover_nfs_check"] = self.queries.on_nfs_check
+        runtime.remote_calls.methods["failover_users"] = self._on_users
         runtime.route(ControlServices, self._on_order)
         runtime.route(AllowServices, self._on_lease)
         runtime.route(RebootHost, self._on_reboot)
@@ -218,10 +230,18 @@ class AgentLink:
         if self._is_leaving or (self._agent and self._report.is_leaving):
             readiness = Readiness.LEAVING
         statuses = tuple(
-            model.ServiceStatus(ArrayId(run.job.group), run.job.epoch, run.state, run.detail)
+            model.ServiceStatus(
+                ArrayId(run.job.group), run.job.epoch, run.state, run.detail, run.step, run.fault
+            )
             for run in self._report.runs
         )
-        if (observed := ServicesObserved(readiness, statuses)) != self._observed:
+        details = dict(self._report.unfit)
+        unfit = tuple(
+            model.Unfitness(group.key, detail)
+            for group in self._node.stable_state.cluster.failovers
+            if (detail := details.get(self._name_of(group.key)))
+        )
+        if (observed := ServicesObserved(readiness, statuses, unfit)) != self._observed:
             self._observed = observed
             self._runtime.feed(observed)
 
@@ -247,18 +267,34 @@ class AgentLink:
         self.publish()
         try:
             async with asyncio.timeout(CHECK_TIMEOUT_S):
-                while True:
-                    await self._is_connected.wait()
-                    with suppress(OSError, ValueError):  # The agent is being replaced.
-                        reader, writer = await asyncio.open_unix_connection(self._mailbox.socket)
-                        with closing(writer):
-                            writer.write(json_line(spec))
-                            return list(json.loads(await reader.read()))
-                    await asyncio.sleep(RETRY_S)
+                return list(await self._ask(spec))
         except TimeoutError:
             return [f"the failover agent does not answer; see {self._launcher.log_hint}"]
         finally:
             asyncio.get_running_loop().call_later(LINGER_S, self._forget_check)
+
+    async def _on_users(self, _: NodeId, group: str) -> list[str]:
+        if group not in self._jobs:
+            return []
+        try:
+            answer = await asyncio.wait_for(self._ask({USERS_KEY: group}), USERS_TIMEOUT_S)
+        except TimeoutError:
+            return [f"the search for other users does not end; see {self._launcher.log_hint}"]
+        # An agent of 0.7 takes the question for a check, and answers with a list.
+        users: list[str] = answer[USERS_KEY] if isinstance(answer, dict) else []
+        if len(users) > USERS_NAMED_MAX:
+            return [*users[:USERS_NAMED_MAX], f"{len(users) - USERS_NAMED_MAX} more"]
+        return users
+
+    async def _ask(self, question: object) -> Any:
+        while True:
+            await self._is_connected.wait()
+            with suppress(OSError, ValueError):  # The agent is being replaced.
+                reader, writer = await asyncio.open_unix_connection(self._mailbox.socket)
+                with closing(writer):
+                    writer.write(json_line(question))
+                    return json.loads(await reader.read())
+            await asyncio.sleep(RETRY_S)
 
     def _forget_check(self) -> None:
         self._recent_checks -= 1

@@ -1,27 +1,39 @@
 """The part that checks, mounts and watches a file system."""
 
+import signal
 from typing import Final
 
+from mdcluster._mounts import mounts_of
+from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover.cgroups import Cgroups
 from mdcluster.daemon._failover.commands import Commands, Outcome
+from mdcluster.daemon._failover.file_system_watch import FileSystemWatch
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.names import mount_unit_name
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.records import Volume
 from mdcluster.daemon._failover.units import start_units, stop_units
+from mdcluster.daemon._failover.users import unmount_in_other_namespaces
 
 _FSCK_FATAL_BITS: Final = 2 | 4
 """As at boot, only a due reboot and uncorrected errors prevent the mount."""
+_READ_ONLY_KINDS: Final = frozenset(("cramfs", "erofs", "iso9660", "romfs", "squashfs", "udf"))
 
 
 class Mount(Part):
     def __init__(self, host: Host, commands: Commands, volume: Volume, device: str) -> None:
         self._host, self._commands, self._device = host, commands, device
         self._point, self._options = volume.mount_point, volume.mount_options
+        self._watch = FileSystemWatch(host, commands, device, self._point)
+        self._had_read_only_device = False
 
     @property
     def is_mounted(self) -> bool:
         return self._point in self._host.mount_points(self._device)[0]
+
+    @property
+    def _has_read_only_device(self) -> bool:
+        return read_attribute(self._host.block_dir(self._device), "ro") == "1"
 
     async def start(self) -> None:
         own, others = self._host.mount_points(self._device)
@@ -29,27 +41,58 @@ class Mount(Part):
             raise PartError(f"another file system is mounted on {self._point}; unmount it")
         if self._point in own:
             return
-        done = await self._commands.run("fsck", "-a", "-T", "-M", self._device)
-        if done.code < 0 or done.code & _FSCK_FATAL_BITS:
-            raise PartError(f"{self._device} needs a manual fsck: {done.summary}")
-        done = await self._mount()
+        self._had_read_only_device = self._has_read_only_device
+        try:
+            if not self._had_read_only_device:  # mount(8) falls back to `ro` by itself.
+                await self._check()
+            self.step = f"mounting {self._point}, which may recover its log"
+            done = await self._mount()
+        finally:
+            self.step = ""
         if not self.is_mounted:
             raise PartError(f"cannot mount {self._point}: {done.summary}")
 
+    async def _check(self) -> None:
+        """A pause does not end fsck, since the array holds its I/O meanwhile."""
+        self.step = f"checking the file system of {self._point} with fsck"
+        done = await self._commands.run_to_end("fsck", "-a", "-T", "-M", self._device)
+        if done.code < 0 or done.code & _FSCK_FATAL_BITS:
+            raise PartError(f"{self._device} needs a manual fsck: {done.summary}")
+
     async def is_up(self) -> bool:
-        if not self.is_mounted:
+        mounts = {str(x.point): x for x in mounts_of(self._host.root / "proc/self").values()}
+        if not (mount := mounts.get(self._point)) or not self.is_mounted:
             raise PartError(f"{self._point} is not mounted")
+        is_intended = "ro" in self._options.split(",") or mount.kind in _READ_ONLY_KINDS
+        if "ro" in mount.options and not is_intended:
+            await self._follow_device()
+        await self._watch.check(is_writable="ro" not in mount.options)
         return True
 
+    async def _follow_device(self) -> None:
+        """Accept a read-only mount only for as long as its array is read-only."""
+        if self._has_read_only_device:
+            self._had_read_only_device = True
+        elif self._had_read_only_device:
+            await self._commands.run("mount", "--options=remount,rw", "--", self._point)
+            self._had_read_only_device = False
+        else:
+            raise PartError(f"the file system on {self._point} is read-only; see journalctl -k")
+
+    def kill(self) -> None:
+        self._commands.signal_lasting(signal.SIGKILL)
+
     async def stop(self) -> None:
+        await self._commands.interrupt()  # After SIGKILL, e2fsck would leave its MMP mark behind.
         if self._point not in self._host.mount_points(self._device)[1]:
             await self._unmount()
         if left := self._host.mount_points(self._device)[0]:
             raise PartError(f"{min(left)} is still mounted; find its users with fuser -vm")
+        await unmount_in_other_namespaces(self._host, self._commands, self._device)
 
     async def _mount(self) -> Outcome:
         options = f"--options=X-mount.mkdir,{self._options or 'defaults'}"
-        return await self._commands.run("mount", options, "--", self._device, self._point)
+        return await self._commands.run_to_end("mount", options, "--", self._device, self._point)
 
     async def _unmount(self) -> None:
         await self._commands.run("umount", "--no-canonicalize", "--", self._point)
@@ -64,6 +107,6 @@ class UnitMount(Mount):
 
     async def stop(self) -> None:
         await super().stop()
-        # systemd gives up on a hung umount, whose mount has already left the table.
+        # The mount of a hung umount has already left the table.
         if Cgroups(self._host, [mount_unit_name(self._point)]).pids():
             raise PartError(f"the unmount of {self._point} hangs; see mdcadm --why")

@@ -4,8 +4,14 @@ import os
 import socket
 import struct
 from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
+from pathlib import Path
 from typing import Final, NamedTuple
+
+from mdcluster.blockdev import read_attribute
+from mdcluster.daemon._failover import address_probe
+from mdcluster.daemon._failover.address_probe import ARPHRD_ETHER, ETH_P_ARP, ETH_P_IP
 
 Address = IPv4Interface | IPv6Interface
 
@@ -16,7 +22,6 @@ _NLM_F_REQUEST, _NLM_F_ACK, _NLM_F_DUMP, _NLM_F_CREATE = 1, 4, 0x300, 0x400
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO = 1, 2, 6
 _IFA_F_NODAD: Final = 2
 _FOREVER: Final = 0xFFFFFFFF
-_ETH_P_IP, _ETH_P_ARP, _ARPHRD_ETHER = 0x0800, 0x0806, 1
 
 
 class Assignment(NamedTuple):
@@ -26,6 +31,7 @@ class Assignment(NamedTuple):
 
 class Network:
     def assignments(self) -> list[Assignment]:
+        """Return all addresses. A subnet's primary address comes before its secondaries."""
         found = []
         for body in _request(_RTM_GETADDR, _NLM_F_DUMP, bytes(_IFADDRMSG.size)):
             family, prefix, _, _, interface = _IFADDRMSG.unpack_from(body)
@@ -45,7 +51,22 @@ class Network:
         _request(_RTM_NEWADDR, _NLM_F_ACK | _NLM_F_CREATE, body)
 
     def remove(self, one: Assignment) -> None:
-        _request(_RTM_DELADDR, _NLM_F_ACK, _describe(one))
+        with ExitStack() as stack:
+            with suppress(OSError):  # The address must go even if /proc/sys is read-only.
+                stack.enter_context(_promoting_secondaries(one.interface))
+            _request(_RTM_DELADDR, _NLM_F_ACK, _describe(one))
+
+    def demote(self, one: Assignment) -> None:
+        """Make a primary IPv4 address the last of its subnet. Its connections survive."""
+        with _promoting_secondaries(one.interface):
+            _request(_RTM_DELADDR, _NLM_F_ACK, _describe(one))
+            self.add(one)
+
+    def has_carrier(self, interface: str) -> bool:
+        return read_attribute(Path("/sys/class/net", interface), "carrier") == "1"
+
+    def claimant(self, one: Assignment) -> str:
+        return address_probe.claimant(socket.if_indextoname(one.interface), one.address.ip.packed)
 
     def announce(self, one: Assignment) -> None:
         """Update the neighbours' caches, if the interface is an Ethernet."""
@@ -53,10 +74,10 @@ class Network:
         with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as link:
             link.bind((name, 0))
             *_, hardware, mac = link.getsockname()
-            if hardware != _ARPHRD_ETHER:
+            if hardware != ARPHRD_ETHER:
                 return
             if one.address.version == 4:
-                link.sendto(gratuitous_arp(mac, ip), (name, _ETH_P_ARP, 0, 0, b"\xff" * 6))
+                link.sendto(gratuitous_arp(mac, ip), (name, ETH_P_ARP, 0, 0, b"\xff" * 6))
                 return
         kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
         with socket.socket(socket.AF_INET6, kind, socket.IPPROTO_ICMPV6) as icmp:
@@ -65,9 +86,22 @@ class Network:
             icmp.sendto(neighbour_advertisement(mac, ip), ("ff02::1", 0, 0, one.interface))
 
 
+@contextmanager
+def _promoting_secondaries(interface: int) -> Iterator[None]:
+    """Keep Linux from deleting a subnet's other addresses together with its primary one."""
+    name = socket.if_indextoname(interface)
+    setting = Path("/proc/sys/net/ipv4/conf", name, "promote_secondaries")
+    before = setting.read_text()
+    setting.write_text("1")
+    try:
+        yield
+    finally:
+        setting.write_text(before)
+
+
 def gratuitous_arp(mac: bytes, ip: bytes) -> bytes:
     """Return an ARP announcement (RFC 5227, 2.3)."""
-    return struct.pack("!HHBBH6s4s6x4s", _ARPHRD_ETHER, _ETH_P_IP, 6, 4, 1, mac, ip, ip)
+    return struct.pack("!HHBBH6s4s6x4s", ARPHRD_ETHER, ETH_P_IP, 6, 4, 1, mac, ip, ip)
 
 
 def neighbour_advertisement(mac: bytes, ip: bytes) -> bytes:

@@ -13,6 +13,9 @@ class PartError(MdclusterError):
 class Part:
     """`pause`, `resume` and `kill` return at once, whatever hangs."""
 
+    step = ""
+    """The work in progress that may rightly take long, for the status."""
+
     async def start(self) -> None:
         raise NotImplementedError
 

@@ -1,6 +1,6 @@
 """The parts that a group has on this host, and their order."""
 
-from mdcluster.daemon._failover.address import FloatingAddress
+from mdcluster.daemon._failover.address import HeldAddress
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.layers import Layers
@@ -9,6 +9,7 @@ from mdcluster.daemon._failover.part import Part
 from mdcluster.daemon._failover.programs import Programs
 from mdcluster.daemon._failover.records import Progress, Volume
 from mdcluster.daemon._failover.units import Units
+from mdcluster.daemon._failover.users import OtherUsers
 
 
 def parts_of(host: Host, commands: Commands, progress: Progress) -> list[Part]:
@@ -22,12 +23,13 @@ def parts_of(host: Host, commands: Commands, progress: Progress) -> list[Part]:
         kind = UnitMount if setup.has_systemd else Mount
         pairs = sorted(zip(spec.volumes, progress.devices, strict=True), key=_depth)
         parts += [kind(host, commands, one, device) for one, device in pairs if one.mount_point]
+        parts.append(OtherUsers(host, commands, progress))
         if spec.address:
-            parts.append(FloatingAddress(host.network, spec))
+            parts.append(HeldAddress(host, spec))
     if setup.start_program:
         parts.append(Programs(commands, progress))
     elif spec.units:
-        parts.append(Units(host, commands, spec.units))
+        parts.append(Units(host, commands, progress))
     return parts
 
 

@@ -16,6 +16,8 @@ from mdcluster.core.model._failover import Action, Layer, ServiceState
 UNIT_RUN_DIR: Final = Path("/run/mdcluster")
 """The run directory of an agent that systemd starts."""
 MAPPER: Final = "/dev/mapper/"
+USERS_KEY: Final = "users"
+"""The only key of the question for a group's other users, and of its answer."""
 
 
 class Volume(NamedTuple):
@@ -96,6 +98,15 @@ class Progress(NamedTuple):
     devices: tuple[str, ...] = ()  # set before the first part starts; without them, none has
     is_started: bool = False  # the start has ended, and is not repeated
     start_error: str = ""
+    step: str = ""  # as in `ServiceStatus`
+    fault: str = ""
+
+
+class Unfit(NamedTuple):
+    """Why this host could not serve a group's clients."""
+
+    name: str
+    detail: str
 
 
 class Report(NamedTuple):
@@ -103,6 +114,7 @@ class Report(NamedTuple):
 
     runs: tuple[Progress, ...] = ()
     is_leaving: bool = False
+    unfit: tuple[Unfit, ...] = ()
 
 
 class Mailbox:

@@ -22,6 +22,7 @@ from mdcluster.daemon._failover.parts import parts_of, stop_premature_units
 from mdcluster.daemon._failover.programs import Programs
 from mdcluster.daemon._failover.records import HostSetup, Progress
 from mdcluster.daemon._failover.systemd import SystemdError
+from mdcluster.daemon._failover.users import OtherUsers
 from mdcluster.errors import MdclusterError
 
 log = logging.getLogger("mdcluster.daemon")
@@ -32,6 +33,8 @@ RETRY_MIN_S: Final = 0.05
 RETRY_MAX_S: Final = 2.0
 FAILING_STOP_MS: Final = 10_000
 """How long a stop may keep failing before it counts as stuck."""
+SLOW_STEP_MS: Final = 4000
+"""A step is reported only after this time, since each report costs the cluster a commit."""
 
 
 class Goal(Enum):
@@ -62,6 +65,8 @@ class Run:
         self._interruptible: asyncio.Task[float] | None = None
         self._has_stopped_programs = False
         self._retry_s = RETRY_MIN_S
+        self._built_parts: tuple[object, list[Part]] = None, []
+        self._step_since_ms: int | None = None
 
     @property
     def is_down(self) -> bool:
@@ -88,6 +93,14 @@ class Run:
             self._tell_parts(lambda part: part.pause())  # A unit may have been about to start.
         self._update(job=job, setup=_reloaded(self.progress.setup, setup))
         self._report_slow_stop()
+        self._report_slow_step()
+
+    def report_fault(self, fault: str) -> None:
+        self._update(fault=fault if self.progress.job.action is Action.RUN else "")
+
+    async def other_users(self) -> list[str]:
+        parts = (part for part in self._parts() if isinstance(part, OtherUsers))
+        return [name for part in parts for name in await part.names()]
 
     def _change_course(self, before: Goal | None) -> None:
         if self._interruptible:
@@ -108,8 +121,8 @@ class Run:
             self._tell_parts(lambda part: part.resume())
             if before is Goal.PAUSE:
                 log.info("%s: the lease is renewed", spec.name)
-                if self.progress.state is ServiceState.UP:
-                    self._update(is_started=False)  # WatchdogSec= may have ended a frozen unit.
+                if self.progress.state is not ServiceState.FAILED:
+                    self._update(is_started=False)  # A timeout may have ended a frozen unit.
 
     def _tell_parts(self, step: Callable[[Part], None]) -> None:
         for part in self._parts():
@@ -128,15 +141,33 @@ class Run:
             detail = self.stop_error or "the stop has exceeded [failover] timeout_ms"
             self._update(state=ServiceState.STUCK, detail=detail)
 
+    def _report_slow_step(self) -> None:
+        is_running = self.progress.state in (ServiceState.STARTING, ServiceState.UP)
+        step = next((part.step for part in self._parts() if part.step), "")
+        if not (step and is_running and self._goal is Goal.RUN):
+            self._step_since_ms = None
+            self._update(step="")
+        elif self._step_since_ms is None:
+            self._step_since_ms = self._host.now_ms()
+        elif self._host.now_ms() - self._step_since_ms >= SLOW_STEP_MS:
+            self._update(state=ServiceState.STARTING, step=step)
+
     def _parts(self) -> list[Part]:
-        return parts_of(self._host, self._commands, self.progress)
+        """Keep the parts while their inputs are the same, since they remember what they saw."""
+        progress = self.progress
+        inputs = progress.setup, progress.devices, progress.start_error
+        if inputs != self._built_parts[0]:
+            self._built_parts = inputs, parts_of(self._host, self._commands, progress)
+        return self._built_parts[1]
 
     def _update(self, **changes: Any) -> None:
+        if "state" in changes:
+            changes.setdefault("step", "")
         before, self.progress = self.progress, self.progress._replace(**changes)
-        state, detail = self.progress.state, self.progress.detail
+        state, detail = self.progress.state, _remark(self.progress)
         if self.progress != before:
             self._supervisor.save()
-        if (state, detail) != (before.state, before.detail) and before.job.spec.name:
+        if (state, detail) != (before.state, _remark(before)) and before.job.spec.name:
             log.info("%s: %s%s", before.job.spec.name, state, detail and f": {detail}")
 
     async def work(self) -> None:
@@ -166,7 +197,7 @@ class Run:
                 await self._require_lease()
                 if not await part.is_up():
                     await self._supervisor.notice_shutdown()
-                    return CHANGING_POLL_S
+                    return RETRY_MAX_S if self.progress.step else CHANGING_POLL_S
         except SystemdError as error:
             log.warning("%s", error)
             return RETRY_MAX_S
@@ -254,6 +285,10 @@ class Run:
             return False
         self._stopping_since_ms, self.stop_error, self._retry_s = None, "", RETRY_MIN_S
         return True
+
+
+def _remark(progress: Progress) -> str:
+    return progress.detail or progress.fault or progress.step
 
 
 def _reloaded(old: HostSetup, new: HostSetup) -> HostSetup:

@@ -36,6 +36,22 @@ async def show(commands: Commands, units: Sequence[str], *names: str) -> dict[st
     }
 
 
+async def stopped_with(commands: Commands, units: set[str]) -> set[str]:
+    """Return these units, and all to which systemd passes on their stop."""
+    found, kinds = set[str](), ("RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf")
+    while new := units - found:
+        found |= new
+        shown = await show(commands, sorted(new), *kinds)
+        units = {name for unit in shown.values() for name in related_units(unit, kinds)}
+    return found
+
+
+def related_units(unit: Properties, kinds: Iterable[str]) -> set[str]:
+    # systemctl quotes a name that has a backslash.
+    words = " ".join(unit[kind] for kind in kinds).replace("\\\\", "\\").split()
+    return {word.strip('"') for word in words}
+
+
 def has_ended(unit: Properties) -> bool:
     """Between the halves of a restart, a unit has a job or counts as activating."""
     return unit["ActiveState"] in ("inactive", "failed") and unit["Job"] in ("", "0")
@@ -115,7 +131,9 @@ class UnitFiles:
                 lines = [f"Description=mdcluster: array {array}", permit, f"After={DAEMON_UNIT}"]
                 # By default a local mount comes before the daemon, which would make a cycle.
                 lines += ["DefaultDependencies=no", "Conflicts=umount.target"]
-                lines += ["Before=umount.target", "[Mount]", f"Where={point}", f"Options={options}"]
+                lines += ["Before=umount.target", "[Mount]"]
+                # The recovery of a log can take longer than any timeout.
+                lines += ["TimeoutSec=infinity", f"Where={point}", f"Options={options}"]
                 yield mount_unit_name(point), [*lines, f"What={self._host.device(array, setup)}"]
                 order.append(f"After={mount_unit_name(point)}")
                 asserts.append(f"AssertPathIsMountPoint={point}")

@@ -1,30 +1,65 @@
 """The part that runs and watches a group's systemd units."""
 
+from typing import Final
+
+from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover import systemd
 from mdcluster.daemon._failover.cgroups import Cgroups
 from mdcluster.daemon._failover.commands import Commands, Outcome
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.part import Part, PartError
+from mdcluster.daemon._failover.records import Progress
+from mdcluster.daemon._failover.unit_watch import IdleTimer, RestartWatch
+
+_WATCHED: Final = ("ActiveState", "SubState", "Job", "NRestarts", "TimeoutStartUSec")
+_WORKING_CPU_SHARE: Final = 0.1
+"""A start that uses less of a CPU than this is taken to be polling for something."""
 
 
 class Units(Part):
-    def __init__(self, host: Host, commands: Commands, units: tuple[str, ...]) -> None:
-        self._commands, self._units, self._cgroups = commands, units, Cgroups(host, units)
+    def __init__(self, host: Host, commands: Commands, progress: Progress) -> None:
+        self._host, self._commands, self._units = host, commands, progress.job.spec.units
+        self._devices, self._timeout_ms = progress.devices, progress.setup.timeout_ms
+        self._cgroups = Cgroups(host, self._units)
+        self._restarts: dict[str, RestartWatch] = {}
+        self._idle = IdleTimer()
 
     @property
     def has_processes(self) -> bool:
         return bool(self._cgroups.pids())
 
     async def start(self) -> None:
-        await start_units(self._commands, *self._units)  # Restart= may yet mend a failed start.
+        """Only begin the start. It may never end, and Restart= may yet mend one that fails."""
+        await self._commands.run("systemctl", "reset-failed", "--", *self._units)
+        await self._commands.run("systemctl", "start", "--no-block", "--", *self._units)
 
     async def is_up(self) -> bool:
-        units = await systemd.show(self._commands, self._units, "ActiveState", "Job")
+        units = await systemd.show(self._commands, self._units, *_WATCHED)
+        self.step, now_ms = "", self._host.now_ms()
         for name, unit in units.items():
             if systemd.has_ended(unit):
+                self._idle = IdleTimer()
                 what = "has failed" if unit["ActiveState"] == "failed" else "is not running"
                 raise PartError(f"{name} {what}; see journalctl -u {name}")
-        return all(unit["ActiveState"] in ("active", "reloading") for unit in units.values())
+            self._restarts.setdefault(name, RestartWatch(name, unit, now_ms)).check(unit, now_ms)
+        for name, unit in units.items():
+            if unit["ActiveState"] not in ("active", "reloading", "refreshing"):
+                self._require_progress(name, unit)
+                self.step = f"waiting for {name}"
+                return False
+        self._idle = IdleTimer()
+        return True
+
+    def _require_progress(self, name: str, unit: systemd.Properties) -> None:
+        """Fail a start without a timeout of its own once it is idle, which no log recovery is."""
+        if unit["ActiveState"] == "activating" and unit["TimeoutStartUSec"] != "infinity":
+            return
+        io = [read_attribute(self._host.block_dir(one), "stat") for one in self._devices]
+        cpu = self._cgroups.cpu_ms() // (self._timeout_ms * _WORKING_CPU_SHARE)
+        counters = name, unit["ActiveState"], io, cpu
+        if self._idle.idle_ms(counters, self._host.now_ms()) >= self._timeout_ms:
+            cause = f"the start of {name} has been idle for [failover] timeout_ms"
+            raise PartError(f"{cause}; see systemctl list-jobs, and journalctl -u {name}")
 
     async def stop(self) -> None:
         await stop_units(self._commands, *reversed(self._units))
@@ -37,6 +72,7 @@ class Units(Part):
 
     def resume(self) -> None:
         self._cgroups.set_frozen(False)
+        self._restarts, self._idle = {}, IdleTimer()
 
     def kill(self) -> None:
         self._cgroups.kill()

@@ -29,7 +29,7 @@ _TARGET_ATTRIBUTES: Final = (
 class Stack:
     """Everything that stores its data on `arrays`, at the time of construction."""
 
-    def __init__(self, host: Host, arrays: Iterable["ArrayDir"]) -> None:
+    def __init__(self, host: Host, arrays: Iterable["ArrayDir | Path"]) -> None:
         self._host = host
         self._mounts = mounts_of(host.proc / "self")
         self._names = {array.name for array in arrays}
@@ -61,6 +61,20 @@ class Stack:
     @property
     def mount_points(self) -> list[Path]:
         return [mount.point for mount in self._mounts.values() if mount.number in self._numbers]
+
+    @property
+    def loop_devices(self) -> list[str]:
+        return sorted(f"/dev/{name}" for name in self._names if re.fullmatch(r"loop\d+", name))
+
+    def visible_mount_points(self, process: Path) -> list[str]:
+        """Return the mount points in a process's namespace that no other file system covers."""
+        top = {mount.point: mount for mount in mounts_of(process).values()}
+        return [
+            str(point)
+            for point, mount in top.items()
+            if mount.number in self._numbers
+            or (mount.kind == "btrfs" and self._holds(mount.source))
+        ]
 
     def is_used_by(self, process: Process) -> bool:
         mounts = mounts_of(process.path)

@@ -1,6 +1,9 @@
 """A fake host for the failover agent: systemd, mounts, cgroups and addresses below a directory."""
 
 import asyncio
+import shutil
+import signal
+import sys
 from collections import defaultdict
 from ipaddress import ip_interface
 
@@ -27,6 +30,9 @@ class FakeHost:
             self.write(name, "0")
         for name in ("system", "units"):
             (root / "run/systemd" / name).mkdir(parents=True)
+        self.has_link, self.neighbour, self.errnos, self.stubborn = True, "", {}, set()
+        self.write("proc/2/mountinfo", "")
+        (root / "proc/self").symlink_to("2")
         access = (
             lambda _: self,
             self.kill,
@@ -52,13 +58,34 @@ class FakeHost:
         self.write("run/systemd/units/invocation", "")
         (self.root / "run/systemd/units/invocation").unlink()
 
-    def kill(self, pid, _):
-        self.steps.append(f"kill {pid}" + " frozen" * self.is_frozen)
+    def add_process(self, pid, name, cwd, unit="session-1.scope", terminal=0):
+        for file in ("stat", f"task/{pid}/stat"):
+            self.write(f"proc/{pid}/{file}", f"{pid} ({name}) S 1 1 1 {terminal} 0 0")
+        self.write(f"proc/{pid}/comm", name)
+        self.write(f"proc/{pid}/cgroup", f"0::/some.slice/{unit}")
+        (self.root / f"proc/{pid}/cwd").symlink_to(cwd)
+
+    def kill(self, pid, number):
+        if number == signal.SIGKILL or pid not in self.stubborn:
+            shutil.rmtree(self.root / f"proc/{pid}", ignore_errors=True)
+        verb = "kill" if number == signal.SIGKILL else "terminate"
+        self.steps.append(f"{verb} {pid}" + " frozen" * self.is_frozen)
 
     def kill_leftovers(self):
         return []
 
+    def signal_lasting(self, _):
+        pass
+
+    async def interrupt(self):
+        pass
+
+    async def run_to_end(self, *words):
+        return await self.run(*words)
+
     async def run(self, program, *words):
+        if program == sys.executable:
+            return Outcome(self.errnos.get(words[-2], 0), "")
         verb = words[0] if program == "systemctl" else program
         if verb == "is-system-running":
             return Outcome(0, self.system_state)
@@ -95,6 +122,16 @@ class FakeHost:
     def remove(self, one):
         self.steps.append("remove address")
         self.addresses.remove(one)
+
+    def demote(self, one):
+        self.remove(one)
+        self.add(one)
+
+    def has_carrier(self, _):
+        return self.has_link
+
+    def claimant(self, _):
+        return self.neighbour
 
     def announce(self, one):
         self.announced = one

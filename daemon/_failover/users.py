@@ -1,0 +1,176 @@
+"""The programs, mounts and loop devices that use a group's arrays, but are not its services.
+
+A planned move asks for their names first. A stop ends them, since they would keep the arrays from
+leaving this host. As in a shutdown, the daemon and the programs that the host needs are spared.
+"""
+
+import asyncio
+import logging
+import re
+import signal
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from mdcluster.daemon._failover import systemd
+from mdcluster.daemon._failover.cgroups import Cgroups
+from mdcluster.daemon._failover.commands import Commands
+from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.names import AGENT_UNIT, mount_unit_name
+from mdcluster.daemon._failover.part import Part, PartError
+from mdcluster.daemon._failover.records import Progress
+from mdcluster.daemon._shutdown_guard import host as guard
+from mdcluster.daemon._shutdown_guard.processes import (
+    Process,
+    Role,
+    entries,
+    processes,
+    stat_fields,
+)
+from mdcluster.daemon._shutdown_guard.users import Stack
+
+log = logging.getLogger("mdcluster.daemon")
+
+SIGNAL_WAIT_S: Final = 3.0
+POLL_S: Final = 0.02
+_ENGINE_COMMAND: Final = re.compile(r"\b(docker|podman|virsh|machinectl|lxc)\b")
+_GUEST_CGROUP: Final = re.compile(r"machine\.slice|docker(-\w+\.scope)?|lxc\.payload\..*")
+
+
+class OtherUsers(Part):
+    """A part that only has work in a stop: after the services, and before the mounts."""
+
+    def __init__(self, host: Host, commands: Commands, progress: Progress) -> None:
+        self._host, self._commands = host, commands
+        self._spec, self._setup, self._devices = progress.job.spec, progress.setup, progress.devices
+        self._points = {one.mount_point for one in self._spec.volumes} - {""}
+        self._proc_host = _guard_host(host)
+        self._stopping_units = set[str]()
+        self._is_forced = False
+
+    async def start(self) -> None:
+        pass
+
+    async def is_up(self) -> bool:
+        return True
+
+    async def names(self) -> list[str]:
+        """Describe the users that the stop of the services would leave behind."""
+        users, own = await asyncio.to_thread(self._processes), await self._own_units()
+        users = [one for one in users if one.units.isdisjoint({AGENT_UNIT, *own})]
+        if self._setup.start_program:  # Its services could be any process without a terminal.
+            users = [one for one in users if stat_fields(one.path)[4:5] != ["0"]]
+        elif users and await self._runs_guests():
+            users = [one for one in users if not any(map(_GUEST_CGROUP.fullmatch, one.units))]
+        found = [f"{_label(one)} uses {self._spec.name}" for one in users]
+        if not self._setup.start_program:
+            # The services themselves may have mounted a volume that has no mount point.
+            pairs = zip(self._spec.volumes, self._devices, strict=True)
+            stack = _stack(self._host, (device for one, device in pairs if one.mount_point))
+            dependents = await self._dependent_units()
+            points = [x for x in self._other_mounts(stack) if mount_unit_name(x) not in dependents]
+            found += [f"the mount on {point} uses {self._spec.name}" for point in points]
+            found += [f"{loop} uses {self._spec.name}" for loop in stack.loop_devices]
+        return found
+
+    def kill(self) -> None:
+        self._is_forced = True
+        Cgroups(self._host, [*self._stopping_units]).kill()
+
+    async def stop(self) -> None:
+        await self._commands.interrupt()  # fsck is a user too, but needs its time.
+        users = await asyncio.to_thread(self._processes)
+        if users and not self._is_forced:
+            await self._stop_dependent_units(users)
+            users = await self._signal(await asyncio.to_thread(self._processes), signal.SIGTERM)
+        if users := await self._signal(users, signal.SIGKILL):
+            raise PartError(f"{_label(users[0])} does not end; see mdcadm --why")
+        stack = _stack(self._host, self._devices)
+        for point in reversed(self._other_mounts(stack)):
+            log.warning("%s: unmounting %s", self._spec.name, point)
+            await self._commands.run("umount", "--no-canonicalize", "--", point)
+        for loop in _stack(self._host, self._devices).loop_devices:
+            log.warning("%s: detaching %s", self._spec.name, loop)
+            await self._commands.run("losetup", "--detach", loop)
+
+    def _processes(self) -> list[Process]:
+        stack = Stack(self._proc_host, map(self._host.block_dir, self._devices))
+        found = filter(stack.is_used_by, processes(self._proc_host, Role.PROGRAM))
+        return sorted(found, key=lambda one: one.pid)
+
+    def _other_mounts(self, stack: Stack) -> list[str]:
+        points = stack.visible_mount_points(self._host.root / "proc/self")
+        return [point for point in points if point not in self._points]
+
+    async def _dependent_units(self) -> set[str]:
+        if not self._setup.has_systemd:
+            return set()
+        units = {*self._spec.units, *map(mount_unit_name, self._points)}
+        return await systemd.stopped_with(self._commands, units)
+
+    async def _own_units(self) -> set[str]:
+        """Return the units that stop with the services, or both start and stop with the group."""
+        if not (dependents := await self._dependent_units()):
+            return set()
+        kinds = "Wants", "Requires", "BindsTo"
+        shown = await systemd.show(self._commands, sorted(dependents), *kinds)
+        started = {name for unit in shown.values() for name in systemd.related_units(unit, kinds)}
+        return await systemd.stopped_with(self._commands, {*self._spec.units}) | (
+            started & dependents
+        )
+
+    async def _runs_guests(self) -> bool:
+        """Return whether a unit starts containers or machines, which run outside its cgroup."""
+        if not self._spec.units:
+            return False
+        units = await systemd.show(self._commands, self._spec.units, "ExecStart")
+        return any(_ENGINE_COMMAND.search(unit["ExecStart"]) for unit in units.values())
+
+    async def _stop_dependent_units(self, users: list[Process]) -> None:
+        """Give an orderly stop to the units that systemd would stop before the unmount."""
+        units = await self._dependent_units() & {unit for one in users for unit in one.units}
+        if units and not self._is_forced:
+            self._stopping_units = units
+            await self._commands.run("systemctl", "stop", "--", *sorted(units))
+
+    async def _signal(self, users: list[Process], number: signal.Signals) -> list[Process]:
+        """Return the processes that outlive the signal."""
+        for one in users:
+            log.warning("%s: sending %s to %s", self._spec.name, number.name, _label(one))
+            with suppress(ProcessLookupError):
+                self._host.kill(one.pid, number)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SIGNAL_WAIT_S):
+                while users := [one for one in users if not one.has_ended]:  # noqa: ASYNC110
+                    await asyncio.sleep(POLL_S)
+        return users
+
+
+async def unmount_in_other_namespaces(host: Host, commands: Commands, device: str) -> None:
+    """Remove the copies of a mount that its unmount has not reached, as in a container."""
+    for pid, points in await asyncio.to_thread(_mounts_by_namespace, host, device):
+        for point in reversed(points):
+            log.warning("unmounting %s in the namespace of process %s", point, pid)
+            await commands.run("umount", f"--namespace={pid}", "--no-canonicalize", "--", point)
+
+
+def _mounts_by_namespace(host: Host, device: str) -> list[tuple[str, list[str]]]:
+    stack, members = _stack(host, [device]), {}
+    for process in reversed(entries(host.root / "proc")):
+        with suppress(OSError):
+            members[(process / "ns/mnt").readlink()] = process
+    return [(one.name, stack.visible_mount_points(one)) for one in members.values()]
+
+
+def _stack(host: Host, devices: Iterable[str]) -> Stack:
+    return Stack(_guard_host(host), map(host.block_dir, devices))
+
+
+def _guard_host(host: Host) -> guard.Host:
+    return guard.Host(host.root, host.kill, guard.output_of, time.monotonic, time.sleep)
+
+
+def _label(process: Process) -> str:
+    name = process.name if process.name.isprintable() else ascii(process.name)
+    return f"{name} (pid {process.pid})"

@@ -1,0 +1,302 @@
+"""The agent on a fake host: services that serve nobody, slow starts, and other users."""
+
+import asyncio
+import errno
+import json
+import shutil
+from ipaddress import ip_address, ip_interface
+
+import pytest
+
+from mdcluster.core.model._failover import Action
+from mdcluster.daemon._failover import address, address_probe, agent, link_watch, run, users
+from mdcluster.daemon._failover.commands import Commands
+from mdcluster.daemon._failover.network import Assignment
+from mdcluster.daemon._failover.records import json_line
+from tests.support.failover_host import DB_GROUP, MOUNT_LINE
+from tests.support.failover_rig import PROGRAMS, SPEC, STOP_STEPS, running_rig, until
+
+
+@pytest.fixture
+async def rig(tmp_path_factory, monkeypatch):
+    monkeypatch.setattr(users, "SIGNAL_WAIT_S", 0.002)
+    async with running_rig(tmp_path_factory, monkeypatch) as rig:
+        for name in ("POLL_S", "CHANGING_POLL_S"):
+            monkeypatch.setattr(run, name, 0.002)
+        yield rig
+
+
+def progress(rig):
+    return rig.mailbox.report().runs[0]
+
+
+async def after(rig, span_ms):
+    """Let the agent see the host before and after this time, and return the group's state."""
+    for step_ms in (0, span_ms):
+        rig.now_ms += step_ms
+        await rig.observed()
+        await rig.observed()
+    return progress(rig).state
+
+
+async def pass_time_until(rig, reached):
+    def tick():
+        rig.now_ms += 100
+        rig.renew()
+        return reached()
+
+    await until(tick)
+
+
+async def other_users(rig):
+    reader, writer = await asyncio.open_unix_connection(rig.mailbox.socket)
+    writer.write(json_line({"users": "g"}))
+    answer = json.loads(await reader.read())
+    writer.close()
+    return answer["users"]
+
+
+async def test_an_ext4_error_is_a_failure_only_if_it_has_ended_the_writes(rig):
+    await rig.up()
+    rig.write("sys/fs/ext4/md_data/errors_count", "1")
+    rig.errnos["removexattr"] = errno.ENODATA
+    assert await after(rig, 5000) == "up"
+    rig.errnos["removexattr"] = errno.EROFS
+    rig.now_ms += 5000
+    await rig.reaches("failed")
+    assert "/srv/data has turned read-only" in progress(rig).detail
+
+
+async def test_a_file_system_that_has_shut_down_is_a_failure(rig):
+    await rig.up()
+    rig.errnos["getxattr"] = errno.EIO
+    rig.now_ms += 5000
+    await rig.reaches("failed")
+    assert "has shut down" in progress(rig).detail
+
+
+@pytest.mark.parametrize(
+    ("kind", "options", "state"),
+    [("btrfs", "", "failed"), ("xfs", "ro", "up"), ("erofs", "", "up")],
+)
+async def test_a_read_only_mount_is_a_failure_unless_it_is_intended(rig, kind, options, state):
+    rig.write("proc/self/mountinfo", f"30 1 9:512 / /srv/data rw - {kind} /dev/md_data ro,x\n")
+    rig.order(
+        Action.RUN, spec=SPEC._replace(volumes=(SPEC.volumes[0]._replace(mount_options=options),))
+    )
+    await rig.reaches(state)
+    assert ("read-only" in progress(rig).detail) == (state == "failed")
+
+
+async def test_a_read_only_array_is_not_checked_and_its_mount_becomes_writable_with_it(rig):
+    rig.write("sys/block/md_data/ro", "1")
+    assert "fsck /dev/md_data" not in await rig.up()
+    rig.write("proc/self/mountinfo", MOUNT_LINE.replace("rw", "ro"))
+    assert await after(rig, 5000) == "up"
+    rig.write("sys/block/md_data/ro", "0")
+    assert await after(rig, 5000) == "up"
+    assert rig.steps == ["mount /srv/data"]
+
+
+@pytest.mark.parametrize(("life_ms", "state"), [(5000, "failed"), (60_000, "up")])
+async def test_a_unit_fails_by_three_crashes_in_a_row(rig, life_ms, state):
+    await rig.up()
+    for restarts in (1, 2, 3):
+        assert await after(rig, life_ms) == "up"
+        rig.units["db.service"]["NRestarts"] = restarts
+    assert await after(rig, 0) == state
+    assert await after(rig, 60_000) == "up"
+
+
+async def test_a_long_wait_for_a_restart_is_a_failure(rig):
+    await rig.up()
+    rig.units["db.service"] |= {"ActiveState": "activating", "SubState": "auto-restart"}
+    assert await after(rig, 10_000) != "failed"
+    assert await after(rig, 2000) == "failed"
+
+
+@pytest.mark.parametrize("counter", ["sys/block/md_data/stat", f"{DB_GROUP}/cpu.stat"])
+async def test_a_start_is_shown_while_it_works_and_fails_once_it_is_idle(rig, counter):
+    await rig.up()
+    rig.units["db.service"] |= {"ActiveState": "activating", "TimeoutStartUSec": "1h"}
+    await pass_time_until(rig, lambda: progress(rig).step == "waiting for db.service")
+    assert await after(rig, 100_000) == "starting"
+    rig.units["db.service"]["TimeoutStartUSec"] = "infinity"
+    for minute in range(3):
+        rig.write(counter, f"usage_usec {minute * 30_000_000}")
+        assert await after(rig, 59_000) == "starting"
+    assert await after(rig, 1000) == "failed"
+    assert not progress(rig).step
+
+
+@pytest.mark.parametrize(
+    ("step", "text"), [("fsck /dev/md_data", "fsck"), ("start srv-data.mount", "log")]
+)
+async def test_a_long_check_or_mount_is_shown_and_has_no_deadline(rig, step, text):
+    rig.hanging = {step}
+    rig.order(Action.RUN)
+    await rig.reaches("starting")
+    await pass_time_until(rig, lambda: text in progress(rig).step)
+    rig.now_ms += 900_000
+    rig.hanging = set()
+    await rig.reaches("up")
+    assert not progress(rig).step
+    assert "TimeoutSec=infinity" in (rig.root / "run/systemd/system/srv-data.mount").read_text()
+
+
+async def test_a_check_outlives_a_pause_and_its_agent_and_ends_in_order(tmp_path):
+    script = (
+        f"cd {tmp_path}; trap 'echo ended >log; exit' TERM; : >log; while sleep 0.01; do :; done"
+    )
+    first = asyncio.create_task(Commands(tmp_path, "g").run_to_end("sh", "-c", script))
+    await until((tmp_path / "log").exists)
+    first.cancel()
+    successor = Commands(tmp_path, "g")
+    assert not successor.kill_leftovers()
+    second = asyncio.create_task(successor.run_to_end("cat", f"{tmp_path}/log"))
+    await asyncio.wait([first])
+    await successor.interrupt()
+    assert (await second).output == "ended\n"
+
+
+async def test_a_lost_carrier_makes_the_host_unfit_and_later_is_a_fault(rig):
+    await rig.up()
+    rig.has_link = False
+    rig.now_ms += link_watch.POLL_MS
+    await until(lambda: rig.mailbox.report().unfit)
+    assert not progress(rig).fault
+    rig.now_ms += link_watch.SETTLE_MS
+    await until(lambda: "eth0 has no carrier" in progress(rig).fault)
+    rig.has_link = True
+    rig.now_ms += link_watch.POLL_MS
+    await until(lambda: not progress(rig).fault)
+    assert rig.mailbox.report().unfit
+    rig.now_ms += link_watch.SETTLE_MS
+    await until(lambda: not rig.mailbox.report().unfit)
+    assert await rig.reaches("up") == []
+
+
+async def test_a_standby_watches_its_carrier_too(rig, monkeypatch):
+    monkeypatch.setattr(link_watch, "POLL_MS", 2)
+    rig.plan(candidacies=(SPEC,))
+    await until(lambda: rig.steps)
+    rig.has_link = False
+    await pass_time_until(rig, lambda: rig.mailbox.report().unfit)
+    assert rig.mailbox.report().unfit[0].name == "data"
+
+
+async def test_the_address_yields_to_the_hosts_own_but_not_to_another_floating_one(rig):
+    own, other = rig.addresses.pop(), SPEC._replace(address="192.0.2.11/24")
+    rig.order(Action.RUN, spec=SPEC._replace(interface="eth0"))
+    await rig.reaches("up")
+    rig.plan(candidacies=(other,), jobs=rig.mailbox.plan().jobs)
+    rig.addresses.append(Assignment(2, ip_interface(other.address)))
+    await after(rig, 0)
+    assert "remove address" not in rig.steps
+    rig.addresses[1] = own
+    assert await after(rig, 0) == "up"
+    assert rig.addresses == [own, (2, ip_interface(SPEC.address))]
+
+
+async def test_a_gap_in_the_hosts_address_is_a_failure_only_if_it_lasts(rig):
+    part, own = address.HeldAddress(rig.host, SPEC), rig.addresses.pop()
+    assert not await part.is_up()
+    rig.now_ms += address.GAP_MAX_MS
+    with pytest.raises(address.PartError, match="no interface"):
+        await part.is_up()
+    rig.addresses.append(own)
+    assert await part.is_up()
+
+
+def test_the_probes_for_an_address_and_their_answers():
+    mac, ip, ip6 = (
+        bytes.fromhex("020000000001"),
+        bytes([192, 0, 2, 10]),
+        ip_address("fd00::200").packed,
+    )
+    probe = address_probe.arp_probe(mac, ip)
+    assert probe == bytes.fromhex(
+        "0001 0800 06 04 0001 020000000001 00000000 000000000000 c000020a"
+    )
+    solicitation = address_probe.neighbour_solicitation(ip6)
+    assert solicitation[24:44] == ip_address("ff02::1:ff00:200").packed + bytes.fromhex("870079a7")
+    assert not address_probe.is_claim(probe, ip), "all candidates probe at once"
+    assert not address_probe.is_claim(solicitation, ip6)
+    assert not address_probe.is_claim(b"", ip6)
+    assert address_probe.is_claim(probe[:14] + ip + probe[18:], ip)
+    assert address_probe.is_claim(solicitation[:40] + b"\x88" + solicitation[41:], ip6)
+
+
+async def test_other_users_are_named_but_not_the_services(rig):
+    await rig.up()
+    rig.units["db.service"] |= {"ConsistsOf": "helper.service", "ExecStart": "/bin/podman run"}
+    units = (
+        "db.service",
+        "helper.service",
+        "systemd-udevd.service",
+        "machine.slice/a.scope",
+        "wanted.service",
+    )
+    rig.units["srv-data.mount"] |= {
+        "RequiredBy": "backup.service wanted.service",
+        "Wants": "wanted.service",
+    }
+    for pid, unit in enumerate(units, 10):
+        rig.add_process(pid, "server", "/srv/data", unit)
+    rig.add_process(20, "bash", "/srv/database")
+    assert await other_users(rig) == []
+    rig.add_process(21, "bash", "/srv/data/x", "backup.service")
+    rig.write("proc/self/mountinfo", MOUNT_LINE + "31 1 9:512 /x /mnt rw - ext4 /dev/md_data rw\n")
+    assert await other_users(rig) == ["bash (pid 21) uses data", "the mount on /mnt uses data"]
+    assert rig.steps == []
+
+
+async def test_beside_a_start_program_only_users_with_a_terminal_are_named(rig):
+    rig.setup = PROGRAMS
+    await rig.up()
+    rig.add_process(10, "server", "/srv/data")
+    rig.add_process(11, "bash", "/srv/data", terminal=34816)
+    assert await other_users(rig) == ["bash (pid 11) uses data"]
+
+
+@pytest.mark.parametrize(
+    ("action", "endings"),
+    [
+        (Action.STOP, ["stop backup.service", "terminate 10", "terminate 11", "kill 11"]),
+        (Action.ABORT, ["kill 10", "kill 11"]),
+    ],
+)
+async def test_a_stop_ends_the_other_users_and_nothing_else(rig, action, endings):
+    await rig.up()
+    others = (
+        "31 1 9:512 /x /mnt rw - ext4 /dev/md_data rw\n"
+        "32 1 9:512 /x /covered rw - ext4 /dev/md_data rw\n"
+        "33 32 8:0 / /covered rw - ext4 /dev/sda rw\n"
+    )
+    rig.write("proc/self/mountinfo", MOUNT_LINE + others)
+    rig.units["srv-data.mount"]["RequiredBy"] = "backup.service"
+    rig.add_process(10, "tar", "/srv/data", "backup.service")
+    rig.add_process(11, "bash", "/mnt")
+    rig.add_process(12, "bash", "/covered")
+    rig.add_process(13, "mdclusterd", "/srv/data")
+    rig.stubborn = {11}
+    rig.order(action)
+    steps = [
+        one for one in await rig.reaches("down") if one not in STOP_STEPS[:2] and "77" not in one
+    ]
+    assert steps == [*endings, "umount /mnt", "stop srv-data.mount"]
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_a_failed_stop_is_repeated_after_an_embedded_daemon_has_gone(rig, is_deleted):
+    rig.setup, rig.failing = PROGRAMS._replace(nbd_dir="/nbd"), {"/stop"}
+    await rig.up()
+    rig.daemon.close()
+    await until(lambda: rig.steps.count("/stop") > 20)
+    assert not rig.agent.done()
+    if is_deleted:
+        shutil.rmtree(rig.mailbox.directory)
+    else:
+        rig.failing = set()
+    assert await rig.agent is agent.Ending.IDLE
+    assert rig.states() == ([] if is_deleted else [(1, "down")])
