@@ -13,7 +13,6 @@ FAULT_TEXTS: Final = {
     "service_failed": "a service failed on {node}",
 }
 _CAUSE_TEXTS: Final = FAULT_TEXTS | {
-    "command": "a command stopped it on {node}",
     "drained": "{node} was drained",
     "shutdown": "{node} shut down",
 }
@@ -69,6 +68,25 @@ class FailoverInfo(NamedTuple):
     reboots: bool = False
     layers: tuple[LayerInfo, ...] = ()
     mapped: tuple[MappedInfo, ...] = ()
+    step: str = ""
+    has_fault: bool = False
+    failed_move: str = ""
+    earlier_failures: int = 0
+
+
+def failure_count(info: FailoverInfo) -> int:
+    return info.earlier_failures + len(info.failures)
+
+
+def is_outage(info: FailoverInfo) -> bool:
+    """Return whether clients are not served, although no command has stopped or moved the group."""
+    if info.mode in ("stopped", "removed"):
+        return False
+    if info.has_fault or info.mode == "failed":
+        return True
+    if info.mode == "suspended" and not info.owner:
+        return info.cause not in ("command", "configured")
+    return info.state != "running" and info.cause in FAULT_TEXTS
 
 
 def state_text(info: FailoverInfo) -> str:
@@ -76,6 +94,8 @@ def state_text(info: FailoverInfo) -> str:
     text = "waiting for a node" if info.state == "waiting" else info.state
     text += f" on {info.owner}" if info.owner else ""
     text += f", to move to {info.target}" if info.target not in ("", info.owner) else ""
+    text += f", {info.step}" if info.step else ""
+    text += ", not serving" if info.has_fault and info.state == "running" else ""
     return text + _MODE_TEXTS.get(info.mode, "")
 
 
@@ -84,7 +104,19 @@ def summary(info: FailoverInfo) -> str:
     why = _CAUSE_TEXTS.get(info.cause, "").format(node=info.former_owner)
     if info.cause == "service_failed" and info.failures:
         why += f": {info.failures[-1].detail}"
+    elif info.failed_move:
+        why = f"a move has failed: {info.failed_move}"
+    elif info.cause == "command":
+        why = _command_text(info)
     return f"{state_text(info)} ({why})" if why else state_text(info)
+
+
+def _command_text(info: FailoverInfo) -> str:
+    if info.state == "stopped":
+        return f"a command stopped it on {info.former_owner}"
+    if info.owner in ("", info.former_owner):
+        return "by a command"
+    return f"moved from {info.former_owner} by a command"
 
 
 def settings_of(info: FailoverInfo) -> dict[str, str]:

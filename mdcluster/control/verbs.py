@@ -11,6 +11,7 @@ or UUID. A device is given by path, by UUID, or by one of mdadm's keywords: `fai
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from mdcluster.control._later_fields import tuple_length
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_records import from_json, to_json
 from mdcluster.control.protocol import Request
@@ -383,10 +384,12 @@ class FailoverArgs(NamedTuple):
     force: bool = False  # True accepts candidates that fail their check.
 
 
+@tuple_length(3)
 class FailoverMoveArgs(NamedTuple):
     proposal: str  # a unique ID for this request
     array: str
     node: str
+    force: bool = False  # end the other users of its mounts and arrays
 
 
 ChangeArgs = (

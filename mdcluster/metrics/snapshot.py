@@ -5,6 +5,7 @@ from itertools import chain
 
 from prometheus_client import Metric
 
+from mdcluster.control._failover import failure_count, is_outage
 from mdcluster.control.arrays import ArrayDetail, Health, MemberStateName
 from mdcluster.control.member_io import MemberCounters
 from mdcluster.control.status import ClusterStatus, NodeRole
@@ -130,9 +131,9 @@ def _failover_samples(status: ClusterStatus) -> Samples:
         yield (
             "failover_down",
             name,
-            info.mode in ("automatic", "failed") and info.state != "running",
+            is_outage(info) or (info.mode == "automatic" and info.state != "running"),
         )
-        yield "failover_failures", name, len(info.failures)
+        yield "failover_failures", name, failure_count(info)
 
 
 def _member_samples(counters: Iterable[MemberCounters], names: Mapping[str, str]) -> Samples:

@@ -45,6 +45,8 @@ SHARE_WAIT_AFTER_MS: Final = 500
 WAIT_DEGRADES_AFTER_MS: Final = 5000
 LIVE_MIGRATION_MAX_MS: Final = 900_000
 """After this time, an exclusive array that is still active on two nodes counts as a problem."""
+_MOVE_MAX_MS: Final = 60_000
+"""After this time, a failover that still starts, stops or cannot move counts as a problem."""
 
 _NODE_WIDE_CAUSES: Final = frozenset({WaitCause.WRITER, WaitCause.LEASE, WaitCause.HUNG})
 """The causes of waits that affect every array on the waiting node."""
@@ -91,8 +93,8 @@ class HealthReport(NamedTuple):
 
 def _is_problem(wait: WaitInfo) -> bool:
     slow = wait.cause in _DEGRADING_CAUSES_IF_LONG and wait.since_ms >= WAIT_DEGRADES_AFTER_MS
-    is_move = wait.cause in (WaitCause.TWO_OWNERS, WaitCause.MOVING)
-    slow = slow or (is_move and wait.since_ms >= LIVE_MIGRATION_MAX_MS)
+    slow = slow or (wait.cause == WaitCause.TWO_OWNERS and wait.since_ms >= LIVE_MIGRATION_MAX_MS)
+    slow = slow or (wait.cause == WaitCause.MOVING and wait.since_ms >= _MOVE_MAX_MS)
     return slow or wait.cause in _BLOCKING_CAUSES or wait.cause in _DEGRADING_CAUSES
 
 

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model._failover import FAILURES_MAX
 from mdcluster.daemon._failover.records import Mailbox
 from mdcluster.daemon._shutdown_guard.processes import stat_fields
 from tests.cluster.commands import assert_succeeded, create, mdcadm, refusal
@@ -119,12 +118,13 @@ def test_programs_that_fail(tmp_path):
 
         (tmp_path / "fail-start").touch()
         assert "start_program has exited with code 3" in refusal(cluster, "c", "--failover", "r")
-        cluster.until(lambda: cluster.group().mode == "failed", "the cluster gives up")
-        assert len(cluster.group().failures) == FAILURES_MAX
+        cluster.until(lambda: cluster.group().earlier_failures, "the tries go on")
+        assert mdcadm(cluster, "c", "--cluster", "--test").returncode
         cluster.program.chmod(0o644)
         assert "the failover of r: " in mdcadm(cluster, "c", "--doctor", "--json").stdout
         cluster.program.chmod(0o755)
         (tmp_path / "fail-start").unlink()
+        cluster.until(lambda: cluster.group().state == "running", "it starts without a command")
         cluster.command("--failover-move", "r", "a")
         cluster.until_runs_on("a")
 

@@ -63,11 +63,11 @@ def test_daily_work(admin):
 
 
 @pytest.mark.soak
-def test_a_failover_that_has_given_up_is_resumed(admin):
+def test_a_failover_that_keeps_failing_is_resumed(admin):
     (broken := admin.cluster.base / "broken").touch()
-    assert "given up after 4 failures" in admin("a", "--failover", "r", "--unit=db", code=1)
+    assert "next try" in admin("a", "--failover", "r", "--unit=db", code=1)
     admin.until_all_show("blocked")
-    assert "FailoverFailed" in admin("a", "--monitor", "--scan", "--oneshot", "--json")
+    assert "FailoverStuck" in admin("a", "--monitor", "--scan", "--oneshot", "--json")
     broken.unlink()
     admin.cure("b", "failover")
     admin.until_all_show("healthy")

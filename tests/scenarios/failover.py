@@ -1,5 +1,7 @@
 """Scenario commands for failover groups. Every script checks that no group is served twice."""
 
+from dataclasses import replace
+
 from mdcluster.core.liveness.reservations import standby_members, users_of
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model.changes import MoveFailover, SetDrained, SetFailover, SetFailoverMode
@@ -35,9 +37,19 @@ class FailoverCommands:
             raise ScenarioError("two hosts serve one group")
 
     def do_services(self, name, how):
-        """`services b fail|hang|work`: whether they fail, or cannot be stopped, on that host."""
+        """`services b fail|hang|fsck|work`: they fail, never stop, or start slowly on that host."""
         agent = self._host(name).agent
         agent.fails, agent.cannot_stop = how == "fail", how == "hang"
+        agent.step = "checking the file system" if how == "fsck" else ""
+
+    def do_no_carrier(self, array, *names):
+        """`no-carrier r0 a b`: only on these hosts, the link with the group's address is down."""
+        for name, host in self.hosts.items():
+            host.agent.without_carrier = (array,) if name in names else ()
+
+    def do_retry_max(self, ms):
+        """`retry-max 100` shortens the pauses between tries. Use it before any daemon starts."""
+        self.world.timing = replace(self.world.timing, retry_max_ms=int(ms))
 
     def do_readiness(self, name, readiness):
         self._host(name).agent.readiness = model.Readiness(readiness)
@@ -50,7 +62,10 @@ class FailoverCommands:
                 f"{owned.stage} on {owned.owner.node}" if owned else "no owner",
                 f"{group.cause} {group.former_owner}".strip(),
                 " ".join(f"failed on {failure.node}" for failure in group.failures),
-                group.problem,
+                group.earlier_failures and f"{group.failure_count} failures",
+                group.step,
+                f"fault: {group.problem}" if group.has_fault else group.problem,
+                group.failed_move and f"went back: {group.failed_move}",
             )
             self._print(f"{group.key}: {'; '.join(filter(None, facts))}")
 
@@ -69,6 +84,9 @@ class FailoverCommands:
         refreshes = device in standby_members(host.core)
         assert refreshes == (host.node in users_of(self._live(writer).core, device))
         return refreshes
+
+    def is_readonly(self, array):
+        return self.world.newest(array).state.readonly
 
     def is_serves(self, array, name):
         return self._host(name).agent.serves(array)

@@ -6,8 +6,8 @@ from mdcluster.core.env import Env
 from mdcluster.core.leader._failover import storage_watch
 from mdcluster.core.leader._failover.reconciler import FailoverReconciler
 from mdcluster.core.local._services import LocalServices
-from mdcluster.core.model import _failover as model
 from mdcluster.core.rules import _failover as rules
+from mdcluster.core.rules import _failover_policy as policy
 from tests.scenarios.planted import assert_caught
 
 BUGS = {
@@ -18,7 +18,16 @@ BUGS = {
     "restart_pauses": (rules, "service_lease_extra_ms", lambda *_: 0, "restart"),
     "commands_take_the_array": (rules, "command_refusal", lambda *_: None, "moves"),
     "sites_are_ignored": (Env, "sites", {}, "sites"),
-    "failures_have_no_end": (model, "FAILURES_MAX", 99, "failures"),
+    "failures_have_no_end": (policy, "TRIES_MAX", 99, "gives-up"),
+    "tries_have_no_pauses": (policy, "pause_ms", lambda *_: 0, "gives-up"),
+    "faults_are_not_shown": (policy, "with_status", lambda group, _: group, "faults"),
+    "a_fault_moves_nothing": (policy, "moves_for_fault", lambda *_: False, "faults"),
+    "a_brief_fault_moves": (policy, "_FAULT_GRACE", 0, "faults"),
+    "moves_to_an_unfit_node": (policy, "fit_nodes", lambda nodes, _: nodes, "faults"),
+    "failed_move_stays_down": (policy, "abandons_release", lambda *_: False, "returns"),
+    "failed_drain_is_repeated": (policy, "why_move_failed", lambda *_: "", "returns"),
+    "a_move_makes_it_writable": (policy, "with_readonly", lambda group, _: group, "readonly"),
+    "leftovers_are_ignored": (FailoverReconciler, "_leftover", lambda *_: None, "leftover"),
     "moves_for_late_paths": (storage_watch, "_OUTAGE_RETRY_TIMES", 0, "storage"),
 }
 

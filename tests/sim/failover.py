@@ -16,6 +16,7 @@ from mdcluster.core.model.changes import (
     SetExclusive,
     SetFailover,
     SetFailoverMode,
+    SetReadonly,
 )
 from mdcluster.core.model.ids import CLUSTER_KEY
 from tests.sim import site_worlds
@@ -26,8 +27,9 @@ from tests.support.service_agent import ServiceAgent
 SEED_MODULUS = 7
 """Seeds divisible by this number have failovers, unless another kind of run takes them first."""
 POLL_US = 20_000
-COMMANDS = ("configure", "move", "move", "drain", "set_mode")
+COMMANDS = ("configure", "move", "move", "drain", "set_mode", "make_readonly")
 FAULTS = ("fail_units", "block_stops", "reboot_cleanly", "lose_agent", "lose_storage")
+FAULTS += ("lose_carrier", "hold_open", "start_slowly")
 MINIMUM_COUNTS = {f"failovers, {cause}": 0.02 for cause in model.Cause} | {"RebootHost": 0.01}
 
 
@@ -39,6 +41,7 @@ class Failovers:
         self.agents = {host: ServiceAgent(host.clock_ms) for host in self.world.hosts}
         self._told = {}  # by host: its daemon's start, and the last event that this daemon got
         self._seen = {}
+        self._readonly = set()  # the arrays that were read-only when a move was asked for
         self.world.failovers = self
         others = run.extra_unsettled_reasons
         run.extra_unsettled_reasons = lambda: others() + self._unsettled_reasons()
@@ -76,6 +79,7 @@ class Failovers:
             if agent.wants_reboot:
                 self._power_cycle(host)
         self._check_never_two()
+        self._check_readonly()
         self._count_moves()
 
     def _power_cycle(self, host):
@@ -90,11 +94,33 @@ class Failovers:
             if len(servers := self._servers(key)) > 1:
                 self.world.check.fail(f"(13) {key} is served twice: {[x.name for x in servers]}")
 
+    def _check_readonly(self):
+        for group in self.groups:
+            stage = group.ownership and group.ownership.stage
+            for state in filter(None, map(self.world.array, group.arrays)):
+                if not state.running or state.sync_only:
+                    continue
+                if stage is Stage.RUNNING and group.target and state.readonly:
+                    self._readonly.add(state.uuid)
+                elif (
+                    stage is Stage.STARTING and not state.readonly and state.uuid in self._readonly
+                ):
+                    self._readonly.remove(state.uuid)
+                    if group.cause is model.Cause.COMMAND and not self._may_be_writable():
+                        self.world.check.fail(f"(13) a move has made {state.name} writable")
+
+    def _may_be_writable(self):
+        changes = (one.change for one in self.world.workload.commands.values())
+        return self.cluster.level < 8 or any(
+            type(x) is SetFailoverMode or (type(x) is SetReadonly and not x.on) for x in changes
+        )
+
     def _count_moves(self):
         for group in self.groups:
             if group.ownership and self._seen.get(group.key) != group.ownership.epoch:
                 self._seen[group.key] = group.ownership.epoch
                 self.world.event_counts[f"failovers, {group.cause}"] += 1
+                self.world.event_counts["failovers, went back"] += bool(group.failed_move)
 
     def _unsettled_reasons(self):
         reasons = []
@@ -102,6 +128,7 @@ class Failovers:
             started = [host for host, agent in self.agents.items() if group.key in agent.started]
             ownership = group.ownership
             runs = ownership and ownership.stage is Stage.RUNNING and not group.target
+            runs = runs and not group.has_fault
             owners = [self.world.incarnations[ownership.owner]] if runs else None
             if not started == self._servers(group.key) == owners:
                 reasons.append(f"(13) {group.key} is not served by one owner: {group}")
@@ -164,6 +191,9 @@ class Failovers:
         mode = other if group.mode is Mode.AUTOMATIC else Mode.AUTOMATIC
         self._submit(SetFailoverMode(group.key, mode))
 
+    def make_readonly(self):
+        self._submit(SetReadonly(self.rng.choice(self.rng.choice(self.groups).arrays), on=True))
+
     # --- faults ---------------------------------------------------------------------------
 
     def _for_a_while(self, name, value, usual):
@@ -178,6 +208,30 @@ class Failovers:
 
     def block_stops(self):
         self._for_a_while("cannot_stop", True, False)
+
+    def start_slowly(self):
+        self._for_a_while("step", "checking the file system", "")
+
+    def lose_carrier(self):
+        self._for_a_while("without_carrier", tuple(group.key for group in self.groups), ())
+
+    def lose_carrier_for_good(self):
+        group = self.groups[0]
+        if not any(agent.without_carrier for agent in self.agents.values()):
+            for host in self._servers(group.key):
+                self.agents[host].without_carrier = (group.key,)
+
+    def hold_open(self, limit_us=8 * SECOND_US):
+        """Open an array on its owner, as a backup does, and ask for a move."""
+        group = self.rng.choice(self.groups)
+        for host in self._servers(group.key):
+            if array := host.md.arrays.get(self.rng.choice(group.arrays)):
+                array.has_other_user, for_us = True, self.rng.randrange(limit_us // 4, limit_us)
+                self.world.after_us(for_us, setattr, array, "has_other_user", False)
+        self.move()
+
+    def hold_open_for_good(self):
+        self.hold_open(3600 * SECOND_US)
 
     def lose_agent(self):
         self._for_a_while("readiness", Readiness.ABSENT, Readiness.READY)
@@ -236,7 +290,7 @@ def failover_config(seed):
 
 
 def _with_random_actions(config, rng):
-    actions = (*rng.sample(COMMANDS, rng.randrange(1, 5)), *rng.sample(FAULTS, rng.randrange(4)))
+    actions = (*rng.sample(COMMANDS, rng.randrange(1, 5)), *rng.sample(FAULTS, rng.randrange(5)))
     config.script, config.arrays = partial(Failovers, actions), rng.choice((1, 2))
     config.fault_pause_us *= 2
     config.settle_limit_us += 60 * SECOND_US

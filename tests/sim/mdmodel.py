@@ -117,6 +117,7 @@ class MdArray:
         self.activations = 0
         self.was_active_when_sampled = False
         self.closing = False
+        self.has_other_user = False  # only a stop notices it
         self.mounted = False  # the array stays open even while no write is in flight
         self.bitmap = True
         self.chunk_blocks = 0

@@ -376,7 +376,8 @@ class ArrayShell(SyncSteps):
         array = self.md(effect.array)
         if array is not None:
             busy = array.in_flight or array.waiting or array.is_blocked_by_failure
-            if not array.closing and (busy or array.mounted or self.world.rng.random() < 0.1):
+            is_open = array.mounted or array.has_other_user
+            if not array.closing and (busy or is_open or self.world.rng.random() < 0.1):
                 self.done(effect, Prepared(effect.op, "the array is open", (), ()))
                 return
             if self._wait_for_io(array, self._prepare_stop, effect):

@@ -1,4 +1,4 @@
-"""Planted bugs that show that both checks of failovers can fire: never two, and in the end one."""
+"""Planted bugs that show that the checks of failovers can fire."""
 
 from functools import partial
 
@@ -6,6 +6,7 @@ import pytest
 
 from mdcluster.core.leader._failover.reconciler import FailoverReconciler
 from mdcluster.core.rules import _failover as rules
+from mdcluster.core.rules import _failover_policy as policy
 from tests.sim import failover, site_worlds
 from tests.sim.catching import assert_caught
 from tests.sim.planted import PlantedBug
@@ -16,7 +17,27 @@ def crashes():
     return RunConfig(script=partial(failover.Failovers, ()), faults=("crash",), assume_clean=True)
 
 
+def only(*actions):
+    script = partial(failover.Failovers, actions)
+    return lambda: RunConfig(script=script, faults=(), assume_clean=True)
+
+
 PLANTED_FAILOVER = {
+    "fault_moves_nothing": PlantedBug(
+        ((policy, "moves_for_fault", lambda *_: False),),
+        only("lose_carrier_for_good"),
+        "by one owner",
+    ),
+    "failed_move_stays_down": PlantedBug(
+        ((policy, "abandons_release", lambda *_: False),),
+        only("hold_open_for_good"),
+        "by one owner",
+    ),
+    "move_makes_it_writable": PlantedBug(
+        ((policy, "with_readonly", lambda group, _: group),),
+        only("make_readonly", "move"),
+        "writable",
+    ),
     "services_start_within_the_old_lease": PlantedBug(
         ((FailoverReconciler, "_has_lease_ended", lambda *_: True),), crashes, "is served twice"
     ),

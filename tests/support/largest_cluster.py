@@ -22,7 +22,7 @@ def _group(rng):
     )
     return model.Group(
         model.FailoverConfig(model.Services(volumes)),
-        ownership=model.Ownership(INCARNATIONS[0], (1 << 31,) * count, model.Stage.RELEASING),
+        ownership=model.Ownership(INCARNATIONS[0], (1 << 31,) * count, model.Stage.RELEASING, 999),
         cause=model.Cause.SERVICE_FAILED,
         former_owner=NAME,
         target=NAME,
@@ -30,6 +30,12 @@ def _group(rng):
             model.Failure(NAME, text(model.DETAIL_BYTES_MAX)) for _ in range(model.FAILURES_MAX)
         ),
         problem=text(model.DETAIL_BYTES_MAX),
+        has_fault=True,
+        earlier_failures=99,
+        origin=NAME,
+        failed_move=text(model.DETAIL_BYTES_MAX),
+        restarts=999,
+        readonly=tuple(range(count)),
     )
 
 

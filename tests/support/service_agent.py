@@ -1,10 +1,13 @@
 """A model of the agent that runs a host's failover services, for scenarios and the simulator."""
 
+from dataclasses import replace
+
 from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.events import ServicesObserved
-from mdcluster.core.model._failover import Action, Readiness, ServiceState, ServiceStatus
+from mdcluster.core.model._failover import Action, Readiness, ServiceState, ServiceStatus, Unfitness
 
 AGENT_EFFECTS = (ControlServices, AllowServices, RebootHost)
+NO_CARRIER = "eth0 has no carrier"
 
 
 class ServiceAgent:
@@ -19,10 +22,21 @@ class ServiceAgent:
         self.fails = False
         self.cannot_stop = False
         self.wants_reboot = False
+        self.without_carrier = ()  # the groups whose address is on a dead link
+        self.step = ""  # no start ends while this is set
 
     @property
     def observed(self):
-        return ServicesObserved(self.readiness, tuple(self.statuses.values()))
+        unfit = tuple(Unfitness(group, NO_CARRIER) for group in self.without_carrier)
+        return ServicesObserved(
+            self.readiness, tuple(map(self._shown, self.statuses.values())), unfit
+        )
+
+    def _shown(self, status):
+        if status.state is ServiceState.STARTING:
+            return replace(status, step=self.step)
+        has_fault = status.state is ServiceState.UP and status.group in self.without_carrier
+        return replace(status, fault=NO_CARRIER) if has_fault else status
 
     @property
     def has_lease(self):
@@ -61,7 +75,7 @@ class ServiceAgent:
                 self.started.add(status.group)
                 if self.fails:
                     self._set(status, ServiceState.FAILED, "a unit has failed")
-                else:
+                elif not self.step:
                     self._set(status, ServiceState.UP)
 
     def _set(self, status, state, detail=""):

@@ -210,6 +210,7 @@ VERB_HELP: Final = {
         "arrays, mounts, address and units can change only after --failover-stop.",
         codes="1 also if the settings are stored, but the services do not start."),
     "failover-move": _change("--failover-move ARRAY NODE", "--failover-move data beta",
+        options="force", text="--force ends other processes that use its mounts or arrays.",
         codes="1 also if the services end up on another node."),
     "failover-suspend": _change("--failover-suspend ARRAY...", "--failover-suspend data"),
     "failover-resume": _change("--failover-resume ARRAY...", "--failover-resume data"),

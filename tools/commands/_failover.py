@@ -46,7 +46,10 @@ def configure(runner: ChangeRunner, step: Step) -> None:
 def move(runner: ChangeRunner) -> None:
     array, node = values.array_name(runner.command.devices[0]), runner.command.devices[1]
     with runner.reporting_refusals(array=array, node=node):
-        reply = runner.send(Verb.FAILOVER_MOVE, FailoverMoveArgs(new_proposal_id(), array, node))
+        args = FailoverMoveArgs(new_proposal_id(), array, node, runner.command.has("force"))
+        reply = runner.send(Verb.FAILOVER_MOVE, args)
+        if reply.text and not runner.dry_run:
+            runner.output.error(f"warning: {reply.text}")
         _report(runner, Verb.FAILOVER_MOVE, reply, "", array=array, node=node)
 
 

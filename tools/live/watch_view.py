@@ -332,7 +332,7 @@ def _array_sort_key(array: MdstatArray) -> tuple[int, str]:
 def _failover_lines(array: MdstatArray, status: ClusterStatus | None) -> Iterator[Text]:
     for info in status.failovers if status else ():
         if any(volume.array == array.name for volume in info.volumes):
-            colour = "" if info.state == "running" else "yellow"
+            colour = "" if info.state == "running" and not info.has_fault else "yellow"
             yield Text(f"    failover: {one_line(summary(info))}", colour)
 
 

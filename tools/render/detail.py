@@ -183,6 +183,8 @@ def _layout_rows(array: ArrayDetail) -> Iterator[str]:
 def _failover_rows(array: ArrayDetail) -> Iterator[str]:
     if info := array.failover:
         rows = {"Failover": summary(info), **settings_of(info)}
+        if array.nbd_uri and any(volume.mount_point for volume in info.volumes):
+            rows["Mounts"] += "; mounting is left to start_program"
         yield from (_row(label, printable(text)) for label, text in rows.items() if text)
 
 

@@ -30,6 +30,7 @@ from mdcluster.core.model._failover import (
     ServiceState,
     ServiceStatus,
     Stage,
+    Unfitness,
 )
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import StableState
@@ -52,6 +53,7 @@ class LocalServices:
         self._known_writer = known_writer
         self._readiness: Readiness | None = None  # None until the agent's state is known
         self._statuses: dict[ArrayId, ServiceStatus] = {}
+        self._unfit: tuple[Unfitness, ...] = ()
         self._orders: dict[ArrayId, Order] = {}
         self._lease_until_ms = 0
         self._confirmed_io_lease_ms = 0  # the end of the I/O lease on which the service lease rests
@@ -61,7 +63,7 @@ class LocalServices:
         self._is_rebooting = False
 
     def on_observed(self, ev: ServicesObserved) -> None:
-        self._readiness = ev.readiness
+        self._readiness, self._unfit = ev.readiness, ev.unfit
         self._statuses = {status.group: status for status in ev.statuses}
 
     def on_heartbeat(self) -> None:
@@ -225,9 +227,10 @@ class LocalServices:
         readiness = self._readiness or Readiness.ABSENT
         if readiness is Readiness.READY and (self._departures.shutting_down or not is_fit):
             readiness = Readiness.ABSENT
-        mine = (one for one in groups if one.ownership and one.ownership.owner == self._env.me)
+        # The services of an embedded daemon can outlast its incarnation.
+        mine = (x for x in groups if x.ownership and x.ownership.owner.node == self._env.me.node)
         statuses = tuple(self._statuses[one.key] for one in mine if one.key in self._statuses)
-        report = ServiceReport(self._stable_state.term, readiness, statuses)
+        report = ServiceReport(self._stable_state.term, readiness, statuses, self._unfit)
         if report != self._last_report:
             self._last_report = report
             self._env.send(writer, report)

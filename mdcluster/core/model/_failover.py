@@ -16,7 +16,8 @@ CONFIG_BYTES_MAX: Final = 1024
 """The limit on all paths and names of one group, so that the cluster entry fits onto a witness."""
 DETAIL_BYTES_MAX: Final = 240
 FAILURES_MAX: Final = 4
-"""After this many failures in a row, a group stays stopped."""
+"""A group lists this many failures. Below feature level 8, it then stays stopped."""
+_EPOCHS_PER_RESTART: Final = 1 << 40
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +82,7 @@ class Mode(StrEnum):
     AUTOMATIC = "automatic"
     SUSPENDED = "suspended"  # the writer neither starts, stops nor moves the group
     STOPPED = "stopped"
-    FAILED = "failed"  # stopped after `FAILURES_MAX` failures
+    FAILED = "failed"  # stopped after too many failures in a row
     REMOVED = "removed"  # the group is dropped once it has stopped
 
 
@@ -109,11 +110,12 @@ class Ownership:
     owner: Incarnation
     join_epochs: tuple[int, ...]  # the owner's `BitmapSlot.join_epoch` in each array
     stage: Stage
+    restarts: int = added(0, since=8)  # `Group.restarts` when this run began
 
     @property
     def epoch(self) -> int:
         """A number that tells this run of the services from all others."""
-        return self.join_epochs[0]
+        return self.join_epochs[0] + self.restarts * _EPOCHS_PER_RESTART
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +135,18 @@ class Group:
     former_owner: str = ""  # the node to which `cause` refers
     target: str = ""  # the node that a pending move names
     failures: tuple[Failure, ...] = ()
-    problem: str = ""  # why the group cannot start, stop or move
+    problem: str = ""  # why the group cannot start, serve, stop or move
+    has_fault: bool = added(False, since=8)  # `problem` keeps the owner from serving clients
+    step: str = added("", since=8)  # a long step of the start; never set together with `problem`
+    earlier_failures: int = added(0, since=8)  # those that `failures` no longer lists
+    origin: str = added("", since=8)  # the node that a move has left, until the services run
+    failed_move: str = added("", since=8)  # why the group went back; a drain is then not repeated
+    restarts: int = added(0, since=8)  # the runs that have ended with an array still active
+    readonly: tuple[int, ...] = added((), since=8)  # the read-only arrays, as indexes of `arrays`
+
+    @property
+    def failure_count(self) -> int:
+        return self.earlier_failures + len(self.failures)
 
     @property
     def key(self) -> ArrayId:

@@ -48,7 +48,7 @@ class WaitCause(StrEnum):
     READONLY = "readonly"
     STATE_DIRECTORY = "state_directory"  # a node cannot write its state directory
     WRITES_BLOCKED = "unreleased"  # writes wait until all nodes apply an array start or a failure
-    FAILOVER = "failover"  # a failover has given up, or its services cannot start or stop
+    FAILOVER = "failover"  # a fault keeps the services of a failover from serving or stopping
     MOVING = "moving"  # a failover is starting or stopping, or is waiting to leave its node
     MAINTENANCE = "maintenance"  # a command has stopped or suspended a failover, or drained a node
     # The remaining causes appear only in health reports, never as waits.

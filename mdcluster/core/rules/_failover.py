@@ -1,6 +1,6 @@
 """Changes of failover groups, the commands that a group forbids, and the choice of its owner."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import assert_never
 
@@ -34,6 +34,10 @@ def has_all_arrays(ownership: Ownership, states: Iterable[ArrayState | None]) ->
     return tuple(join_epoch_of(one, ownership.owner) for one in states) == ownership.join_epochs
 
 
+def is_readonly(group: Group, array: ArrayId) -> bool:
+    return any(group.arrays[at] == array for at in group.readonly)
+
+
 def takeover_delay_ms(timing: Timing) -> int:
     """Return how long after a node's last lease request its services have certainly paused."""
     return max(timing.fence_delay_ms, timing.io_lease_ms + 2 * timing.grace_ms)
@@ -62,15 +66,19 @@ def best_node(
     nodes: Mapping[str, Incarnation],
     states: Sequence[ArrayState],
     sites: Mapping[str, str],
+    unfit: Container[str] = (),
 ) -> str:
     """Choose among `nodes`, which must not be empty."""
     preferred = group.config.preferred
+    target = group.origin if group.failed_move else group.target
 
-    def rank(name: str) -> tuple[bool, int, bool, int, bool, bool, str]:
+    def rank(name: str) -> tuple[int | str, ...]:
         site = sites.get(name, "")
         return (
-            name != group.target,
+            name != target,
+            name in unfit,
             sum(failure.node == name for failure in group.failures),
+            name != group.origin,
             not join_epoch_of(states[0], nodes[name]),
             preferred.index(name) if name in preferred else len(preferred),
             not all(any(member.site == site for member in state.in_sync) for state in states),
@@ -94,7 +102,8 @@ def change_failover(
             if on and cluster.voter_named(node) is None:
                 return _unknown_node(cluster, node)
             kept = (x for x in cluster.drained if x != node and cluster.voter_named(x))
-            return replace(cluster, drained=(*kept, node) if on else tuple(kept))
+            groups = tuple(_free_to_leave(cluster, group, node) for group in cluster.failovers)
+            return replace(cluster, drained=(*kept, node) if on else tuple(kept), failovers=groups)
         case changes.SetFailover(config):
             result = _configure(cluster, config, arrays)
         case changes.SetFailoverMode() | changes.MoveFailover():
@@ -102,6 +111,16 @@ def change_failover(
         case _:
             assert_never(change)
     return result if isinstance(result, Reason) else _with_group(cluster, result)
+
+
+def _free_to_leave(cluster: ClusterState, group: Group, node: str) -> Group:
+    """Let a repeated drain try again what has failed before."""
+    owner = cluster.voter(group.ownership.owner.node) if group.ownership else None
+    return replace(group, failed_move="") if owner and owner.name == node else group
+
+
+def without_failures(group: Group) -> Group:
+    return replace(group, failures=(), earlier_failures=0)
 
 
 def _with_group(cluster: ClusterState, group: Group) -> ClusterState:
@@ -126,9 +145,9 @@ def _command(
     group, name = group_of(cluster, change.group), _name_of(change.group, arrays)
     if group is None:
         return Reason(Code.NOT_FOUND, f"{name} has no failover", "set it up with --failover")
+    group = replace(group, target="", problem="", has_fault=False, failed_move="")
     if isinstance(change, changes.SetFailoverMode):
-        failures = () if change.mode is Mode.AUTOMATIC else group.failures
-        return replace(group, mode=change.mode, failures=failures, target="", problem="")
+        return _in_mode(group, change.mode)
     if cluster.voter_named(change.node) is None:
         return _unknown_node(cluster, change.node)
     if change.node in cluster.drained and change.node in (group.config.nodes or cluster.drained):
@@ -139,7 +158,14 @@ def _command(
     if group.mode is Mode.SUSPENDED:
         hint = run_first("--failover-resume", name)
         return Reason(Code.CONFLICT, f"the failover of {name} is suspended", hint)
-    return replace(group, mode=Mode.AUTOMATIC, target=change.node, failures=(), problem="")
+    return replace(_in_mode(group, Mode.AUTOMATIC), target=change.node)
+
+
+def _in_mode(group: Group, mode: Mode) -> Group:
+    if mode is Mode.AUTOMATIC:
+        return replace(without_failures(group), mode=mode)
+    readonly = group.readonly if mode is Mode.SUSPENDED else ()
+    return replace(group, mode=mode, origin="", readonly=readonly)
 
 
 def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) -> Group | Reason:
@@ -159,9 +185,14 @@ def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) ->
     if old and old.ownership and old.config.services != config.services:
         cause = f"the arrays, mounts, address and units of {name} cannot change while it runs"
         return Reason(Code.CONFLICT, cause, run_first("--failover-stop", name))
-    if old and old.mode is Mode.REMOVED:
-        return replace(old, config=config, mode=Mode.AUTOMATIC)
-    return replace(old, config=config) if old else new
+    return _reconfigured(old, new) if old else new
+
+
+def _reconfigured(old: Group, new: Group) -> Group:
+    mode = Mode.AUTOMATIC if old.mode is Mode.REMOVED else old.mode
+    readonly = tuple(at for at, array in enumerate(new.arrays) if is_readonly(old, array))
+    failed_move = old.failed_move if old.config.nodes == new.config.nodes else ""
+    return replace(old, config=new.config, mode=mode, readonly=readonly, failed_move=failed_move)
 
 
 def _overlap_refusal(
@@ -244,6 +275,9 @@ def command_refusal(
             | changes.ForgetArray()
         ):
             return Reason(Code.CONFLICT, cause, run_first("--failover-remove", state.name))
+        case changes.SetReadonly(on=False) if not state.active and is_readonly(group, state.uuid):
+            cure = mdcadm("--failover-stop", state.name).then("--failover-resume", state.name)
+            return Reason(Code.CONFLICT, cause, Hint("to start it writable, run ", cure))
         case changes.StartArray() | changes.StopArray() | changes.AdoptArray() if is_managed:
             hint = Hint("to stop its services, run ", mdcadm("--failover-stop", state.name))
             return Reason(Code.CONFLICT, cause, hint)

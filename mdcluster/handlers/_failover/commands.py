@@ -12,9 +12,11 @@ from mdcluster.core.model._failover import Stage
 from mdcluster.core.model.changes import SetFailover
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._failover import group_of
 from mdcluster.core.view import NodeView
 from mdcluster.handlers._failover import candidates, stacks
 from mdcluster.handlers._failover.goals import Goal
+from mdcluster.handlers._failover.users import other_users
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import TAKE_EFFECT_TIMEOUT_S, Proposals
 from mdcluster.requests._failover.changes import (
@@ -50,6 +52,7 @@ class FailoverCommands:
                 old = goal.before
                 if old and old.owner and (verb is Verb.DRAIN or old.owner != goal.node):
                     risks.append(f"the services of {old.name} stop on {old.owner}")
+        risks += await self._check_users(verb, args)
         return plan._replace(risks=(*plan.risks, *risks))
 
     async def answer(self, verb: Verb, args: AnyFailoverArgs, sink: ReplySink) -> None:
@@ -59,6 +62,7 @@ class FailoverCommands:
 
         is_retry = self._proposals.is_cached_or_stored(args.proposal)
         changes, warnings = ((), []) if is_retry else await self._check_candidates(args, sink)
+        warnings += [] if is_retry else await self._check_users(verb, args)
         goals = self._goals(verb, args)
         await self._proposals.propose(
             verb, args, ReplySink(NO_ID, relay_progress, sink.caller), changes
@@ -66,6 +70,9 @@ class FailoverCommands:
         await self._committed_view(args.proposal)
         goals = self._goals(verb, args) | goals  # A group may just have come to a drained node.
         results = [await self._wait(array, goal, sink) for array, goal in goals.items()]
+        is_embedded = not self._node.driver.outlives_daemon
+        if isinstance(args, FailoverArgs) and is_embedded and (args.mount or args.address):
+            warnings.append("the embedded driver leaves mounts and the address to start_program")
         sink.done("; ".join(warnings), {"failovers": [info for info in results if info]})
 
     async def _check_candidates(
@@ -87,6 +94,22 @@ class FailoverCommands:
             raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(found), hint))
         found += await candidates.warnings(calls, view.cluster, config)
         return (ChangeRequest(SetFailover(config)),), found
+
+    async def _check_users(self, verb: Verb, args: AnyFailoverArgs) -> list[str]:
+        """Refuse a move that other users would hinder. Return those that `force` will end."""
+        if verb not in (Verb.FAILOVER_MOVE, Verb.DRAIN):
+            return []
+        found = []
+        for array, goal in self._goals(verb, args).items():
+            group, info = group_of(self._view().cluster, array), goal.before
+            if not (group and info) or (verb is Verb.FAILOVER_MOVE and info.owner == goal.node):
+                continue
+            if users := await other_users(self._node.runtime.remote_calls, group):
+                found.append(f"{info.name} has other users on {info.owner}: {', '.join(users)}")
+        if found and not (isinstance(args, FailoverMoveArgs) and args.force):
+            hint = "nothing was stopped; end them, or let --failover-move with --force end them"
+            raise RequestError(Reason(Code.BUSY, "; ".join(found), hint))
+        return found
 
     def _goals(self, verb: Verb, args: AnyFailoverArgs) -> dict[ArrayId, Goal]:
         view = self._view()
@@ -135,7 +158,8 @@ class FailoverCommands:
 def _timeout_s(info: FailoverInfo) -> float:
     if not info.problem:
         return _STEP_TIMEOUT_S
-    return _NO_CANDIDATE_TIMEOUT_S if info.state == Stage.RUNNING else _PROBLEM_TIMEOUT_S
+    is_serving = info.state == Stage.RUNNING and not info.has_fault
+    return _NO_CANDIDATE_TIMEOUT_S if is_serving else _PROBLEM_TIMEOUT_S
 
 
 def _progress_text(info: FailoverInfo, view: NodeView) -> str:

@@ -4,12 +4,18 @@ from dataclasses import dataclass
 
 from mdcluster.control._failover import FailoverInfo, summary
 from mdcluster.control.verbs import Verb
-from mdcluster.core.model._failover import Mode, Stage
+from mdcluster.core.model._failover import FAILURES_MAX, Cause, Mode, Stage
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.requests._failover.changes import MODE_BY_VERB
 from mdcluster.requests.errors import RequestError
 from mdcluster.status._failover.groups import wait_of
+
+
+def _keeps_failing(info: FailoverInfo) -> bool:
+    """Return whether the quick tries are over. No command waits for the slow ones."""
+    is_due = info.mode == Mode.AUTOMATIC and info.state != Stage.RUNNING
+    return is_due and len(info.failures) >= FAILURES_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,15 +30,15 @@ class Goal:
             if self.verb in (Verb.FAILOVER_REMOVE, Verb.FAILOVER_STOP, Verb.DRAIN):
                 return True
             raise RequestError(Reason(Code.FAILED, "another command has removed the failover"))
-        if (
-            self.verb is Verb.FAILOVER
-            and self.before
-            and self.before.mode == info.mode != Mode.AUTOMATIC
-        ):
+        old = self.before
+        was_down = old and (old.mode == info.mode != Mode.AUTOMATIC or _keeps_failing(old))
+        if self.verb is Verb.FAILOVER and was_down:
             return True
         if self.verb is Verb.DRAIN and info.mode in (Mode.STOPPED, Mode.REMOVED):
             return not info.owner
         if info.mode != MODE_BY_VERB.get(self.verb, Mode.AUTOMATIC):
+            raise self.error(Code.FAILED, info, ())
+        if _keeps_failing(info) and info.cause != Cause.DRAINED and not info.owner:
             raise self.error(Code.FAILED, info, ())
         if info.mode == Mode.AUTOMATIC:
             return self._runs_as_asked(info)
@@ -44,6 +50,12 @@ class Goal:
         old = self.before
         if old and old.mode == Mode.SUSPENDED and old.problem and old.epoch == info.epoch:
             return False  # A service has failed meanwhile, so the writer is about to move it.
+        has_to_leave = self.verb is (Verb.DRAIN if info.owner == self.node else Verb.FAILOVER_MOVE)
+        if info.failed_move and has_to_leave:
+            cause = (
+                f"{info.name} could not move, and runs on {info.owner} again: {info.failed_move}"
+            )
+            raise RequestError(Reason(Code.FAILED, cause, "fix that, and repeat the command"))
         if self.verb is Verb.DRAIN:
             return info.owner != self.node
         if self.verb is Verb.FAILOVER_MOVE and info.owner != self.node:
@@ -51,6 +63,7 @@ class Goal:
             hint = f"see mdcadm --history {info.name}"
             if old and old.epoch == info.epoch:
                 why = f"{self.node} is not ready, or reaches no full copy"
+                why = info.problem if info.problem and not info.has_fault else why
                 cause, hint = f"{info.name} stays on {info.owner}: {why}", "see mdcadm --doctor"
             raise RequestError(Reason(Code.FAILED, cause, hint))
         return not info.candidates or info.owner in info.candidates

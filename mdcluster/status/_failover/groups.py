@@ -8,6 +8,8 @@ from mdcluster.control._failover import (
     MappedInfo,
     ServiceFailure,
     VolumeInfo,
+    failure_count,
+    is_outage,
     settings_of,
     state_text,
     summary,
@@ -74,6 +76,10 @@ def describe(group: Group, cluster: ClusterState, names: ArrayNames) -> Failover
         reboots=config.reboots,
         layers=tuple(LayerInfo(one.kind.value, one.name) for one in services.layers),
         mapped=tuple(MappedInfo(x.name, x.mount_point, x.mount_options) for x in services.mapped),
+        step=group.step,
+        has_fault=group.has_fault,
+        failed_move=group.failed_move,
+        earlier_failures=group.earlier_failures,
     )
 
 
@@ -94,25 +100,32 @@ def wait_of(info: FailoverInfo, drained: tuple[str, ...]) -> WaitInfo | None:
     ends: str
     if info.mode == Mode.FAILED:
         failures = dict.fromkeys(f"on {one.node}: {one.detail}" for one in info.failures)
-        text = (
-            f"its failover has given up after {len(info.failures)} failures: {'; '.join(failures)}"
-        )
+        text = f"its failover has given up after {failure_count(info)} failures: "
+        text += "; ".join(failures)
         cause, ends = WaitCause.FAILOVER, Hint("you fix that, and run ", resume)
     elif info.problem:
-        cause = WaitCause.MOVING if runs_normally else WaitCause.FAILOVER
+        cause = WaitCause.MOVING if runs_normally and not info.has_fault else WaitCause.FAILOVER
         text, ends = f"{text}: {info.problem}", _end_of_problem(info, drained)
+    elif is_outage(info):
+        cause, text, ends = WaitCause.FAILOVER, f"its failover is {summary(info)}", _next_step(info)
     elif info.mode == Mode.SUSPENDED or info.state == "stopped":
         cause, ends = WaitCause.MAINTENANCE, Hint("you run ", resume)
     elif runs_normally:
         return None
     else:
-        cause, text = WaitCause.MOVING, f"its failover is {summary(info)}"
-        ends = (
-            f"{info.owner} has finished, or is fenced"
-            if info.owner
-            else "a candidate has activated its arrays"
-        )
+        cause, text, ends = WaitCause.MOVING, f"its failover is {summary(info)}", _next_step(info)
     return WaitInfo(info.name, text, 0, cause.value, (), ends)
+
+
+def _next_step(info: FailoverInfo) -> str:
+    resume = mdcadm("--failover-resume", info.name)
+    if info.owner:
+        return f"{info.owner} has finished, or is fenced"
+    if info.mode == Mode.SUSPENDED:
+        return Hint("you run ", resume)
+    if info.failures:
+        return Hint("the writer's next try succeeds, or you fix that and run ", resume)
+    return "a candidate has activated its arrays"
 
 
 def _end_of_problem(info: FailoverInfo, drained: tuple[str, ...]) -> str:
@@ -120,6 +133,13 @@ def _end_of_problem(info: FailoverInfo, drained: tuple[str, ...]) -> str:
         return f"you end whatever still uses it on {info.owner}, or reboot that host"
     if info.mode == Mode.SUSPENDED:
         return Hint("you run ", mdcadm("--failover-resume", info.name))
+    if info.has_fault:
+        return f"that is fixed on {info.owner}, or another candidate can serve it"
+    may_stay = info.owner not in drained and info.owner in (info.candidates or (info.owner,))
+    if info.owner and may_stay:
+        return "that is fixed"
+    if info.owner and info.failed_move:
+        return Hint("you fix that, and run ", mdcadm("--failover-resume", info.name))
     who = " or ".join(node for node in info.candidates if node not in (info.owner, *drained))
     taken = f"{who or 'a candidate'} can take it"
     if usable := [node for node in drained if node in (info.candidates or drained)]:
@@ -149,6 +169,8 @@ def _differences(was: FailoverInfo | None, now: FailoverInfo) -> Iterator[str]:
             yield f"mode: {was.mode} -> {now.mode}"
         if (was.state, was.epoch, was.target) != (now.state, now.epoch, now.target):
             yield summary(now)
+        elif now.step not in ("", was.step):
+            yield now.step
         if now.problem not in ("", was.problem):
             yield now.problem
         if was.failures and not now.failures:

@@ -1,22 +1,28 @@
 """Failover commands as people type them, the results that they wait for, and the reports."""
 
+import asyncio
 import json
 import shlex
 from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from mdcluster.control._failover import settings_of
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.json_records import from_json
-from mdcluster.control.verbs import FailoverArgs, Verb
+from mdcluster.control.verbs import FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import Cause, FailoverConfig, Mode, Services, Stage, Volume
 from mdcluster.core.model.changes import MoveFailover
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.features import required_level
+from mdcluster.core.rules import _failover_policy as policy
 from mdcluster.core.rules._failover import change_failover
+from mdcluster.core.timing import Timing
+from mdcluster.errors import MdclusterError
 from mdcluster.handlers._failover.candidates import arguments
+from mdcluster.handlers._failover.commands import FailoverCommands
 from mdcluster.handlers._failover.goals import Goal
 from mdcluster.metrics.snapshot import metric_families
 from mdcluster.requests._failover.changes import arrays_to_search, new_config
@@ -61,6 +67,11 @@ def owned(node, stage=Stage.RUNNING, **fields):
     return model.Group(
         PLAIN, ownership=model.Ownership(kit.INCARNATIONS[node], (node + 1,), stage), **fields
     )
+
+
+LOST = model.Group(PLAIN, cause=Cause.HOST_LOST, former_owner="n0")
+MOVED = owned(1, cause=Cause.COMMAND, former_owner="n0")
+NO_CARRIER = owned(0, problem="no carrier", has_fault=True)
 
 
 def poll(group):
@@ -244,6 +255,12 @@ def test_a_cure_has_no_command_that_the_failover_refuses(cure, options):
         (model.Group(PLAIN, Mode.STOPPED), "stopped", "healthy", False),
         (owned(0, Stage.STOPPING, problem="busy"), "stopping on n0", "blocked", True),
         (GIVEN_UP, "stopped, given up", "blocked", True),
+        (owned(0, Stage.STARTING, step="checking"), "starting on n0, checking", "healthy", True),
+        (NO_CARRIER, "running on n0, not serving", "blocked", True),
+        (model.Group(PLAIN, Mode.SUSPENDED), "stopped, suspended", "healthy", False),
+        (replace(LOST, mode=Mode.SUSPENDED), "stopped, suspended (n0 was lost)", "blocked", True),
+        (LOST, "waiting for a node (n0 was lost)", "blocked", True),
+        (MOVED, "running on n1 (moved from n0 by a command)", "healthy", False),
     ],
 )
 def test_watch_health_and_metrics_show_the_state(group, text, health, is_down):
@@ -264,6 +281,57 @@ def test_the_monitor_reports_each_fault_once_and_no_planned_move():
         for alert in detector.on_poll(poll(group), 20_000 * number)
     ]
     assert alerts == [(2, "FailoverMoved"), (5, "FailoverStuck"), (7, "FailoverFailed")]
+
+
+@pytest.mark.parametrize("group", [NO_CARRIER, replace(LOST, mode=Mode.SUSPENDED)])
+def test_the_monitor_reports_an_outage_within_15_s(group):
+    detector = AlertDetector(MonitorOptions(scan=True))
+    polls = (owned(0), 0), (group, 1000), (group, 12_000)
+    alerts = [x.event for one, now_ms in polls for x in detector.on_poll(poll(one), now_ms)]
+    assert alerts == ["FailoverStuck"]
+
+
+def test_a_start_that_takes_over_a_minute_is_not_healthy():
+    seen = view(owned(0, Stage.STARTING, step="checking"))
+    waits = [wait._replace(since_ms=61_000) for wait in views.named_waits(seen)]
+    report = HealthAssessment(seen, waits, {}).rate_array(DATA)
+    assert report.health == "degraded" and "checking" in report.problems[0].reason
+
+
+@pytest.mark.parametrize(("level", "span_s"), [(7, 20), (8, 916)])
+def test_the_tries_last_a_quarter_of_an_hour_once_they_can_be_counted(level, span_s):
+    group, paused_ms = model.Group(PLAIN, cause=Cause.SERVICE_FAILED), 0
+    while not policy.gives_up(group, level):
+        paused_ms += policy.pause_ms(group, Timing())
+        group = policy.at_level(policy.with_failure(group, "n0", "no DNS"), level)
+    assert (paused_ms, required_level(group)) == (1000 * span_s, level)
+
+
+def test_other_users_refuse_a_move_or_drain_unless_it_is_forced():
+    node = Mock(view_without_waits=lambda: view(owned(0)), array=lambda _: DATA)
+    node.runtime.remote_calls.call = call = AsyncMock(return_value=["sh (pid 7) uses /srv"])
+    proposals = Mock(is_cached_or_stored=lambda _: False, propose=AsyncMock(side_effect=EOFError))
+
+    def is_proposed(verb, args):
+        with pytest.raises((EOFError, RequestError)) as ended:
+            asyncio.run(FailoverCommands(node, proposals).answer(verb, args, Mock()))
+        assert ended.type is EOFError or "on n0: sh (pid 7)" in str(ended.value)
+        return ended.type is EOFError
+
+    move = FailoverMoveArgs("id", "data", "n1")
+    assert not is_proposed(Verb.FAILOVER_MOVE, move)
+    assert not is_proposed(Verb.DRAIN, NodeArgs("id", "n0"))
+    assert is_proposed(Verb.DRAIN, NodeArgs("id", "n1"))
+    assert is_proposed(Verb.FAILOVER_MOVE, move._replace(force=True))
+    assert is_proposed(Verb.FAILOVER_MOVE, move._replace(node="n0"))
+    call.side_effect = MdclusterError("its daemon does not support this")
+    assert is_proposed(Verb.FAILOVER_MOVE, move)
+
+
+@pytest.mark.parametrize(("verb", "node"), [(Verb.FAILOVER_MOVE, "n1"), (Verb.DRAIN, "n0")])
+def test_a_command_says_why_the_services_came_back(verb, node):
+    with pytest.raises(RequestError, match="runs on n0 again: it is open"):
+        Goal(verb, node, None).is_reached(*infos(view(owned(0, failed_move="it is open"))))
 
 
 def test_advice_names_only_the_candidates():

@@ -3,9 +3,9 @@
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from mdcluster.control._failover import FAULT_TEXTS, FailoverInfo, state_text, summary
+from mdcluster.control._failover import FAULT_TEXTS, FailoverInfo, is_outage, state_text, summary
 
-_STUCK_ALERT_MS: Final = 15_000
+_STUCK_ALERT_MS: Final = 10_000
 
 
 class FailoverAlerts:
@@ -28,6 +28,8 @@ class FailoverAlerts:
                 faults["FailoverFailed", info.name] = summary(info)
             elif info.problem:
                 faults["FailoverStuck", info.name] = f"{state_text(info)}: {info.problem}"
+            elif is_outage(info):
+                faults["FailoverStuck", info.name] = summary(info)
         self._since_ms = {key: self._since_ms.get(key, now_ms) for key in faults}
         self._reported &= faults.keys()
         for event, name in sorted(faults.keys() - self._reported):

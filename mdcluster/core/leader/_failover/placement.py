@@ -5,7 +5,8 @@ refusal never starves a node that would succeed.
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -18,7 +19,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import StartArray, StopArray
 from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.model.reasons import ReplyState
-from mdcluster.core.rules._failover import best_node, join_epoch_of
+from mdcluster.core.rules._failover import best_node, is_readonly, join_epoch_of
 
 _RETRY_MAX_MS: Final = 8000
 
@@ -45,12 +46,21 @@ class Placement:
     def problem(self) -> str:
         return "; ".join(why for _, why in sorted(self._problems.items()))
 
+    @property
+    def refused(self) -> Collection[str]:
+        """The nodes that have failed to activate the arrays."""
+        return self._refusals.keys()
+
     def place(
-        self, group: Group, nodes: Mapping[str, Incarnation], states: list[ArrayState]
+        self,
+        group: Group,
+        nodes: Mapping[str, Incarnation],
+        states: list[ArrayState],
+        unfit: Collection[str],
     ) -> Incarnation | None:
         """Take the next step. Return the node once all arrays are active on it."""
         if self._node not in nodes:
-            self._node, self._activated = self._choose(group, nodes, states), set()
+            self._node, self._activated = self._choose(group, nodes, states, unfit), set()
         if not self._node:
             return None
         node = nodes[self._node]
@@ -63,7 +73,8 @@ class Placement:
             self._pass_over(self._node, f"{self._node} has dropped {missing[0].name}; see its log")
         elif self.release(missing[:1]):
             array = missing[0].uuid
-            self._propose(StartArray(array, node=node.node, exclusive=True, run_after_wait=True))
+            start = StartArray(array, node=node.node, exclusive=True, run_after_wait=True)
+            self._propose(replace(start, readonly=is_readonly(group, array)))
         return None
 
     def release(self, states: list[ArrayState]) -> bool:
@@ -75,7 +86,11 @@ class Placement:
         return True
 
     def _choose(
-        self, group: Group, nodes: Mapping[str, Incarnation], states: list[ArrayState]
+        self,
+        group: Group,
+        nodes: Mapping[str, Incarnation],
+        states: list[ArrayState],
+        unfit: Collection[str],
     ) -> str:
         suspect = group.former_owner if group.cause is Cause.STORAGE_LOST else ""
         counts = {
@@ -84,7 +99,7 @@ class Placement:
             if self._env.now_ms >= self._retry_ms.get(name, 0)
         }
         least = {name: nodes[name] for name in counts if counts[name] == min(counts.values())}
-        return best_node(group, least, states, self._env.sites) if least else ""
+        return best_node(group, least, states, self._env.sites, unfit) if least else ""
 
     def _propose(self, change: StartArray | StopArray) -> None:
         if self._env.now_ms < self._resume_ms:

@@ -7,6 +7,7 @@
   array. It loses one only by fencing, or with its services down (`local/_services.py`).
 * A fenced host may still be running, so the writer also waits until its service lease has ended.
 * Only a command or a fault moves a running group. A better node never does.
+* If an array cannot be deactivated, the group goes back to that node, and runs in a new epoch.
 """
 
 from dataclasses import dataclass, replace
@@ -21,7 +22,6 @@ from mdcluster.core.leader.commit.evaluation import committed_state
 from mdcluster.core.leader.commit.rounds import Rounds
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.messages import HostFenced, ServiceReport
-from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import (
     Cause,
     Group,
@@ -38,6 +38,7 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules import _failover as rules
+from mdcluster.core.rules import _failover_policy as policy
 
 FAILURES_EXPIRE_MS: Final = 300_000
 """A group that has run for this long has its failures forgotten."""
@@ -60,6 +61,7 @@ class _Progress:
     storage: StorageWatch | None = None
     move: _PlannedMove | None = None
     takeover_ms: int | None = None
+    fault_since_ms: int | None = None
 
 
 class FailoverReconciler:
@@ -101,7 +103,8 @@ class FailoverReconciler:
         advancing = {one.before.key for one in pending if isinstance(one, AdvanceFailover)}
         for group in groups.values():
             is_due = key in (CLUSTER_KEY, *group.arrays) and group.key not in advancing
-            if is_due and (after := self._next(group)) != group:
+            after = policy.at_level(self._next(group), self._cluster.level) if is_due else group
+            if after != group:
                 self._commits.propose_internal(AdvanceFailover(group, after))
         self._is_reconciling = False
 
@@ -135,14 +138,25 @@ class FailoverReconciler:
     def _age_ms(self, group: Group) -> int:
         return self._env.now_ms - self._progress_of(group).since_ms
 
+    def _ready_hosts(self) -> dict[str, Incarnation]:
+        return {
+            self._env.name_of(node.node): node
+            for node in sorted(self._detector.candidates())
+            if (report := self._report_of(node)) and report.readiness is Readiness.READY
+        }
+
     def _ready_nodes(self, group: Group) -> dict[str, Incarnation]:
-        nodes = {}
-        for node in sorted(self._detector.candidates()):
-            name, report = self._env.name_of(node.node), self._report_of(node)
-            is_ready = report is not None and report.readiness is Readiness.READY
-            if is_ready and rules.is_candidate(self._cluster, group, name):
-                nodes[name] = node
-        return nodes
+        hosts = self._ready_hosts()
+        return {x: hosts[x] for x in hosts if rules.is_candidate(self._cluster, group, x)}
+
+    def _unfit(self, group: Group) -> dict[str, str]:
+        """Return the ready candidates that could not serve the group, each with its reason."""
+        return {
+            name: f"{name} could not serve it: {one.detail}"
+            for name, node in self._ready_nodes(group).items()
+            for one in self._reports[node.node][1].unfit
+            if one.group == group.key
+        }
 
     def _awaits_nodes(self, group: Group) -> bool:
         """Return whether to give the connected candidates a moment more to report as ready."""
@@ -168,19 +182,43 @@ class FailoverReconciler:
         if ownership is None:
             return self._place(group) if group.mode is Mode.AUTOMATIC else group
         if ownership.stage is Stage.RELEASING:
-            if self._is_settled(group) and progress.placement.release(self._states(group)):
-                return _released(group)
-            return replace(group, problem=rules.clipped(progress.placement.problem))
+            return self._release(group, ownership.owner)
+        has_arrays = rules.has_all_arrays(ownership, map(self._state, group.arrays))
+        if has_arrays:
+            group = policy.with_readonly(group, self._states(group))
         report = self._report_of(ownership.owner)
-        statuses = {(one.group, one.epoch): one for one in (report.statuses if report else ())}
-        status = statuses.get((group.key, ownership.epoch))
+        status = _status_in(report, group.key, ownership.epoch)
         if report and status and status.state is ServiceState.DOWN:
             return self._after_stop(group, ownership.owner, report.readiness)
-        if rules.has_all_arrays(ownership, map(self._state, group.arrays)):
+        if has_arrays:
             return self._judge(group, ownership, status)
+        if leftover := self._leftover(group, ownership):
+            return policy.with_status(self._leave(group, Stage.STOPPING, Cause.HOST_LOST), leftover)
         if self._has_lease_ended(progress, ownership.owner):
             return self._leave(group, Stage.RELEASING, Cause.HOST_LOST)
         return group
+
+    def _leftover(self, group: Group, ownership: Ownership) -> ServiceStatus | None:
+        """Return the services that have outlasted an embedded daemon, as its successor sees them.
+
+        The end of that daemon counts as a fence for its arrays, but its host has not been fenced.
+        """
+        sender, report = self._reports.get(ownership.owner.node, (None, None))
+        if sender == ownership.owner or sender not in self._detector.candidates():
+            return None
+        status = _status_in(report, group.key, ownership.epoch)
+        return status if status and status.state is not ServiceState.DOWN else None
+
+    def _release(self, group: Group, owner: Incarnation) -> Group:
+        placement, states = self._progress_of(group).placement, self._states(group)
+        level, timing = self._cluster.level, self._env.timing
+        if self._is_settled(group):
+            is_refused = placement.problem and owner in self._ready_hosts().values()
+            if is_refused and policy.abandons_release(group, self._age_ms(group), timing, level):
+                return policy.sent_back(group, placement.problem)
+            if placement.release(states):
+                return policy.released(group, level)
+        return replace(group, problem=rules.clipped(placement.problem))
 
     def _after_stop(self, group: Group, owner: Incarnation, readiness: Readiness) -> Group:
         if self._detector.is_fenced_or_preempted(owner):
@@ -201,28 +239,26 @@ class FailoverReconciler:
         for array in group.arrays:
             if refusal := rules.unfit_array_refusal(array, self._state(array)):
                 return replace(group, problem=rules.clipped(refusal))
-        backoff_ms = self._env.timing.retry_max_ms * (4 ** len(group.failures) // 8)
-        is_failure = group.cause in (Cause.SERVICE_FAILED, Cause.STORAGE_LOST)
-        if is_failure and self._age_ms(group) < backoff_ms:
+        if self._age_ms(group) < policy.pause_ms(group, self._env.timing):
             return group
-        nodes, states = self._ready_nodes(group), self._states(group)
+        placement, hosts = self._progress_of(group).placement, self._ready_hosts()
+        names = policy.eligible_nodes(self._cluster, group, hosts, placement.refused)
+        nodes, states = {name: hosts[name] for name in names}, self._states(group)
         if not self._is_settled(group) or (group.target not in nodes and self._awaits_nodes(group)):
             return group
         if not nodes:
             return replace(group, problem="every candidate is down, drained, or without its agent")
-        placement = self._progress_of(group).placement
-        if (node := placement.place(group, nodes, states)) is None:
+        if (node := placement.place(group, nodes, states, self._unfit(group))) is None:
             return replace(group, problem=rules.clipped(placement.problem))
         epochs = tuple(rules.join_epoch_of(state, node) for state in states)
-        ownership = Ownership(node, epochs, Stage.STARTING)
-        return replace(group, ownership=ownership, target="", problem="")
+        ownership = Ownership(node, epochs, Stage.STARTING, group.restarts)
+        failed_move = policy.why_move_failed(self._cluster, group, self._env.name_of(node.node))
+        return replace(group, ownership=ownership, target="", problem="", failed_move=failed_move)
 
     def _judge(self, group: Group, ownership: Ownership, status: ServiceStatus | None) -> Group:
         """Return the next step of a group whose owner has its arrays."""
-        state, detail = (status.state, status.detail) if status else (None, "")
-        is_troubled = state in (ServiceState.FAILED, ServiceState.STUCK)
-        if status is not None:
-            group = replace(group, problem=rules.clipped(detail) if is_troubled else "")
+        state = status.state if status else None
+        group = policy.with_status(group, status) if status else group
         if group.mode is Mode.AUTOMATIC and self._has_lost_storage(group, ownership.owner):
             left = self._leave(group, Stage.STOPPING, Cause.STORAGE_LOST)
             return replace(left, cause=Cause.STORAGE_LOST, problem=group.problem)
@@ -231,37 +267,71 @@ class FailoverReconciler:
         if group.mode not in (Mode.AUTOMATIC, Mode.SUSPENDED):
             return self._leave(group, Stage.STOPPING, Cause.COMMAND)
         if state is ServiceState.UP and ownership.stage is Stage.STARTING:
-            return replace(group, ownership=replace(ownership, stage=Stage.RUNNING))
+            return replace(group, ownership=replace(ownership, stage=Stage.RUNNING), origin="")
+        if state is ServiceState.STARTING and ownership.stage is Stage.RUNNING:
+            return replace(group, ownership=replace(ownership, stage=Stage.STARTING))
         if group.mode is Mode.SUSPENDED:
             return group
         if state is ServiceState.FAILED:
-            return self._leave(group, Stage.STOPPING, Cause.SERVICE_FAILED, detail or "it failed")
+            detail = group.problem or "it failed"
+            return self._leave(group, Stage.STOPPING, Cause.SERVICE_FAILED, detail)
         if state is ServiceState.UP and self._age_ms(group) >= FAILURES_EXPIRE_MS:
-            group = replace(group, failures=())
-        return self._move_if_wanted(group, self._env.name_of(ownership.owner.node))
+            group = rules.without_failures(group)
+        owner = self._env.name_of(ownership.owner.node)
+        return self._move_if_wanted(group, owner, status.fault if status else "")
 
-    def _move_if_wanted(self, group: Group, owner: str) -> Group:
-        """Begin a planned move, but only if the group has somewhere to go."""
-        progress, nodes = self._progress_of(group), self._ready_nodes(group)
+    def _move_if_wanted(self, group: Group, owner: str, fault: str) -> Group:
+        """Begin a move, but only if the group has somewhere better to go."""
         if group.target == owner:
             return replace(group, target="")
-        if group.target:
-            nodes = {name: node for name, node in nodes.items() if name == group.target}
-        elif rules.is_candidate(self._cluster, group, owner):
-            progress.move = None
-            return group
-        move = progress.move = progress.move or _PlannedMove()
-        self._survey(move, group, set(nodes.values()))
-        if move.survey and move.survey.nodes_with_copy.intersection(nodes.values()):
+        ready = self._ready_nodes(group)
+        unfit = {name: why for name, why in self._unfit(group).items() if name != owner}
+        nodes = {name: ready[name] for name in policy.fit_nodes(ready, unfit) if name != owner}
+        is_drained = not rules.is_candidate(self._cluster, group, owner)
+        is_fault_due = self._is_fault_due(group, fault)
+        if group.target or (is_drained and not group.failed_move):
+            return self._move_as_planned(group, owner, nodes)
+        if not is_fault_due:
+            self._progress_of(group).move = None
+        elif able := self._nodes_with_copy(group, nodes):
+            left = self._leave(group, Stage.STOPPING, Cause.SERVICE_FAILED, fault)
+            best = rules.best_node(left, able, self._states(group), self._env.sites)
+            return replace(left, target=best)
+        if is_drained:
+            return _noting(group, f"it cannot leave {owner}: {group.failed_move}")
+        return _noting(group, "; ".join(unfit.values()))
+
+    def _is_fault_due(self, group: Group, fault: str) -> bool:
+        progress, now_ms = self._progress_of(group), self._env.now_ms
+        if not fault:
+            progress.fault_since_ms = None
+            return False
+        if progress.fault_since_ms is None:
+            progress.fault_since_ms = now_ms
+        return policy.moves_for_fault(group, now_ms - progress.fault_since_ms, self._env.timing)
+
+    def _move_as_planned(self, group: Group, owner: str, nodes: dict[str, Incarnation]) -> Group:
+        nodes = {name: node for name, node in nodes.items() if group.target in ("", name)}
+        if self._nodes_with_copy(group, nodes):
             cause = Cause.COMMAND if group.target else Cause.DRAINED
-            return self._leave(group, Stage.STOPPING, cause)
-        is_undecided = not move.has_failed if nodes else self._awaits_nodes(group)
+            return replace(self._leave(group, Stage.STOPPING, cause), origin=owner)
+        move = self._progress_of(group).move
+        is_undecided = not (move and move.has_failed) if nodes else self._awaits_nodes(group)
         if is_undecided:
             return group
         if group.target:
-            return replace(group, target="")
+            return _noting(replace(group, target=""), self._unfit(group).get(group.target, ""))
         cause_text = "no other candidate is ready and reaches its disks"
-        return replace(group, problem=f"it cannot leave {owner}: {cause_text}")
+        return _noting(group, f"it cannot leave {owner}: {cause_text}")
+
+    def _nodes_with_copy(
+        self, group: Group, nodes: dict[str, Incarnation]
+    ) -> dict[str, Incarnation]:
+        progress = self._progress_of(group)
+        move = progress.move = progress.move or _PlannedMove()
+        self._survey(move, group, set(nodes.values()))
+        able = move.survey.nodes_with_copy if move.survey else ()
+        return {name: node for name, node in nodes.items() if node in able}
 
     def _survey(self, move: _PlannedMove, group: Group, nodes: set[Incarnation]) -> None:
         if move.survey is None and nodes and self._env.now_ms >= move.next_survey_ms:
@@ -284,16 +354,24 @@ class FailoverReconciler:
         """Move on to `stage`. A group that is already stopping keeps its first cause."""
         ownership = group.ownership
         assert ownership is not None
-        group = replace(group, ownership=replace(ownership, stage=stage), problem="")
+        group = replace(group, ownership=replace(ownership, stage=stage))
+        group = replace(group, problem="", has_fault=False, step="", failed_move="")
         if ownership.stage is Stage.STOPPING:
             return group
         name = self._env.name_of(ownership.owner.node)
         if failure:
-            failures = (*group.failures, model.Failure(name, rules.clipped(failure)))
-            group = replace(group, failures=failures[-model.FAILURES_MAX :])
+            group = policy.with_failure(group, name, failure)
         return replace(group, cause=cause, former_owner=name)
 
 
-def _released(group: Group) -> Group:
-    gives_up = group.mode is Mode.AUTOMATIC and len(group.failures) >= model.FAILURES_MAX
-    return replace(group, ownership=None, mode=Mode.FAILED if gives_up else group.mode, problem="")
+def _status_in(report: ServiceReport | None, group: ArrayId, epoch: int) -> ServiceStatus | None:
+    statuses = report.statuses if report else ()
+    return next((one for one in statuses if (one.group, one.epoch) == (group, epoch)), None)
+
+
+def _noting(group: Group, obstacle: str) -> Group:
+    """Record why the group cannot move, unless its own start or fault matters more."""
+    is_running = group.ownership is not None and group.ownership.stage is Stage.RUNNING
+    if obstacle and is_running and not group.has_fault:
+        return replace(group, problem=rules.clipped(obstacle))
+    return group

@@ -1,0 +1,134 @@
+"""When a failover group tries again, moves for a fault, or goes back after a failed move."""
+
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+from typing import Final
+
+from mdcluster.core.model import _failover as model
+from mdcluster.core.model._failover import Cause, Group, Mode, ServiceState, ServiceStatus
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.rules._failover import clipped, is_candidate
+from mdcluster.core.timing import Timing
+
+FEATURE_LEVEL: Final = 8
+TRIES_MAX: Final = 32
+"""With the default timings, the pauses between this many tries exceed a quarter of an hour."""
+
+# These times are multiples of `retry_max_ms`.
+_PAUSES: Final = (0, 0, 2, 8, 16)  # by the number of failures
+_FAULT_GRACE: Final = 2  # A link may be renegotiated, and other nodes may be about to lose theirs.
+_RELEASE_LIMIT: Final = 5
+
+
+def at_level(group: Group, level: int) -> Group:
+    """Return the group without the facts that a cluster of this feature level cannot store."""
+    if level >= FEATURE_LEVEL:
+        return group
+    return replace(
+        group, earlier_failures=0, step="", has_fault=False, origin="", failed_move="", readonly=()
+    )
+
+
+# --- failures --------------------------------------------------------------------------------
+
+
+def with_failure(group: Group, node: str, detail: str) -> Group:
+    failures = (*group.failures, model.Failure(node, clipped(detail)))[-model.FAILURES_MAX :]
+    earlier = group.failure_count + 1 - len(failures)
+    return replace(group, failures=failures, earlier_failures=earlier)
+
+
+def pause_ms(group: Group, timing: Timing) -> int:
+    """Return how long a group without an owner waits for its next try."""
+    if group.target or group.cause not in (Cause.SERVICE_FAILED, Cause.STORAGE_LOST):
+        return 0
+    return timing.retry_max_ms * _PAUSES[min(group.failure_count, len(_PAUSES) - 1)]
+
+
+def gives_up(group: Group, level: int) -> bool:
+    limit = TRIES_MAX if level >= FEATURE_LEVEL else model.FAILURES_MAX
+    return group.mode is Mode.AUTOMATIC and group.failure_count >= limit
+
+
+def released(group: Group, level: int) -> Group:
+    """Return the group once no node has its arrays."""
+    mode = Mode.FAILED if gives_up(group, level) else group.mode
+    return replace(group, ownership=None, mode=mode, problem="", restarts=0)
+
+
+# --- the owner's state -----------------------------------------------------------------------
+
+
+def with_status(group: Group, status: ServiceStatus) -> Group:
+    is_troubled = status.state in (ServiceState.FAILED, ServiceState.STUCK)
+    problem = status.detail if is_troubled else status.fault
+    if status.state is ServiceState.STOPPING:
+        problem = ""
+    step = status.step if status.state is ServiceState.STARTING and not problem else ""
+    return replace(group, problem=clipped(problem), has_fault=bool(problem), step=clipped(step))
+
+
+def with_readonly(group: Group, states: Iterable[ArrayState]) -> Group:
+    """Remember which arrays are read-only, since an array forgets that when it is deactivated."""
+    if group.mode not in (Mode.AUTOMATIC, Mode.SUSPENDED):
+        return group
+    return replace(group, readonly=tuple(at for at, state in enumerate(states) if state.readonly))
+
+
+def moves_for_fault(group: Group, lasted_ms: int, timing: Timing) -> bool:
+    """Return whether to look for a fit node. A fault that follows the group never stops it."""
+    has_tries = group.failure_count < model.FAILURES_MAX - 1
+    return has_tries and lasted_ms >= _FAULT_GRACE * timing.retry_max_ms
+
+
+def fit_nodes(nodes: Iterable[str], unfit: Collection[str]) -> list[str]:
+    """Return the nodes for whose sake services may be stopped."""
+    return [name for name in nodes if name not in unfit]
+
+
+# --- failed moves ----------------------------------------------------------------------------
+
+
+def abandons_release(group: Group, waited_ms: int, timing: Timing, level: int) -> bool:
+    """Return whether to start the services again on an owner that cannot deactivate an array."""
+    return (
+        level >= FEATURE_LEVEL
+        and group.mode is Mode.AUTOMATIC
+        and group.cause in (Cause.COMMAND, Cause.DRAINED, Cause.SERVICE_FAILED)
+        and not gives_up(group, level)
+        and waited_ms >= _RELEASE_LIMIT * timing.retry_max_ms
+    )
+
+
+def sent_back(group: Group, why: str) -> Group:
+    """Return the group without an owner, and bound for the node that still has an array."""
+    group = replace(group, ownership=None, target="", problem="", restarts=group.restarts + 1)
+    return replace(group, origin=group.former_owner, failed_move=clipped(why))
+
+
+def eligible_nodes(
+    cluster: ClusterState, group: Group, ready: Collection[str], refused: Collection[str] = ()
+) -> list[str]:
+    """Return the `ready` nodes that may start the group. `refused` could not activate its arrays.
+
+    The node that a move has left is the last resort, even if it is drained.
+    """
+    nodes = [name for name in ready if is_candidate(cluster, group, name)]
+    tried = {*refused, *(failure.node for failure in group.failures)}
+    is_last_resort = tried.issuperset(nodes) or group.failure_count >= model.FAILURES_MAX
+    is_usable = group.origin in ready and cluster.voter_named(group.origin) is not None
+    if is_usable and group.origin not in nodes and (group.failed_move or is_last_resort):
+        nodes.append(group.origin)
+    return nodes
+
+
+def why_move_failed(cluster: ClusterState, group: Group, new_owner: str) -> str:
+    """Return `Group.failed_move` for a group that is about to start on `new_owner`."""
+    if new_owner != group.origin:
+        return ""
+    if group.failed_move or is_candidate(cluster, group, new_owner):
+        return group.failed_move
+    if group.cause is Cause.SERVICE_FAILED and group.failures:
+        return clipped(f"on {group.failures[-1].node}, {group.failures[-1].detail}")
+    return group.problem or "no other candidate could take it"

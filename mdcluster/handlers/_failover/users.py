@@ -1,0 +1,27 @@
+"""The search for other users of a group's mounts and arrays, before a planned move."""
+
+import logging
+from typing import Final
+
+from mdcluster.core.model._failover import Group, Mode, Stage
+from mdcluster.errors import MdclusterError
+from mdcluster.runtime.remote import RemoteCalls
+
+log = logging.getLogger(__name__)
+
+_TIMEOUT_S: Final = 12.0
+_NAMED_MAX: Final = 8
+
+
+async def other_users(calls: RemoteCalls, group: Group) -> list[str]:
+    """Return the users that the owner finds. A silent or older owner does not prevent a move."""
+    ownership = group.ownership
+    if not ownership or ownership.stage is not Stage.RUNNING or group.mode is not Mode.AUTOMATIC:
+        return []
+    try:
+        users = await calls.call(ownership.owner.node, "failover_users", group.key, _TIMEOUT_S)
+    except MdclusterError as error:
+        log.warning("cannot ask the owner of a failover for its other users: %s", error)
+        return []
+    more = len(users) - _NAMED_MAX
+    return [*users[:_NAMED_MAX], f"and {more} more"] if more > 0 else list(users)
