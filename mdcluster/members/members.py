@@ -70,7 +70,7 @@ class MemberDisks:
         self.md_raises_block_size = md_raises_block_size
         self.workers = Workers()
         self.registry = DeviceRegistry(
-            patterns, self.workers, timing.probe_deadline_ms, in_use, path_cache
+            patterns, self.workers, timing.probe_deadline_ms, in_use, path_cache, self._is_written
         )
         self.forks = ForkDetector(self.registry, self.workers, timing.probe_deadline_ms, entries)
         self.leave_records = LeaveRecordStore(self.registry.path_of)
@@ -97,6 +97,9 @@ class MemberDisks:
         self._writer = MemberWriter(disks, self._claims, self._membership)
         self._verifier = Verifier(disks, self._claims, self._membership)
         self._eraser = Eraser(disks, self._claims, self._membership)
+
+    def _is_written(self, device: DeviceId) -> bool:
+        return any(state.member(device) in state.writable for state in self.arrays())
 
     @property
     def paths(self) -> dict[DeviceId, str]:

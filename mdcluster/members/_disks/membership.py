@@ -149,8 +149,9 @@ class Membership:
         """Find the member among disks with its UUID, and tell the registry."""
         disks, registry, device = self._disks, self._disks.registry, member.device
         is_being_added = any(seen.device_id_in_nonce == device for seen in same)  # in a claim round
-        has_data = member in state.writable and member.role >= 0
-        if not (self._call and has_data) or is_being_added or device in disks.in_use_by(state.uuid):
+        # Nodes that open different disks for a spare would read an unrecovered one later.
+        is_open = member in state.writable and (member.role >= 0 or bool(state.running))
+        if not (self._call and is_open) or is_being_added or device in disks.in_use_by(state.uuid):
             return twins.Answer()
         used = [seen for seen in same if users_of(seen) and self._is_current(state, member, seen)]
         nodes = twins.nodes_to_ask(state, [x for seen in used for x in users_of(seen)], disks.me)

@@ -15,6 +15,7 @@ from mdcluster.core.model.ids import (
     DeviceId,
 )
 from mdcluster.core.model.reasons import Reason
+from mdcluster.core.rules._copies import twins
 from mdcluster.errors import MdclusterError
 from mdcluster.members import errors
 from mdcluster.members._disks.access import DiskAccess
@@ -128,8 +129,13 @@ class Verifier:
 
     async def _clone_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
         entry = self._disks.entries().get(seen.array or "")
-        state = entry.state if entry and not claim.nonce else None
-        if isinstance(state, ArrayState) and (member := state.member(claim.device)):
+        state = entry.state if entry else None
+        if not isinstance(state, ArrayState):
+            return ""
+        if claim.nonce:
+            is_clone = seen.device == claim.device and self._disks.registry.is_known_clone(seen)
+            return twins.re_add_refusal(state, claim.device, seen.path) if is_clone else ""
+        if member := state.member(claim.device):
             try:
                 await self._membership.refuse_clone(state, member, seen)
             except MdclusterError as error:

@@ -50,7 +50,7 @@ class DeviceRegistry:
 
     `patterns` is the `[driver] members` setting, and `path_cache` is a file of last known paths.
     `disks_in_use` returns the members that md has open. A cloned disk is never mistaken for such a
-    member, even if the original is unreadable or gone.
+    member, even if the original is unreadable or gone. `is_written` is false for a failed member.
     """
 
     def __init__(
@@ -60,7 +60,9 @@ class DeviceRegistry:
         scan_deadline_ms: int,
         disks_in_use: Callable[[], Mapping[DeviceId, DiskIdentity]] = dict,
         path_cache: Path | None = None,
+        is_written: Callable[[DeviceId], bool] = lambda _: True,
     ) -> None:
+        self._is_written = is_written
         self._path_cache = path_cache
         self._patterns = tuple(patterns)
         self._workers = workers
@@ -317,7 +319,8 @@ class DeviceRegistry:
         """Note the disks beside a member, so that none takes its place when its path is lost."""
         for device, same in seen.items():
             others = [one for one in same if one.identity != members.get(device)]
-            if len(others) < len(same):
+            # A copy that is made of a failed member lacks none of its writes.
+            if len(others) < len(same) and (not others or self._is_written(device)):
                 self._clones = {image for image in self._clones if image[0] != device}
                 self._clones.update(map(_image_of, others))
 

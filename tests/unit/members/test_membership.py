@@ -2,11 +2,13 @@
 
 import asyncio
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model.changes import DeviceClaim, StopArray
+from mdcluster.core.model.array import MemberState
+from mdcluster.core.model.changes import DeviceClaim, FailMember, RemoveMember, StopArray
 from mdcluster.core.rules._copies.erasing import at_path_only
 from mdcluster.core.rules._copies.twins import Clone, Original
 from mdcluster.core.rules._copies.verdicts import OnlyClone, Unreachable
@@ -102,6 +104,13 @@ async def test_nothing_is_written_to_a_clone_and_the_member_is_found_again(pair,
     assert pair.clone.read_bytes() == before
 
 
+async def test_a_spares_clone_gets_no_commit_and_is_not_opened(pair):
+    spare = replace(pair.state.member(DEVICE), role=-1, state=MemberState.SPARE)
+    assert await pair.commit(pair.writer, pair.state.with_member(spare)) == {DEVICE: OnlyClone}
+    found = await pair.writer.members.prepare([DeviceClaim(DEVICE, "", b"")])
+    assert "is a clone" in dict(found.missing)[DEVICE]
+
+
 async def test_the_owner_answers_until_its_disks_record_the_stop(pair):
     pair.owner.runs_array, stopped = False, kit.state_after(pair.state, StopArray(ARRAY))
     assert await pair.commit(pair.writer, stopped) == {DEVICE: OnlyClone}
@@ -152,6 +161,24 @@ async def test_a_returning_disk_displaces_its_substitute_unless_that_got_a_commi
     pair.member.write_bytes(contents)
     await disks.registry.scan_if_disks_changed()
     assert disks.paths[DEVICE] == str(pair.clone if has_moved else pair.member)
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+@pytest.mark.parametrize("is_older", [False, True])
+async def test_a_clone_from_before_the_failure_is_not_re_added(pair, is_older, is_removed):
+    disks, clone = pair.owner.members, pair.clone.rename(pair.luns / "s")
+    if is_older:
+        await disks.present()
+    out = FailMember(ARRAY, DEVICE, ""), RemoveMember(ARRAY, DEVICE)
+    pair.owner.set_entry(kit.entry(kit.state_after(pair.state, *out[: 1 + is_removed]), 4))
+    await disks.present()
+    pair.owner.runs_array = False
+    (pair.luns / "a").unlink()
+    _, ((_, nonce),) = await disks.write_nonces(
+        2, ARRAY, [kit.new_member(str(clone), 0, -1)], False
+    )
+    found = await disks.prepare([DeviceClaim(DEVICE, "", nonce)])
+    assert ["is a clone" in why for _, why in found.missing] == [True] * is_older
 
 
 async def test_mark_format_1_is_unchanged(pair):

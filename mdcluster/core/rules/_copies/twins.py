@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, assert_never
 
 from mdcluster.core.model.array import ArrayState, Member
+from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import CommitVersion, DeviceId, NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules._copies.verdicts import OnlyClone
@@ -100,6 +101,17 @@ def _member_among(disks: Sequence[Sighting], answer: Answer) -> Sighting | None:
     known = [one for one in disks if one.is_known] or disks
     found = [one for one in known if one.version == newest and not one.is_outdated]
     return found[0] if len(found) == 1 else None
+
+
+def re_add_refusal(state: ArrayState, device: DeviceId, path: str) -> str:
+    """Refuse a known clone of a failed member. The bitmaps lack the writes since it was taken."""
+    member = state.member(device) or state.removed_member(device)
+    if member is None or member in state.writable:
+        return ""
+    removal = ("--remove", device) if member in state.members else ()
+    cause = f"{path} is a clone from before the member failed, and may lack its last writes"
+    cure = mdcadm(state.name, *removal, "--add-spare", path)
+    return Reason(Code.CONFLICT, cause, Hint("to overwrite it by a full recovery, run ", cure))
 
 
 def naming_refusal(path: str, twin: Twin | None) -> Reason | None:
