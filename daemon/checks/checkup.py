@@ -22,6 +22,7 @@ from mdcluster.control.checkup import Finding, MemberPaths, PowerStatus, Topic, 
 from mdcluster.core.model import _syncs
 from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
 from mdcluster.core.model.cures import DEVICE, mdcadm
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.view import NodeView
 from mdcluster.daemon.checks._advice import daemon_advice, takeover_advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
@@ -182,10 +183,13 @@ def _array_findings(state: ArrayState) -> Iterator[Finding]:
     name, check = state.name, state.last_check
     counted = check.mismatched_sectors if check and check.kind is SyncKind.CHECK else 0
     if differing := counted or sum(x.hi_sectors - x.lo_sectors for x in state.mismatches):
-        cure = mdcadm("--action=repair", name)
+        cure, kept = mdcadm("--action=repair", name), "the majority or the first copy"
+        if trusted := next((x for x in Copies(state) if x.is_trusted and x.is_usable), None):
+            cure = mdcadm("--action=repair", f"--trust={trusted.device}", name)
+            kept = f"the data of the trusted member {trusted.member.number}"
         sectors = plural(differing, "sector")
         text = f"{name}: its copies differ in {sectors}; run {cure}"
-        yield from warnings(Topic.HEALTH, f"{text}, which keeps the majority or the first copy")
+        yield from warnings(Topic.HEALTH, f"{text}, which keeps {kept}")
     faulty = (m for m in state.members if m.state is MemberState.FAULTY)
     for member in faulty if not state.degraded else ():
         cure = mdcadm(name, "--remove", str(member.number), "--add", DEVICE)

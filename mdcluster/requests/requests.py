@@ -16,6 +16,7 @@ from mdcluster.core.model.changes import (
     FailMember,
     ForgetArray,
     ReAddMember,
+    ReleaseArray,
     RemoveMember,
 )
 from mdcluster.core.model.cures import Hint, mdcadm
@@ -140,7 +141,9 @@ class RequestBuilder:
     def _with_loss_warning(self, request: ChangeRequest) -> ChangeRequest:
         array = getattr(request.change, "array", None)
         state = next((state for state in self._array_states() if state.uuid == array), None)
-        warning = state and data_loss.loss_warning(state, request.change)
+        warning = data_loss.loss_warning(state, request.change) if state else ""
+        if state and isinstance(request.change, ReleaseArray):
+            warning = "; ".join(filter(None, (warning, survivors.release_warning(Copies(state)))))
         return replace(request, warning=warning) if warning else request
 
     async def _refuse_larger_blocks(

@@ -5,11 +5,12 @@ from dataclasses import replace
 from typing import Final
 
 from mdcluster.control.arrays import SyncKindName, UnfinishedInfo, UnfinishedState, WaitInfo
-from mdcluster.core.model._syncs import FEATURE_LEVEL, Scrub, ScrubPhase
+from mdcluster.core.model._syncs import FEATURE_LEVEL, LastingTrust, Scrub, ScrubPhase
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.cures import Cure, Hint, mdcadm
 from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules._copies.records import trusted_number
 from mdcluster.core.rules.geometry import may_scrub, needs_sync, sync_end_sectors
 from mdcluster.core.rules.hints import absent_members_text, with_syncs_allowed
 from mdcluster.core.rules.sync import _scrubs
@@ -53,7 +54,21 @@ def is_pending(state: ArrayState) -> bool:
     return bool(state.scrub) and _scrubs.is_due(replace(state, readonly=False, paused_since_s=0))
 
 
+def _trust_wait(state: ArrayState, trust: LastingTrust) -> WaitInfo:
+    reason = f"member {trust.number} stays trusted, so reads and syncs take its data"
+    if trust.is_withdrawn:
+        ends = Hint("the resync or the repair after a crash is complete")
+    elif state.scrub and state.scrub.is_open:
+        ends = Hint("the check finds all copies equal, or you start another repair")
+    else:
+        cancel = mdcadm("--action=idle", state.name)
+        ends = Hint("a repair with --trust reaches all members, or you dismiss it with ", cancel)
+    return WaitInfo(state.name, reason, 0, WaitCause.UNFINISHED.value, (), ends)
+
+
 def waits(state: ArrayState) -> Iterator[WaitInfo]:
+    if state.lasting_trust:
+        yield _trust_wait(state, state.lasting_trust)
     if (found := info(state)) is None:
         return
     cause, cancel = WaitCause.UNFINISHED, mdcadm("--action=idle", state.name)
@@ -77,6 +92,10 @@ def _commands_to_continue(state: ArrayState) -> Cure:
 
 
 def differences(before: ArrayState, after: ArrayState) -> Iterator[str]:
+    if after.lasting_trust and not before.lasting_trust:
+        yield f"member {after.lasting_trust.number} stays trusted"
+    elif before.lasting_trust and trusted_number(after) is None:
+        yield f"member {before.lasting_trust.number} is no longer trusted"
     was, now = info(before), info(after)
     if now and (was is None or was.state is not now.state):
         yield f"the {now.text}"

@@ -99,6 +99,8 @@ def entry_state(x: ArrayState | ClusterState) -> list[str]:
     idle = "released" if x.released else "stopped"
     out = [members, f"runs on {incarnations(x.running)}" if x.active else idle]
     out += ["read-only"] * x.readonly + ["paused"] * (x.paused_since_s > 0)
+    if x.lasting_trust:
+        out.append(f"member {x.lasting_trust.number} stays trusted")
     if x.scrub and not _scrubs.running(x):
         kind, phase = _scrubs.kind_of(x.scrub), x.scrub.phase.name.lower()
         out.append(f"{kind} at {x.scrub.position_sectors // 2048}M: {phase}")

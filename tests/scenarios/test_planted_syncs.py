@@ -8,7 +8,7 @@ from mdcluster.core.leader.sync import runner
 from mdcluster.core.leader.sync.job import SyncJob
 from mdcluster.core.local import _refresh_requests
 from mdcluster.core.rules import geometry
-from mdcluster.core.rules.sync import _scrubs
+from mdcluster.core.rules.sync import _scrubs, _trust
 from tests.scenarios.planted import assert_caught
 
 _CONTENDER = SyncJob.contender.fget
@@ -18,8 +18,8 @@ BUGS = {
     "a repair trusts a recovered member": (_scrubs, "_hazard", lambda *_: None, "repair-continues"),
     "trust ends with a replacement": (
         _scrubs,
-        "_with_trust_in_replacement",
-        lambda scrub, *_: scrub,
+        "successor_number",
+        lambda number, *_: number,
         "trust-follows-replacement",
     ),
     "trust ends before a crash is repaired": (
@@ -27,6 +27,13 @@ BUGS = {
         "sync_sources",
         geometry.resync_sources,
         "repair-continues-after-crash",
+    ),
+    "a check ends trust": (_trust, "_are_copies_equal", lambda *_: True, "trust-outlasts-repair"),
+    "a cancellation moves reads before a crash is repaired": (
+        _trust,
+        "_may_have_torn_writes",
+        lambda _: False,
+        "trust-outlasts-repair",
     ),
     "a majority survives a resync": (
         _scrubs,

@@ -3,7 +3,7 @@
 from uuid import UUID
 
 from mdcluster.control.verbs import PROPOSAL_MAX_BYTES
-from mdcluster.core.model._syncs import Scrub, ScrubPhase
+from mdcluster.core.model._syncs import LastingTrust, Scrub, ScrubPhase
 from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState, Mismatch
 from mdcluster.core.model.ids import (
     MEMBERS_MAX,
@@ -71,7 +71,19 @@ def array(number: int) -> ArrayState:
         set_name="n" * 32,
         suspect_ranges=spans(SUSPECT_RANGES_MAX),
         unreadable=spans(UNREADABLE_RANGES_MAX),
-        scrub=Scrub(True, SECTORS, 1 << 31, MEMBERS_MAX, 1000, True, 1 << 31, ScrubPhase.OVERRULED),
+        scrub=Scrub(
+            True,
+            SECTORS,
+            1 << 31,
+            MEMBERS_MAX,
+            1000,
+            True,
+            1 << 31,
+            ScrubPhase.OVERRULED,
+            True,
+            SECTORS,
+        ),
+        lasting_trust=LastingTrust(1000, SECTORS, True),
         mismatches=tuple(
             Mismatch(*span, ((DEVICE_NUMBERS_MAX - 1,),) * (MEMBER_NUMBERS_MAX // MISMATCHES_MAX))
             for span in spans(MISMATCHES_MAX)

@@ -48,7 +48,7 @@ class CheckRun:
             if not (busy := self._syncing_array()):
                 break
             self._wait(busy)
-        if _has_open_repair(self._detail(name)):  # A check would cancel it, and end its trust.
+        if _has_open_repair(self._detail(name)):  # A check would cancel it.
             return "failed", "not checked: a repair is unfinished; see mdcadm --why"
         started_s = 0 if resumes else int(time.time())
         args = ActionArgs(new_proposal_id(), name, SyncActionName.CHECK)

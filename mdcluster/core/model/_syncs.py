@@ -4,7 +4,10 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar, Final
 
+from mdcluster.core.model.features import added
+
 FEATURE_LEVEL: Final = 7
+TRUST_FEATURE_LEVEL: Final = 8
 
 
 class ScrubPhase(StrEnum):
@@ -31,6 +34,7 @@ class Scrub:
     until_s: int = 0  # the Unix time at which it is to be postponed; 0 for never
     phase: ScrubPhase = ScrubPhase.DUE
     resumed: bool = False
+    original_size_sectors: int = added(0, since=8)  # the size before a resize; 0 if there was none
 
     @property
     def is_open(self) -> bool:
@@ -40,3 +44,13 @@ class Scrub:
         """A trusted member that has left is still the best copy when it returns."""
         lasts = self.is_open or self.phase is ScrubPhase.TRUSTED_LEFT
         return lasts and self.trusted_number == number
+
+
+@dataclass(frozen=True, slots=True)
+class LastingTrust:
+    """The trust of a repair that has ended while copies may still differ (`sync/_trust.py`)."""
+
+    SINCE: ClassVar[int] = TRUST_FEATURE_LEVEL
+    number: int  # the trusted member's
+    size_sectors: int  # Space that a later growth adds has no disputed data.
+    is_withdrawn: bool = False  # It ends with the syncs that follow a crash.

@@ -224,6 +224,7 @@ class ArrayState:
     kept_stopped: bool = added(False, since=5)  # --stop also forbids starting it just to sync
     mismatches: tuple[Mismatch, ...] = added((), since=6)  # found by a check, and not yet repaired
     scrub: _syncs.Scrub | None = added(None, since=7)
+    lasting_trust: _syncs.LastingTrust | None = added(None, since=8)
 
     def is_snapshot_member(self, device: DeviceId) -> bool:
         return self.snapshot is not None and self.snapshot.device == device

@@ -61,7 +61,14 @@ from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.replacement import promote_replacement, replacement_for
 from mdcluster.core.rules.reshape import compact_roles, complete_resize, set_raid_disks, set_size
 from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX, SLOTS_MAX, validate
-from mdcluster.core.rules.sync import _scrubs, bad_sectors, crash_repair, mismatches, unowned
+from mdcluster.core.rules.sync import (
+    _scrubs,
+    _trust,
+    bad_sectors,
+    crash_repair,
+    mismatches,
+    unowned,
+)
 from mdcluster.core.rules.sync.operations import (
     begin_sync,
     cancel_scrub,
@@ -136,6 +143,7 @@ def apply_change(
     if result is state:
         return state
     result = _scrubs.follow(state, _apply_consequences(result, level), change, level)
+    result = _trust.follow(state, result, change, level)
     if problems := validate(result):
         return Refused(f"{result.name}: {INVALID_STATE_MESSAGE}: {'; '.join(problems)}")
     return replace(result, updated_s=now_s) if now_s else result

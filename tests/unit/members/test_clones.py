@@ -146,6 +146,27 @@ def test_an_import_takes_the_member_that_an_unfinished_repair_trusts():
     assert ([one.path for one in plan.sources], plan.are_equal) == (["b"], False)
 
 
+@pytest.mark.parametrize(("count", "trusted"), [(n, x) for n in (3, 5) for x in range(n)])
+def test_the_resync_of_an_odd_raid10_does_not_overwrite_the_trusted_snapshot(count, trusted):
+    paths = "abcde"[:count]
+    create = kit.create_request(*paths, level=10, raid_disks=count, clean=True)
+    state = replace(kit.state_after(None, create), scrub=unfinished_repair(trusted))
+    rows = zip(paths, Copies(state), strict=True)
+    images = [importing.Image(path, NEW, state, copy) for path, copy in rows]
+    sources = importing.plan_import(images).sources
+    assert images[trusted] in sources and images[trusted - 1] not in sources
+    del images[trusted - 2]
+    assert "that a repair trusts" in importing.plan_import(images).risks[0]
+
+
+async def test_a_release_warns_of_a_distrusted_member(tmp_path):
+    host, state, _ = await mirror(tmp_path)
+    host.set_entry(kit.entry(replace(state, scrub=unfinished_repair(1)), 3))
+    builder = RequestBuilder(host.members, lambda: view(*host.members.arrays()))
+    (request,) = await builder.build_changes(Verb.RELEASE, verbs.ARGS[Verb.RELEASE]("p", "data"))
+    assert "without raid device 0" in request.warning
+
+
 async def test_the_advice_after_wipefs_is_accepted(tmp_path):
     host, state, paths = await mirror(tmp_path)
     host.set_entry(kit.entry(replace(kit.state_after(state, StopArray(ARRAY)), exclusive=True)))

@@ -42,7 +42,6 @@ def test_a_vote_for_the_largest_cluster_can_be_given() -> None:
     state = replace(
         state,
         sync=sync,
-        scrub=replace(state.scrub, resumed=True),
         last_check=CheckResult(SyncKind.REPAIR, 1 << 31, SECTORS),
         mismatched_sectors=SECTORS,
         # The arrays of the first part have all the members that a cluster may have.

@@ -194,9 +194,11 @@ class Scene(Steps):
         return done
 
     def scrub(self, action, **args):
-        """Send `--action`, which cancels an earlier one and the trust that it has named."""
+        """Send `--action`, which cancels an earlier one. Only a check keeps its trust."""
         if done := self.succeeds(Verb.ACTION, action=action, **args):
             self.owes_scrub = action != "idle"
+            if action == "check" and self.trusted:
+                return done
             if not self.is_damage_listed:
                 self.forget_damage()
             elif len(self.trusted) < 2:

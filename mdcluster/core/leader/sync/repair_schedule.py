@@ -46,7 +46,7 @@ class RepairScheduler:
         if not enabled and state.repair_sectors is not None:
             return CancelRepair(state.uuid)
         now_ms = self._env.now_ms
-        cancel = CancelScrub(state.uuid, background=state.scrub is not None)
+        cancel = CancelScrub(state.uuid, background=bool(state.scrub or state.lasting_trust))
         interruption = cancel if is_repairing(state) else None
         if self.is_deferred(state.uuid):
             return interruption

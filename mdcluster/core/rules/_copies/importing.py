@@ -5,14 +5,14 @@ commits prove equal data only if the array was stopped and clean. Otherwise as f
 possible supply the data, and the others are recovered from them, so that no read mixes two moments.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules._copies.records import Content, Copies, Copy
-from mdcluster.core.rules.geometry import mirror_sets
+from mdcluster.core.rules.geometry import mirror_sets, ordered_mirror_sets
 
 
 class Image(NamedTuple):
@@ -44,7 +44,9 @@ def plan_import(images: Sequence[Image]) -> ImportPlan | Reason:
         cause = f"the snapshots from the same moment as {newest.path} hold only part of the data"
         return Reason(Code.INVALID, cause, "name snapshots of all members, taken together")
     are_equal = _was_clean(state)
-    for role in () if are_equal else reversed(list(by_role)):
+    overruling = _roles_before_trusted(state, by_role.values())
+    best_first = sorted(by_role, key=overruling.__contains__)
+    for role in () if are_equal else reversed(best_first):
         if _is_complete(state, by_role.keys() - {role}):
             del by_role[role]
     sources = tuple(by_role.values())
@@ -56,6 +58,18 @@ def _rank(image: Image) -> tuple[bool, bool, int]:
     was_resyncing = image.state.resync_sectors is not None
     copy = image.copy
     return not copy.is_trusted, bool(copy.outvoted), copy.member.role if was_resyncing else 0
+
+
+def _roles_before_trusted(state: ArrayState, images: Iterable[Image]) -> set[int]:
+    """Return the roles that the new array's resync would copy over a trusted snapshot.
+
+    Sources mirror each other in a raid10 whose disk count is no multiple of its copies.
+    """
+    trusted = {one.copy.member.role for one in images if one.copy.is_trusted}
+    orders = ordered_mirror_sets(state.level, state.layout, state.raid_disks)
+    return {
+        x for order in orders for role in trusted & {*order} for x in order[: order.index(role)]
+    }
 
 
 def _is_complete(state: ArrayState, roles: set[int]) -> bool:
@@ -76,6 +90,9 @@ def _risks(sources: Sequence[Image], whole: Sequence[Image]) -> Iterator[str]:
     first = sources[0]
     if len(sources) > 1 and first.state.running:
         yield "the array was running, so its stripes match only in snapshots of a consistency group"
+    overruling = _roles_before_trusted(first.state, sources) if _may_differ(first.state) else ()
+    for one in (one for one in sources if one.copy.member.role in overruling):
+        yield f"{one.path} would overwrite a part of the snapshot that a repair trusts"
     for one in (one for one in whole if one not in sources):
         if one.version != first.version:
             yield f"{one.path} is older than {first.path}, and would be overwritten"

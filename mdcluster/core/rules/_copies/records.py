@@ -48,7 +48,7 @@ class Copy:
     unreadable: Ranges
     disputed: Ranges  # a check has found that the copies differ here
     outvoted: Ranges  # the disputed sectors in which more members agree on other data
-    is_trusted: bool  # an unfinished repair keeps this copy's data
+    is_trusted: bool  # `--trust` has chosen this copy's data
 
     @property
     def device(self) -> DeviceId:
@@ -82,7 +82,7 @@ class Copies:
         state = self.state
         is_overwritten = evidence is not None and evidence.finding is Finding.OVERWRITTEN
         lost_votes = (one for one in state.mismatches if _is_outvoted(member, one))
-        stays_trusted = bool(state.scrub and state.scrub.trusts(member.number))
+        stays_trusted = member.number == trusted_number(state)
         return Copy(
             member,
             Content.OVERWRITTEN if is_overwritten else _committed_content(state, member),
@@ -97,11 +97,26 @@ class Copies:
     def unrepaired(self) -> Ranges:
         """The sectors that a repair by command has yet to compare, even if it was abandoned."""
         state, scrub = self.state, self.state.scrub
+        if state.lasting_trust:
+            return self._array_sectors(0, state.lasting_trust.size_sectors)
         if scrub is None or not scrub.repairs or scrub.phase is ScrubPhase.CANCELLED:
             return ()
         if scrub.listed_only:
             return self.disputed
-        return ranges.union([range_to_suspend(state, scrub.position_sectors, state.size_sectors)])
+        end_sectors = scrub.original_size_sectors or state.size_sectors
+        compares_all = scrub.member_count >= state.raid_disks  # An absent member may bring damage.
+        return self._array_sectors(scrub.position_sectors if compares_all else 0, end_sectors)
+
+    def _array_sectors(self, lo_sectors: int, hi_sectors: int) -> Ranges:
+        hi_sectors = min(hi_sectors, self.state.size_sectors)
+        return ranges.union([range_to_suspend(self.state, lo_sectors, hi_sectors)])
+
+    def may_be_trusted(self, member: Member) -> bool:
+        """Return whether the member is trusted, or may be the trusted disk under a new identity."""
+        number = trusted_number(self.state)
+        if number is None or any(one.number == number for one in self.state.members):
+            return member.number == number
+        return not member.bitmap_covered
 
     def __iter__(self) -> Iterator[Copy]:
         return iter(self._by_device.values())
@@ -116,6 +131,15 @@ class Copies:
         others = {one.member.role for one in self if one.is_usable and one.device != device}
         sets = mirror_sets(state.level, state.layout, state.raid_disks)
         return all(others & roles for roles in sets if own & roles)
+
+
+def trusted_number(state: ArrayState) -> int | None:
+    """Return the number of the member that `--trust` has named, even if that member has left."""
+    if state.lasting_trust:
+        return state.lasting_trust.number
+    scrub = state.scrub
+    number = scrub.trusted_number if scrub else None
+    return number if scrub and number is not None and scrub.trusts(number) else None
 
 
 def _committed_content(state: ArrayState, member: Member) -> Content:

@@ -14,6 +14,7 @@ from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._copies.reads import distrusted
 from mdcluster.core.rules._copies.records import Content, Copies
 from mdcluster.core.rules.arrays import last_copy_lost_hint
 from mdcluster.core.rules.geometry import mirror_sets, survives_without
@@ -68,6 +69,17 @@ def erasure_warning(copies: Copies, path: str, present: Container[DeviceId]) -> 
     return (
         f"{path} may be the best surviving copy of {state.name}, whose current members are not "
         "all found here; its data stays on the disk until that is reused"
+    )
+
+
+def release_warning(copies: Copies) -> str:
+    """Warn that plain md knows neither trust nor votes. A refusal would break scripts."""
+    if not (wrong := distrusted(copies)):
+        return ""
+    roles = sorted(one.member.role for one in copies if one.device in wrong)
+    return (
+        f"{copies.state.name} has unrepaired damage, which plain md may read and copy; assemble it "
+        f"without raid device {', '.join(map(str, roles))}, or adopt and repair it"
     )
 
 

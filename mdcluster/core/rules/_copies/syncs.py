@@ -14,7 +14,7 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from mdcluster.core.model import ranges
-from mdcluster.core.model.array import ArrayState, Member, RepairPolicy, SyncKind
+from mdcluster.core.model.array import ArrayState, Member, MemberState, RepairPolicy, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.rules._copies.permits import Permit
@@ -78,7 +78,9 @@ class SyncRules:
         assert self.copies is not None
         state = self.copies.state
         sets = mirror_sets(state.level, state.layout, state.raid_disks)
-        return not self._recovers_trusted(state) and all(len(roles) <= 2 for roles in sets)
+        targets = (m for m in state.members if m.state is MemberState.RECOVERING)
+        is_at_risk = any(map(self.copies.may_be_trusted, targets))
+        return not is_at_risk and all(len(roles) <= 2 for roles in sets)
 
     def _recovers_trusted(self, state: ArrayState) -> bool:
         return any(self._is_trusted(m) for m in state.writable if m not in state.in_sync)
@@ -96,7 +98,7 @@ class SyncRules:
 
     def worth_saving(self, target: Member) -> Ranges:
         """Return where a recovering member's data may be the best, rather than just outdated."""
-        return self.disputed if self._is_trusted(target) else self._listed
+        return self.disputed if self.copies and self.copies.may_be_trusted(target) else self._listed
 
     @cached_property
     def _listed(self) -> Ranges:

@@ -13,7 +13,7 @@ Either the work is completed, or `ArrayState.scrub` records why it is not.
 
 from dataclasses import replace
 
-from mdcluster.core.model._syncs import FEATURE_LEVEL, Scrub, ScrubPhase
+from mdcluster.core.model._syncs import FEATURE_LEVEL, TRUST_FEATURE_LEVEL, Scrub, ScrubPhase
 from mdcluster.core.model.array import (
     SCRUB_KINDS,
     ActiveSync,
@@ -29,6 +29,7 @@ from mdcluster.core.model.changes import (
     CancelScrub,
     EndSync,
     SetCheckWindow,
+    SetSize,
 )
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules import geometry
@@ -124,6 +125,9 @@ def follow(
 ) -> ArrayState:
     """Return `after` with the request as this change leaves it."""
     scrub = _next_request(before, after, change) if before and level >= FEATURE_LEVEL else None
+    if before and scrub and isinstance(change, SetSize) and level >= TRUST_FEATURE_LEVEL:
+        size_sectors = scrub.original_size_sectors or before.size_sectors
+        scrub = replace(scrub, original_size_sectors=size_sectors)
     return after if scrub == after.scrub else replace(after, scrub=scrub)
 
 
@@ -136,8 +140,8 @@ def _next_request(before: ArrayState, after: ArrayState, change: ArrayChange) ->
     if isinstance(change, AdoptArray):
         return _request_of_kept_half(before.scrub, after)
     scrub = after.scrub or request_of(before)
-    if scrub and isinstance(change, EndSync):
-        scrub = _with_trust_in_replacement(scrub, before, after)
+    if scrub and scrub.trusted_number is not None and isinstance(change, EndSync):
+        scrub = replace(scrub, trusted_number=successor_number(scrub.trusted_number, before, after))
     if scrub is None or not scrub.is_open:
         return scrub
     if sync:
@@ -159,10 +163,10 @@ def _request_of_kept_half(dropped: Scrub | None, half: ArrayState) -> Scrub | No
     return replace(dropped, position_sectors=position, phase=ScrubPhase.MEMBERS_CHANGED)
 
 
-def _with_trust_in_replacement(scrub: Scrub, before: ArrayState, after: ArrayState) -> Scrub:
-    role = old.role if (old := _trusted_member(before, scrub)) else None
-    new = next((member for member in after.in_sync if member.role == role), None)
-    return replace(scrub, trusted_number=new.number) if new else scrub
+def successor_number(number: int, before: ArrayState, after: ArrayState) -> int:
+    """Return the number of the member's replacement if that has just taken over, else its own."""
+    role = next((member.role for member in before.in_sync if member.number == number), None)
+    return next((member.number for member in after.in_sync if member.role == role), number)
 
 
 def _hazard(scrub: Scrub, before: ArrayState, after: ArrayState) -> ScrubPhase | None:

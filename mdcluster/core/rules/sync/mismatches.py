@@ -46,7 +46,10 @@ def advance(state: ArrayState, position_sectors: int, found: Iterable[Mismatch])
     if sync.background and position_sectors < geometry.sync_end_sectors(state):
         return state  # The list decides which member is read, until the copies are equal again.
     ahead = _within(state.mismatches, _passed_sectors(state, position_sectors), _ALL_SECTORS)
-    found = found if sync.kind is SyncKind.CHECK else ()
+    if sync.kind is SyncKind.REPAIR:
+        # An entry behind the repair was kept for an absent member, which may have returned since.
+        behind_sectors = 0 if sync.background else _passed_sectors(state, sync.position_sectors)
+        found = _within(state.mismatches, 0, behind_sectors)
     listed = dict.fromkeys((*found, *ahead, *_of_absent_members(state)))
     return replace(state, mismatches=merged(listed))
 

@@ -34,7 +34,7 @@ from mdcluster.core.rules.geometry import (
 from mdcluster.core.rules.hints import restore_mirror_hint, wait_for_sync_hint
 from mdcluster.core.rules.replacement import fail_replaced_member
 from mdcluster.core.rules.statecheck import MISMATCHED_SECTORS_MAX
-from mdcluster.core.rules.sync import _scrubs, bad_sectors, mismatches
+from mdcluster.core.rules.sync import _scrubs, _trust, bad_sectors, mismatches
 from mdcluster.core.rules.sync.crash_repair import advance_repair
 
 
@@ -120,7 +120,7 @@ def _why_no_sync(state: ArrayState, change: BeginSync) -> str:
 
 
 def cancel_scrub(state: ArrayState) -> ArrayState | str:
-    cancelled = _scrubs.cancel(without_scrub(state))
+    cancelled = _scrubs.cancel(without_scrub(_trust.withdraw(state)))
     if state.sync is None or cancelled is not state:
         return cancelled
     sync = sync_label(state.sync.kind)

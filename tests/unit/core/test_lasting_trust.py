@@ -1,0 +1,101 @@
+"""Trust and listed damage last until every member that can hold the damage is repaired."""
+
+import pytest
+
+from mdcluster.core.model import changes
+from mdcluster.core.model.array import Mismatch, SyncKind
+from mdcluster.core.rules._copies.reads import sync_sources
+from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules.arrays import apply_change
+from mdcluster.md.scrub import Scrub
+from mdcluster.status import _unfinished
+from tests.unit.members import kit
+from tests.unit.members.kit import ARRAY, device
+
+CHECK, REPAIR, RECOVER = (
+    changes.BeginSync(ARRAY, kind) for kind in (SyncKind.CHECK, SyncKind.REPAIR, SyncKind.RECOVER)
+)
+TRUST = changes.BeginSync(ARRAY, SyncKind.REPAIR, trusted=device(1))
+INTERRUPT = changes.SetPaused(ARRAY, True), changes.SetPaused(ARRAY, False)
+IDLE, RESUME = changes.CancelScrub(ARRAY), changes.ResumeScrub(ARRAY)
+ADD = changes.AddMember(ARRAY, kit.new_member("new", 3, -1))
+FAIL_FIRST = changes.FailMember(ARRAY, device(0), "")
+RE_ADD_FIRST = changes.ReAddMember(ARRAY, device(0), "")
+TIE, FIRST_OUTVOTED = Mismatch(0, 8, ((0,), (1,))), Mismatch(0, 8, ((1, 2), (0,)))
+
+
+def end(*found):
+    return lambda state: changes.EndSync(ARRAY, state.sync.serial, (), mismatches=found)
+
+
+def checkpoint(state):
+    return changes.Checkpoint(ARRAY, state.sync.serial, 2048)
+
+
+def after(*steps, count=2):
+    create = kit.create_request(*"abc"[:count], raid_disks=count, clean=True)
+    state = kit.state_after(None, create, runners=kit.INCARNATIONS)
+    for step in steps:
+        state = kit.state_after(state, step(state) if callable(step) else step)
+    return state
+
+
+@pytest.mark.parametrize(
+    ("steps", "source"),
+    [
+        ((), 1),
+        ((IDLE,), 1),
+        ((IDLE, IDLE), 0),
+        ((end(),), 0),
+        ((end(TIE),), 1),
+        ((end(TIE), IDLE), 0),
+        ((end(TIE), REPAIR), 0),
+        ((end(TIE), TRUST, end()), 0),
+        ((end(TIE), ADD, changes.ReplaceMember(ARRAY, device(1), None), RECOVER, end()), 3),
+    ],
+)
+def test_the_source_after_a_check_has_replaced_the_repair(steps, source):
+    state = after(TRUST, *INTERRUPT, CHECK, *steps)
+    assert sync_sources(state) == {device(source)}
+    assert any("stays trusted" in x.reason for x in _unfinished.waits(state)) == bool(source)
+
+
+def test_level_7_stores_no_lasting_trust():
+    assert apply_change(after(TRUST, *INTERRUPT), CHECK, others=(), level=7).lasting_trust is None
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        (end(), RE_ADD_FIRST, RECOVER, end()),
+        (checkpoint, RE_ADD_FIRST, RECOVER, end()),
+        (checkpoint, RE_ADD_FIRST, RECOVER, end(), RESUME, end()),
+    ],
+)
+def test_a_member_that_has_missed_the_repair_is_no_source(steps):
+    state = after(FAIL_FIRST, TRUST, *steps, count=3)
+    assert sync_sources(state) == {device(1)}
+    assert Copies(state).unrepaired == ((0, state.size_sectors),)
+
+
+def test_a_repair_does_not_unlist_damage_that_has_returned_behind_it():
+    begun = CHECK, end(FIRST_OUTVOTED), FAIL_FIRST, TRUST, checkpoint
+    steps = *begun, RE_ADD_FIRST, RECOVER, end(), RESUME, end()
+    assert after(*steps, count=3).mismatches == (FIRST_OUTVOTED,)
+    assert after(*steps, REPAIR, checkpoint, end(), count=3).mismatches == ()
+
+
+@pytest.mark.parametrize("number", [0, 1])
+def test_a_new_member_may_be_the_trusted_disk_if_that_was_removed(number):
+    out = changes.FailMember(ARRAY, device(number), ""), changes.RemoveMember(ARRAY, device(number))
+    state = after(TRUST, *out, ADD)
+    rules = Scrub(copies=Copies(state)).rules(SyncKind.RECOVER)
+    assert rules.worth_saving(state.member(device(3))) == ((0, state.size_sectors),) * number
+    assert bool(rules.permit_copy((0, 8))) != bool(number)
+
+
+@pytest.mark.parametrize("replaced", [(), (CHECK, *INTERRUPT)])
+def test_space_that_is_added_during_a_repair_is_not_disputed(replaced):
+    small = changes.SetSize(ARRAY, 4096), changes.CompleteResize(ARRAY)
+    state = after(*small, TRUST, *INTERRUPT, *replaced, changes.SetSize(ARRAY, 8192))
+    assert Copies(state).unrepaired == ((0, 4096),)
