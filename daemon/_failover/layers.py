@@ -90,9 +90,9 @@ class Layers(Part):
 
     async def _unlock(self, layer: Layer) -> None:
         unit = luks_unit_name(layer.name)
-        await self._commands.run("systemctl", "reset-failed", "--", unit)
-        # The unit still counts as active if its device was closed without it.
-        await self._commands.run("systemctl", "restart", "--", unit)
+        # The unit may still count as active. A restart would not wait until udev shows the array.
+        for verb in ("stop", "reset-failed", "start"):
+            await self._commands.run("systemctl", verb, "--", unit)
         if layer not in self._devices.open_layers():
             cure = f"see /etc/crypttab and journalctl -u '{unit}'"
             raise PartError(f"cannot open the {layer}; {cure}")

@@ -53,10 +53,10 @@ class MapperHost(FakeHost):
             print(next(self._numbers), 1, number, "/", point, "rw - xfs x", options, file=table)
 
     async def run(self, program, *words):
-        if program not in ("lvm", "dmsetup") and words[0] not in ("restart", "stop"):
+        if program not in ("lvm", "dmsetup") and words[0] not in ("start", "stop"):
             return await super().run(program, *words)
         self.steps.append(" ".join(words))
-        if words[0] == "restart" and UNIT not in self.failing:
+        if words[0] == "start" and UNIT not in self.failing:
             self.map("secret", "CRYPT-LUKS2-1", "md_data")
         elif "--activate=y" in words and "my--vg-a" not in self.dirs:
             self.map("my--vg-a", "LVM-1", "secret")
@@ -123,8 +123,8 @@ async def test_the_start_ends_autoactivation_and_can_be_repeated(host):
     host.report = "0|0|0|"
     await host.layers.start()
     vgchange = "vgchange --devices=/dev/md_data,/dev/mapper/secret"
-    assert [step for step in host.steps if step.startswith(("restart", "vgchange"))] == [
-        f"restart -- {UNIT}",
+    assert [step for step in host.steps if step.startswith(("start", "vgchange"))] == [
+        f"start -- {UNIT}",
         f"{vgchange} --setautoactivation=n my-vg",
         *[f"{vgchange} --activate=y my-vg"] * 2,
     ]

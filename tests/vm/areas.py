@@ -23,7 +23,8 @@ AREAS = {
         "test_error_gate.py::test_nothing_is_acknowledged_early[6.12-raid1-600-writes]",
     ),
     "failover": Area(
-        "proofs two_guests stay_up policy_leave clock failover failover_faults blank_slots",
+        "proofs two_guests stay_up policy_leave clock failover blank_slots "
+        "failover_faults failover_nfs failover_stacks",
         "test_proofs.py::test_writer_killed_in_resync[6.12-0]",
     ),
     "fencing": Area(

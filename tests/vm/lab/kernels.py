@@ -82,11 +82,11 @@ def obtain_uml(series: str) -> Kernel:
         kernel = UmlKernel(series, cache / UML_PACKAGE)
         if not kernel.root.exists():
             building = Path(tempfile.mkdtemp(prefix=".building-", dir=cache))
-            _run_tool("apt-get", *AS_ROOT, "download", "-qq", UML_PACKAGE, cwd=building)
+            run_tool("apt-get", *AS_ROOT, "download", "-qq", UML_PACKAGE, cwd=building)
             unpacked = building / UML_PACKAGE
-            _run_tool("dpkg", "-x", str(next(building.glob("*.deb"))), str(unpacked))
+            run_tool("dpkg", "-x", str(next(building.glob("*.deb"))), str(unpacked))
             (unpacked / "usr/lib/uml").rename(unpacked / "lib")
-            _run_tool("depmod", "-b", str(unpacked), UmlKernel(series, unpacked).version)
+            run_tool("depmod", "-b", str(unpacked), UmlKernel(series, unpacked).version)
             unpacked.rename(kernel.root)
             shutil.rmtree(building)
     if not kernel.version.startswith(f"{series}."):
@@ -161,8 +161,8 @@ def _package_name(series: str, archive: tuple[str, ...]) -> str:
     """Return the name of the archive's newest package of this series."""
     for update_first in (False, True):
         if update_first:
-            _run_tool("apt-get", *archive, *AS_ROOT, "update", "-qq")
-        listed = _run_tool("apt-cache", *archive, "pkgnames", f"linux-image-{series}.").split()
+            run_tool("apt-get", *archive, *AS_ROOT, "update", "-qq")
+        listed = run_tool("apt-cache", *archive, "pkgnames", f"linux-image-{series}.").split()
         names = [name for name in listed if PACKAGE_PATTERNS[series].fullmatch(name)]
         for name in sorted(names, key=_version_key, reverse=True):
             if _is_available(name, archive):
@@ -172,7 +172,7 @@ def _package_name(series: str, archive: tuple[str, ...]) -> str:
 
 def _is_available(package: str, archive: tuple[str, ...]) -> bool:
     """Return whether the package exists. apt also lists names that only dependencies mention."""
-    policy = _run_tool("apt-cache", *archive, "policy", package)
+    policy = run_tool("apt-cache", *archive, "policy", package)
     return re.search(r"Candidate: (?!\(none\))\S", policy) is not None
 
 
@@ -181,19 +181,19 @@ def _unpack(package: str, parts: tuple[str, ...], archive: tuple[str, ...], cach
     building = Path(tempfile.mkdtemp(prefix=".building-", dir=cache))
     version = package.removeprefix("linux-image-")
     names = [f"{part}-{version}" for part in parts]
-    _run_tool("apt-get", *archive, *AS_ROOT, "download", "-qq", *names, cwd=building)
+    run_tool("apt-get", *archive, *AS_ROOT, "download", "-qq", *names, cwd=building)
     unpacked = building / package
     for file in building.glob("*.deb"):
-        _run_tool("dpkg", "-x", str(file), str(unpacked))
+        run_tool("dpkg", "-x", str(file), str(unpacked))
     if (unpacked / "usr/lib").is_dir():  # Newer packages keep the modules under /usr.
         (unpacked / "usr/lib").rename(unpacked / "lib")
-    _run_tool("depmod", "-b", str(unpacked), version)
+    run_tool("depmod", "-b", str(unpacked), version)
     unpacked.chmod(0o755)
     unpacked.rename(cache / package)
     shutil.rmtree(building)
 
 
-def _run_tool(*command: str, cwd: Path | None = None) -> str:
+def run_tool(*command: str, cwd: Path | None = None) -> str:
     try:
         done = subprocess.run(
             command,
