@@ -31,7 +31,7 @@ async def host_problems(
     try:
         found += await asyncio.to_thread(lambda: [*_file_problems(host, setup, spec)])
         if spec.address and not setup.is_embedded:
-            found += _address_problems(host, spec, running)
+            found += await asyncio.to_thread(lambda: [*_address_problems(host, spec, running)])
         is_running = any(one.name == spec.name for one in running)
         found += [text async for text in layer_problems(host, setup, spec, is_running=is_running)]
         if setup.has_systemd:
@@ -91,6 +91,8 @@ def _address_problems(host: Host, spec: Spec, running: Sequence[Spec]) -> Iterat
     address = FloatingAddress(host.network, spec)
     if address.present() and not any(one.address == spec.address for one in running):
         yield f"this host already has the address {spec.address}; remove it, or choose a free one"
+    elif spec.is_address_new and (mac := address.claimant()):
+        yield f"the host {mac} already answers for {spec.address}; choose a free address"
     try:
         address.wanted()
     except PartError as error:

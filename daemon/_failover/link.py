@@ -260,7 +260,9 @@ class AgentLink:
             asked = from_json(model.Services, json.loads(argument), "services", strict=False)
         except (ValueError, RecursionError):
             raise MdclusterError("the services to check are not valid JSON") from None
-        return await self._check(_spec(asked, (self._name_of(x.array) for x in asked.volumes)))
+        spec = _spec(asked, (self._name_of(x.array) for x in asked.volumes))
+        known = {x.config.services.address for x in self._node.stable_state.cluster.failovers}
+        return await self._check(spec._replace(is_address_new=spec.address not in known))
 
     async def _check(self, spec: Spec) -> list[str]:
         self._recent_checks += 1

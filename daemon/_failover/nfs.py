@@ -18,7 +18,7 @@ UnitProperty = Callable[[str, str], str]
 
 
 def lock_warnings(root: Path, show: UnitProperty, mount_points: Sequence[str]) -> list[str]:
-    if causes := " and ".join(_causes(root, show, mount_points)):
+    if causes := ", and ".join(_causes(root, show, mount_points)):
         cure = "follow the recipe NFS.md of the manual"
         return [f"NFS clients lose their locks at each move, because {causes}; {cure}"]
     return []

@@ -40,6 +40,7 @@ class Spec(NamedTuple):
     interface: str = ""
     units: tuple[str, ...] = ()
     layers: tuple[Layer, ...] = ()
+    is_address_new: bool = False  # only in a check: no group has it, so nobody may answer for it
 
     @property
     def arrays(self) -> tuple[str, ...]:

@@ -67,7 +67,8 @@ class OtherUsers(Part):
         if not self._setup.start_program:
             # The services themselves may have mounted a volume that has no mount point.
             pairs = zip(self._spec.volumes, self._devices, strict=True)
-            stack = _stack(self._host, (device for one, device in pairs if one.mount_point))
+            managed = (device for one, device in pairs if one.mount_point or self._spec.layers)
+            stack = _stack(self._host, managed)
             dependents = await self._dependent_units()
             points = [x for x in self._other_mounts(stack) if mount_unit_name(x) not in dependents]
             found += [f"the mount on {point} uses {self._spec.name}" for point in points]

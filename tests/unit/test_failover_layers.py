@@ -1,4 +1,4 @@
-"""LVM, LUKS and NFS in a failover, on a fake host."""
+"""A failover's LVM and LUKS, and the checks of its address and NFS server, on a fake host."""
 
 import shutil
 from itertools import count
@@ -180,6 +180,13 @@ async def test_the_check_refuses_a_group_that_another_host_cannot_activate(host,
 async def test_the_check_refuses_a_host_with_a_group_of_the_same_name(host):
     host.map("my--vg-root", "LVM-3", "sda")
     assert ["my-vg on another disk" in one for one in await host.problems()] == [True]
+
+
+async def test_only_a_new_address_must_go_unanswered(host):
+    host.neighbour, spec = "02:00:00:00:00:07", SPEC._replace(address="192.0.2.10/24")
+    assert not await host_problems(host.host, SETUP, spec, [])
+    (problem,) = await host_problems(host.host, SETUP, spec._replace(is_address_new=True), [])
+    assert f"{host.neighbour} already answers" in problem
 
 
 def test_an_nfs_server_is_warned_of_until_every_part_of_the_recipe_is_there(host):

@@ -14,9 +14,8 @@ pytestmark = [pytest.mark.kernel("6.12"), pytest.mark.kernel_logs("blocked for m
 LOCK_HOLDER = database.COMMITTER.with_name("lock_holder.py")
 PREPARE = """
 useradd -r statd; useradd -r _rpc; systemd-tmpfiles --create rpcbind.conf
-mkdir -p /var/lib/nfs/sm /var/lib/nfs/sm.bak /etc/keys; touch /var/lib/nfs/etab /etc/exports
-rm /etc/init.d/nfs-* /etc/init.d/rpcbind
-printf 'not for the cluster' >/etc/keys/data
+touch /etc/exports; rm /etc/init.d/nfs-* /etc/init.d/rpcbind
+mkdir -p /etc/keys; printf 'not for the cluster' >/etc/keys/data
 """
 MAKE_STACK = """
 mdcadm --create /dev/md/data -R -l1 -n2 --assume-clean --exclusive --bitmap-chunk=1M /dev/mapper/d?
@@ -42,6 +41,8 @@ class StackedCluster(database.DatabaseCluster):
         second.run("tar xPf -", stdin=first.read_bytes("/tmp/settings.tar"))
         trial = "mdcadm --failover data --mount=auto --unit=nfs-server --dry-run"
         assert "lose their locks" in " ".join(shell(second, trial).split())
+        refusal = shell(second, f"{trial} --address={self.outside.address}/24", code=1)
+        assert self.outside.machine.mac in refusal
         run_recipe(self.lab, "NFS.md", "Keep the locks")
         assert "NFS clients" not in run_recipe(self.lab, "NFS.md", "Export and start")
         add_database = f"mdcadm --failover data --unit=nfs-server,{self.unit}"

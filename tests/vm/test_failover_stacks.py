@@ -27,6 +27,16 @@ REPLAY_UEVENTS = """
 mdcadm --failover-stop data; mdcadm --activate data; mdcadm --activate more
 udevadm trigger --settle --action=add /dev/md_data /dev/md_more; vgchange --activate=ay
 """
+DROP_A_MOUNT = """
+mdcadm --failover-stop data; mdcadm --activate data; mdcadm --activate more
+vgchange -ay my-vg; lvremove -y my-vg/pool
+cryptsetup open --key-file=/etc/key /dev/my-vg/raw my-secret; mount /dev/mapper/my-secret /srv/a
+mdcadm --failover data --mount=auto --candidates=node1; mdcadm --failover-resume data
+"""
+START_READ_ONLY = """
+mdcadm --failover-stop data; mdcadm --activate data; mdcadm --readonly /dev/md/data
+mdcadm --failover-resume data; grep ' /srv/a ext4 ro,' /proc/mounts
+"""
 
 
 def refusal(guest, options):
@@ -86,3 +96,7 @@ def test_the_stack_moves_whole_and_only_with_its_failover(lab):
     until_served(hosts, first)
     second.wait_dead(LIMIT_S)
     assert not hosts.fenced()
+
+    shell(first, DROP_A_MOUNT)
+    assert [one.mount_point for one in hosts.detail(via="node1").failover.mapped] == ["/srv/a"]
+    shell(first, START_READ_ONLY)
