@@ -15,6 +15,7 @@ from mdcluster.control.server import ControlServer
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Scope
 from mdcluster.core.model.waits import WaitCause
+from mdcluster.daemon._carrier import report_carrier
 from mdcluster.daemon.checks.bundle import SupportBundle
 from mdcluster.daemon.checks.checkup import NodeChecker
 from mdcluster.daemon.keys import key_change_warnings
@@ -153,6 +154,8 @@ class Frontend:
         shared = report_shared_disks(disks, runtime.feed)
         for job in (forks.run(), space.run(), sampler.rescan(), monitor.run(), sites, shared):
             owned.callback(asyncio.create_task(job).cancel)
+        carrier = report_carrier([host for host, _ in peers.mesh.addresses], runtime.feed)
+        owned.callback(asyncio.create_task(carrier).cancel)
         owned.callback(asyncio.create_task(log_clones(disks, name)).cancel)
         return mdstat
 

@@ -71,6 +71,13 @@ class KeysRevoked:
 
 
 @dataclass(frozen=True, slots=True)
+class CarrierChanged:
+    """Whether any of this node's addresses in clusterips is on an interface with a link."""
+
+    has_carrier: bool
+
+
+@dataclass(frozen=True, slots=True)
 class TimingChanged:
     timing: Timing
 
@@ -433,6 +440,7 @@ Event = (
     | ClusteripsChanged
     | KeysRevoked
     | LimitsChanged
+    | CarrierChanged
     | SitesFound
     | SharedDisksFound
     | LeaveRecordsRead

@@ -50,6 +50,7 @@ from mdcluster.core.model.ids import (
 from mdcluster.core.model.ranges import merged_to_count
 from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.quorum import election, witness
+from mdcluster.core.quorum._tie_break import TieBreak
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.reconfigure import WitnessSetup
 from mdcluster.core.quorum.stable_state import StableState
@@ -199,8 +200,12 @@ class Node:
             env, self.replica, self.departures, self.proposer, self.read_leases
         )
         self.waiver = DeadPeerWaiver(*base, self.connections, lambda: self.term)
+        self._tie_break = TieBreak(*base)
         self.witness = WitnessVoter(
-            *base, lambda: self.term, lambda: self.witness_setup.all_see_writer_on_witness
+            *base,
+            lambda: self.term,
+            lambda: self.witness_setup.all_see_writer_on_witness,
+            self._tie_break,
         )
         self.witness_setup: WitnessSetup = WitnessSetup(
             *base, self.witness, self.waiver, lambda: self.term
@@ -243,6 +248,7 @@ class Node:
             events.BadSectors: self.on_bad_sectors,
             events.WitnessConfigured: self.witness_setup.on_configured,
             events.WitnessAccessed: self.witness.on_accessed,
+            events.CarrierChanged: self._tie_break.on_carrier_changed,
             events.PeerWaived: self.waiver.on_waived,
             events.Fenced: self.connections.on_fence_ended,
             events.FencePending: self.connections.on_fence_ended,

@@ -8,6 +8,7 @@ from mdcluster.control.verbs import Verb
 from mdcluster.members.survivor import write_continue_without_mark
 from mdcluster.runtime.store import Store
 from mdcluster.tools import mdcinspect
+from tests.cluster import commands
 from tests.cluster.images import assert_identical
 from tests.cluster.traced import assert_one_open_write_gate
 from tests.cluster.two_nodes import QuorumDisk, TwoNodeCluster, mdcadm
@@ -167,3 +168,21 @@ def test_continue_without_a_witness(tmp_path):
         cluster.until_no_writer(a, "--continue-without b")
         assert continues(a, "b") == "conflict"
         cluster.rejoin(b)
+
+
+def test_the_idle_writer_yields_to_the_node_that_serves(tmp_path, witness):
+    services = "[failover]\nstart_program = '/bin/true'\nstop_program = '/bin/true'\n"
+    settings = f"{witness.settings}{services}[timing]\nfence_delay_ms = 60000\n"
+    with TwoNodeCluster(tmp_path, 2, settings=settings) as cluster:
+        cluster.start_all()
+        cluster.until_witness()
+        legs = [cluster.image(leg, 8) for leg in "xy"]
+        commands.create(cluster, "b", "r", legs, "--assume-clean", "--exclusive")
+        for words in (("--failover", "r", "--prefer=b"), ("--transfer", "a")):
+            commands.assert_succeeded(commands.mdcadm(cluster, "b", *words))
+        for daemon in cluster.live_daemons:
+            (daemon.faults / "cut").touch()
+        cluster.until(lambda: cluster["b"].status().writer == "b", "the owner is the writer")
+        (group,) = cluster["b"].status().failovers
+        assert (group.state, group.owner) == ("running", "b")
+        assert_one_open_write_gate(cluster.daemons.values())

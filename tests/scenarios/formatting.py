@@ -242,6 +242,7 @@ _MESSAGES: dict[type, Callable[[Any], str]] = {
     msg.SuspendRange: lambda m: f"{_suspended_range(m)}, complete {position(m.complete_sectors)}",
     msg.SuspendRangeAck: lambda m: f"{_suspended_range(m)}",
     msg.NodeProfile: _no_details,
+    msg.WitnessReport: _no_details,
     msg.ServiceReport: lambda m: m.readiness,
     msg.HostFenced: _no_details,
     msg.ConfirmFence: lambda m: m.incarnation.node,

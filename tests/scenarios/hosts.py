@@ -317,6 +317,8 @@ class Host(Md):
                 one for one in self.world.leave_records if one.incarnation == effect.incarnation
             )
             self._later(lambda: self.event(ev.LeaveRecordsRead(found)))
+        elif isinstance(effect, fx.AccessWitness):
+            self._later(lambda: self.event(self.world.witness.access(effect)))
         elif isinstance(effect, fx.Fence):
             self._note(effect)
             self._later(lambda: self._fence(effect))

@@ -28,6 +28,7 @@ from tests.scenarios.formatting import SECTORS_PER_MIB
 from tests.scenarios.hosts import Host
 from tests.scenarios.script import Block, Command, ScenarioError, parse, render
 from tests.scenarios.sites import SiteCommands
+from tests.scenarios.witness import WitnessCommands
 from tests.scenarios.world import LOG_MAX, World
 
 UNTIL_MS = 20_000
@@ -37,7 +38,7 @@ ALWAYS_WATCHED = frozenset(
 )
 
 
-class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands):
+class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands, WitnessCommands):
     """The state of one run of a scenario. `out` collects the output of the current block."""
 
     def __init__(self, path: Path) -> None:

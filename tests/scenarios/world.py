@@ -108,6 +108,7 @@ class World:
         self.confirmed_dead: set[Incarnation] = set()
         self.leave_records = []
         self.sites = {}  # the site of each host and disk, by name
+        self.witness = None
         self.preemption = False
         self.preemption_aborts = True
         self.preempted = {}  # the time of each preemption in ms, by incarnation and disk

@@ -19,7 +19,7 @@ from mdcluster.core.model.changes import (
     SetReadonly,
 )
 from mdcluster.core.model.ids import CLUSTER_KEY
-from tests.sim import site_worlds
+from tests.sim import site_worlds, ties
 from tests.sim.faults import SECOND_US
 from tests.sim.swarm import random_config
 from tests.support.service_agent import ServiceAgent
@@ -279,6 +279,8 @@ def with_sites(config, *kinds):
 
 
 def failover_config(seed):
+    if (tie_rng := Random(f"tie {seed}")).random() < 0.15:
+        return ties.tie_config(partial(Failovers, ()), tie_rng)
     rng = Random(f"failover {seed}")
     if rng.random() < 0.2:
         config = with_sites(site_worlds.site_config(seed), "power", "cut", "cut", "storage_cut")

@@ -4,6 +4,7 @@ from dataclasses import replace
 from functools import partial
 from random import Random
 
+from mdcluster.core.events import CarrierChanged
 from tests.sim.faults import SECOND_US
 from tests.sim.swarm import random_config
 
@@ -18,6 +19,7 @@ MINIMUM_COUNTS = {
     "witness accesses torn": 0.5,
     "witness_slow": 0.2,
     "witness_one_side": 0.2,
+    "witness_carrier": 0.2,
     "witness_changes": 0.2,
     "waivers": 0.03,
     "writes_acked": 100.0,
@@ -49,6 +51,9 @@ def witness_config(seed):
     kinds = rng.sample(FAULTS, rng.randrange(1, 5))
     if "changes" not in kinds and not {"reload", "roles"} & {*config.admin_actions}:
         kinds.append("lost_state")
+    if Random(f"carrier {seed}").random() < 0.5:
+        kinds.append("carrier")
+        config = replace(config, timing=replace(config.timing, fence_delay_ms=2000))
     return replace(
         config,
         hosts=rng.choice((2, 2, 2, 2, 3, 4, 4)),
@@ -102,6 +107,12 @@ class WitnessFaults:
 
     def torn(self, storage):
         storage.torn_probability = self.rng.choice((0.05, 0.3))
+
+    def carrier(self, _):
+        """Isolate a host, and tell all hosts anything about their links: safety must not care."""
+        self.run.faults.isolate()
+        for host in self.world.hosts:
+            host.deliver(CarrierChanged(self.rng.random() < 0.5))
 
     def changes(self, storage):
         """Replace, remove, reweight or restore the witness, sometimes on only a few hosts."""

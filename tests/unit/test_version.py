@@ -41,7 +41,7 @@ FORMATS["0.5.0"] = {
 FORMATS["0.6.0"] = FORMATS["0.5.0"] | {"feature level": 6, "records": "12b260656f0d"}
 FORMATS["0.7.0"] = FORMATS["0.6.0"] | {"feature level": 7, "records": "87a4a0f75d5b"}
 FORMATS["0.7.0"]["witness-log"] = 1
-FORMATS["0.8.0"] = FORMATS["0.7.0"] | {"feature level": 8, "records": "c01cafd59592"}
+FORMATS["0.8.0"] = FORMATS["0.7.0"] | {"feature level": 8, "records": "b3ffa77fd064"}
 FORMATS["0.8.0"]["member-mark"] = 1
 """The formats of each version. Never edit a released version's row. Add a new row instead."""
 

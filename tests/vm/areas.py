@@ -28,7 +28,8 @@ AREAS = {
         "test_proofs.py::test_writer_killed_in_resync[6.12-0]",
     ),
     "fencing": Area(
-        "reservations reservations_multipath reservations_nvme returning_paths lio_abort watchdog",
+        "reservations reservations_multipath reservations_nvme returning_paths lio_abort watchdog "
+        "pulled_cable",
         "test_reservations.py::test_power_cut_then_freeze_then_release[6.12]",
     ),
     "sites": Area(

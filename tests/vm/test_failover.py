@@ -146,9 +146,20 @@ class HostLosses:
             hosts.switch_box(owner, on=True)
 
     def test_cut_link(self, hosts):
-        """The writer's site wins. The client still reaches both."""
+        """The owner's site wins, although the writer is at the other."""
         owner, other = hosts.roles()
         hosts.make_writer(other)
+        with committing(hosts, "cut link, no move") as client:
+            hosts.switch_link(on=False)
+            hosts.until(lambda: hosts.status(owner.name).writer == owner.name, "the owner wins")
+            client.until_served(by=owner)
+            hosts.switch_link(on=True)
+
+    def test_cut_link_to_the_preferred_site(self, hosts):
+        """The preferred site wins. The client still reaches both."""
+        owner, other = hosts.roles()
+        hosts.make_writer(other)
+        shell(other, f"sed -i '/ {other.name} /s/$/ preferred/' /etc/clusterips; mdcadm --reload")
         with committing(hosts, "cut link") as client:
             fences = hosts.fences_by(other)
             hosts.switch_link(on=False)
@@ -156,6 +167,7 @@ class HostLosses:
             assert hosts.fences_by(other) == fences
             client.until_served(by=other)
             assert hosts.fencing != "watchdog" or not owner.alive
+            shell(other, "sed -i 's/ preferred//' /etc/clusterips; mdcadm --reload")
             hosts.switch_link(on=True)
             owner.wait_dead(LIMIT_S)
 

@@ -5,26 +5,16 @@ import random
 import pytest
 
 from mdcluster.control.verbs import Verb
-from mdcluster.witness.initialize import initialize
-from tests.vm.cluster.harness import VmCluster
+from tests.vm.cluster import quorum_disk
 from tests.vm.cluster.proof import Proof
-from tests.vm.lab import Disk
 
-LAB = {"nodes": 2, "disks": (Disk("d1", 24), Disk("d2", 24), Disk("quorum", 256))}
+LAB = quorum_disk.LAB
 pytestmark = pytest.mark.fixed
-
-
-class WithQuorumDisk(VmCluster):
-    def start_all(self):
-        initialize(str(self.image("quorum")))
-        writer = super().start_all()
-        self.until(lambda: getattr(self.status(writer).witness, "votes", 0), "the witness votes")
-        return writer
 
 
 @pytest.fixture(scope="module")
 def proofs(booted_lab):
-    cluster = WithQuorumDisk(booted_lab, '[quorum]\ndisk = "/dev/mapper/quorum"\n')
+    cluster = quorum_disk.WithQuorumDisk(booted_lab)
     return Proof(booted_lab, cluster, random.Random())  # `proof` seeds the generator per test.
 
 

@@ -1,6 +1,6 @@
 """Site handling on the writer: recording members' sites, and choosing the writer's site.
 
-The writer's site continues when the sites lose contact. So the writer role moves to the preferred
+The writer's site continues when the storage link is cut. So the role moves to the preferred
 site, or away from a site that lacks data, but only to a site with a full copy of every array.
 """
 
@@ -13,8 +13,8 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import SetSites, TransferWriter
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules._standing import SiteRank, site_ranks
 from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
-from mdcluster.core.rules.site_placement import sites_without_full_copy
 
 CHECK_INTERVAL_MS = 1000
 WRITER_TRANSFER_DELAY_MS = 10_000
@@ -64,13 +64,10 @@ class SiteReconciler:
 
     def _writer_at_better_site(self, states: list[ArrayState]) -> NodeId | None:
         env, detector = self._env, self._detector
+        ranks = site_ranks(env.config.node_specs, states)
+        best = max((SiteRank.ORDINARY, *ranks.values()))
+        wanted = {site for name, site in env.sites.items() if ranks[name] is best}
         here = env.site_of(env.me.node)
-        lacking = {site for state in states for site in sites_without_full_copy(state)}
-        preferred = next((spec.site for spec in self._env.config.node_specs if spec.preferred), "")
-        if preferred and preferred not in lacking:
-            wanted = {preferred}
-        else:
-            wanted = set(env.sites.values()) - lacking
         if not here or here in wanted or detector.fencing:
             return None
         # Skip nodes that would pass the role on: they cannot run a due sync, or clusterips differs.

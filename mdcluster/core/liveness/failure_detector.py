@@ -422,6 +422,14 @@ class FailureDetector:
     def is_fenced_or_preempted(self, incarnation: Incarnation) -> bool:
         return incarnation in self.fenced or incarnation in self._locked_out
 
+    def may_have_been_hit(self, incarnation: Incarnation) -> bool:
+        """Return whether a provider has acted on the incarnation or its host, or is free to."""
+        evicted = (x for x in self.fencing if not self.is_replaced(x))
+        due = (x for x in evicted if not self._fence_delay_left_ms(x))
+        targets = {*due, *self._connections.fence_actions, *self._stable_state.with_deferred_fence}
+        is_target = any(x.node == incarnation.node for x in targets)
+        return is_target or self.is_fenced_or_preempted(incarnation)
+
     def on_fence_pending(self, ev: FencePending) -> None:
         self._connections.on_fence_ended(ev)
         if ev.incarnation in self.fencing:

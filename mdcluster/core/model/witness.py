@@ -4,7 +4,18 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import U32, CommitVersion, NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class Bid:
+    """A node that hears no writer is alive, and would be elected if the witness were free."""
+
+    SINCE: ClassVar[int] = 8
+
+    boot_id: str
+    has_carrier: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,6 +25,7 @@ class WitnessRecord:
     term: U32  # the highest term that the node has written here; it never decreases
     lease_ms: int  # a candidate must see no renewal for this long; 0 once the writer resigns
     sent_ms: int  # the node's clock, which only makes each renewal differ from the last
+    bid: Bid | None = added(None, since=8)
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,8 @@ path failover. The witness then counts for every heartbeat round that the long l
 
 While the hosts alone form a quorum, the writer skips most heartbeats on the witness, since each
 costs I/O and an etcd revision. It still stores each commit, and resumes after one missed round.
+
+A node that finds the witness taken bids for it, and the writer may then resign (`_tie_break.py`).
 """
 
 from collections.abc import Callable
@@ -31,6 +33,7 @@ from mdcluster.core.messages import PreVoteReply, ReplicateAck, Vote
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
+from mdcluster.core.quorum._tie_break import TieBreak
 from mdcluster.core.quorum.current_term import CurrentTerm
 from mdcluster.core.quorum.election import Election, Role
 from mdcluster.core.quorum.stable_state import StableState, is_quorum
@@ -88,12 +91,14 @@ class WitnessVoter:
         election: Election,
         term: CurrentTerm,
         all_see_writer_on_witness: Callable[[], bool],
+        tie_break: TieBreak | None = None,
     ) -> None:
         self._env = env
         self._stable_state = stable_state
         self._election = election
         self._term = term
         self._all_see_writer_on_witness = all_see_writer_on_witness
+        self._tie_break = tie_break or TieBreak(env, stable_state, election)
         self._links: dict[NodeId, WitnessLink] = {}
         self._witness_is_failing = False
         self._witness_last_unneeded_ms = 0  # when this node last did not need the witness
@@ -232,7 +237,9 @@ class WitnessVoter:
             if link.long_lease:
                 lease_ms = max(lease_ms, env.timing.lengthen_for_drift(env.timing.witness_lease_ms))
         elif not link.lease_until_ms:
-            return None
+            bid = self._tie_break.bid() if self._lease_holder(link) else None
+            # Term 0 keeps the record's term, so that a bid cannot depose the writer.
+            return WitnessRecord(env.me.node, env.name, 0, 0, env.now_ms, bid) if bid else None
         return WitnessRecord(env.me.node, env.name, context.term, lease_ms, env.now_ms)
 
     def _snapshot_to_write(self, context: AccessContext) -> WitnessSnapshot | None:
@@ -243,7 +250,7 @@ class WitnessVoter:
 
     def on_accessed(self, ev: WitnessAccessed) -> None:
         link = self._links[ev.witness]
-        context, now_ms = link.context, self._env.now_ms
+        context = link.context
         assert context is not None
         link.access_in_flight, link.error = False, ev.problem
         link.slow = self._is_access_overdue(link)
@@ -251,12 +258,7 @@ class WitnessVoter:
             return
         if context.role not in (Role.WRITER, Role.CANDIDATE):
             link.lease_until_ms = 0
-        for record in ev.records:
-            known = link.peer_records.get(record.node)
-            if record.node != self._env.me.node and (known is None or known[0] != record):
-                link.peer_records[record.node] = record, now_ms
-                if known is not None:
-                    link.renewing_nodes.add(record.node)
+        renewed = self._note_records(link, ev.records)
         role = self._election.role
         if link is not self._link or context.term != self._stable_state.term:
             return
@@ -266,6 +268,22 @@ class WitnessVoter:
             self._pre_vote(link, ev)
         elif role is context.role is Role.WRITER:
             self._acknowledge(link, ev, context)
+            if writer := self._term():
+                self._tie_break.judge(renewed, writer.detector)
+
+    def _note_records(
+        self, link: WitnessLink, records: tuple[WitnessRecord, ...]
+    ) -> list[WitnessRecord]:
+        """Remember the other nodes' records, and return those that have changed."""
+        renewed = []
+        for record in records:
+            known = link.peer_records.get(record.node)
+            if record.node != self._env.me.node and (known is None or known[0] != record):
+                link.peer_records[record.node] = record, self._env.now_ms
+                renewed.append(record)
+                if known is not None:
+                    link.renewing_nodes.add(record.node)
+        return renewed
 
     @staticmethod
     def _lease_holder(link: WitnessLink) -> WitnessRecord | None:

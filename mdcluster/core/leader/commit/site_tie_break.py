@@ -1,7 +1,7 @@
 """The tie-break for a cut storage link between two sites whose hosts are still connected.
 
-Each site then proposes to fail the other's members. The writer's site wins, as it does when the
-hosts are partitioned. I/O at the other site waits until the link returns.
+Each site then proposes to fail the other's members. The writer's site wins.
+I/O at the other site waits until the link returns.
 """
 
 from collections.abc import Callable, Collection

@@ -1,0 +1,50 @@
+"""Planted bugs in the choice between two nodes that have lost each other."""
+
+import pytest
+
+from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.model.witness import Bid
+from mdcluster.core.quorum import _tie_break
+from mdcluster.core.quorum._tie_break import TieBreak
+from mdcluster.core.quorum.witness import WitnessVoter
+from tests.scenarios.planted import assert_caught
+
+_judge, _note_records = TieBreak.judge, WitnessVoter._note_records
+
+
+def _forgets_having_yielded(self, *args):
+    self._yielded_to.clear()
+    _judge(self, *args)
+
+
+def _all_records_seem_new(self, link, records):
+    _note_records(self, link, records)
+    return records
+
+
+def always(*_):
+    return True
+
+
+BUGS = {
+    "old_bid_counts": (WitnessVoter, "_note_records", _all_records_seem_new, "tie-dead-bidder"),
+    "decision_does_not_last": (TieBreak, "_is_undecided", always, "tie-carrier"),
+    "lasting_lack_of_carrier_is_ignored": (_tie_break, "CARRIER_PATIENCE_MS", 10**9, "tie-carrier"),
+    "sites_are_ignored": (_tie_break, "site_ranks", lambda *_: {}, "tie-sites"),
+    "yields_to_fenced_node": (FailureDetector, "may_have_been_hit", lambda *_: False, "tie-equal"),
+    "yields_once_fence_is_due": (
+        FailureDetector,
+        "may_have_been_hit",
+        lambda *_: False,
+        "tie-fence-due",
+    ),
+    "yields_again": (TieBreak, "judge", _forgets_having_yielded, "tie-bidder-fails"),
+    "majority_yields": (TieBreak, "_may_yield_to", always, "tie-three-nodes"),
+    "yields_to_revoked_node": (TieBreak, "_may_yield_to", always, "tie-revoked"),
+    "bids_at_level_7": (Bid, "SINCE", 7, "tie-level-7"),
+}
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_is_caught(monkeypatch, name):
+    assert_caught(monkeypatch, BUGS[name])

@@ -1,0 +1,50 @@
+"""Scenario commands for a witness that always works. The simulator has one that fails."""
+
+from dataclasses import replace
+
+from mdcluster.core.events import CarrierChanged, KeysRevoked, WitnessAccessed, WitnessConfigured
+from mdcluster.core.model.cluster import Witness
+
+
+class WitnessStorage:
+    def __init__(self):
+        self.records, self.snapshots = {}, {}
+
+    def access(self, effect):
+        if record := effect.record:
+            term = max(record.term, self.records.get(record.node, record).term)
+            self.records[record.node] = replace(record, term=term)
+        if effect.snapshot:
+            self.snapshots[effect.snapshot.term] = effect.snapshot
+        newest = self.snapshots[max(self.snapshots)] if effect.fetch and self.snapshots else None
+        return WitnessAccessed(effect.witness, "", tuple(self.records.values()), newest)
+
+
+class WitnessCommands:
+    def do_witness(self, kind, option=""):
+        """`witness disk|etcd [last-man-standing]` silently starts all nodes with a witness, and
+        makes the first the writer."""
+        before, first = len(self.out), next(iter(self.hosts))
+        self.world.witness = WitnessStorage()
+        self.do_start(*self.hosts)
+        for host in self.hosts.values():
+            host.event(WitnessConfigured(Witness("w", kind, 0, option == "last-man-standing")))
+        self.do_advance("9000")
+        self.do_propose(first, "first-writer", "hand-over", first)
+        self.do_advance("1000")
+        self.do_expect("writer", first)
+        del self.out[before:]
+
+    def do_carrier(self, state, *names):
+        """`carrier off a b` tells these daemons about their links. It cuts no connection."""
+        for name in names:
+            self._live(name).event(CarrierChanged(state == "on"))
+
+    def do_revoke(self, at, name):
+        """`revoke a b` tells the daemon of a that the key of b is revoked."""
+        self._live(at).event(KeysRevoked(frozenset({name})))
+
+    def is_bid(self, name):
+        """`bid b` is true if b's record on the witness has a bid."""
+        record = self.world.witness.records.get(name)
+        return record is not None and record.bid is not None

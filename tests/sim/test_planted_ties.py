@@ -1,0 +1,34 @@
+"""Planted bugs that show that the check of a tie's winner can fire."""
+
+from functools import partial
+
+import pytest
+
+from mdcluster.core.quorum._tie_break import TieBreak
+from tests.sim import ties
+from tests.sim.catching import assert_caught
+from tests.sim.failover import Failovers
+from tests.sim.planted import PlantedBug
+
+
+def _resigns_for_good(self, ev):
+    self._election.ineligible_reason = "" if ev.has_carrier else "no carrier"
+
+
+def bug(method, replacement, fault, writer):
+    config = partial(ties.config_with, partial(Failovers, ()), fault, writer)
+    return PlantedBug(((TieBreak, method, replacement),), config, "does not win")
+
+
+PLANTED_TIES = {
+    "idle_writer_stays": bug("judge", lambda *_: None, "cut", "standby"),
+    "carrier_is_ignored": bug("on_carrier_changed", lambda *_: None, "owner unplugged", "owner"),
+    "no_election_without_carrier": bug(
+        "on_carrier_changed", _resigns_for_good, "owner dies on a direct cable", "owner"
+    ),
+}
+
+
+@pytest.mark.parametrize("name", PLANTED_TIES)
+def test_is_caught(name):
+    assert_caught(name, PLANTED_TIES[name])

@@ -1,0 +1,108 @@
+"""Simulated runs in which two nodes with a witness and a failover lose each other.
+
+They check that the right node serves afterwards, and that it has not been reset. The shipped
+timings apply, since the outcome depends on `fence_delay_ms`.
+"""
+
+from dataclasses import replace
+from functools import partial
+
+from mdcluster.core.events import CarrierChanged
+from mdcluster.core.model.changes import TransferWriter
+from mdcluster.core.timing import Timing
+from tests.sim.faults import SECOND_US
+from tests.sim.network import NetworkQuality
+from tests.sim.site_worlds import Reservations
+from tests.sim.swarm import RunConfig
+from tests.sim.witness_worlds import with_witness
+from tests.sim.world import Quirks
+
+FAULTS = {
+    # name: the roles that lose their carrier, those that die, and the role that must serve
+    "cut": ((), (), "owner"),
+    "standby unplugged": (("standby",), (), "owner"),
+    "owner unplugged": (("owner",), (), "standby"),
+    "direct cable pulled": (("owner", "standby"), (), "owner"),
+    "owner dies on a direct cable": (("standby",), ("owner",), "standby"),
+    "standby dies on a direct cable": (("owner",), ("standby",), "owner"),
+}
+FENCING = ("agent", "reservations", "watchdog")
+WATCHDOG_TIMING = Timing(watchdog_ms=5000, write_deadline_ms=1400, device_timeout_ms=1500)
+SET_UP_S = 16
+
+
+def _takeover_s(timing):
+    return 8 + (timing.watchdog_fence_ms or timing.fence_delay_ms) // 1000
+
+
+def _script(failovers, fault, writer):
+    """Yield the seconds to wait between the steps."""
+    world = failovers.world
+    yield SET_UP_S - 2
+    key = world.workload.arrays[0]
+    if not (servers := failovers._servers(key)):
+        world.check.fail("(13) nobody serves before the cut")
+    roles = {"owner": servers[0], "standby": world.hosts[1 - servers[0].index]}
+    world.workload.submit_command(TransferWriter(roles[writer].node))
+    yield 1 + world.rng.random()
+
+    unplugged, dead, winning_role = FAULTS[fault]
+    winner, boots = roles[winning_role], roles[winning_role].boots
+    world.event_counts["ties"] += 1
+    world.log(None, "tie:", fault)
+    world.network.cut_pairs({(0, 1), (1, 0)})
+    for role in dead:
+        roles[role].crash(power=True)
+    for role in unplugged:
+        world.after_us(world.rng.randrange(SECOND_US), roles[role].deliver, CarrierChanged(False))
+    for _ in range(10 * _takeover_s(world.timing)):
+        yield 0.1
+        if winning_role == "owner" and failovers._servers(key) != [winner]:
+            break
+    if failovers._servers(key) != [winner] or winner.boots != boots:
+        world.check.fail(f"(13) the {winning_role} does not win: {fault}, and the {writer} writes")
+    for host in world.hosts:
+        host.deliver(CarrierChanged(True))
+        if any(host.incarnation in disk.preempted for disk in world.disks.values()):
+            host.crash(power=True)
+
+
+def _play(world, steps):
+    if (pause_s := next(steps, None)) is not None:
+        world.after_us(int(pause_s * SECOND_US), _play, world, steps)
+
+
+def _setup(fencing, witness, run):
+    with_witness(run, kind=witness)
+    if fencing != "reservations":
+        return
+    world, make_core = run.world, run.world.make_core
+    world.reservations = Reservations(world, aborts=True)
+
+    def core(host):
+        node = make_core(host)
+        node.reconfigure(uses_reservations=True)
+        return node
+
+    world.make_core = core
+
+
+def config_with(make_failovers, fault, writer, fencing="agent", witness="disk"):
+    timing = WATCHDOG_TIMING if fencing == "watchdog" else Timing()
+    return RunConfig(
+        hosts=2,
+        assume_clean=True,
+        drift=True,
+        timing=timing,
+        quirks=Quirks(kernel_md=True, arrays_outlive_daemon=True, fence_agent=fencing == "agent"),
+        setup=partial(_setup, fencing, witness),
+        script=lambda run: _play(run.world, _script(make_failovers(run), fault, writer)),
+        fault_phase_us=(SET_UP_S + _takeover_s(timing) + 1) * SECOND_US,
+        settle_limit_us=90 * SECOND_US,
+    )
+
+
+def tie_config(make_failovers, rng):
+    options = (list(FAULTS), ("owner", "standby"), FENCING, ("disk", "etcd"))
+    config = config_with(make_failovers, *map(rng.choice, options))
+    return replace(config, network_quality=NetworkQuality(delay_max_us=rng.choice((1000, 20_000))))
