@@ -29,6 +29,7 @@ from mdcluster.daemon._failover.records import (
 )
 from mdcluster.daemon._failover.run import Run
 from mdcluster.errors import MdclusterError
+from mdcluster.fence._service_locks import ServiceLocks
 
 log = logging.getLogger("mdcluster.daemon")
 
@@ -51,6 +52,7 @@ class Agent:
         self._commands = host.commands_of("agent")
         self._unit_files = systemd.UnitFiles(host)
         self._links = link_watch.LinkWatch(host)
+        self._locks = ServiceLocks()
         self._plan, self._saved = host.mailbox.plan(), host.mailbox.report()
         self._runs = {one.job.group: Run(host, self, one) for one in self._saved.runs}
         self._daemons: set[asyncio.StreamWriter] = set()
@@ -127,6 +129,7 @@ class Agent:
             self._is_rebooting = self._is_leaving = True
             self._spawn(self._chores, self._reboot())
         self._steer_runs()
+        self._locks.hold_only({run.progress.job.lock for run in self._live_runs} - {""})
         self._links.poll(self._specs(), plan.setup)
         for run in self._runs.values():
             run.report_fault(self._links.fault(run.progress.job.spec))

@@ -30,6 +30,7 @@ from mdcluster.daemon._failover.records import (
     json_line,
 )
 from mdcluster.errors import MdclusterError
+from mdcluster.fence._service_locks import lock_path
 from mdcluster.runtime.loop import Runtime
 
 log = logging.getLogger("mdcluster.daemon")
@@ -111,9 +112,13 @@ class AgentLink:
         order, job = effect.order, self._jobs.get(effect.order.group)
         if job is None or job.epoch != order.epoch:
             spec = _spec(order.services, order.array_names) if order.services else Spec()
-            job = Job(order.group, order.epoch, order.action, spec)
+            job = Job(order.group, order.epoch, order.action, spec, self._service_lock())
         self._jobs[order.group] = job.escalated(order.action)
         self.publish()
+
+    def _service_lock(self) -> str:
+        config, lock_dir = self._node.config, self._settings().paths.lock_dir.absolute()
+        return "" if config.arrays_outlive_daemon else str(lock_path(lock_dir, config.me))
 
     def _on_lease(self, effect: AllowServices) -> None:
         try:

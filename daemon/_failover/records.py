@@ -75,6 +75,7 @@ class Job(NamedTuple):
     epoch: int
     action: Action
     spec: Spec = Spec()
+    lock: str = ""  # a file that the agent keeps locked until the services are down
 
     def escalated(self, action: Action) -> "Job":
         """Return the job with the more urgent action, so that a stop is never taken back."""

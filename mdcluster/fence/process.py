@@ -23,10 +23,12 @@ from pathlib import Path
 from mdcluster.core.effects import Fence
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.errors import MdclusterError
+from mdcluster.fence import _service_locks
 from mdcluster.fence.provider import Confirmed, NotConfirmed
 
 DEADLINE_S = 2.0
 LOCK_FILE_LINES_KEPT = 32
+_SERVICES_RETRY_MS = 200
 _FILE_MAX_BYTES = 16 * 1024
 _INCARNATION_LINE = re.compile(rb"mdcluster-life 1 ([0-9a-f-]{36}) ([!-~]{1,64})\n")
 _NODE_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -138,11 +140,13 @@ def _evaluate_lock_file(fd: int, path: Path, incarnation: Incarnation) -> Confir
     incarnations = [Incarnation(NodeId(node), boot_id) for node, boot_id in _read_incarnations(fd)]
     if incarnation not in incarnations:
         return NotConfirmed(f"{path} does not name that incarnation of the node")
-    if incarnation != incarnations[-1]:
-        return Confirmed("its daemon has restarted")
-    if free:
-        return Confirmed("its daemon has exited")
-    return NotConfirmed("its daemon is still alive; kill it, or wait until it answers")
+    is_last = incarnation == incarnations[-1]
+    if is_last and not free:
+        return NotConfirmed("its daemon is still alive; kill it, or wait until it answers")
+    if _service_locks.is_held(_service_locks.lock_path(path.parent, incarnation)):
+        why = "the services of its failover have not stopped; see the log of its failover agent"
+        return NotConfirmed(why, _SERVICES_RETRY_MS)
+    return Confirmed("its daemon has exited" if is_last else "its daemon has restarted")
 
 
 def _read_incarnations(fd: int) -> list[tuple[str, str]]:

@@ -1,5 +1,6 @@
 """Failovers with real daemons and agents, whose services are a start and a stop program."""
 
+import asyncio
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
@@ -11,6 +12,7 @@ from mdcluster.daemon._failover.records import Mailbox
 from mdcluster.daemon._shutdown_guard.processes import stat_fields
 from tests.cluster.commands import assert_succeeded, create, mdcadm, refusal
 from tests.cluster.harness import Cluster
+from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster
 
@@ -136,3 +138,31 @@ def test_programs_that_fail(tmp_path):
             (tmp_path / "fail-stop").unlink()
         cluster.until_runs_on("b")
     assert cluster.running() == ""
+
+
+def test_a_failed_move_goes_back_and_a_suspended_outage_is_reported(tmp_path):
+    async def move_during_a_backup():
+        socket = cluster["a"].socket.parent / "nbd/r.sock"
+        async with await NbdClient.connect(socket):
+            return refusal(cluster, "c", "--failover-move", "r", "b")
+
+    def problems():
+        return " ".join(one.reason for one in cluster["c"].status().problems)
+
+    with Failover(tmp_path) as cluster:
+        cluster.start_all()
+        cluster.command("--failover", "r", "--prefer=a,b")
+        assert "runs on a again" in asyncio.run(move_during_a_backup())
+        assert cluster.running() == "a"
+
+        cluster.command("--failover-suspend", "r")
+        (tmp_path / "fail-stop").touch()
+        cluster["a"].kill()
+        try:
+            cluster.until(lambda: "have not stopped" in problems(), "the fence waits for the stop")
+            assert cluster.running() == cluster.group().owner == "a"
+        finally:
+            (tmp_path / "fail-stop").unlink()
+        cluster.until(lambda: "suspended (a was lost)" in problems(), "the outage is reported")
+        cluster.command("--failover-resume", "r")
+        assert cluster.running() == "b"
