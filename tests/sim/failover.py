@@ -27,10 +27,11 @@ from tests.support.service_agent import ServiceAgent
 SEED_MODULUS = 7
 """Seeds divisible by this number have failovers, unless another kind of run takes them first."""
 POLL_US = 20_000
-COMMANDS = ("configure", "move", "move", "drain", "set_mode", "make_readonly")
+COMMANDS = ("configure", "move", "move", "drain", "set_mode")
 FAULTS = ("fail_units", "block_stops", "reboot_cleanly", "lose_agent", "lose_storage")
-FAULTS += ("lose_carrier", "hold_open", "start_slowly")
+HINDRANCES = ("lose_carrier", "hold_open", "start_slowly", "make_readonly")
 MINIMUM_COUNTS = {f"failovers, {cause}": 0.02 for cause in model.Cause} | {"RebootHost": 0.01}
+MINIMUM_COUNTS["failovers, went back"] = 0.01
 
 
 class Failovers:
@@ -196,11 +197,11 @@ class Failovers:
 
     # --- faults ---------------------------------------------------------------------------
 
-    def _for_a_while(self, name, value, usual):
+    def _for_a_while(self, name, value, usual, limit_us=4 * SECOND_US):
         host = self._any_host()
         self.world.log(host, "has an agent with", name, value)
         setattr(self.agents[host], name, value)
-        for_us = self.rng.randrange(SECOND_US // 10, 4 * SECOND_US)
+        for_us = self.rng.randrange(SECOND_US // 10, limit_us)
         self.world.after_us(for_us, setattr, self.agents[host], name, usual)
 
     def fail_units(self):
@@ -213,7 +214,8 @@ class Failovers:
         self._for_a_while("step", "checking the file system", "")
 
     def lose_carrier(self):
-        self._for_a_while("without_carrier", tuple(group.key for group in self.groups), ())
+        keys = tuple(group.key for group in self.groups)
+        self._for_a_while("without_carrier", keys, (), 20 * SECOND_US)
 
     def lose_carrier_for_good(self):
         group = self.groups[0]
@@ -221,7 +223,7 @@ class Failovers:
             for host in self._servers(group.key):
                 self.agents[host].without_carrier = (group.key,)
 
-    def hold_open(self, limit_us=8 * SECOND_US):
+    def hold_open(self, limit_us=40 * SECOND_US):
         """Open an array on its owner, as a backup does, and ask for a move."""
         group = self.rng.choice(self.groups)
         for host in self._servers(group.key):
@@ -292,7 +294,8 @@ def failover_config(seed):
 
 
 def _with_random_actions(config, rng):
-    actions = (*rng.sample(COMMANDS, rng.randrange(1, 5)), *rng.sample(FAULTS, rng.randrange(5)))
+    actions = (*rng.sample(COMMANDS, rng.randrange(1, 5)), *rng.sample(FAULTS, rng.randrange(4)))
+    actions += (*rng.sample(HINDRANCES, rng.randrange(3)),)
     config.script, config.arrays = partial(Failovers, actions), rng.choice((1, 2))
     config.fault_pause_us *= 2
     config.settle_limit_us += 60 * SECOND_US
