@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from mdcluster.core.model import ranges
-from mdcluster.core.model.array import Member, MemberState
+from mdcluster.core.model.array import Member, MemberState, Mismatch
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel._bad_sectors import failed_reads, read_back, rewrites
 from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below
@@ -59,29 +59,32 @@ def mirror(tmp_path, monkeypatch):
     return rewrites.Rewrites(array, repairs.append), members[0], log, repairs
 
 
-def state(*suspect, running="ab", mismatches=()):
-    return SimpleNamespace(running=running, suspect_ranges=suspect, mismatches=mismatches)
+def state(*suspect, running="ab", **fields):
+    array = driver_suite.array()
+    return replace(array, running=tuple(running), suspect_ranges=suspect, **fields)
 
 
 @pytest.mark.parametrize(
-    ("running", "copies", "is_listed", "stays"),
+    ("copies", "listed", "rewritten", "running", "stays"),
     [
-        ("ab", "aab", True, True),
-        ("ab", "aab", False, False),
-        ("ab", "abb", True, False),
-        ("a", "abb", True, True),
+        ("aab", (8, 16), 1, "ab", True),
+        ("aab", (16, 24), 1, "ab", False),
+        ("bab", (8, 16), 1, "a", False),  # md has copied the damage.
+        ("aab", (8, 16), 2, "ab", False),  # Only the third member may have a new write.
+        ("aab", (8, 16), 2, "a", True),
     ],
 )
-def test_a_listed_mismatch_is_no_undone_write(mirror, tmp_path, running, copies, is_listed, stays):
+def test_an_outvoted_mirror_may_differ(mirror, tmp_path, copies, listed, rewritten, running, stays):
     array = mirror[0]._array
     members = [member(tmp_path, n, x.encode() * SIZE * 512) for n, x in enumerate(copies)]
-    array.table.in_sync_members[:], members[0].dir.errors = members, 8
-    listed = [Mock(lo_sectors=8, hi_sectors=16)] * is_listed
-    array.md.geometry = Geometry(1, 3, 0, SIZE)
-    array.md.state = state(running=running, mismatches=listed)
+    for one in members[:rewritten]:
+        one.dir.errors = 8
+    array.table.in_sync_members[:], array.md.geometry = members, Geometry(1, 3, 0, SIZE)
+    entries, found = tuple(m.entry for m in members), (Mismatch(*listed, ((0, 1), (2,))),)
+    array.md.state = state(running=running, raid_disks=3, members=entries, mismatches=found)
     verifier = rewrites.Rewrites(array, Mock())
     verifier.verify()
-    assert (not verifier.diverged) == stays
+    assert (members[0] not in verifier.diverged) == stays
 
 
 def test_a_rewrite_that_has_undone_a_write_fails_the_member(mirror, tmp_path):

@@ -10,8 +10,8 @@ md counts the rewritten sectors in the member's `errors`, and names them in the 
 outlive the daemon, and the count is reset last. A rewrite that cannot be located counts as a
 difference.
 
-Where a check has found the copies to differ already, one equal mirror is enough, since an undone
-write has reached all mirrors. An array that this host has never shared needs no mirror there.
+Where a check has found the copies to differ already, a distrusted mirror may differ. If the array
+was shared, some mirror that md has not rewritten must still be equal: it would have any lost write.
 """
 
 import logging
@@ -26,6 +26,8 @@ from typing import Final
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.rules._copies.reads import distrusted
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.md.kernel._bad_sectors.locations import pages
 from mdcluster.md.kernel._bad_sectors.rewrite_log import LoggedRewrites, logged_rewrites
 from mdcluster.md.kernel.array import KernelArray
@@ -67,7 +69,7 @@ class Rewrites:
     def __init__(self, array: KernelArray, request_repair: Callable[[Ranges], None]) -> None:
         self._array, self._request_repair = array, request_repair
         self._is_shared = self._was_shared = len(array.md.state.running) > 1
-        self._mismatches = array.md.state.mismatches
+        self._committed = array.md.state
         self._last_records: dict[str, int] = {}  # by a member's kernel name
         self._located: dict[str, int] = {}  # sectors that were logged before they were counted here
         self._compared: dict[AttachedMember, int] = {}  # the part of `errors` that has passed once
@@ -75,7 +77,7 @@ class Rewrites:
         self.diverged: set[AttachedMember] = set()
 
     def committed(self, state: ArrayState) -> None:
-        self._is_shared, self._mismatches = len(state.running) > 1, state.mismatches
+        self._is_shared, self._committed = len(state.running) > 1, state
         self._was_shared |= self._is_shared
         for one in list(self._undrained):
             if ranges.intersection(one.spans, state.suspect_ranges):
@@ -161,10 +163,6 @@ class Rewrites:
     def _keeps_differing(self, member: AttachedMember, piece: Piece) -> bool:
         offsets = {copy.role: copy.offset_sectors for copy in piece.copies}
         mirrors = [m for m in self._array.table.in_sync_members if m.entry.role in offsets]
-        disputed = ranges.union((one.lo_sectors, one.hi_sectors) for one in self._mismatches)
-        is_disputed = ranges.overlaps(disputed, piece.lo_sectors, piece.hi_sectors)
-        if is_disputed and not self._was_shared:
-            return False
         first = None
         for gap_s in SAMPLE_GAPS_S:
             time.sleep(gap_s)
@@ -172,12 +170,19 @@ class Rewrites:
                 own = read_member(member, offsets[member.entry.role], piece.length_sectors)
             except BadSectorError:
                 return False
-            first, copies = first or own, set()
+            first, is_equal = first or own, {}
             for mirror in (m for m in mirrors if m is not member):
                 with suppress(BadSectorError):  # The member may have the only good copy.
-                    copies.add(
-                        read_member(mirror, offsets[mirror.entry.role], piece.length_sectors)
-                    )
-            if copies <= {own} or (is_disputed and own in copies) or own != first:
+                    data = read_member(mirror, offsets[mirror.entry.role], piece.length_sectors)
+                    is_equal[mirror] = data == own
+            if all(is_equal.values()) or own != first or self._is_known_damage(piece, is_equal):
                 return False
         return True
+
+    def _is_known_damage(self, piece: Piece, is_equal: dict[AttachedMember, bool]) -> bool:
+        copies = Copies(self._committed)
+        return (
+            ranges.overlaps(copies.disputed, piece.lo_sectors, piece.hi_sectors)
+            and {m.device for m in is_equal if not is_equal[m]} <= distrusted(copies)
+            and (not self._was_shared or any(is_equal[m] and not m.dir.errors for m in is_equal))
+        )
