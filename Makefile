@@ -164,6 +164,7 @@ pairs-fixed: $(READY)
 kernel-walk: uml-tools $(READY) ## both walks on the kernel driver, and 500 steps against plain md
 	$(BIN)/python -m tests.walk --kernel uml $(WALK)
 	$(BIN)/python -m tests.walk.copies --kernel uml $(WALK)
+	$(BIN)/python -m tests.walk.oracle --steps 90 --seed 55123
 	$(BIN)/python -m tests.walk.oracle --steps 300 $(if $(WALK_SEED),--seed $(WALK_SEED))
 	$(BIN)/python -m tests.walk.oracle --steps 200 --hosts 2 $(if $(WALK_SEED),--seed $(WALK_SEED))
 

@@ -148,6 +148,17 @@ def test_a_last_copy_is_read_again_when_its_sector_has_healed(oracle, shape, exc
 
 
 @LEVELS
+def test_a_bad_sector_beside_a_lost_path_blocks_no_write(oracle, shape):
+    """md lists the sector as the mirror fails, which looks like a write that only that one took."""
+    start(oracle, shape._replace(exclusive=True))
+    put_on_all_copies(oracle, bad_block())
+    with oracle._path_lost("a", 1):
+        lose(oracle)
+        oracle.write([SECOND, FIRST], "a")
+        assert_readable_everywhere(oracle, oracle.expected[FIRST])
+
+
+@LEVELS
 def test_poison_on_a_last_copy_stays_hidden_over_restarts(oracle, shape):
     ours = start(oracle, shape)
     oracle.fail(0)

@@ -3,6 +3,7 @@
 from mdcluster.control.arrays import Health
 from mdcluster.control.verbs import Verb
 from tests.walk.admin import DONE
+from tests.walk.copies.cures import Administrator
 from tests.walk.copies.disks import BLOCKS, is_bad
 from tests.walk.copies.disputes import listed_blocks
 from tests.walk.copies.model import GARBLED, describe
@@ -61,12 +62,21 @@ def _read_problem(scene):
         for block, data in found:
             if data is None:
                 if not rig.lost_paths and not _is_lost(scene, block):
+                    _restart_if_advised(scene, node)
                     return f"hidden data: {node} cannot read block {block}, which a member has"
                 continue
             scene.model.check_read(block, data, node)
             if data == GARBLED and _is_decided(scene, block) and not _must_read_first(scene, block):
                 return f"wrong data: {node} reads the distrusted copy of block {block}"
     return ""
+
+
+def _restart_if_advised(scene, node):
+    """md cannot forget a bad block that it has listed on a last copy, so the node must say so."""
+    status = scene.rig.admin.status(node)
+    for wait in status.problems if status and scene.is_kernel and not scene.copies()[1:] else ():
+        if wait.cause == "requests" and wait.cures:
+            Administrator(scene.rig, scene.new_disk).follow(wait.cures[0])
 
 
 def _large_reads(scene, node):

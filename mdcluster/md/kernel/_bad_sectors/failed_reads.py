@@ -47,6 +47,7 @@ def acknowledge_unrepaired(array: KernelArray) -> Ranges:
             for first, length in extents:
                 member.dir.write("bad_blocks", f"{first} {length}")
             found = ranges.union(found, array_ranges(array.md.geometry, member, extents))
+            array.bad_blocks.note_failed_reads(found)
     return found
 
 

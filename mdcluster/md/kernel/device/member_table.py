@@ -112,11 +112,14 @@ class MemberTable:
 
     def unrepaired_reads(self, member: AttachedMember) -> tuple[tuple[int, int], ...]:
         """Return the member's new bad blocks, if only reads have caused them. md sets `write_error`
-        before it lists a failed write. The driver clears that flag on a last copy."""
+        and `want_replacement` before it lists a failed write. The driver clears the first flag on a
+        last copy, which in an odd raid10 can still have a mirror that took the write."""
         with suppress(SysfsError):  # The member is being removed.
             extents = member.dir.unacknowledged_bad_blocks if member.gate else ()
-            if extents and member.dir.flags.isdisjoint(("write_error", "faulty")):
-                return () if self.is_last_in_sync_copy(member) else extents
+            if extents and (flags := member.dir.flags).isdisjoint(("write_error", "faulty")):
+                sets = sum(member.entry.role in roles for roles in self.md.geometry.mirror_sets)
+                is_in_doubt = "want_replacement" in flags or sets > 1
+                return () if is_in_doubt and self.is_last_in_sync_copy(member) else extents
         return ()
 
     @property

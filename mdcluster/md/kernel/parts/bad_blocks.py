@@ -57,6 +57,11 @@ class BadBlocks:
         entries = ranges.union(*map(self._entries, self.table.in_sync_members))
         self._unlisted, self.unreadable = ranges.difference(entries, self.unreadable), ()
 
+    def note_failed_reads(self, spans: Ranges) -> None:
+        """Note md's own entries. Their sectors may heal before the cluster has listed them."""
+        self._unlisted = ranges.union(self._unlisted, ranges.difference(spans, self.unreadable))
+        self.repair_pending = True
+
     def note_early_end(self, kind: SyncKind) -> None:
         if kind in SCRUB_KINDS:
             self.md_aborted_scrub = True
@@ -99,7 +104,7 @@ class BadBlocks:
     @property
     def hides_rewritten_sectors(self) -> bool:
         """Whether a last copy still lists sectors that have healed or been rewritten."""
-        return bool(self._unlisted) and any(
+        return bool(self._unlisted and not self.repair_pending) and any(
             ranges.intersection(
                 _extents_to_ranges(m.dir.bad_blocks), self._to_device_sectors(m, self._unlisted)
             )

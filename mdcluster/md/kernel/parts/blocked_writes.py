@@ -148,6 +148,8 @@ class BlockedWrites:
         self, member: AttachedMember, refused: Iterable[tuple[int, int]]
     ) -> None:
         """Rewrite the `refused` extents from a mirror. On an error, report the failure again."""
+        if self.table.unrepaired_reads(member):
+            return  # No write is missing, and the mirror may be gone for good.
         try:
             copy_missed_writes(self.table, member, refused)
         except MemberIoError:
