@@ -85,6 +85,13 @@ def test_a_repair_does_not_unlist_damage_that_has_returned_behind_it():
     assert after(*steps, REPAIR, checkpoint, end(), count=3).mismatches == ()
 
 
+@pytest.mark.parametrize(("found", "source"), [(TIE, 1), (Mismatch(8, 16, TIE.groups), 0)])
+def test_a_check_without_a_member_of_the_majority_keeps_its_vote(found, source):
+    lost = changes.FailMember(ARRAY, device(2), "", rewritten=True)
+    state = after(CHECK, end(FIRST_OUTVOTED), lost, CHECK, end(found), count=3)
+    assert sync_sources(state) == {device(source)}
+
+
 @pytest.mark.parametrize("number", [0, 1])
 def test_a_new_member_may_be_the_trusted_disk_if_that_was_removed(number):
     out = changes.FailMember(ARRAY, device(number), ""), changes.RemoveMember(ARRAY, device(number))

@@ -50,8 +50,21 @@ def advance(state: ArrayState, position_sectors: int, found: Iterable[Mismatch])
         # An entry behind the repair was kept for an absent member, which may have returned since.
         behind_sectors = 0 if sync.background else _passed_sectors(state, sync.position_sectors)
         found = _within(state.mismatches, 0, behind_sectors)
+    else:
+        found = [_with_former_votes(state, one) for one in found]
     listed = dict.fromkeys((*found, *ahead, *_of_absent_members(state)))
     return replace(state, mismatches=merged(listed))
+
+
+def _with_former_votes(state: ArrayState, found: Mismatch) -> Mismatch:
+    """A check without some members confirms an earlier majority if the others differ as before."""
+    groups = {frozenset(group) for group in found.groups}
+    compared = frozenset[int]().union(*groups)
+    for old in state.mismatches if groups else ():
+        covers = old.lo_sectors <= found.lo_sectors and found.hi_sectors <= old.hi_sectors
+        if covers and {compared.intersection(group) for group in old.groups} == groups:
+            return replace(found, groups=old.groups)
+    return found
 
 
 def _passed_sectors(state: ArrayState, position_sectors: int) -> int:
