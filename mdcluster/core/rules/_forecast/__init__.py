@@ -1,0 +1,1 @@
+"""What would happen to each array after a loss. See `forecast.py`."""

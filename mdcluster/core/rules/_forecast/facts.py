@@ -1,0 +1,83 @@
+"""The inputs of a forecast: the committed state, and what each node has found out by itself."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from mdcluster.core.events import NodeSpec
+from mdcluster.core.model._failover import Unfitness
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.ids import ArrayId, DeviceId, Text
+from mdcluster.core.timing import Timing
+
+FACTS_EXPIRE_MS: Final = 180_000
+"""Nodes renew their facts about once a minute, so this allows for two missed renewals."""
+
+
+class Flaw(StrEnum):
+    UNREACHABLE = "unreachable"
+    TWIN = "twin"  # a second disk has the member's identity, so the node cannot start the array
+    OLD_COPY = "old_copy"  # the node sees a clone in place of the member
+    UNRESERVABLE = "unreservable"  # the node can use the member, but cannot preempt a key on it
+
+
+@dataclass(frozen=True, slots=True)
+class MemberDefect:
+    device: DeviceId
+    flaw: Flaw
+    detail: Text = ""
+
+
+class Provider(StrEnum):
+    RESERVATION = "reservation"
+    AGENT = "agent"
+    WATCHDOG = "watchdog"
+    PROCESS = "process"
+
+
+@dataclass(frozen=True, slots=True)
+class FenceDefect:
+    target: str  # the node that cannot be fenced; '' means every node
+    detail: Text
+
+
+@dataclass(frozen=True, slots=True)
+class FenceMethod:
+    """A method that a node is configured to use, whether or not it works."""
+
+    provider: Provider
+    # The time from the start of a preemption or power-off until the fence is confirmed.
+    action_ms: int = 0
+    defects: tuple[FenceDefect, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class NodeFacts:
+    """One node's settings and defects. Whatever it does not list is in order."""
+
+    age_ms: int = 0
+    fencing: tuple[FenceMethod, ...] = ()
+    members: tuple[MemberDefect, ...] = ()
+    witness_problem: Text = ""
+    agent_problem: Text = ""  # why the node takes no failover at all
+    unfit: tuple[Unfitness, ...] = ()  # as in `ServicesObserved`: the writer tries this node last
+    failing: tuple[Unfitness, ...] = ()  # the writer would try this node, and the start would fail
+
+
+@dataclass(frozen=True, slots=True)
+class Situation:
+    """Everything that a forecast reads. Nodes go by their names."""
+
+    cluster: ClusterState
+    arrays: Mapping[ArrayId, ArrayState]
+    specs: tuple[NodeSpec, ...]
+    timing: Timing
+    writer: str
+    alive: frozenset[str]  # the nodes that the writer hears, and the writer
+    facts: Mapping[str, NodeFacts]  # a live node without an entry counts as having expired facts
+    # The remaining fields are those of `NodeConfig`.
+    path_retry_ms: int | None
+    degraded_wait_ms: int
+    arrays_outlive_daemon: bool

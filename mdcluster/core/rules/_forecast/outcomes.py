@@ -1,0 +1,85 @@
+"""The questions and answers of a forecast: losses, and their outcomes for an array."""
+
+from dataclasses import dataclass
+from enum import IntEnum, StrEnum
+
+from mdcluster.core.model.ids import ArrayId, DeviceId
+
+
+class LossKind(StrEnum):
+    HOST = "host"  # a power cut
+    DISK = "disk"
+    SITE = "site"  # its hosts, their power switches, and its disks
+    SITE_DISKS = "site_disks"
+    WITNESS = "witness"
+    HOST_LINK = "host_link"  # a host loses the other hosts, but keeps its carrier and its disks
+    SITE_LINK = "site_link"  # a site and the rest lose each other's hosts, switches and disks
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    kind: LossKind
+    name: str = ""  # of the node or the site, or the UUID of the disk
+
+
+class Verdict(IntEnum):
+    """A greater verdict is worse."""
+
+    CONTINUES = 0
+    PAUSES = 1
+    MOVES = 2
+    UNKNOWN = 3
+    STOPS = 4
+
+
+class Obstacle(StrEnum):
+    """Each comment says what the `nodes` of a `Cause` are."""
+
+    NO_QUORUM = "no_quorum"  # the voters that are down already
+    NO_WITNESS = "no_witness"  # the survivors that need the witness, and cannot use it
+    NO_FENCE = "no_fence"  # the next writer, then the node that it cannot fence
+    NO_COPY = "no_copy"  # none: the loss takes the last copy of some data
+    UNUSABLE_COPY = "unusable_copy"  # the survivor that cannot use `devices`
+    NO_FAILOVER = "no_failover"  # the lost nodes, which are the only ones that run the array
+    NO_CANDIDATE = "no_candidate"  # the candidates that are down already
+    NOT_A_VOTER = "not_a_voter"  # the candidates that were renamed or removed
+    UNFIT = "unfit"  # the candidate that could not start or serve the failover
+    DRAINED = "drained"  # the drained candidates
+    SUSPENDED = "suspended"  # none
+    OLD_FACTS = "old_facts"  # the survivors whose facts are missing or have expired
+
+
+@dataclass(frozen=True, slots=True)
+class Cause:
+    obstacle: Obstacle
+    nodes: tuple[str, ...] = ()
+    devices: tuple[DeviceId, ...] = ()
+    detail: str = ""  # the node's own words, from its facts
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    verdict: Verdict
+    time_ms: int = 0  # until writes resume, or until the successor begins to start the services
+    nodes: tuple[str, ...] = ()  # the nodes that use the array afterwards
+    copies: int = 0  # the fewest in-sync copies that any data has afterwards
+    cause: Cause | None = None  # of a stop, of `UNKNOWN`, or of a copy that is lost needlessly
+
+    @property
+    def survives(self) -> bool:
+        return self.verdict < Verdict.UNKNOWN
+
+
+Forecast = dict[Loss, dict[ArrayId, Outcome]]
+"""The outcomes for the arrays that are in use. A disk's row has only the arrays that it affects."""
+
+
+@dataclass(frozen=True, slots=True)
+class Shortfall:
+    """An outcome that is worse than the configuration promises."""
+
+    loss: Loss
+    array: ArrayId
+    outcome: Outcome
+    promised: Outcome
+    is_maintenance: bool  # the promise would be kept without drains and suspensions
