@@ -56,74 +56,65 @@ signals:
   SIGHUP           reload the configuration; a file with errors is ignored
 
 exit codes:
-  0 stopped cleanly           1 configuration error, or failed self-test
-  2 state directory in use,   3 state directory not usable, or damaged
-    wrong options
-  4 address not available     5 control socket not available
-  6 state directory is full   7 watchdog missing or unusable
-  70 internal or md driver error
+  0   stopped cleanly
+  1   configuration error, or failed self-test
+  2   wrong options, or the state directory is in use
+  3   the state directory is not usable, or damaged
+  4   the address is not available
+  5   the control socket is not available
+  6   the state directory is full
+  7   the watchdog is missing or unusable
+  70  internal or md driver error
 """
 
 
 def parser() -> argparse.ArgumentParser:
     made = argparse.ArgumentParser(
         prog="mdclusterd",
-        description="Keep Linux md arrays on shared disks consistent across all nodes.",
+        usage="%(prog)s [OPTION...]",
+        description="Keep Linux md arrays on shared disks consistent across all nodes.\n"
+        "mdcadm --setup configures this daemon on each host, and systemd runs it.",
         epilog=EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )
-    made.add_argument(
-        "--sandbox", metavar="DIR", help="run a trial cluster of three nodes in DIR; needs no root"
-    )
-    made.add_argument("--sites", action="store_true", help="with --sandbox: two sites to lose")
-    made.add_argument("--config", metavar="FILE", help=f"settings (default {SETTINGS_FILE})")
-    made.add_argument(
+    made.add_argument("--version", action="version", version=f"mdclusterd {VERSION}")
+
+    add = made.add_argument_group("try it out").add_argument
+    add("--sandbox", metavar="DIR", help="run a trial cluster of three nodes in DIR; needs no root")
+    add("--sites", action="store_true", help="with --sandbox: divide the cluster into two sites")
+
+    add = made.add_argument_group("prepare this host, and exit").add_argument
+    for option, text in (
+        ("--check", "check this node's configuration"),
+        ("--self-test", "test this kernel's md on loop devices; needs root"),
+        ("--keygen", "print this node's key for clusterips, and create it first if there is none"),
+        ("--rotate", "with --keygen: add a new key pair"),
+        ("--json", "with --check, --keygen or --self-test: print JSON"),
+    ):
+        add(option, action="store_true", help=text)
+
+    add = made.add_argument_group("run the daemon").add_argument
+    add("--config", metavar="FILE", help=f"settings (default {SETTINGS_FILE})")
+    add(
         "--clusterips", metavar="FILE", default=CLUSTER_FILE, help="node list (default %(default)s)"
     )
-    made.add_argument("--name", help="this node's name in clusterips (default: found by address)")
-    made.add_argument("--log-format", choices=("text", "json"), help="default: as in the settings")
-    made.add_argument(
-        "--check",
-        action="store_true",
-        help="check this node's configuration, print a verdict and exit",
-    )
-    made.add_argument(
-        "--self-test",
-        action="store_true",
-        help="test this kernel's md on loop devices and exit (as root)",
-    )
-    made.add_argument(
+    add("--name", help="this node's name in clusterips (default: found by address)")
+    add("--log-format", choices=("text", "json"), help="default: as in the settings")
+    add(
         "--reset-timing",
         action="store_true",
         help="ignore the cluster's stored timings; stop every daemon first, then use it on all",
     )
-    made.add_argument(
-        "--keygen",
-        action="store_true",
-        help="create this node's key pair if it has none, print key=... for its clusterips line",
-    )
-    made.add_argument("--rotate", action="store_true", help="with --keygen: add a new key pair")
-    made.add_argument(
-        "--provision", action="store_true", help="serve mdcadm --setup on standard input"
-    )
-    made.add_argument(
-        "--guard-shutdown",
-        action="store_true",
-        help="for mdcluster-shutdown.service: fail held I/O that keeps the host from going down",
-    )
-    made.add_argument(
-        "--park-io",
-        action="store_true",
-        help="for mdcluster-park.service: keep held I/O off the CPU until a daemon runs",
-    )
-    made.add_argument(
-        "--run-failover",
-        action="store_true",
-        help="for mdcluster-failover.service: run the mounts, addresses and units of failovers",
-    )
-    made.add_argument("--json", action="store_true", help="with --check, --keygen or --self-test")
-    made.add_argument("--version", action="version", version=f"mdclusterd {VERSION}")
+
+    add = made.add_argument_group("internal, for mdcadm and the systemd units").add_argument
+    for option, text in (
+        ("--provision", "serve mdcadm --setup on standard input"),
+        ("--guard-shutdown", "fail held I/O that keeps the host from going down"),
+        ("--park-io", "keep held I/O off the CPU until a daemon runs"),
+        ("--run-failover", "run the mounts, addresses and units of failovers"),
+    ):
+        add(option, action="store_true", help=text)
     return made
 
 

@@ -22,6 +22,7 @@ from mdcluster.daemon._storage_test.marked import MAGIC
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.pr_commands import Lun, ReservationError
 from mdcluster.files import open_fd
+from mdcluster.formatting import printable
 from mdcluster.md._thin.survey import GRAIN_SECTORS, Query, survey_member
 from mdcluster.members.discovery.device_scan import (
     DeviceScan,
@@ -147,6 +148,11 @@ def _find_user(path: str) -> str:
         return "it is an array"
     if device and any(device.glob("*/partition")):
         return "it has partitions"
+    seen = scan_device(path)  # The disk's purpose says more than the process that holds it.
+    if seen.superblock is not None:
+        return f"it is a member of the array {printable(seen.superblock.set_name)}"
+    if seen.witness_id:
+        return "it is a quorum disk"
     names = {os.path.realpath(one) for one in (path, *io_paths(path))}
     for loop in blockdev.SYS.glob("block/loop*"):
         if blockdev.read_attribute(loop, "loop/backing_file") in names:

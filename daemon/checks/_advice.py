@@ -106,9 +106,9 @@ def _nvme_failover(settings: Settings, members: Sequence[str]) -> Iterator[str]:
         return
     if names := [path for path in members if _has_native_multipath(path)]:
         yield (
-            f"error gates turn off NVMe's own retries and path failover for {_listed(names)}, and "
+            f"error gates turn off NVMe's own retries and path changes for {_listed(names)}, and "
             f"retry for only {retry_ms} ms, so a slower failover fails the member; "
-            "raise [policy] path_retry_ms above your storage's failover time"
+            "raise [policy] path_retry_ms above the time of a controller's takeover"
         )
 
 

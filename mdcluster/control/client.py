@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 
 from mdcluster.control import errors, protocol
 from mdcluster.control.json_records import from_json
-from mdcluster.control.verbs import Args, ChangeArgs, EventsArgs, Verb, build_request
+from mdcluster.control.verbs import Args, ChangeArgs, EventsArgs, Verb, build_request, parse_args
 from mdcluster.core.model.reasons import Code, Reason, ReplyState
 
 CONNECT_TIMEOUT_S = 2.0
@@ -45,6 +45,17 @@ class RefusedError(errors.ControlError):
         self.verb = verb
         super().__init__(text or f"{verb}: refused without a reason")
         self.code = self.refusal.code
+
+
+def _shows_older_daemon(reply: protocol.Reply, verb: Verb, args: Args) -> bool:
+    """Return whether the daemon could not parse a request that is valid in this version."""
+    if not (isinstance(reply.text, Reason) and reply.text.code == Code.BAD_REQUEST):
+        return False
+    try:
+        parse_args(build_request(reply.id, verb, args))
+    except errors.ProtocolError:
+        return False
+    return True
 
 
 class Client:
@@ -169,6 +180,9 @@ class Client:
             answer = self._receive()
             if isinstance(answer, protocol.EventLine) or answer.id not in (number, protocol.NO_ID):
                 continue
+            if answer.id == number and _shows_older_daemon(answer, verb, args):
+                cause = "the running daemon is too old for this command"
+                raise RefusedError(verb, Reason(Code.BAD_REQUEST, cause, "upgrade and restart it"))
             if answer.final:
                 return self._raise_if_refused(verb, answer)
             if progress is not None:
@@ -240,9 +254,11 @@ class Client:
 
     def _describe_connect_error(self, error: OSError) -> str:
         if isinstance(error, FileNotFoundError | ConnectionRefusedError):
+            is_default = self.path == protocol.SOCKET_PATH
+            start = "start it (systemctl start mdclusterd)" if is_default else "start that daemon"
             return (
-                f"no daemon listens on {self.path}; start it (systemctl start mdclusterd), "
-                f"or name its socket with --socket or {protocol.SOCKET_ENV}"
+                f"no daemon listens on {self.path}; {start}, "
+                f"or name another socket with --socket or {protocol.SOCKET_ENV}"
             )
         if isinstance(error, PermissionError):
             return f"no permission to connect to {self.path}; run this as root"

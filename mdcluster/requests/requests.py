@@ -19,7 +19,7 @@ from mdcluster.core.model.changes import (
     ReleaseArray,
     RemoveMember,
 )
-from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.cures import Hint, mdcadm, steps_to_raise_level
 from mdcluster.core.model.ids import MEMBERS_MAX, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
@@ -168,7 +168,8 @@ class RequestBuilder:
         if view.cluster.level < SITES_FEATURE_LEVEL:
             if flagged:
                 cause = f"--write-mostly needs feature level {SITES_FEATURE_LEVEL}"
-                raise RequestError(Reason(Code.CONFLICT, cause, "upgrade all nodes first"))
+                steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
+                raise RequestError(Reason(Code.CONFLICT, cause, steps or "upgrade all nodes first"))
             return requests
         paths = list(new_member_paths(requests)) if settings.devices else []
         found = await asyncio.to_thread(settings.sites_of, paths) if paths else []

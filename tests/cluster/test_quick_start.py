@@ -107,7 +107,7 @@ def test_quick_start(home):
         assert "wrote 1048576/1048576" in second.run(write)
         second.run(replace)
         assert "read 1048576/1048576" in second.run(read)
-        with second.running(watch, until="c[0] in sync") as (_, screen):
+        with second.running(watch, until="c[2] in sync") as (_, screen):
             assert "/dev/md/data" in screen
 
         assert f"NBD Address : {uri}\n" in second.run("mdcadm --detail /dev/md/data")

@@ -4,6 +4,7 @@ import errno
 import json
 import shutil
 from itertools import count
+from pathlib import Path
 from uuid import uuid4
 
 import pytest
@@ -18,6 +19,7 @@ from mdcluster.tools._storage_test.checks import LunChecks
 from mdcluster.tools._storage_test.nodes import Nodes
 from mdcluster.tools._storage_test.report import LunReport, Report, Verdict
 from mdcluster.tools.cli import grammar
+from tests.unit.members import kit as disks
 from tests.unit.tools import schemas
 
 SIZE = 16 << 20
@@ -122,6 +124,13 @@ def test_a_read_cache_in_each_host_fails(rig, monkeypatch):
 def test_data_is_refused(rig, offset, data, why):
     put(rig.lun, offset, data)
     with pytest.raises(StorageTestError, match=why):
+        rig.inspect()
+
+
+async def test_a_member_is_refused_with_the_name_of_its_array(rig, tmp_path):
+    rig.lun = Path(disks.image(tmp_path, "a"))
+    state = await disks.Host(tmp_path).create(disks.create_request(str(rig.lun), clean=True))
+    with rig.lun.open("r+b"), pytest.raises(StorageTestError, match=f"the array {state.name};"):
         rig.inspect()
 
 

@@ -14,10 +14,9 @@ from mdcluster.control._storage_test import (
     StorageTestError,
     Target,
 )
-from mdcluster.control.client import Client, RefusedError
+from mdcluster.control.client import Client
 from mdcluster.control.status import NodeRole
 from mdcluster.control.verbs import StorageTestArgs, Verb
-from mdcluster.core.model.reasons import Code
 from mdcluster.errors import MdclusterError
 from mdcluster.tools import queries
 from mdcluster.tools._storage_test.cables import CableTest
@@ -67,14 +66,8 @@ def _duration_s(command: Command) -> int:
 
 
 def _send(socket: str, node: str, step: Step) -> Any:
-    try:
-        with Client(socket, reconnect_timeout_s=0) as client:
-            args = StorageTestArgs(node, step.encode())
-            return client.call(Verb.STORAGE_TEST, args).data["result"]
-    except RefusedError as error:
-        if error.code == Code.BAD_REQUEST and step.op is Op.BEGIN:
-            raise StorageTestError("the daemon is too old; upgrade and restart it") from None
-        raise
+    with Client(socket, reconnect_timeout_s=0) as client:
+        return client.call(Verb.STORAGE_TEST, StorageTestArgs(node, step.encode())).data["result"]
 
 
 def _nodes(client: Client) -> Nodes:

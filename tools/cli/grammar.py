@@ -60,6 +60,8 @@ _LAST_VALUE_WINS: Final = (
 )
 _FIRST_VALUE_WINS: Final = ("mail", "program", "delay", "pid-file")
 _VERB_BY_COMMON_WORD: Final = {"status": "cluster", "list": "mdstat", "start": "assemble"}
+_REPORT_WORDS: Final = frozenset({"status", "state", "list", "show", "info"})
+"""An unknown option with one of these words asks for a report, so no change is suggested for it."""
 _UNCOMBINABLE_ACTIONS: Final = (
     "examine",
     "adopt",
@@ -317,6 +319,8 @@ def verb_suggestion(word: str) -> str:
 
 
 def _similar_options(name: str) -> list[str]:
+    if _REPORT_WORDS.intersection(name.split("-")):
+        return ["detail", "cluster"]
     import difflib  # noqa: PLC0415 - imported only after a typo, to keep start-up fast
 
     return difflib.get_close_matches(name.lstrip("-"), [*OPTIONS, *SYNONYMS], n=2, cutoff=0.7)

@@ -72,8 +72,8 @@ _MODE_OPTIONS: Final = (
 )
 
 _REPORT_OPTIONS: Final = (
-    _misc_action("detail", "print details of an array", letter="D", support=_CLUSTER,
-        note="it also works on a stopped array"),
+    _misc_action("detail", "show the state and the members of an array", letter="D",
+        support=_CLUSTER, note="it also works on a stopped array"),
     _misc_action("examine", "print the superblock on a member", letter="E", support=_DIFFERS,
         note="a partition table is not printed; control characters in names are escaped; metadata "
         "other than 1.2 is printed by mdadm, which must be installed"),
@@ -95,7 +95,7 @@ _REPORT_OPTIONS: Final = (
 )
 
 _CLUSTER_REPORT_OPTIONS: Final = (
-    _own_deviceless("cluster", "print writer, term, lease, nodes and links"),
+    _own_deviceless("cluster", "show the cluster's health, quorum and nodes"),
     _own_deviceless("mdstat", "print all arrays in the format of /proc/mdstat"),
     _own_action("why", "explain what is blocked, and how to unblock it",
         kind=OptionKind.OPTIONAL_ARRAYS),
@@ -113,14 +113,14 @@ _CLUSTER_REPORT_OPTIONS: Final = (
         "SECONDS",
         note="with a limit, --activate also waits for the daemon, a quorum and the members; "
         "after a timeout it may still succeed, until --deactivate cancels it"),
-    _own_deviceless("doctor", "check the configuration of all nodes, and give a verdict"),
+    _own_deviceless("doctor", "check that all nodes are set up to survive a failure"),
     _own_modifier("fix", "with --doctor, --setup or --add-node: cure unsafe host settings",
         default_mode=Mode.MISC),
     _own_action("report", "write a support bundle from all nodes to a .tar.gz file",
         note="it has no secret keys or passwords"),
     _own_deviceless("test-fencing", "check that the fence agent sees every running node",
         note="it only asks for the power status"),
-    _own_deviceless("check-timing", "print the proof that the timings are safe"),
+    _own_deviceless("check-timing", "check the timings, and show the longest write stall"),
 )
 
 _CLUSTER_CHANGE_OPTIONS: Final = (
@@ -161,7 +161,7 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
     _own_action("pause", "suspend resync, recovery and spare activation"),
     _own_action("resume", "undo --pause: allow resync, recovery and spare activation"),
     _own_action("serve", "export an exclusive array over NBD, until stopped",
-        note="run it on several nodes for failover; the array is active on the node that the "
+        note="run it on several nodes for redundancy; the array is active on the node that the "
         "client is connected to. It needs qemu-nbd"),
     _own_modifier("listen", "address for --serve, required; the default port is 10809", "ADDRESS"),
     _own_modifier("tls-creds", "make --serve require TLS and authenticate clients", "DIRECTORY",
@@ -172,7 +172,7 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
     _own_modifier("older-than", "a check is due after this many days (default 25)", "DAYS"),
     _own_modifier("duration", "postpone checks after this time, such as 6h", "TIME",
         note="the next --scheduled-check continues them"),
-    _own_on_node("transfer", "make NODE the writer", "NODE"),
+    _own_on_node("transfer", "make NODE the writer, which leads the cluster", "NODE"),
     _own_on_node("fence-ack", "declare NODE fenced; data may be corrupted if it can still write",
         "NODE"),
     _own_on_node("fence-drill", "make NODE fall silent, and wait until it is fenced", "NODE",
@@ -207,8 +207,9 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
 )
 
 _FAILOVER_OPTIONS: Final = (
-    _own_action("failover", "keep an exclusive array and its services running on one node",
-        note="when repeated, it changes only the settings given; an empty value clears one"),
+    _own_action("failover", "keep an array and its services on a working node",
+        note="the array must be exclusive. When repeated, the command changes only the settings "
+        "given; an empty value clears one"),
     _failover_setting("mount", "with --failover: the mount point, or auto for all mounted volumes",
         "DIRECTORY"),
     _failover_setting("mount-options", "with --failover: mount options, as in fstab", "OPTIONS"),
@@ -231,12 +232,12 @@ _FAILOVER_OPTIONS: Final = (
     _own_action("failover-resume", "resume a failover that is suspended, stopped or has given up"),
     _own_action("failover-stop", "stop the services and deactivate their arrays"),
     _own_action("failover-remove", "stop the services and undo --failover; the data stays"),
-    _own_on_node("drain", "move all failovers off NODE, and keep them off", "NODE"),
+    _own_on_node("drain", "move services off NODE, and keep them off", "NODE"),
     _own_on_node("undrain", "undo --drain; nothing moves back", "NODE"),
 )
 
 _SETUP_OPTIONS: Final = (
-    _own_action("setup", "configure and start a cluster on the listed hosts, over ssh",
+    _own_action("setup", "set up a new cluster on the listed hosts, over ssh",
         note="a host is [USER@]HOST[,OPTION...], with the options name=, address=, site=, "
         "preferred, priority=, spectator and fence.KEY=. It shows its plan first, and can be "
         "repeated. --name names the cluster, and --force replaces existing settings"),
@@ -290,11 +291,11 @@ _MEMBER_OPTIONS: Final = (
     _member_action("fail", "mark the listed devices faulty", modes=(*_MANAGE, *_INCREMENTAL),
         letter="f", synonyms=("set-faulty",), support=_CLUSTER,
         note="it also accepts detached, or set-A, set-B, ... for one copy of a raid10"),
-    _member_action("remove", "remove the listed devices", modes=(*_MANAGE, *_INCREMENTAL),
-        letter="r", support=_CLUSTER,
+    _member_action("remove", "remove faulty or spare devices from an array",
+        modes=(*_MANAGE, *_INCREMENTAL), letter="r", support=_CLUSTER,
         note="it also accepts faulty, detached, or set-A, ... after --fail of that set"),
-    _member_action("add", "add the listed devices", modes=(*_MANAGE, *_GROW), letter="a",
-        support=_CLUSTER,
+    _member_action("add", "add devices to an array, as members or spares",
+        modes=(*_MANAGE, *_GROW), letter="a", support=_CLUSTER,
         note="a removed member is re-added if possible; a device that appears to hold another "
         "array or a file system needs --force, or a confirmation on a terminal, unless the cluster "
         "has forgotten that array"),

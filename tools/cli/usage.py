@@ -9,47 +9,60 @@ from mdcluster.tools.cli.verb_help import VERB_HELP, description, options_of
 from mdcluster.tools.output import PROGRAM_NAME
 
 _OVERVIEW: Final = """\
-mdcadm manages md arrays shared by a cluster, with mdadm's syntax.
-ARRAY is /dev/md/NAME. Changes take effect on every node.
+mdcadm manages md arrays that the hosts of a cluster share. It takes mdadm's
+options. Run it on any node, and a change takes effect on all of them.
 
-Create, start and stop:
-  mdcadm --create ARRAY --level=1|10 --raid-devices=N DEVICE...
-  mdcadm --assemble|--stop ARRAY    add --local for this node only
-  mdcadm --exclusive|--activate|--deactivate ARRAY    one node at a time
-  mdcadm --adopt DEVICE...      convert a stopped mdadm array; with --force,
-                                data is corrupted if another host still writes
-  mdcadm --release ARRAY        convert it back; --import-clone: SAN snapshots
-  mdcadm --shared|--forget|--resolve-fork|--wait-ready|--serve ARRAY
-  mdcadm --failover ARRAY --mount=DIR --unit=UNIT|--failover-move ARRAY NODE
-  mdcadm --failover-suspend|--failover-resume|--failover-stop|--failover-remove
-Manage disks:
-  mdcadm ARRAY --fail|--remove|--add|--re-add|--replace DEVICE...
-  mdcadm --grow ARRAY --raid-devices=N|--size=SIZE
-  mdcadm --action=check|--pause|--resume|--wait ARRAY
-  mdcadm --sync-speed=SIZE|--sync-budget|--scheduled-check
-  mdcadm --split ARRAY --name=SNAP|--rejoin SNAP      a snapshot for backups
-Show status:
-  mdcadm --doctor               check all nodes; --report FILE for support
-  mdcadm --detail ARRAY|--mdstat|--examine DEVICE    one array; all; a member
-  mdcadm --cluster              nodes, quorum and the writer (elected leader)
-  mdcadm --why                  what is blocked, and how to unblock it
-  mdcadm --watch|--history|--events|--monitor
-Manage nodes:
-  mdcadm --setup HOST...|--add-node HOST|--remove-node NODE    over ssh
-  mdcadm --reload|--shutdown    reload the configuration; stop all daemons
-  mdcadm --check-timing|--test-fencing|--fence-drill NODE|--test-storage LUN...
-  mdcadm --continue-without NODE    two nodes, no witness: go on alone
-  mdcadm --transfer|--admit|--drain|--undrain NODE    writer; vote; maintenance
-  mdcadm --init-quorum-disk DEV format the witness of a two-node cluster
-  mdcadm --fence-ack NODE       declare NODE fenced; data may be corrupted
-                                if it can still write
-
-Add --dry-run to preview a change, or --json for scripts.
-Exit codes: 0 done, 1 failed, 2 usage error.
-More: mdcadm --create --help (or any other verb), --help-options, mdcadm(8).
+Common commands (ARRAY is /dev/md/NAME):
+{common}
+Other commands:
+{others}
 Example:
   mdcadm --create /dev/md/data --level=1 --raid-devices=2 /dev/sdb /dev/sdc
+
+Each command has its own help, with examples: mdcadm --create --help.
+Add --dry-run to preview a change, or --json for scripts.
+Exit codes: 0 done, 1 failed, 2 usage error.
+All options are in mdcadm --help-options and man mdcadm.
 """
+_COMMON_VERBS: Final = {
+    "setup": "{} HOST...",
+    "create": "{} ARRAY ...",
+    "failover": "{} ARRAY ...",
+    "cluster": "{}",
+    "detail": "{} ARRAY",
+    "watch": "{}",
+    "why": "{}",
+    "doctor": "{}",
+    "fail": "ARRAY {} DEVICE",
+    "remove": "ARRAY {} DEVICE",
+    "add": "ARRAY {} DEVICE",
+    "drain": "{} NODE",
+}
+"""The verbs that the overview explains, each with the words around it."""
+_TOPIC_BY_GROUP: Final = {
+    "Modes": "Arrays",
+    "Changes": "Arrays",
+    "Reports": "Status",
+    "Cluster status": "Status",
+    "Cluster administration": "Nodes",
+    "Set-up": "Nodes",
+}
+"""The topic of a group's verbs, where that is not the group's title in the table of options."""
+_TOPICS: Final = {
+    "Arrays": "forget serve",
+    "Exclusive arrays": "exclusive shared activate deactivate",
+    "Members": "zero-superblock",
+    "Checks and syncs": "action wait pause resume scheduled-check sync-speed sync-budget",
+    "Snapshots": "split rejoin import-clone",
+    "Plain md arrays": "adopt release",
+    "Failover": "",
+    "Status": "monitor",
+    "Nodes": "",
+    "Safety tests": "test-storage test-fencing fence-drill check-timing",
+    "Emergencies": "fence-ack continue-without resolve-fork",
+}
+"""The topics in order, each with the verbs that it takes over from other groups."""
+_IMPLIED_MODES: Final = ("manage", "misc")
 _PASS_THROUGH_TEXT: Final = "For other arrays the command is passed to mdadm unchanged."
 _WIDTH: Final = 79
 CONFIG_TEXT: Final = """\
@@ -62,7 +75,7 @@ file: the cluster knows them, and finds its members by their superblocks. With -
 def help_text(mode: str | None) -> str:
     """Return the help for a mode or an action, or the overview for None."""
     if mode is None:
-        return _OVERVIEW
+        return _overview()
     verb, entry = OPTIONS[mode], VERB_HELP.get(mode)
     parts = [_fill(f"Usage: mdcadm {entry.usage}", 7)] if entry else []
     if verb.support is OptionSupport.REFUSED:
@@ -77,6 +90,29 @@ def help_text(mode: str | None) -> str:
     if entry:
         parts.append("Example:\n" + "".join(f"  mdcadm {words}\n" for words in entry.examples))
     return "\n".join(parts)
+
+
+def _overview() -> str:
+    common = (
+        _fill(f"  {words.format(f'--{name}'):<22} {OPTIONS[name].help_text}", 25)
+        for name, words in _COMMON_VERBS.items()
+    )
+    others = (
+        _fill(f"  {topic:<17} {', '.join(verbs)}", 20) for topic, verbs in _other_verbs().items()
+    )
+    return _OVERVIEW.format(common="".join(common), others="".join(others))
+
+
+def _other_verbs() -> dict[str, list[str]]:
+    """Sort the less common verbs by topic. A new verb joins the topic of its group."""
+    topics = {name: topic for topic, names in _TOPICS.items() for name in names.split()}
+    wanted = VERB_HELP.keys() - {*_COMMON_VERBS, *_IMPLIED_MODES}
+    verbs: dict[str, list[str]] = {topic: [] for topic in _TOPICS}
+    for title, group in OPTION_GROUPS.items():
+        for name in (one.name for one in group if one.name in wanted and one.is_usable):
+            topic = topics.get(name) or _TOPIC_BY_GROUP.get(title, title)
+            verbs.setdefault(topic, []).append(f"--{name}")
+    return verbs
 
 
 def _fill(text: str, indent: int = 0) -> str:

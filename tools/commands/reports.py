@@ -198,7 +198,9 @@ def check_timing(command: Command, output: Output) -> int:
         report = {"timing": timing, "proof": proof_lines, "fencing": fencing}
         output.print_json({**report, "violations": broken, "longest_stall_ms": stall_ms})
     else:
-        for text in (describe_stall(stall_ms), *fencing, "", *proof_lines):
+        verdict = f"The timings are {'NOT safe' if broken else 'safe'}."
+        heading = "The rest is the proof, which you need only if you change the [timing] settings."
+        for text in (verdict, describe_stall(stall_ms), *fencing, "", heading, "", *proof_lines):
             output.print("\n".join(wrap(text, terminal_width(output.out), "", "    ")) + "\n")
     for text in broken:
         output.error(text)

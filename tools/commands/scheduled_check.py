@@ -7,6 +7,7 @@ is part of the committed state, so a later writer does not repeat the work.
 import time
 
 from mdcluster.control.client import Client, RefusedError
+from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.errors import MdclusterError
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
@@ -26,12 +27,13 @@ def run(command: Command, client: Client, output: Output) -> int:
     status = queries.status(client)
     if not status.writer:
         raise MdclusterError("cannot check arrays without a writer; see mdcadm --why")
+    steps = steps_to_raise_level(status.to_upgrade, status.level_held_by) or "upgrade all nodes"
     if status.feature_level < 3:
         raise MdclusterError(
-            "scheduled checks need feature level 3; upgrade all nodes, or use --action=check"
+            f"scheduled checks need feature level 3; {steps}, or use --action=check"
         )
     if until_s and status.feature_level < 7:
-        raise MdclusterError("--duration needs feature level 7; upgrade all nodes, or omit it")
+        raise MdclusterError(f"--duration needs feature level 7; {steps}, or omit it")
     results = []
     if status.writer != status.node:
         output.info(f"nothing to do: scheduled checks run on the writer, {status.writer}")

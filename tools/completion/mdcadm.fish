@@ -5,14 +5,14 @@ complete -c mdcadm -l manage -d 'change the members of an array (implied)'
 complete -c mdcadm -l grow -d 'change the device count, component size or bitmap'
 complete -c mdcadm -l misc -d 'report on arrays and devices (implied)'
 complete -c mdcadm -l monitor -d 'monitor arrays and send alerts'
-complete -c mdcadm -l detail -d 'print details of an array'
+complete -c mdcadm -l detail -d 'show the state and the members of an array'
 complete -c mdcadm -l examine -d 'print the superblock on a member'
 complete -c mdcadm -l examine-bitmap -d 'print the bitmaps on a member'
 complete -c mdcadm -l examine-badblocks -d 'print the bad blocks of a member'
 complete -c mdcadm -l query -d 'print a short summary of an array or member'
 complete -c mdcadm -l wait -d 'wait for resync, recovery or check to finish'
 complete -c mdcadm -l wait-clean -d 'wait until an array is marked clean'
-complete -c mdcadm -l cluster -d 'print writer, term, lease, nodes and links'
+complete -c mdcadm -l cluster -d 'show the clusters health, quorum and nodes'
 complete -c mdcadm -l mdstat -d 'print all arrays in the format of /proc/mdstat'
 complete -c mdcadm -l why -d 'explain what is blocked, and how to unblock it'
 complete -c mdcadm -l events -d 'stream events, one JSON object per line'
@@ -21,11 +21,11 @@ complete -c mdcadm -l history -d 'print past events, oldest first'
 complete -c mdcadm -l kinds -d 'only these kinds of events' -r
 complete -c mdcadm -l wait-ready -d 'wait until arrays are usable on this node'
 complete -c mdcadm -l timeout -d 'limit for --wait-ready (default 90) or --activate; or infinity' -r
-complete -c mdcadm -l doctor -d 'check the configuration of all nodes, and give a verdict'
+complete -c mdcadm -l doctor -d 'check that all nodes are set up to survive a failure'
 complete -c mdcadm -l fix -d 'with --doctor, --setup or --add-node - cure unsafe host settings'
 complete -c mdcadm -l report -d 'write a support bundle from all nodes to a .tar.gz file'
 complete -c mdcadm -l test-fencing -d 'check that the fence agent sees every running node'
-complete -c mdcadm -l check-timing -d 'print the proof that the timings are safe'
+complete -c mdcadm -l check-timing -d 'check the timings, and show the longest write stall'
 complete -c mdcadm -l stop -d 'stop an array, by default on all nodes'
 complete -c mdcadm -l local -d 'stop, assemble or fix on this node only'
 complete -c mdcadm -l all-nodes -d 'stop or assemble on all nodes (the default unless the policy says node)'
@@ -58,7 +58,7 @@ complete -c mdcadm -l tls-creds -d 'make --serve require TLS and authenticate cl
 complete -c mdcadm -l scheduled-check -d 'on the writer, check the arrays that are due, one at a time'
 complete -c mdcadm -l older-than -d 'a check is due after this many days (default 25)' -r
 complete -c mdcadm -l duration -d 'postpone checks after this time, such as 6h' -r
-complete -c mdcadm -l transfer -d 'make NODE the writer' -r
+complete -c mdcadm -l transfer -d 'make NODE the writer, which leads the cluster' -r
 complete -c mdcadm -l fence-ack -d 'declare NODE fenced; data may be corrupted if it can still write' -r
 complete -c mdcadm -l fence-drill -d 'make NODE fall silent, and wait until it is fenced' -r
 complete -c mdcadm -l test-storage -d 'test blank LUNs from all nodes'
@@ -73,7 +73,7 @@ complete -c mdcadm -l listed-only -d 'with --action=repair - only the ranges tha
 complete -c mdcadm -l continue-without -d 'two nodes, no witness - go on alone; NODE must be powered off' -r
 complete -c mdcadm -l init-quorum-disk -d 'format a device or file as the clusters witness'
 complete -c mdcadm -l admit -d 'let NODE vote again after it lost its state' -r
-complete -c mdcadm -l failover -d 'keep an exclusive array and its services running on one node'
+complete -c mdcadm -l failover -d 'keep an array and its services on a working node'
 complete -c mdcadm -l mount -d 'with --failover - the mount point, or auto for all mounted volumes' -r
 complete -c mdcadm -l mount-options -d 'with --failover - mount options, as in fstab' -r
 complete -c mdcadm -l unit -d 'with --failover - a systemd service; repeat it, in starting order' -r
@@ -88,9 +88,9 @@ complete -c mdcadm -l failover-suspend -d 'leave the services as they are, even 
 complete -c mdcadm -l failover-resume -d 'resume a failover that is suspended, stopped or has given up'
 complete -c mdcadm -l failover-stop -d 'stop the services and deactivate their arrays'
 complete -c mdcadm -l failover-remove -d 'stop the services and undo --failover; the data stays'
-complete -c mdcadm -l drain -d 'move all failovers off NODE, and keep them off' -r
+complete -c mdcadm -l drain -d 'move services off NODE, and keep them off' -r
 complete -c mdcadm -l undrain -d 'undo --drain; nothing moves back' -r
-complete -c mdcadm -l setup -d 'configure and start a cluster on the listed hosts, over ssh'
+complete -c mdcadm -l setup -d 'set up a new cluster on the listed hosts, over ssh'
 complete -c mdcadm -l add-node -d 'add HOST to this nodes cluster, over ssh' -r
 complete -c mdcadm -l remove-node -d 'remove NODE from the cluster, over ssh' -r
 complete -c mdcadm -l witness -d 'with --setup - a blank quorum disk, or etcds URLs' -r
@@ -98,8 +98,8 @@ complete -c mdcadm -l sites -d 'with --setup - the disks at each site, as SITE=G
 complete -c mdcadm -l fence-agent -d 'with --setup - a fence agent, as NAME,KEY=VALUE...' -r
 complete -c mdcadm -l yes -d 'carry out a set-up plan without asking'
 complete -c mdcadm -l fail -d 'mark the listed devices faulty'
-complete -c mdcadm -l remove -d 'remove the listed devices'
-complete -c mdcadm -l add -d 'add the listed devices'
+complete -c mdcadm -l remove -d 'remove faulty or spare devices from an array'
+complete -c mdcadm -l add -d 'add devices to an array, as members or spares'
 complete -c mdcadm -l add-spare -d 'add the listed devices as spares'
 complete -c mdcadm -l re-add -d 're-add failed or removed members'
 complete -c mdcadm -l replace -d 'replace the listed devices with spares'

@@ -374,10 +374,10 @@ def _array_lines(array: MdstatArray, state: WatchState) -> Iterator[Text]:
 
 
 def _member_text(member: MemberInfo) -> Text:
-    name = one_line(os.path.basename(member.path)) or f"#{member.number}"
-    role = f"[{member.role}]" if member.role >= 0 else ""
+    disk = one_line(os.path.basename(member.path))
+    name = f"{disk}[{member.number}]" if disk else f"#{member.number}"
     word, style = _MEMBER_LABELS[member.state]
-    return Text(f"{name}{role} {'replacing' if member.replacement else word}", style)
+    return Text(f"{name} {'replacing' if member.replacement else word}", style)
 
 
 def progress_text(sync: SyncInfo) -> str:

@@ -41,6 +41,7 @@ from mdcluster.control.protocol import (
 )
 from mdcluster.control.server import ControlServer, ReplySink
 from mdcluster.control.verbs import ArrayArgs, NoArgs, NodeArgs, StopArgs, Verb
+from mdcluster.core.model.reasons import Code, Reason
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import DETAIL, SYNC
 from tests.unit.limits import LIMIT_S
@@ -157,13 +158,23 @@ def test_events_are_streamed_by_kind(path: Path) -> None:
 
 
 def test_no_daemon_is_explained(path: Path) -> None:
-    with pytest.raises(NoDaemonError, match=rf"{path}; start it .* --socket or MDCLUSTER_SOCKET"):
+    with pytest.raises(NoDaemonError, match=rf"{path}; start that daemon, .* MDCLUSTER_SOCKET"):
         Client(path).call(Verb.STATUS, NoArgs())
     path.write_text("")
     with pytest.raises(NoDaemonError, match="no daemon listens"):
         Client(path).call(Verb.STATUS, NoArgs())
     with pytest.raises(NoDaemonError, match="cannot connect"):
         Client("/tmp/" + "x" * 200).call(Verb.STATUS, NoArgs())
+
+
+def test_a_valid_request_that_the_daemon_cannot_parse_asks_for_its_upgrade(path: Path) -> None:
+    handler = canned_handler({"transfer": [Reason(Code.BAD_REQUEST, "unknown verb")]})
+    with FakeDaemon(path, handler), Client(path) as client:
+        with pytest.raises(RefusedError, match="upgrade and restart") as refused:
+            client.call(Verb.TRANSFER, NodeArgs("p", "b"))
+        assert refused.value.code == Code.BAD_REQUEST
+        with pytest.raises(RefusedError, match="expected a unique id"):
+            client.call(Verb.TRANSFER, NodeArgs("", "b"))
 
 
 def test_the_socket_is_chosen_by_option_then_environment(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,6 +5,7 @@ import pytest
 from mdcluster.tools.cli import grammar, usage
 from mdcluster.tools.cli.options import OptionKind, OptionSupport
 from mdcluster.tools.cli.table import OPTIONS, OPTIONS_BY_RELEASE, SYNONYMS
+from mdcluster.tools.cli.values import UsageError
 
 
 @pytest.mark.parametrize("releases", range(1, len(OPTIONS_BY_RELEASE) + 1))
@@ -19,6 +20,12 @@ def test_an_abbreviation_that_was_unique_keeps_its_meaning(releases):
         for short in (name[:length] for length in range(1, len(name) + 1)):
             if [other for other in known if other.startswith(short)] == [name]:
                 assert grammar._find_long_option(short).name == name, short
+
+
+@pytest.mark.parametrize("word", ["--failover-status", "--failover-list", "--status"])
+def test_a_guess_at_a_report_is_never_corrected_to_a_change(word):
+    with pytest.raises(UsageError, match=r"did you mean --detail( or --cluster)?\?"):
+        grammar.parse([word, "data"])
 
 
 def test_fence_is_still_short_for_fence_ack():

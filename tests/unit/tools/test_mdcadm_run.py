@@ -116,8 +116,8 @@ def test_no_daemon_is_one_clear_line(run: Run, path: Path) -> None:
         assert run(line) == (
             code,
             "",
-            f"mdcadm: no daemon listens on {path}; start it (systemctl start mdclusterd), "
-            "or name its socket with --socket or MDCLUSTER_SOCKET\n",
+            f"mdcadm: no daemon listens on {path}; start that daemon, "
+            "or name another socket with --socket or MDCLUSTER_SOCKET\n",
         )
 
 
@@ -560,7 +560,7 @@ def test_examine_needs_no_daemon(run: Run, tmp_path: Path) -> None:
 def test_check_timing_prints_the_proof(run: Run, tmp_path: Path) -> None:
     code, out, err = run("--check-timing")
     assert (code, err) == (0, "")
-    assert "holds" in out
+    assert out.startswith("The timings are safe.\nLongest write stall") and "holds" in out
     assert "VIOLATED" not in out
     bad = tmp_path / "mdcluster.toml"
     bad.write_text("[timing]\nlease_ms = 5000\n")
@@ -590,7 +590,8 @@ def test_help_and_version(run: Run) -> None:
     assert "Example:\n  mdcadm --create /dev/md/data" in out
     for option in ("--fence-ack=NODE", "-n  : number of active devices"):
         assert option in run("--help-options")[1]
-    assert len(out.splitlines()) <= 40 and max(map(len, out.splitlines())) < 80
+    assert max(map(len, out.splitlines())) < 80
+    assert re.search(rf"\n  --drain NODE +{OPTIONS['drain'].help_text}\n", out)
     assert set(re.findall(r"--([a-z-]+)", out)) <= set(OPTIONS)
     assert "--fail" not in run("-C -h")[1].partition("Options:")[2].partition("Example")[0]
     assert run("--version")[1].startswith("mdcadm - v")

@@ -82,7 +82,7 @@ Nodes: 2 of 3 alive
   a*           voter     alive
 Arrays: 3
   /dev/md/data  raid1  1/2  1022.00MiB  on 3 nodes  degraded
-    sdb faulty, sdd[1] recovering, sda[0] in sync, #2 spare
+    sdb[1] faulty, sdd[3] recovering, sda[0] in sync, #2 spare
     recovery [==>                 ]  12.6%  132096 KiB/s  0:07 left
   /dev/md/logs  raid10  4/4  2044.00MiB  on 1 node
     sde[0] in sync, sdf[1] in sync, sdg[2] in sync, sdh[3] in sync
