@@ -871,6 +871,7 @@ NAMES = {
     """,
     "core.rules.arrays": """
         INVALID=INVALID_STATE_MESSAGE LAST_IS_LOST=compat.unused:
+        last_copy_lost_hint=compat.unused:
         free_slots=unused_slot_indexes has_bits_of_others=is_resyncing_dead_nodes
         apply_change(runners=prepared,projected=on_members)
     """,

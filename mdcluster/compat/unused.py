@@ -8,7 +8,8 @@ from typing import Final
 from mdcluster.config.settings import Settings
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.array import SyncKind
-from mdcluster.core.rules.arrays import last_copy_lost_hint
+from mdcluster.core.model.cures import DEVICE, Hint
+from mdcluster.core.rules.hints import forget_command
 from mdcluster.daemon.checks.host import findings
 from mdcluster.md.driver import DriverError
 from mdcluster.md.faults import DiskAccess
@@ -19,7 +20,6 @@ from mdcluster.tools.output import one_line
 from mdcluster.tools.render.causes import wait_facts
 
 PAGE_CHUNK_MAX_SECTORS: Final = 4096
-LAST_IS_LOST: Final = last_copy_lost_hint("ARRAY")
 
 
 def doubts(settings: Settings, settings_file: Path | None = None) -> Iterator[str]:
@@ -65,3 +65,14 @@ def why_lines(waiting: Iterable[WaitInfo]) -> Iterator[str]:
         yield one_line(f"{wait.subject}: {wait.reason}")
         if facts := wait_facts(wait):
             yield f"    {facts}"
+
+
+def last_copy_lost_hint(name: str) -> Hint:
+    return Hint(
+        "if the disk is permanently lost, go back to an older copy, which lacks all writes since "
+        "it failed: ",
+        forget_command(name).then("--adopt", "--force", DEVICE),
+    )
+
+
+LAST_IS_LOST: Final = last_copy_lost_hint("ARRAY")

@@ -20,10 +20,11 @@ from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.core.model.reasons import Code, Reason, prefixed, reason_of
 from mdcluster.core.rules._copies import returns
 from mdcluster.core.rules._copies.erasing import at_path_only
+from mdcluster.core.rules._copies.older import with_way_back
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules._copies.twins import Clone, Undecided, naming_refusal
 from mdcluster.core.rules.adoption import adoption_problem
-from mdcluster.core.rules.arrays import Refused, apply_change, last_copy_lost_hint
+from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.creation import why_not_erase
 from mdcluster.core.rules.geometry import copies_of, survives_without
 from mdcluster.core.rules.hints import forget_command, remove_command
@@ -43,7 +44,7 @@ from mdcluster.requests.names import (
     parse_uuid,
     printable,
 )
-from mdcluster.requests.resize import resize
+from mdcluster.requests.resize import resize, unused_room_warning
 
 MemberChange = FailMember | RemoveMember | AddMember | ReAddMember | changes.ReplaceMember
 UuidFactory = Callable[[], UUID]
@@ -139,7 +140,7 @@ def _no_in_sync_member_refusal(state: ArrayState, devices: Sequence[str]) -> Rea
     return Reason(
         Code.PREPARE_FAILED,
         f"cannot start {name} from {paths}, even with --force: no member in sync is named",
-        Hint("run ", mdcadm("--assemble", name), ", which finds them; ", last_copy_lost_hint(name)),
+        with_way_back(Hint("run ", mdcadm("--assemble", name), ", which finds them"), state),
     )
 
 
@@ -331,7 +332,9 @@ def grow(
         if args.devices:
             hint = Hint("add them with ", mdcadm(state.name, "--add", *args.devices))
             raise RequestError(Hint("a change of size cannot add devices; ", hint))
-        return tuple(ChangeRequest(x, args.force) for x in resize(args, state, scans.values()))
+        *steps, last = (ChangeRequest(x, args.force) for x in resize(args, state, scans.values()))
+        warning = unused_room_warning(state, scans.values()) if args.size_max else ""
+        return (*steps, replace(last, warning=warning))
     if repeated := [name for name in args.devices if args.devices.count(name) > 1]:
         raise RequestError(f"{printable(repeated[0])} is named twice")
     names = [name for name in args.devices if not _was_added(args, state, scans.get(name))]

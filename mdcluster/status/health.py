@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from mdcluster.control.arrays import (
@@ -30,7 +31,8 @@ from mdcluster.core.rules.hints import (
     restore_mirror_hint,
     with_syncs_allowed,
 )
-from mdcluster.core.rules.site_placement import mirrors_at_one_site
+from mdcluster.core.rules.site_placement import mirrors_at_one_site, site_conflict, sites_of
+from mdcluster.core.rules.snapshots import assignable_roles
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
 from mdcluster.core.rules.sync.unowned import is_unowned
 from mdcluster.core.view import NodeView
@@ -307,7 +309,8 @@ class HealthAssessment:
     def _lacks_source(self, state: ArrayState) -> bool:
         """Return whether a last copy has a problem without a harmless cure, so no sync can run."""
         waits = (with_cures(wait) for _, wait in self._findings_about(state.name))
-        grave = (wait for wait in waits if wait.cures and all(cure.risky for cure in wait.cures))
+        faults = (wait for wait in waits if wait.cures or wait.cause == WaitCause.PATH)
+        grave = (wait for wait in faults if all(cure.risky for cure in wait.cures))
         return not survives_without(state, *(DeviceId(one) for wait in grave for one in wait.by))
 
     def _findings_about(self, array: str) -> list[_Finding]:
@@ -336,6 +339,8 @@ def _single_point_of_failure(
         text = f"the array is degraded: {count} members are in sync"
         if members := absent_members_text(state, paths):
             text += f"; {members}"
+        if site := _needed_site_text(state, paths):
+            text += f"; {site}"
         ends = _degraded_advice(state, view, absent)
     elif state.raid_disks == 1:
         text = "the array has no mirror"
@@ -351,6 +356,25 @@ def _single_point_of_failure(
     else:
         return None
     return WaitInfo(name, text, 0, WaitCause.DEGRADED, by, ends)
+
+
+def _needed_site_text(state: ArrayState, paths: Mapping[DeviceId, str]) -> str:
+    """Name the sites whose disks may take a vacant role, or return '' if any site will do."""
+    fitting = sites_of(
+        member
+        for role in assignable_roles(state)
+        for member in state.members
+        if not site_conflict(state, replace(member, role=role))
+    )
+    others = sites_of(state.members) - fitting
+    if not (fitting and others):
+        return ""
+    text = f"the missing copy needs a disk at site {' or '.join(sorted(fitting))}"
+    for spare in state.members:
+        if spare.state is MemberState.SPARE and spare.site in others:
+            name = paths.get(spare.device, spare.device)
+            return f"{text}, so the spare {name} at {spare.site} stays idle"
+    return text
 
 
 def _degraded_advice(state: ArrayState, view: NodeView, absent: Container[DeviceId]) -> str:

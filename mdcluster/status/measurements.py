@@ -11,8 +11,8 @@ from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules._copies import overwritten
 from mdcluster.core.rules._copies.ailments import Ailment, ailment_of
+from mdcluster.core.rules._copies.older import with_way_back
 from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
-from mdcluster.core.rules.arrays import last_copy_lost_hint
 from mdcluster.core.rules.hints import add_mirror_command
 from mdcluster.md._interface import NeedsRestart
 from mdcluster.md.activity import ActivitySample, RequestCounts
@@ -235,9 +235,7 @@ def _rescue_advice(state: ArrayState) -> str:
 
 def _last_copy_advice(state: ArrayState, *, is_back: bool) -> str:
     if not is_back:
-        return Hint(
-            "the disk is back: it has the last copy of some data; ", last_copy_lost_hint(state.name)
-        )
+        return with_way_back("the disk is back; check the storage and the paths to it", state)
     cure = mdcadm(*stop_arguments(state.name)).then(
         *start_arguments(state.name, exclusive=state.exclusive)
     )

@@ -21,9 +21,9 @@ from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules._copies import overwritten, verdicts, views
-from mdcluster.core.rules.arrays import last_copy_lost_hint, unused_slot_indexes
+from mdcluster.core.rules._copies.older import with_way_back
+from mdcluster.core.rules.arrays import unused_slot_indexes
 from mdcluster.core.rules.geometry import has_redundancy, survives_without
-from mdcluster.core.rules.hints import forget_command
 from mdcluster.core.rules.site_placement import site_conflict
 from mdcluster.core.rules.snapshots import assignable_roles
 from mdcluster.core.rules.sync.unowned import is_sync_due
@@ -228,9 +228,11 @@ def _idle_spare_waits(state: ArrayState) -> Iterator[Wait]:
             ends = Hint(
                 "that site's member returns, or you add a disk there: ",
                 mdcadm(state.name, "--add", DEVICE),
-                "; to give up the site, run ",
-                mdcadm(state.name, "--remove", "failed"),
             )
+            working = tuple(m for m in state.members if m.state is not MemberState.FAULTY)
+            if not site_conflict(replace(state, members=working), replace(spares[0], role=role)):
+                give_up = mdcadm(state.name, "--remove", "failed")
+                ends = Hint(ends, "; to give up the site, run ", give_up)
             yield Wait(state.uuid, WaitCause.MEMBER, f"spare {why}", (spares[0].device,), ends)
 
 
@@ -239,20 +241,16 @@ def _missing_member_waits(state: ArrayState, name: str, missing: MissingDevices)
     for device in found:
         fail = mdcadm(state.name, "--fail", device)
         ends: str = Hint("the node can access the member, or you set it faulty: ", fail)
-        if state.running and isinstance(missing[device], views.OldCopy):
+        is_old = isinstance(missing[device], views.OldCopy)
+        if state.running and is_old:
             ends = f"you {views.REMAP_ADVICE}; the nodes that run the array have the current disk"
         elif state.running:  # other nodes use the member, so the fault lies with this one node
             ends = "the node can access the member; other nodes can, so check its path to the disk"
         elif not survives_without(state, device):
-            ends = Hint(
-                "the node can access the member, which has the last copy of some data; ",
-                f"{overwritten.SEE_MANUAL}; ",
-                last_copy_lost_hint(state.name),
-            )
+            ends = "the node can access the member, which has the last copy of some data"
+            ends = with_way_back(f"{ends}; {overwritten.SEE_MANUAL}", state, copy_seen=is_old)
         elif not survives_without(state, *found):
-            ends = Hint(
-                "the node can access enough members; if they are permanently lost, run ",
-                forget_command(state.name),
-            )
+            ends = "the node can access enough members; check the storage and the paths to it"
+            ends = with_way_back(ends, state, copy_seen=is_old)
         text = f"{name} is missing {device}: {missing[device]}"
         yield Wait(state.uuid, WaitCause.MEMBER, text, (name, device), ends)

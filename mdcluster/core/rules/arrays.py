@@ -42,6 +42,7 @@ from mdcluster.core.model.ids import (
 from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.rules import re_add, site_loss, site_placement, snapshots
 from mdcluster.core.rules._copies import returns
+from mdcluster.core.rules._copies.older import with_way_back
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.adoption import adoption_problem, release_array, release_refusal
 from mdcluster.core.rules.bitmaps import set_bitmap, trust_bitmap
@@ -55,7 +56,7 @@ from mdcluster.core.rules.geometry import (
     shares_last_copy,
     survives_without,
 )
-from mdcluster.core.rules.hints import add_mirror_command, already_member_hint, forget_command
+from mdcluster.core.rules.hints import add_mirror_command, already_member_hint
 from mdcluster.core.rules.placement import mark_started_on, mark_stopped_on
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.replacement import promote_replacement, replacement_for
@@ -459,14 +460,6 @@ def _without_incarnation(
 # --- members -----------------------------------------------------------------------------------
 
 
-def last_copy_lost_hint(name: str) -> Hint:
-    return Hint(
-        "if the disk is permanently lost, go back to an older copy, which lacks all writes since "
-        "it failed: ",
-        forget_command(name).then("--adopt", "--force", DEVICE),
-    )
-
-
 def _recover_first_hint(state: ArrayState) -> Hint:
     cure = add_mirror_command(state).then("--wait", state.name)
     return Hint("let another member recover first: ", cure)
@@ -491,11 +484,7 @@ def _fail_member(
             Code.LAST_COPY,
             f"{state.name}: cannot set {change.device} faulty: it has the last copy in sync "
             "of some data",
-            Hint(
-                _recover_first_hint(state),
-                "; ",
-                last_copy_lost_hint(state.name),
-            ),
+            with_way_back(_recover_first_hint(state), state),
         )
     failed = replace(
         re_add.with_re_add_fields(state, member, change, context.level),

@@ -7,8 +7,10 @@ import pytest
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.verbs import AdoptArgs, Verb
+from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.ids import ZERO_VERSION
 from mdcluster.core.rules._copies import overwritten
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.members.foreign_writes import ExpectedMetadata, find_foreign_write
 from mdcluster.requests.requests import RequestBuilder
 from mdcluster.status.health import HealthAssessment
@@ -19,7 +21,11 @@ from tests.unit.requests.kit import view
 async def single_copy(folder):
     host, path = kit.Host(folder), kit.image(folder, "a")
     state = await host.create(kit.create_request(path, kit.image(folder, "b"), clean=True))
-    return host, replace(state, members=state.members[:1]), path
+    return (
+        host,
+        apply_change(state, FailMember(state.uuid, state.members[1].device, "test"), others=()),
+        path,
+    )
 
 
 @pytest.mark.parametrize(("kib", "option"), [(8, "--assemble"), (1024, "--create")])
@@ -44,7 +50,7 @@ async def test_a_raid10_is_never_created_anew_around_one_wiped_member(tmp_path):
     _, state, _ = await single_copy(tmp_path)
     state, device = replace(state, level=10), state.members[0].device
     advice = overwritten.advice(state, device, overwritten.Wiped("no superblock"))
-    assert [cure.commands[-1][1] for cure in advice.cures] == ["--adopt"]
+    assert [cure.commands[-1][1] for cure in advice.cures] == ["--forget", "--adopt"]
     assert "restore the data to a new array" in advice
 
 

@@ -2,6 +2,7 @@
 
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model.cures import DEVICE
+from mdcluster.core.rules.hints import forget_command
 from mdcluster.metadata.scan import read_member
 from mdcluster.metadata.superblock import FEATURE_RECOVERY, ROLE_MAX
 from tests.walk.copies.disks import SIZE_BYTES, is_bad
@@ -35,7 +36,12 @@ def rescue(steps, best):
     rig, data = steps.rig, best.blocks()
     if not rig.detail().running:
         rig.send(steps.node, Verb.ACTIVATE if steps.exclusive else Verb.ASSEMBLE)
-    cure = rig.until(f"advice on how to go back to {best}", lambda: _advice(rig), rig.detection_s)
+    detail = rig.detail()
+    if any(one.path == str(best.path) and one.state == "faulty" for one in detail.members):
+        goal = f"advice on how to go back to {best}"
+        cure = rig.until(goal, lambda: _advice(rig), rig.detection_s)
+    else:  # The cluster may not know this copy, so follow the manual.
+        cure = forget_command(detail.name).then("--adopt", "--force", DEVICE)
     steps.model.accept_loss()
     for command in cure.commands:
         words = [str(best.path) if word == DEVICE else word for word in command]
@@ -51,7 +57,7 @@ def rescue(steps, best):
         if found != data[block] and not is_lost:
             raise Violation(f"best copy: block {block} of {best} has not come back")
     rig.report.count("rescues")
-    if steps.exclusive:
+    if steps.exclusive and "--exclusive" not in cure.commands[-1]:
         steps.succeeds(Verb.EXCLUSIVE)
     steps.rewrite(may_be_filler=True)
 
@@ -60,7 +66,7 @@ def _advice(rig):
     statuses = filter(None, map(rig.admin.status, rig.nodes.awake))
     problems = [*(rig.admin.waits() or ()), *(x for status in statuses for x in status.problems)]
     cures = (cure for problem in problems for cure in problem.cures)
-    return next((cure for cure in cures if "--adopt" in cure.commands[-1]), None)
+    return next((cure for cure in cures if any("--adopt" in x for x in cure.commands)), None)
 
 
 def _succeeds(rig, words):

@@ -443,13 +443,22 @@ class RoundPlanner:
             if force:
                 failures += self._failures_for_outdated(state, round_, failures)
             return StartPlan(tuple(sorted(running_nodes)), failures)
-        cure = mdcadm("--assemble", *["--local"] * state.exclusive, "--run", state.name)
-        hint: str = Hint("to start it without those members, run ", cure)
-        if unlisted:  # `cure` names no devices, so it would use the omitted members.
-            hint = "to start it without them, repeat the command with --run"
-        if found and not failures:
-            hint = "no node can start it without them"
+        can_start = bool(failures or not found)
+        hint = self._start_advice(state, round_, can_start=can_start, has_omitted=bool(unlisted))
         return Hint(f"{state.name}: {text}; ", hint)
+
+    def _start_advice(
+        self, state: ArrayState, round_: Round, *, can_start: bool, has_omitted: bool
+    ) -> str:
+        """Advise on missing members. The nodes that were not asked may well reach them."""
+        if has_omitted and can_start:  # A command without devices would use the omitted members.
+            return "to start it without them, repeat the command with --run"
+        cure = mdcadm("--assemble", *["--local"] * state.exclusive, "--run", state.name)
+        degraded = Hint("to start it without those members, run ", cure)
+        if has_omitted or set(self._detector.candidates()) <= set(round_.participants):
+            return degraded if can_start else "no node can start it without them"
+        harmless = "restore that node's access, or try another node"
+        return Hint(harmless, "; ", degraded) if can_start else harmless
 
     def _failures_for_outdated(
         self, state: ArrayState, round_: Round, first: tuple[FailMember, ...] = ()

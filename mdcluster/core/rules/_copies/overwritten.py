@@ -5,6 +5,7 @@ from typing import Final, final
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cures import DEVICE, Cure, Hint, mdcadm, size_option, stop_arguments
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.rules._copies.older import go_back_command, has_older_copy
 from mdcluster.core.rules.hints import forget_command
 
 SEE_MANUAL: Final = 'if it was overwritten, see "Keep its data" in docs/guide/DISKS.md'
@@ -21,16 +22,18 @@ class Wiped(str):
 def advice(state: ArrayState, device: DeviceId, finding: str) -> Hint:
     """Complete "this ends when" for a running array, with the harmless step first."""
     rescue = "you copy the data off while the array still runs, and then "
-    older = forget_command(state.name).then("--adopt", "--force", DEVICE)
-    go_back = Hint("you go back to an older copy: ", older)
+    go_back = ""
+    if has_older_copy(state):
+        go_back = Hint("; or you go back to an older copy: ", go_back_command(state))
     if not isinstance(finding, Wiped):
         stop = mdcadm(*stop_arguments(state.name), risky=True)
         keep = stop.then("--assemble", "--force", state.name, DEVICE)
-        return Hint(rescue, "you accept this member: ", keep, "; or ", go_back)
+        return Hint(rescue, "you accept this member: ", keep, go_back)
     if state.level != 1:
-        return Hint(rescue, "you restore the data to a new array; or ", go_back)
+        restore = "you restore the data to a new array, after you have dropped this one: "
+        return Hint(rescue, restore, forget_command(state.name), go_back)
     anew = "you create the array anew around this member's data: "
-    return Hint(rescue, anew, _create_around(state, device), "; or ", go_back)
+    return Hint(rescue, anew, _create_around(state, device), go_back)
 
 
 def _create_around(state: ArrayState, device: DeviceId) -> Cure:

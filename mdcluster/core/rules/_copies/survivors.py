@@ -14,9 +14,9 @@ from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._copies.older import with_way_back
 from mdcluster.core.rules._copies.reads import distrusted
 from mdcluster.core.rules._copies.records import Content, Copies
-from mdcluster.core.rules.arrays import last_copy_lost_hint
 from mdcluster.core.rules.geometry import mirror_sets, survives_without
 from mdcluster.core.rules.old_copies import min_current_version
 
@@ -37,7 +37,7 @@ def target_refusal(copies: Copies, target: str, since_ms: int) -> Reason | None:
         Code.LAST_COPY,
         f"{target} may be the best surviving copy of {state.name}, so it is left as it is: the "
         f"current data on {', '.join(unread)} cannot be read",
-        Hint("restore access and try again; ", last_copy_lost_hint(state.name)),
+        with_way_back("restore access and try again", state, copy_seen=True),
     )
 
 
