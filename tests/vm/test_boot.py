@@ -1,11 +1,11 @@
-"""The first array of `INSTALL.md` is mounted after a reboot of all hosts and a fence drill."""
+"""The fstab line of `EXCLUSIVE.md` mounts an array after a full reboot and a fence drill."""
 
 import json
 
 import pytest
 
 from tests.vm.cluster.installed import FileLoad, installed_lab_args
-from tests.vm.cluster.recipes import run_recipe, shell
+from tests.vm.cluster.recipes import code_blocks, run_recipe, shell
 
 LAB = installed_lab_args(48)
 MOUNTED = "mountpoint /srv/data"
@@ -14,7 +14,10 @@ pytestmark = pytest.mark.kernel("6.12")
 
 def test_recipe(lab, hosts):
     node1, node2 = lab.guests
-    run_recipe(lab, "INSTALL.md", "3. Create and mount an array")
+    ((_, commands),) = code_blocks("INSTALL.md", "4. Create and mount an array")
+    create, make_file_system, _failover = commands.replace("node1# ", "").splitlines()
+    shell(node1, f"{create}; {make_file_system}")
+    run_recipe(lab, "EXCLUSIVE.md", "Mount it at boot")
     hosts.until_in_sync()
     before = FileLoad(hosts, node1)
     before.stop()
