@@ -18,6 +18,11 @@ TRIES_MAX = 3
 """A cure may need retries, because the state can change or a refusal can say to try again."""
 
 
+def _is_last_copy_lost(wait):
+    """Without an older copy, this problem has no cure, not even a risky one."""
+    return "check the storage" in wait.ends or "has the last copy" in wait.ends
+
+
 class Administrator:
     """The follower of cures. `new_disk` is a function that returns an empty non-member disk.
 
@@ -36,7 +41,7 @@ class Administrator:
             if time.monotonic() > end_s:
                 raise Violation(f"no cure: {problems}")
             self._act_as_application(problems)
-            printed = [wait.cures for wait in problems if wait.cures]
+            printed = [wait.cures for wait in problems if wait.cures or _is_last_copy_lost(wait)]
             if printed and printed == before:  # Act only if two polls in a row agree.
                 if all(cure.risky for cure in printed[0]):
                     return False
