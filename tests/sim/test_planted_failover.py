@@ -7,7 +7,7 @@ import pytest
 from mdcluster.core.leader._failover.reconciler import FailoverReconciler
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_policy as policy
-from tests.sim import failover, site_worlds
+from tests.sim import failover, ties
 from tests.sim.catching import assert_caught
 from tests.sim.planted import PlantedBug
 from tests.sim.swarm import RunConfig
@@ -43,7 +43,9 @@ PLANTED_FAILOVER = {
     ),
     "service_lease_outlasts_the_fence": PlantedBug(
         ((rules, "service_lease_extra_ms", lambda *_: 10_000),),
-        lambda: failover.with_sites(site_worlds.config_with(fault_phase_us=8_000_000), "cut"),
+        lambda: ties.config_with(
+            partial(failover.Failovers, ()), "owner unplugged", "standby", "reservations"
+        ),
         "is served twice",
     ),
     "dead_owner_is_awaited": PlantedBug(
