@@ -1,14 +1,15 @@
 """Revocation of a node's key, in an order that keeps the trusted nodes running.
 
 The revoked node sees only a lost link and assumes that this node has failed. If it is or can become
-the writer, it will fence this node. So the writer role moves to a trusted node first, then the link
-is cut, and last the core removes the revoked node's vote (`core/quorum/revocation.py`).
+the writer, it will fence this node. So the writer role moves to a trusted node first, then the core
+removes the revoked node's vote (`core/quorum/revocation.py`), and last the link is cut. Without the
+link, that commit would depend on the witness, and a stall there would elect the revoked node.
 """
 
 import asyncio
 import json
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,7 +17,7 @@ from mdcluster.config.clusterips import ClusterFile, load_cluster_file
 from mdcluster.config.errors import ConfigError
 from mdcluster.core.events import ChangeRequested, Event, KeysRevoked
 from mdcluster.core.model.changes import TransferWriter
-from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
 from mdcluster.core.quorum.revocation import have_quorum, revoked_voters_if_quorum
 from mdcluster.core.rules.cluster.witness_votes import next_step
 from mdcluster.core.view import NodeView
@@ -94,6 +95,7 @@ class Revocations:
         while self._could_be_elected(revoked := names()):
             view = self._view()
             if not (problem := _why_unsafe_to_revoke(view, revoked)):
+                await self._remove_votes(revoked)
                 return
             if loop.time() > deadline_s:
                 raise ConfigError(problem)
@@ -102,6 +104,23 @@ class Revocations:
                 proposal = f"revoke/{view.me.boot_id}/{view.term}"
                 self._feed_event(ChangeRequested(proposal, TransferWriter(view.me.node)))
             await asyncio.sleep(POLL_S)
+
+    async def _remove_votes(self, names: set[str]) -> None:
+        """On the writer, remove the votes with which connected peers could win the witness."""
+        view = self._view()
+        linked = {name for node, name in view.names if node in view.up} & names
+        if view.role != "writer" or not (linked and revoked_voters_if_quorum(view.cluster, names)):
+            return
+        self._feed_event(KeysRevoked(self._revoked_names | names))
+        try:
+            await self._wait_for_vote_removal(names)
+        finally:
+            # The caller cuts the peers off before this runs. If it fails to, they vote again.
+            loop = asyncio.get_running_loop()
+            loop.call_soon(lambda: self._feed_event(KeysRevoked(self._revoked_names)))
+        if not _are_votes_removed(self._view(), names):
+            step = "check the witness with mdcadm --cluster"
+            raise ConfigError(_refusal(", ".join(sorted(linked)), "it still has a vote", step))
 
     async def revoke_before_stop(self, clusterips: Path, peers: Peers, driver: Driver) -> None:
         """Revoke now the peers whose keys this node will reject after a restart. If one is the
@@ -116,21 +135,21 @@ class Revocations:
                 return
             peers.revoke(names)
             self.revoke(names)
-        await self._wait_for_vote_removal()
+        await self._wait_for_vote_removal(self._revoked_names)
         for warning in self._remaining_vote_warnings():
             log.error("%s", warning)
 
-    async def _wait_for_vote_removal(self) -> None:
+    async def _wait_for_vote_removal(self, names: Collection[str]) -> None:
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + VOTE_REMOVAL_TIMEOUT_S
         while loop.time() < deadline_s:
             view = self._view()
             witness = view.cluster.witness
-            if view.role != "writer" or witness is None or not self._revoked_names:
+            if view.role != "writer" or witness is None or not names:
                 return
             # A voter's removal also changes the witness's vote count, in a later step. Await both.
             adjusted = next_step(view.cluster, witness) == witness
-            if adjusted and not revoked_voters_if_quorum(view.cluster, self._revoked_names):
+            if adjusted and _are_votes_removed(view, names):
                 return
             await asyncio.sleep(POLL_S)
 
@@ -167,6 +186,13 @@ async def _leaves_arrays_running(driver: Driver) -> bool:
     return False
 
 
+def _are_votes_removed(view: NodeView, names: Collection[str]) -> bool:
+    """Return whether the stored voter set is committed, and cannot elect the named nodes."""
+    stored = ((entry.key, entry.version) for entry in view.entries if entry.key == CLUSTER_KEY)
+    is_committed = all(one in view.applied for one in stored)
+    return is_committed and not revoked_voters_if_quorum(view.cluster, names)
+
+
 def _writer_name(view: NodeView) -> str:
     return node_names(view).get(view.writer, "") if view.writer else ""
 
@@ -186,6 +212,10 @@ def _why_unsafe_to_revoke(view: NodeView, revoked: set[str]) -> str:
         cause, step = "this node cannot use the witness", "repair its access to the witness"
     else:
         return ""
+    return _refusal(who, cause, step)
+
+
+def _refusal(who: str, cause: str, step: str) -> str:
     return (
         f"revoking the key of {who} now could get this node fenced: {cause}; {step}, or power "
         f"{who} off, and reload again (docs/reference/SECURITY.md)"

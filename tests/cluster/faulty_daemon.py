@@ -12,6 +12,7 @@ $MDCLUSTER_FAULTS control it. A fault lasts while its file exists, unless noted 
 * `hold-copy`: a sync makes the number of writes in the file, then creates `copy-held` and waits.
 * `thin`: sparse images count as thin. Otherwise a sync writes every sector, which the trace shows.
 * `cut`: all messages from peers are dropped.
+* `hang-witness`: storing a new commit on the quorum disk hangs.
 * `refuse-stop`: a clean stop of an array fails, as if a client had just connected.
 * `refuse-sync`: starting a sync fails.
 * `hang-hold`: suspending a range fails, as if md had hung.
@@ -54,6 +55,7 @@ from mdcluster.metadata import device
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.store import Store
+from mdcluster.witness.disk import QuorumDisk
 from mdcluster.write_gate import WriteGate, WriteGateClosedError, boottime_ms
 from tests.cluster.faulty_daemon_env import FAULTS_ENV_VAR
 
@@ -242,6 +244,13 @@ def run_or_die(context, transfers):
         yield results
 
 
+def write_unless_hung(disk, register, snapshot):
+    while snapshot and (RECORDER.directory / "hang-witness").exists():
+        time.sleep(0.05)
+    _WRITE_WITNESS(disk, register, snapshot)
+
+
+_WRITE_WITNESS = QuorumDisk.write
 _RUN = aio.Context.run
 _MESSAGE = Runtime.message
 _ON_ABANDON = RoundResponder.on_abandon
@@ -265,6 +274,7 @@ if __name__ == "__main__":
     setattr(opening, "EmbeddedDriver", TracedDriver)  # noqa: B010
     setattr(Store, "append", slow_append)  # noqa: B010
     Runtime.message = message_unless_cut
+    QuorumDisk.write = write_unless_hung
     aio.Context.run = run_or_die
     member_io.survey_member = survey_if_thin
     RoundResponder.on_abandon = abandon_unless_missed

@@ -33,7 +33,7 @@ class KeyedPair(TwoNodeCluster):
         if trusted.alive:
             trusted.kill()
         time.sleep(ELECTION_S)
-        assert not revoked.status().writer
+        assert revoked.status().writer != revoked.name
         trusted.start()
         self.until_alone(trusted)
         assert not [line for line in revoked.log_lines if line["event"] == "node_evicted"]
@@ -96,6 +96,18 @@ def test_a_follower_with_a_replaced_key_cannot_win_the_witness(cluster, tmp_path
     cluster.until_alone(trusted)
     revoked.start()
     revoked.until_event("daemon_started")
+    cluster.assert_not_electable(revoked, trusted)
+
+
+def test_the_vote_is_gone_before_the_link_although_the_witness_hangs(cluster):
+    trusted, revoked = cluster.writer_and_follower()
+    (trusted.faults / "hang-witness").touch()
+    cluster.list_keys(revoked, "revoked")
+    assert run_mdcadm(trusted, "--reload") == 0
+    status = trusted.status()
+    assert (status.writer, status.witness.votes) == (trusted.name, 0)
+    trusted.until_event("node_evicted", name=revoked.name)
+    (trusted.faults / "hang-witness").unlink()
     cluster.assert_not_electable(revoked, trusted)
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from mdcluster.core.leader.term import WriterTerm
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.witness import Bid
 from mdcluster.core.quorum import _tie_break
@@ -41,6 +42,12 @@ BUGS = {
     "yields_again": (TieBreak, "judge", _forgets_having_yielded, "tie-bidder-fails"),
     "majority_yields": (TieBreak, "_may_yield_to", always, "tie-three-nodes"),
     "yields_to_revoked_node": (TieBreak, "_may_yield_to", always, "tie-revoked"),
+    "revoked_node_is_believed": (
+        WriterTerm,
+        "_is_revoked_peer",
+        lambda *_: False,
+        "revoked-while-connected",
+    ),
     "bids_at_level_7": (Bid, "SINCE", 7, "tie-level-7"),
 }
 

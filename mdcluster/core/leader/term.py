@@ -336,6 +336,8 @@ class WriterTerm:
         cut_off = fenced or self._connections.has_fence_action(sender.node)
         if cut_off and isinstance(change, changes.FailMember):
             return  # the fence itself may have caused the sender's I/O errors
+        if self._is_revoked_peer(sender):
+            return  # a revoked node's claim to have left an array must not avert its fence
         if msg.term != self._stable_state.term:
             return  # the proposal is from another term, whose writer may have refused it
         proposal = Proposal(msg.proposal, change, msg.force, sender.node)
@@ -352,6 +354,10 @@ class WriterTerm:
             self.syncs.failure_proposed(change.array)
         elif isinstance(change, changes.StartArray):
             self.joins.reset_backoff(change.array)
+
+    def _is_revoked_peer(self, sender: Incarnation) -> bool:
+        env = self._env
+        return sender != env.me and env.name_of(sender.node) in env.config.revoked
 
     def is_failure_from_fenced_node(self, sender: Incarnation, msg: messages.Propose) -> bool:
         """Return whether `msg` is an I/O error of a node that an earlier writer may have fenced. If
