@@ -27,6 +27,10 @@ REPLAY_UEVENTS = """
 mdcadm --failover-stop data; mdcadm --activate data; mdcadm --activate more
 udevadm trigger --settle --action=add /dev/md_data /dev/md_more; vgchange --activate=ay
 """
+IS_IDLE = (
+    'io() { awk {print\\$5} /sys/block/md_*/slaves/*/stat; }; test "$(io)" = "$(sleep 15; io)"'
+)
+"""md clears its bitmap in passes that are 5 s apart."""
 DROP_A_MOUNT = """
 mdcadm --failover-stop data; mdcadm --activate data; mdcadm --activate more
 vgchange -ay my-vg; lvremove -y my-vg/pool
@@ -62,6 +66,7 @@ def hand_over(hosts, first, second):
     hosts.each("echo key >/etc/key; systemctl daemon-reload; systemctl start dm-event.socket")
     shell(first, CREATE)
     assert "data holds LVM" in refusal(second, "--mount=/srv/a")
+    assert "--mount=auto" in shell(second, "mdcadm --failover data --dry-run")
     shell(first, MOUNT)
     found = refusal(second, "--mount=auto")
     assert "physical volume outside" in found and "/etc/crypttab lacks" in found
@@ -84,6 +89,7 @@ def test_the_stack_moves_whole_and_only_with_its_failover(lab):
     shell(first, "mdcadm --failover-resume data")
     until_served(hosts, first)
 
+    hosts.wait_for(first, IS_IDLE)  # With a write in flight, the host would be fenced instead.
     members = [first.disks[f"d{n}"] for n in range(1, 5)]
     for disk in members:
         disk.fail()

@@ -93,7 +93,10 @@ class FailoverCommands:
             hint = "fix that, name other nodes with --candidates, or give --force"
             raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(found), hint))
         found += await candidates.warnings(calls, view.cluster, config)
-        return (ChangeRequest(SetFailover(config)),), found
+        if group_of(view.cluster, config.services.volumes[0].array) is None:
+            found += [text async for text in stacks.unmanaged_layers(self._node, config.services)]
+        # Another command may have changed the other settings during the checks.
+        return (ChangeRequest(SetFailover(new_config(args, self._view(), stack))),), found
 
     async def _check_users(self, verb: Verb, args: AnyFailoverArgs) -> list[str]:
         """Refuse a move that other users would hinder. Return those that `force` will end."""

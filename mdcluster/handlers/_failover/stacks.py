@@ -40,11 +40,23 @@ async def find(node: NodeAccess, states: Sequence[ArrayState]) -> Stack:
 
 async def unmountable_arrays(node: NodeAccess, services: Services) -> AsyncIterator[str]:
     """Yield a problem for each array that is to be mounted, but holds LVM or LUKS."""
-    # With the embedded driver, the start program decides how to mount an array.
-    for volume in services.volumes if node.driver.outlives_daemon else ():
+    for volume in services.volumes:
         state, point = node.array(volume.array), volume.mount_point
-        if point and (kind := layer_name(await _first_sectors(node, state))):
+        if point and (kind := await _lowest_layer(node, state)):
             yield f"{state.name} holds {kind}, and no volume of it is on {point}; {MOUNT_FIRST}"
+
+
+async def unmanaged_layers(node: NodeAccess, services: Services) -> AsyncIterator[str]:
+    """Yield a warning for each array whose layers are left to the group's units."""
+    for volume in () if services.layers else services.volumes:
+        state = node.array(volume.array)
+        if not volume.mount_point and (kind := await _lowest_layer(node, state)):
+            yield f"{state.name} holds {kind}, which the failover opens only with --mount=auto"
+
+
+async def _lowest_layer(node: NodeAccess, state: ArrayState) -> str:
+    # With the embedded driver, the start program decides how to mount an array.
+    return layer_name(await _first_sectors(node, state)) if node.driver.outlives_daemon else ""
 
 
 def layer_name(head: bytes) -> str:
