@@ -100,19 +100,22 @@ class FailoverCommands:
 
     async def _check_users(self, verb: Verb, args: AnyFailoverArgs) -> list[str]:
         """Refuse a move that other users would hinder. Return those that `force` will end."""
-        if verb not in (Verb.FAILOVER_MOVE, Verb.DRAIN):
-            return []
         found = []
         for array, goal in self._goals(verb, args).items():
             group, info = group_of(self._view().cluster, array), goal.before
-            if not (group and info) or (verb is Verb.FAILOVER_MOVE and info.owner == goal.node):
+            if not (group and info and self._moves_away(goal, args, info.owner)):
                 continue
             if users := await other_users(self._node.runtime.remote_calls, group):
                 found.append(f"{info.name} has other users on {info.owner}: {', '.join(users)}")
-        if found and not (isinstance(args, FailoverMoveArgs) and args.force):
+        if found and not (isinstance(args, FailoverArgs | FailoverMoveArgs) and args.force):
             hint = "nothing was stopped; end them, or let --failover-move with --force end them"
             raise RequestError(Reason(Code.BUSY, "; ".join(found), hint))
         return found
+
+    def _moves_away(self, goal: Goal, args: AnyFailoverArgs, owner: str) -> bool:
+        if isinstance(args, FailoverArgs) and args.candidates:
+            return owner not in (node_name(one, self._view()) for one in args.candidates)
+        return goal.verb is Verb.DRAIN or (goal.verb is Verb.FAILOVER_MOVE and owner != goal.node)
 
     def _goals(self, verb: Verb, args: AnyFailoverArgs) -> dict[ArrayId, Goal]:
         view = self._view()

@@ -10,7 +10,6 @@ from mdcluster.runtime.remote import RemoteCalls
 log = logging.getLogger(__name__)
 
 _TIMEOUT_S: Final = 12.0
-_NAMED_MAX: Final = 8
 
 
 async def other_users(calls: RemoteCalls, group: Group) -> list[str]:
@@ -23,5 +22,4 @@ async def other_users(calls: RemoteCalls, group: Group) -> list[str]:
     except MdclusterError as error:
         log.warning("cannot ask the owner of a failover for its other users: %s", error)
         return []
-    more = len(users) - _NAMED_MAX
-    return [*users[:_NAMED_MAX], f"and {more} more"] if more > 0 else list(users)
+    return list(users)

@@ -307,7 +307,7 @@ def test_the_tries_last_a_quarter_of_an_hour_once_they_can_be_counted(level, spa
     assert (paused_ms, required_level(group)) == (1000 * span_s, level)
 
 
-def test_other_users_refuse_a_move_or_drain_unless_it_is_forced():
+def test_other_users_refuse_a_move_or_drain_unless_it_is_forced(monkeypatch):
     node = Mock(view_without_waits=lambda: view(owned(0)), array=lambda _: DATA)
     node.runtime.remote_calls.call = call = AsyncMock(return_value=["sh (pid 7) uses /srv"])
     proposals = Mock(is_cached_or_stored=lambda _: False, propose=AsyncMock(side_effect=EOFError))
@@ -324,6 +324,11 @@ def test_other_users_refuse_a_move_or_drain_unless_it_is_forced():
     assert is_proposed(Verb.DRAIN, NodeArgs("id", "n1"))
     assert is_proposed(Verb.FAILOVER_MOVE, move._replace(force=True))
     assert is_proposed(Verb.FAILOVER_MOVE, move._replace(node="n0"))
+    monkeypatch.setattr(FailoverCommands, "_check_candidates", AsyncMock(return_value=((), [])))
+    change = FailoverArgs("id", "data", candidates=("n1",))
+    assert not is_proposed(Verb.FAILOVER, change)
+    assert is_proposed(Verb.FAILOVER, change._replace(candidates=("n0", "n1")))
+    assert is_proposed(Verb.FAILOVER, change._replace(force=True))
     call.side_effect = MdclusterError("its daemon does not support this")
     assert is_proposed(Verb.FAILOVER_MOVE, move)
 
