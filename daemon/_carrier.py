@@ -7,14 +7,12 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Final
 
 from mdcluster.core.events import CarrierChanged, Event
-from mdcluster.daemon._failover.network import Network
+from mdcluster.daemon._failover.network import INTERFACES, Network, has_link
 
 log = logging.getLogger("mdcluster.daemon")
 
-INTERFACES: Final = Path("/sys/class/net")
 _RTMGRP_LINK, _RTMGRP_IPV4_IFADDR, _RTMGRP_IPV6_IFADDR = 0x1, 0x10, 0x100
 
 
@@ -51,25 +49,4 @@ def has_carrier(hosts: Collection[str], network: Network, interfaces: Path = INT
         return True
     used = {one.interface for one in network.assignments() if one.address.ip in own}
     names = (name for name, number in network.interfaces().items() if number in used)
-    return any(_is_up(interfaces / name) for name in names)
-
-
-def _is_up(interface: Path) -> bool:
-    """A bridge keeps its carrier while a guest's port has one, so its network cards decide."""
-    try:
-        is_up = (interface / "carrier").read_text().strip() == "1"
-    except FileNotFoundError:  # A container's sysfs may show other interfaces.
-        return True
-    except OSError:  # The interface is switched off.
-        return False
-    uplinks = _uplinks(interface)
-    return is_up and (not uplinks or any(map(_is_up, uplinks)))
-
-
-def _uplinks(interface: Path) -> list[Path]:
-    """Return the interfaces directly below this one that lead to a network card."""
-    if (interface / "device").exists():
-        return []
-    with suppress(OSError):  # The interface has just been removed.
-        return [x for x in interface.glob("lower_*") if (x / "device").exists() or _uplinks(x)]
-    return []
+    return any(has_link(interfaces / name) for name in names)

@@ -9,12 +9,12 @@ from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover import address_probe
 from mdcluster.daemon._failover.address_probe import ARPHRD_ETHER, ETH_P_ARP, ETH_P_IP
 
 Address = IPv4Interface | IPv6Interface
 
+INTERFACES: Final = Path("/sys/class/net")
 _HEADER: Final = struct.Struct("=IHHII")  # nlmsghdr
 _IFADDRMSG: Final = struct.Struct("=BBBBI")
 _NLMSG_ERROR, _NLMSG_DONE, _RTM_NEWADDR, _RTM_DELADDR, _RTM_GETADDR = 2, 3, 20, 21, 22
@@ -63,7 +63,7 @@ class Network:
             self.add(one)
 
     def has_carrier(self, interface: str) -> bool:
-        return read_attribute(Path("/sys/class/net", interface), "carrier") == "1"
+        return has_link(INTERFACES / interface)
 
     def claimant(self, one: Assignment) -> str:
         return address_probe.claimant(socket.if_indextoname(one.interface), one.address.ip.packed)
@@ -84,6 +84,27 @@ class Network:
             icmp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
             icmp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
             icmp.sendto(neighbour_advertisement(mac, ip), ("ff02::1", 0, 0, one.interface))
+
+
+def has_link(interface: Path) -> bool:
+    """A bridge keeps its carrier while a guest's port has one, so its network cards decide."""
+    try:
+        is_up = (interface / "carrier").read_text().strip() == "1"
+    except FileNotFoundError:  # A container's sysfs may show other interfaces.
+        return True
+    except OSError:  # The interface is switched off.
+        return False
+    uplinks = _uplinks(interface)
+    return is_up and (not uplinks or any(map(has_link, uplinks)))
+
+
+def _uplinks(interface: Path) -> list[Path]:
+    """Return the interfaces directly below this one that lead to a network card."""
+    if (interface / "device").exists():
+        return []
+    with suppress(OSError):  # The interface has just been removed.
+        return [x for x in interface.glob("lower_*") if (x / "device").exists() or _uplinks(x)]
+    return []
 
 
 @contextmanager
