@@ -16,7 +16,7 @@ from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.names import luks_unit_name, luks_units
 from mdcluster.daemon._failover.part import Part, PartError
-from mdcluster.daemon._failover.records import HostSetup, Spec
+from mdcluster.daemon._failover.records import MAPPER, HostSetup, Spec
 from mdcluster.daemon._failover.stack import Devices
 
 
@@ -27,10 +27,17 @@ def devices_of(host: Host, setup: HostSetup, spec: Spec) -> Devices:
 
 def name_clashes(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
     """Yield a problem for each layer whose name would lead to another disk of this host."""
-    for layer in spec.layers:
-        if layer in devices_of(host, setup, spec).foreign_layers():
-            cure = "rename one of them, or name that disk's array with --with-array"
-            yield f"this host also has a {layer} on another disk; {cure}"
+    devices, clashes = devices_of(host, setup, spec), set[str]()
+    paths = {MAPPER + one.name for one in spec.layers if one.kind is LayerKind.LUKS}
+    paths |= {one.array for one in spec.volumes}
+    for device in devices.foreign() if spec.layers else ():
+        if (layer := devices.layer(device)) in spec.layers:
+            clashes.add(f"a {layer}")
+        elif (path := devices.path(device)) in paths:  # It may be a multipath alias.
+            clashes.add(path)
+    for clash in sorted(clashes):
+        cure = "rename one of them, or name that disk's array with --with-array"
+        yield f"this host also has {clash} on another disk; {cure}"
 
 
 class GroupReport(NamedTuple):
@@ -81,11 +88,15 @@ class Layers(Part):
         self._unlockers = Cgroups(host, luks_units(spec))
 
     async def start(self) -> None:
-        for layer in self._spec.layers:
-            if layer.kind is LayerKind.LVM:
-                await VolumeGroup(self._commands, self._devices, layer.name).activate()
-            elif layer not in self._devices.open_layers():
-                await self._unlock(layer)
+        try:
+            for layer in self._spec.layers:
+                self.step = f"opening the {layer}"
+                if layer.kind is LayerKind.LVM:
+                    await VolumeGroup(self._commands, self._devices, layer.name).activate()
+                elif layer not in self._devices.open_layers():
+                    await self._unlock(layer)
+        finally:
+            self.step = ""
         await self.is_up()
 
     async def _unlock(self, layer: Layer) -> None:

@@ -60,10 +60,10 @@ class Devices:
     def open_layers(self) -> set[Layer]:
         return {layer for device in self.above() if (layer := self.layer(device))}
 
-    def foreign_layers(self) -> set[Layer]:
-        """Return the layers that are open on the host's other disks."""
+    def foreign(self) -> set[str]:
+        """Return the mapped devices on the host's other disks."""
         in_use = {slave.parents[1].name for slave in self._block.glob("dm-*/slaves/*")}
-        return {layer for device in in_use - {*self.above()} if (layer := self.layer(device))}
+        return in_use - {*self.above()}
 
     def ordered_layers(self) -> tuple[Layer, ...]:
         """Return the open layers, each after those that it needs. Raise `CycleError` otherwise."""

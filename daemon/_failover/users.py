@@ -43,7 +43,10 @@ class OtherUsers(Part):
 
     def __init__(self, host: Host, commands: Commands, progress: Progress) -> None:
         self._host, self._commands = host, commands
-        self._spec, self._setup, self._devices = progress.job.spec, progress.setup, progress.devices
+        self._spec, self._setup = progress.job.spec, progress.setup
+        # Layers are found from their arrays, since a name in /dev/mapper may lead to another disk.
+        pairs = zip(self._spec.volumes, progress.devices, strict=True)
+        self._arrays = {device: volume for volume, device in pairs if volume.is_array}
         self._points = {one.mount_point for one in self._spec.volumes} - {""}
         self._proc_host = _guard_host(host)
         self._stopping_units = set[str]()
@@ -59,15 +62,11 @@ class OtherUsers(Part):
         """Describe the users that the stop of the services would leave behind."""
         users, own = await asyncio.to_thread(self._processes), await self._own_units()
         users = [one for one in users if one.units.isdisjoint({AGENT_UNIT, *own})]
-        if self._setup.start_program:  # Its services could be any process without a terminal.
-            users = [one for one in users if stat_fields(one.path)[4:5] != ["0"]]
-        elif users and await self._runs_guests():
-            users = [one for one in users if not any(map(_GUEST_CGROUP.fullmatch, one.units))]
-        found = [f"{_label(one)} uses {self._spec.name}" for one in users]
+        services = await self._possible_services(users)
+        found = [f"{_label(one)} uses {self._spec.name}" for one in users if one not in services]
         if not self._setup.start_program:
             # The services themselves may have mounted a volume that has no mount point.
-            pairs = zip(self._spec.volumes, self._devices, strict=True)
-            managed = (device for one, device in pairs if one.mount_point or self._spec.layers)
+            managed = (x for x, one in self._arrays.items() if one.mount_point or self._spec.layers)
             stack = _stack(self._host, managed)
             dependents = await self._dependent_units()
             points = [x for x in self._other_mounts(stack) if mount_unit_name(x) not in dependents]
@@ -84,19 +83,20 @@ class OtherUsers(Part):
         users = await asyncio.to_thread(self._processes)
         if users and not self._is_forced:
             await self._stop_dependent_units(users)
-            users = await self._signal(await asyncio.to_thread(self._processes), signal.SIGTERM)
+            await self._end_gently(await asyncio.to_thread(self._processes))
+            users = await asyncio.to_thread(self._processes)
         if users := await self._signal(users, signal.SIGKILL):
             raise PartError(f"{_label(users[0])} does not end; see mdcadm --why")
-        stack = _stack(self._host, self._devices)
+        stack = _stack(self._host, self._arrays)
         for point in reversed(self._other_mounts(stack)):
             log.warning("%s: unmounting %s", self._spec.name, point)
             await self._commands.run("umount", "--no-canonicalize", "--", point)
-        for loop in _stack(self._host, self._devices).loop_devices:
+        for loop in _stack(self._host, self._arrays).loop_devices:
             log.warning("%s: detaching %s", self._spec.name, loop)
             await self._commands.run("losetup", "--detach", loop)
 
     def _processes(self) -> list[Process]:
-        stack = Stack(self._proc_host, map(self._host.block_dir, self._devices))
+        stack = Stack(self._proc_host, map(self._host.block_dir, self._arrays))
         found = filter(stack.is_used_by, processes(self._proc_host, Role.PROGRAM))
         return sorted(found, key=lambda one: one.pid)
 
@@ -120,6 +120,25 @@ class OtherUsers(Part):
         return await systemd.stopped_with(self._commands, {*self._spec.units}) | (
             started & dependents
         )
+
+    async def _possible_services(self, users: list[Process]) -> list[Process]:
+        """Return the users that may belong to the services, although no unit contains them."""
+        if self._setup.start_program:  # Its services could be any process without a terminal.
+            return [one for one in users if stat_fields(one.path)[4:5] == ["0"]]
+        guests = [*filter(_is_guest, users)]
+        return guests if guests and await self._runs_guests() else []
+
+    async def _end_gently(self, users: list[Process]) -> None:
+        """Wait for the services, which may still be saving their data after their stop command."""
+        services = await self._possible_services(users)
+        # SIGTERM would switch off a virtual machine in the middle of its shutdown.
+        guests = [*filter(_is_guest, services)]
+        await self._signal([one for one in users if one not in guests], signal.SIGTERM)
+        deadline_ms = self._host.now_ms() + self._setup.timeout_ms
+        while not all(one.has_ended for one in services):
+            if self._is_forced or self._host.now_ms() >= deadline_ms:
+                return
+            await asyncio.sleep(POLL_S)
 
     async def _runs_guests(self) -> bool:
         """Return whether a unit starts containers or machines, which run outside its cgroup."""
@@ -160,8 +179,12 @@ def _mounts_by_namespace(host: Host, device: str) -> list[tuple[str, list[str]]]
     stack, members = _stack(host, [device]), {}
     for process in reversed(entries(host.root / "proc")):
         with suppress(OSError):
-            members[(process / "ns/mnt").readlink()] = process
-    return [(one.name, stack.visible_mount_points(one)) for one in members.values()]
+            members[(process / "ns/mnt").readlink()] = process, (process / "root").readlink()
+    # After chroot(2), a process lists its mounts below its own root, which umount does not enter.
+    return [
+        (process.name, [str(root / point[1:]) for point in stack.visible_mount_points(process)])
+        for process, root in members.values()
+    ]
 
 
 def _stack(host: Host, devices: Iterable[str]) -> Stack:
@@ -170,6 +193,10 @@ def _stack(host: Host, devices: Iterable[str]) -> Stack:
 
 def _guard_host(host: Host) -> guard.Host:
     return guard.Host(host.root, host.kill, guard.output_of, time.monotonic, time.sleep)
+
+
+def _is_guest(process: Process) -> bool:
+    return any(map(_GUEST_CGROUP.fullmatch, process.units))
 
 
 def _label(process: Process) -> str:

@@ -78,18 +78,26 @@ class Stack:
 
     def is_used_by(self, process: Process) -> bool:
         mounts = mounts_of(process.path)
-        if self._holds(_link_target(process.path / "cwd"), mounts):
-            return True
+        if self._holds(_link_target(cwd := process.path / "cwd"), mounts):
+            # A directory keeps its path when a mount covers it.
+            mount = mounts.get(self._host.try_read(cwd, self._mount_id_of) or "")
+            if mount is None or mount.number in self._numbers:
+                return True
         return not self._numbers.isdisjoint(self._open_numbers(process, self._mounts | mounts))
+
+    def _mount_id_of(self, link: Path) -> str:
+        fd = os.open(link, os.O_PATH)
+        try:
+            return _mount_id(self._host.proc / "self", str(fd))
+        finally:
+            os.close(fd)
 
     def _open_numbers(self, process: Process, mounts: dict[str, Mount]) -> Iterator[str]:
         """Yield the number of each device and file system that a process has open or mapped."""
         for link in entries(process.path / "fd"):
             if not (target := _link_target(link)).startswith("/"):
                 continue
-            info = read_attribute(process.path, f"fdinfo/{link.name}")
-            mount = mounts.get(info.partition("mnt_id:")[2].partition("\n")[0].strip())
-            if mount:
+            if mount := mounts.get(_mount_id(process.path, link.name)):
                 yield mount.number
             # No table lists a mount that was detached lazily.
             if ("/dev/" in target or not mount) and (file := self._host.try_read(link, os.stat)):
@@ -125,6 +133,11 @@ class Stack:
             self._holds(path) or any(point.is_relative_to(path) for point in self.mount_points)
             for path in map(unescape, re.findall(r"(?m)^/\S*", os.fsdecode(table)))
         )
+
+
+def _mount_id(process: Path, fd: str) -> str:
+    info = read_attribute(process, f"fdinfo/{fd}")
+    return info.partition("mnt_id:")[2].partition("\n")[0].strip()
 
 
 def _link_target(link: Path) -> str:

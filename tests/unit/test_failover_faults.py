@@ -251,6 +251,20 @@ async def test_other_users_are_named_but_not_the_services(rig):
     assert rig.steps == []
 
 
+@pytest.mark.parametrize("is_covered", [False, True])
+async def test_a_shell_in_the_directory_below_the_mount_is_no_user(rig, is_covered):
+    await rig.up()
+    rig.add_process(10, "bash", rig.root)
+    (rig.root / "proc/self/fdinfo").symlink_to("/proc/self/fdinfo")
+    with (rig.root / "proc/10/comm").open() as file:
+        info = (rig.root / f"proc/self/fdinfo/{file.fileno()}").read_text().split()
+    real = info[info.index("mnt_id:") + 1]
+    lower, upper = (real, "0") if is_covered else ("0", real)
+    table = f"{lower} 1 8:0 / / rw - ext4 x rw\n{upper} 1 9:512 / {rig.root} rw - ext4 x rw"
+    rig.write("proc/10/mountinfo", table)
+    assert await other_users(rig) == ([] if is_covered else ["bash (pid 10) uses data"])
+
+
 async def test_beside_a_start_program_only_users_with_a_terminal_are_named(rig):
     rig.setup = PROGRAMS
     await rig.up()
@@ -285,6 +299,38 @@ async def test_a_stop_ends_the_other_users_and_nothing_else(rig, action, endings
         one for one in await rig.reaches("down") if one not in STOP_STEPS[:2] and "77" not in one
     ]
     assert steps == [*endings, "umount /mnt", "stop srv-data.mount"]
+
+
+@pytest.mark.parametrize("ends_in_time", [True, False])
+@pytest.mark.parametrize("is_guest", [True, False])
+async def test_a_service_outside_the_units_gets_time_to_save_its_data(rig, is_guest, ends_in_time):
+    rig.setup = rig.setup if is_guest else PROGRAMS
+    rig.units["db.service"]["ExecStart"] = "/bin/virsh start db"
+    await rig.up()
+    rig.add_process(10, "server", "/srv/data", "machine.slice/db.scope" if is_guest else "a.scope")
+    rig.add_process(11, "bash", "/srv/data", terminal=34816)
+    rig.stubborn, end_ms = {10}, rig.now_ms + 10_000
+    rig.order(Action.STOP)
+    await until(lambda: "terminate 11" in rig.steps)
+    await pass_time_until(rig, lambda: rig.now_ms >= end_ms)
+    assert progress(rig).state == "stopping"
+    if ends_in_time:
+        shutil.rmtree(rig.root / "proc/10")
+    else:
+        rig.now_ms += rig.setup.timeout_ms - 5000
+    steps = await rig.reaches("down")
+    assert ("terminate 10" in steps, "kill 10" in steps) == (not is_guest, not ends_in_time)
+
+
+@pytest.mark.parametrize(("root", "point"), [("/", "/home"), ("/jail", "/jail/home")])
+async def test_a_mount_in_another_namespace_is_unmounted_by_its_whole_path(rig, root, point):
+    rig.write("sys/class/block/md_data/dev", "9:512")
+    rig.write("proc/10/mountinfo", MOUNT_LINE.replace("/srv/data", "/home"))
+    (rig.root / "proc/10/ns").mkdir()
+    (rig.root / "proc/10/ns/mnt").symlink_to("mnt:[7]")
+    (rig.root / "proc/10/root").symlink_to(root)
+    await users.unmount_in_other_namespaces(rig.host, rig, "/dev/md_data")
+    assert rig.steps == [f"umount {point}"]
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])

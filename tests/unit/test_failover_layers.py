@@ -5,14 +5,15 @@ from itertools import count
 
 import pytest
 
-from mdcluster.core.model._failover import FileSystem, Layer, LayerKind
+from mdcluster.core.model._failover import Action, FileSystem, Layer, LayerKind
 from mdcluster.daemon._failover import nfs
 from mdcluster.daemon._failover.check import host_problems
 from mdcluster.daemon._failover.commands import Outcome
 from mdcluster.daemon._failover.layers import Layers
 from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.records import HostSetup, Spec, Volume
+from mdcluster.daemon._failover.records import HostSetup, Job, Progress, Spec, Volume
 from mdcluster.daemon._failover.stack import find_stack
+from mdcluster.daemon._failover.users import OtherUsers
 from mdcluster.handlers._failover.stacks import layer_name
 from tests.support.failover_host import FakeHost
 
@@ -180,6 +181,25 @@ async def test_the_check_refuses_a_group_that_another_host_cannot_activate(host,
 async def test_the_check_refuses_a_host_with_a_group_of_the_same_name(host):
     host.map("my--vg-root", "LVM-3", "sda")
     assert ["my-vg on another disk" in one for one in await host.problems()] == [True]
+
+
+@pytest.mark.parametrize("name", ["secret", "my--vg-a"])
+async def test_the_check_refuses_a_host_with_any_other_device_of_the_same_name(host, name):
+    host.map(name, "mpath-1", "sda")
+    assert [f"/dev/mapper/{name} on another" in one for one in await host.problems()] == [True]
+
+
+@pytest.mark.parametrize(
+    ("disk", "steps"), [("md_data", ["terminate 10", "umount /home"]), ("sda", [])]
+)
+async def test_a_stop_ends_the_users_of_a_volume_only_if_it_is_on_the_array(host, disk, steps):
+    host.map("my--vg-a", "LVM-1", disk)
+    host.write("proc/self/mountinfo", "30 1 253:0 / /home rw - xfs x rw")
+    host.add_process(10, "bash", "/home")
+    devices = "/dev/md_data", "/dev/mapper/my--vg-a"
+    progress = Progress(Job("g", 1, Action.STOP, SPEC), SETUP, devices=devices)
+    await OtherUsers(host.host, host, progress).stop()
+    assert host.steps == steps
 
 
 async def test_only_a_new_address_must_go_unanswered(host):
