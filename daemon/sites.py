@@ -11,7 +11,7 @@ from mdcluster.config.settings import Settings
 from mdcluster.config.sites import SiteSettings
 from mdcluster.core.events import Event, SitesFound
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.quorum.stable_state import majority
+from mdcluster.core.rules.cluster._votes import majority
 from mdcluster.core.rules.cluster.witness_votes import target_votes
 from mdcluster.members.members import MemberDisks
 

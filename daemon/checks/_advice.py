@@ -13,16 +13,15 @@ from mdcluster import blockdev
 from mdcluster.config.fencing import AgentSettings, Options
 from mdcluster.config.settings import PolicySettings, Settings
 from mdcluster.control.checkup import Finding, Topic, warnings
-from mdcluster.core.rules._failover import takeover_delay_ms
+from mdcluster.core.rules._forecast.facts import FenceMethod, Provider
+from mdcluster.core.rules._forecast.fences import confirmed_ms, released_ms
 from mdcluster.daemon._tuning.stalls import long_stalls
 from mdcluster.daemon.checks import host
 from mdcluster.daemon.checks.host import FIX, known_members
 from mdcluster.daemon.provision import system
+from mdcluster.fence._methods import fence_methods
 from mdcluster.fence._power_loss import KeyPersistence, key_persistence
-from mdcluster.fence.build import settle_ms
-from mdcluster.fence.pr_commands import Lun
 from mdcluster.fence.registrations import devices_matching
-from mdcluster.fence.stall import POWER_OFF_MS
 from mdcluster.md.kernel.device.array_device import OLDEST_KERNEL_SERIES, kernel_version
 
 _NAMES_MAX = 8
@@ -172,25 +171,27 @@ def takeover_advice(settings: Settings, members: Sequence[str]) -> list[Finding]
     if not members or (quickest := min(_takeover_waits(settings, members), default=None)) is None:
         return []
     wait_ms, how = quickest
-    total_s = (settings.timing.election_max_ms + wait_ms) / 1000
+    total_s = wait_ms / 1000
     text = f"after a host's loss, its failovers start elsewhere in about {total_s:.0f} s: {how}"
     return warnings(Topic.FENCING, text)
 
 
 def _takeover_waits(settings: Settings, members: Sequence[str]) -> Iterator[tuple[int, str]]:
-    timing, fence = settings.timing, settings.fence
-    delay_ms, providers = takeover_delay_ms(timing), fence.providers(settings.driver.kind)
-    if "reservation" in providers:
-        aborts = fence.preempt_abort
-        if aborts is None:
-            aborts = all(Lun(path).can_abort for path in members)
-        if aborts:
-            yield delay_ms, "the storage is asked to abort that host's commands"
-        else:
-            how = "its commands are not aborted on this storage, so device_timeout_ms must pass"
-            yield delay_ms + timing.write_settle_ms, how
-    if "agent" in providers:
-        how = "the fence agent must switch it off, and settle_ms must pass"
-        yield delay_ms + POWER_OFF_MS + settle_ms(settings), how
-    if "watchdog" in providers and timing.watchdog_fence_ms is not None:
-        yield timing.watchdog_fence_ms, "its watchdog must reset it; reservations are quicker"
+    timing, elected_ms = settings.timing, settings.timing.election_max_ms
+    for method in fence_methods(settings, members):
+        if how := _how_it_fences(method):
+            fenced_ms = confirmed_ms(timing, method, elected_ms, was_writer=False)
+            yield released_ms(timing, elected_ms, fenced_ms), how
+
+
+def _how_it_fences(method: FenceMethod) -> str:
+    match method.provider:
+        case Provider.RESERVATION if method.action_ms:
+            return "its commands are not aborted on this storage, so device_timeout_ms must pass"
+        case Provider.RESERVATION:
+            return "the storage is asked to abort that host's commands"
+        case Provider.AGENT:
+            return "the fence agent must switch it off, and settle_ms must pass"
+        case Provider.WATCHDOG:
+            return "its watchdog must reset it; reservations are quicker"
+    return ""

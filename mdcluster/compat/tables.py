@@ -842,6 +842,8 @@ NAMES = {
         electable=revoked_voters_if_quorum next_unbinding=next_vote_revocation
     """,
     "core.quorum.stable_state": """
+        is_quorum=core.rules.cluster._votes: majority=core.rules.cluster._votes:
+        votes_of=core.rules.cluster._votes:
         Ledger=StableState genesis=initial_cluster gone_at=tombstone_version
         last_serial=last_sync_serial_of_released without_gone=without_released
         StableState.__init__(promise=hard_state,projected=versions_on_members,lines=node_specs)

@@ -7,7 +7,7 @@ from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.labels import sync_label
-from mdcluster.core.quorum.stable_state import majority
+from mdcluster.core.rules.cluster._votes import majority
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, range_in_repair
 from mdcluster.core.rules.sync.crash_repair import is_repairing
 from mdcluster.formatting import sync_budget_text

@@ -51,8 +51,8 @@ from mdcluster.core.model.ids import (
     NodeId,
 )
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.quorum.stable_state import majority, votes_of
 from mdcluster.core.rules._failover import group_of
+from mdcluster.core.rules.cluster._votes import majority, votes_of
 from mdcluster.core.rules.geometry import (
     array_size_sectors,
     needs_sync,

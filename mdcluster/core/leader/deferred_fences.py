@@ -31,6 +31,7 @@ from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ZERO_VERSION, DeviceId, Incarnation
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules._fence_waits import deferral_wait_ms
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
 from mdcluster.core.rules.site_loss import unfenced_devices
@@ -122,15 +123,10 @@ class DeferredFences:
     def _outage_is_long_enough(
         self, state: ArrayState, device: DeviceId, progress: _FenceProgress
     ) -> bool:
-        member = state.member(device)
-        if member is not None and member.io_error:
-            return True  # the node that reported the I/O error has already waited out the outage
-        outage_ms = self._env.now_ms - progress.unreachable_since_ms[device]
-        site = self._env.site_of(progress.latest_result.incarnation.node)
-        is_far = site not in ("", self._env.site_of(self._env.me.node))
-        if is_far and member is not None and member.site == site:
-            outage_ms += self._env.timing.fence_delay_ms  # the node was silent that long before
-        return outage_ms >= (self._env.config.path_retry_ms or 0)
+        env, member = self._env, state.member(device)
+        sites = env.site_of(progress.latest_result.incarnation.node), env.site_of(env.me.node)
+        wait_ms = deferral_wait_ms(env.timing, env.config.path_retry_ms, member, *sites)
+        return env.now_ms - progress.unreachable_since_ms[device] >= wait_ms
 
     def _members_needing_deferral(
         self, state: ArrayState, incarnation: Incarnation

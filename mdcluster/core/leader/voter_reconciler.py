@@ -14,7 +14,8 @@ from mdcluster.core.model.changes import AddVoter, BindVoter, RemoveVoter, Trans
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.core.quorum.revocation import next_vote_revocation
-from mdcluster.core.quorum.stable_state import StableState, is_quorum
+from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules.cluster._votes import is_quorum
 from mdcluster.core.rules.cluster.capacity import voter_limit_refusal
 
 

@@ -40,6 +40,7 @@ from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState, may_vote
+from mdcluster.core.rules._fence_waits import eviction_wait_ms, silence_before_term_ms
 
 FENCED_INCARNATIONS_MAX = 256
 WRITABLE_AGAIN_TEXT = "the state directory is writable again"
@@ -152,9 +153,7 @@ class FailureDetector:
             self.peers[node].silent_since_ms = max(
                 heard_ms, now + timing.suspect_ms - timing.evict_ms
             )
-            # Count at most one election timeout, since this node may itself have been cut off.
-            timeout_ms = 2 * timing.election_max_ms - timing.election_min_ms
-            self.peers[node].silence_before_term_ms = min(now - heard_ms, timeout_ms)
+            self.peers[node].silence_before_term_ms = silence_before_term_ms(timing, now - heard_ms)
         self.send_heartbeats()
 
     def close(self) -> None:
@@ -312,10 +311,9 @@ class FailureDetector:
         if peer is None:
             return True
         silent_ms = self._env.now_ms - peer.silent_since_ms
-        limit_ms = self._env.timing.evict_ms
-        if incarnation.node not in self.up and not self._env.config.arrays_outlive_daemon:
-            limit_ms = self._env.timing.suspect_ms  # the process has probably died, so evict sooner
-        return silent_ms > limit_ms
+        # An embedded daemon whose connection has closed has probably died.
+        ended = incarnation.node not in self.up and not self._env.config.arrays_outlive_daemon
+        return silent_ms > eviction_wait_ms(self._env.timing, has_process_ended=ended)
 
     def is_replaced(self, incarnation: Incarnation) -> bool:
         """Return whether a later incarnation of the same node has replaced `incarnation`.

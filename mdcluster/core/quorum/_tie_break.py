@@ -21,7 +21,7 @@ from mdcluster.core.model.witness import Bid, WitnessRecord
 from mdcluster.core.quorum.election import Election, Role
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules._failover import takeover_delay_ms
-from mdcluster.core.rules._standing import SiteRank, Standing, site_ranks, standing
+from mdcluster.core.rules._standing import SiteRank, Standing, may_yield, site_ranks, standing
 
 CARRIER_PATIENCE_MS: Final = 30_000
 """How long only the bidder must have a carrier to reverse a decision. The ports of a switch that
@@ -71,12 +71,12 @@ class TieBreak:
 
     def _may_yield_to(self, bidder: Incarnation, detector: FailureDetector) -> bool:
         env, cluster = self._env, self._stable_state.cluster
-        voter, hosts = cluster.voter(bidder.node), sum(x.node is not None for x in cluster.voters)
+        voter = cluster.voter(bidder.node)
         return (
             self._election.may_open_gate
             and voter is not None
             and voter.name not in env.config.revoked
-            and 2 * len(detector.candidates()) <= hosts
+            and may_yield(cluster, len(detector.candidates()))
             and not detector.alive(bidder.node)
             and env.now_ms - detector.last_request_ms(bidder) > env.timing.suspect_ms
             and not detector.may_have_been_hit(bidder)

@@ -35,7 +35,8 @@ from mdcluster.core.messages import PreVote, PreVoteReply, RequestVote, Transfer
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import CLUSTER_KEY, CommitVersion, Incarnation, NodeId
 from mdcluster.core.quorum import vote_parts
-from mdcluster.core.quorum.stable_state import StableState, is_quorum, may_vote
+from mdcluster.core.quorum.stable_state import StableState, may_vote
+from mdcluster.core.rules.cluster._votes import is_quorum
 from mdcluster.core.timing import vote_delay_ms
 
 HEARTBEAT_ROUNDS_MAX = 64

@@ -6,9 +6,9 @@ from mdcluster.core.env import Env
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import NodeId
-from mdcluster.core.quorum.stable_state import majority, votes_of
 from mdcluster.core.quorum.waiver import sole_peer
 from mdcluster.core.quorum.witness import WitnessVoter
+from mdcluster.core.rules.cluster._votes import majority, votes_of
 
 
 class Shortfall(NamedTuple):

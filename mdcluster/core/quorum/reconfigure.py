@@ -18,9 +18,10 @@ from mdcluster.core.model.cluster import ClusterState, Witness
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
 from mdcluster.core.quorum.current_term import CurrentTerm
 from mdcluster.core.quorum.election import Election
-from mdcluster.core.quorum.stable_state import StableState, is_quorum
+from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.quorum.waiver import DeadPeerWaiver
 from mdcluster.core.quorum.witness import WitnessVoter
+from mdcluster.core.rules.cluster._votes import is_quorum
 from mdcluster.core.rules.cluster.capacity import witness_limit_refusal
 from mdcluster.core.rules.cluster.witness_votes import next_step
 

@@ -36,7 +36,8 @@ from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
 from mdcluster.core.quorum._tie_break import TieBreak
 from mdcluster.core.quorum.current_term import CurrentTerm
 from mdcluster.core.quorum.election import Election, Role
-from mdcluster.core.quorum.stable_state import StableState, is_quorum
+from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules.cluster._votes import is_quorum
 
 TIMER = "witness"
 HEARTBEATS_PER_IDLE_ACCESS = 4

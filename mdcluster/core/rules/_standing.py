@@ -35,6 +35,11 @@ def site_ranks(specs: Collection[NodeSpec], states: Iterable[ArrayState]) -> dic
     return {spec.name: ranks.get(spec.site, SiteRank.ORDINARY) for spec in specs}
 
 
+def may_yield(cluster: ClusterState, hosts_heard: int) -> bool:
+    """Return whether a writer may give way. It stays if it hears more than half of the hosts."""
+    return 2 * hosts_heard <= sum(voter.node is not None for voter in cluster.voters)
+
+
 def standing(
     cluster: ClusterState, side: Collection[Incarnation], site: SiteRank, *, has_carrier: bool
 ) -> Standing:

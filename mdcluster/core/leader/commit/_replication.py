@@ -26,7 +26,7 @@ from mdcluster.core.model.ids import (
     NodeId,
 )
 from mdcluster.core.model.reasons import Code, Reason, ReplyState
-from mdcluster.core.quorum.stable_state import is_quorum
+from mdcluster.core.rules.cluster._votes import is_quorum
 
 
 class Replication(Part):

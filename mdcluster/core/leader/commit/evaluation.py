@@ -52,7 +52,6 @@ from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, D
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.quorum.stable_state import (
     StableState,
-    is_quorum,
     last_sync_serial_of_released,
     tombstone_version,
 )
@@ -60,6 +59,7 @@ from mdcluster.core.rules import _failover
 from mdcluster.core.rules.adoption import EVENT_COUNT_MAX
 from mdcluster.core.rules.arrays import Refused, apply_change, is_resyncing_dead_nodes
 from mdcluster.core.rules.cluster import capacity
+from mdcluster.core.rules.cluster._votes import is_quorum
 from mdcluster.core.rules.cluster.voters import (
     change_voters,
     forget_array,

@@ -64,6 +64,7 @@ class Outcome:
     nodes: tuple[str, ...] = ()  # the nodes that use the array afterwards
     copies: int = 0  # the fewest in-sync copies that any data has afterwards
     cause: Cause | None = None  # of a stop, of `UNKNOWN`, or of a copy that is lost needlessly
+    is_worst_case: bool = False  # the election of another writer would end differently
 
     @property
     def survives(self) -> bool:

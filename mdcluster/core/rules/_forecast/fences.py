@@ -1,0 +1,149 @@
+"""The second question: whether the writer can still fence a lost node, and how long that takes."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules import _fence_waits as waits
+from mdcluster.core.rules._failover import takeover_delay_ms
+from mdcluster.core.rules._forecast.facts import FenceMethod, Flaw, Provider
+from mdcluster.core.rules._forecast.index import Index
+from mdcluster.core.rules._forecast.outcomes import Cause, Loss, LossKind, Obstacle
+from mdcluster.core.rules._forecast.quorum import Term
+from mdcluster.core.rules.geometry import survives_without
+from mdcluster.core.timing import Timing
+
+_REFUSE_PREEMPTION = (Flaw.UNRESERVABLE, Flaw.OLD_COPY)
+_DEFEATED_BY = {
+    Provider.AGENT: (LossKind.SITE, LossKind.SITE_LINK),  # The power switch is lost too.
+    Provider.PROCESS: (LossKind.HOST_LINK, LossKind.SITE_LINK),  # The process lives on.
+}
+
+
+@dataclass(frozen=True, slots=True)
+class FenceResult:
+    """The fate of one lost node. Times count from the loss, and None means never."""
+
+    cause: Cause  # what to report if a needed time is None
+    fenced_ms: int | None = None
+    reset_ms: int | None = None  # it completes no more writes, but some may still land
+    locked_out_ms: Mapping[ArrayId, int] = field(default_factory=dict)
+    failed: frozenset[DeviceId] = frozenset()  # the members that the writer gives up to fence it
+
+    def unblocked_ms(self, array: ArrayId) -> int | None:
+        """Return when the array's writes no longer wait for this node after a member's failure."""
+        return _earliest(self.fenced_ms, self.reset_ms, self.locked_out_ms.get(array))
+
+
+def confirmed_ms(timing: Timing, method: FenceMethod, elected_ms: int, *, was_writer: bool) -> int:
+    """Return the time from a host's loss until a working method has fenced it."""
+    if method.provider is Provider.WATCHDOG:
+        return elected_ms + (timing.watchdog_fence_ms or 0)
+    by_lock = method.provider is Provider.PROCESS
+    wait_ms = waits.eviction_wait_ms(timing, has_process_ended=by_lock)
+    before_ms = waits.silence_before_term_ms(timing, elected_ms) if was_writer else 0
+    if by_lock:
+        return elected_ms + max(wait_ms - before_ms, 0)
+    wait_ms = max(max(wait_ms, timing.fence_delay_ms) - before_ms, timing.suspect_ms)
+    return elected_ms + wait_ms + method.action_ms
+
+
+def released_ms(timing: Timing, elected_ms: int, fenced_ms: int) -> int:
+    """Return when a lost owner's failovers may start elsewhere."""
+    return max(fenced_ms, elected_ms + takeover_delay_ms(timing))
+
+
+class Fences:
+    """The fences of one term. Each is worked out when an array first needs it."""
+
+    def __init__(self, index: Index, loss: Loss, term: Term) -> None:
+        self._index = index
+        self._loss = loss
+        self._term = term
+        self._results: dict[str, FenceResult] = {}
+
+    def of(self, node: str) -> FenceResult:
+        if node not in self._results:
+            self._results[node] = self._try_all(node)
+        return self._results[node]
+
+    def _try_all(self, node: str) -> FenceResult:
+        index, writer = self._index, self._term.writer
+        if node not in index.alive:
+            return self._failure(node, f"{node} is down, and has not been fenced so far")
+        if writer in index.without_facts:
+            return FenceResult(Cause(Obstacle.OLD_FACTS, (writer,)), fenced_ms=0)
+        results = [self._try(node, method) for method in index.facts[writer].fencing]
+        causes = (one.cause for one in results if one.cause.detail or one.cause.devices)
+        return FenceResult(
+            next(causes, self._failure(node).cause),
+            _earliest(*(one.fenced_ms for one in results)),
+            _earliest(*(one.reset_ms for one in results)),
+            {array: ms for one in results for array, ms in one.locked_out_ms.items()},
+            frozenset[DeviceId]().union(*(one.failed for one in results)),
+        )
+
+    def _failure(self, node: str, detail: str = "", *devices: DeviceId) -> FenceResult:
+        return FenceResult(Cause(Obstacle.NO_FENCE, (self._term.writer, node), devices, detail))
+
+    def _try(self, node: str, method: FenceMethod) -> FenceResult:
+        situation, elected_ms = self._index.situation, self._term.elected_ms
+        if self._loss.kind in _DEFEATED_BY.get(method.provider, ()):
+            return self._failure(node)
+        if defects := [one for one in method.defects if one.target in ("", node)]:
+            return self._failure(node, defects[0].detail)
+        timing = situation.timing
+        fenced_ms = confirmed_ms(timing, method, elected_ms, was_writer=node == situation.writer)
+        if method.provider is Provider.RESERVATION:
+            return self._preempt(node, fenced_ms - method.action_ms, method.action_ms)
+        resets = method.provider is Provider.WATCHDOG
+        reset_ms = elected_ms + timing.watchdog_reset_ms if resets else None
+        return replace(self._failure(node), fenced_ms=fenced_ms, reset_ms=reset_ms)
+
+    def _preempt(self, node: str, start_ms: int, settle_ms: int) -> FenceResult:
+        """Lock the node out of each array that it runs. It is fenced only once all are done."""
+        index, term = self._index, self._term
+        for name in sorted(term.side.nodes - index.without_facts):
+            if all(one.provider is not Provider.RESERVATION for one in index.facts[name].fencing):
+                return self._failure(node, f"{name} does not use reservations")
+        failure, locked_out_ms, failed = None, {}, set[DeviceId]()
+        for state in index.situation.arrays.values():
+            if node not in map(index.name_of, state.running):
+                continue
+            devices = [member.device for member in state.writable]
+            left = [device for device in devices if device not in term.side.lost]
+            missing = index.defects(term.writer, left, Flaw.UNREACHABLE)
+            away = term.side.lost.intersection(devices).union(one.device for one in missing)
+            if refusing := index.defects(term.writer, left, *_REFUSE_PREEMPTION):
+                failure = failure or self._failure(node, refusing[0].detail, refusing[0].device)
+            elif away and not survives_without(state, *away):
+                named = [one.device for one in missing] or sorted(away)
+                detail = f"{term.writer} would reach no full copy of {state.name} to preempt it on"
+                failure = failure or self._failure(node, detail, *named)
+            else:
+                failed |= away
+                locked_out_ms[state.uuid] = self._deferred_ms(node, state, away, start_ms)
+        fenced_ms = None if failure else max(locked_out_ms.values(), default=start_ms) + settle_ms
+        cause = (failure or self._failure(node)).cause
+        return FenceResult(cause, fenced_ms, None, locked_out_ms, frozenset(failed))
+
+    def _deferred_ms(
+        self, node: str, state: ArrayState, away: frozenset[DeviceId], start_ms: int
+    ) -> int:
+        """Return when the writer stops waiting for the members that it cannot reach."""
+        if not away:
+            return start_ms
+        index, term = self._index, self._term
+        timing, retry_ms = index.situation.timing, index.situation.path_retry_ms
+        is_written = not term.side.nodes.isdisjoint(map(index.name_of, state.running))
+        if is_written and away <= term.side.lost:
+            return max(start_ms, retry_ms or 0)  # A survivor reports the failure first.
+        sites = index.sites[node], index.sites[term.writer]
+        return start_ms + max(
+            waits.deferral_wait_ms(timing, retry_ms, state.member(one), *sites) for one in away
+        )
+
+
+def _earliest(*times_ms: int | None) -> int | None:
+    return min((one for one in times_ms if one is not None), default=None)

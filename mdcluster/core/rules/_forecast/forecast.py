@@ -1,0 +1,256 @@
+"""What a loss would do to each array that is in use (docs/adr/forecast.md).
+
+The guarantee is that a forecast of survival is right, as long as the facts are. An array survives
+only with a quorum (`quorum.py`), every fence that its writes wait for (`fences.py`), a usable copy
+(`copies.py`) and, if its owner is lost, a fit successor (`successor.py`).
+
+* If several nodes could be elected, the worst of their outcomes counts.
+* A survivor without fresh facts is taken to be flawless. A stop then remains a stop, and any other
+  outcome becomes `UNKNOWN`.
+
+The times leave out the start of the services, and the time in which a transport reports an error.
+"""
+
+from collections.abc import Hashable, Iterable
+from dataclasses import replace
+
+from mdcluster.core.model import _failover as model
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules._forecast import copies, quorum
+from mdcluster.core.rules._forecast.facts import Situation
+from mdcluster.core.rules._forecast.fences import Fences, released_ms
+from mdcluster.core.rules._forecast.index import Index
+from mdcluster.core.rules._forecast.outcomes import (
+    Cause,
+    Forecast,
+    Loss,
+    LossKind,
+    Obstacle,
+    Outcome,
+    Verdict,
+)
+from mdcluster.core.rules._forecast.successor import Succession, Takeover
+
+
+def losses(situation: Situation) -> list[Loss]:
+    """Return every single loss that the cluster could suffer now."""
+    index = Index(situation)
+    hosts = [name for name in index.ids if name in index.alive]
+    sites = sorted({index.sites[name] for name in hosts} - {""})
+    parts = {index.sites[name] for name in hosts}.union(index.disks_by_site)
+    names: dict[LossKind, Iterable[str]] = {
+        LossKind.HOST: hosts,
+        LossKind.SITE: sites,
+        LossKind.SITE_DISKS: sorted(index.disks_by_site),
+        LossKind.DISK: [m.device for state in index.in_use.values() for m in state.writable],
+        LossKind.WITNESS: [""] if situation.cluster.witness else [],
+        # Two parts have only one link between them.
+        LossKind.SITE_LINK: sites if len(parts) > 2 else sites[: len(parts) - 1],
+        LossKind.HOST_LINK: hosts if len(hosts) > 2 else hosts[: len(hosts) - 1],
+    }
+    return [Loss(kind, name) for kind in names for name in names[kind]]
+
+
+def forecast(situation: Situation, wanted: Iterable[Loss] | None = None) -> Forecast:
+    table = _Table(Index(situation))
+    return {loss: table.row(loss) for loss in (losses(situation) if wanted is None else wanted)}
+
+
+def planned_move(situation: Situation, group: model.Group, target: str = "") -> Outcome:
+    """Return the outcome of a move to `target`, or of a drain. `STOPS` means that no node could
+    take the group. The time leaves out the stop of the services."""
+    index = Index(situation)
+    owner = index.name_of(group.ownership.owner) if group.ownership else ""
+    if any(array not in situation.arrays for array in group.arrays):
+        return _stop(Cause(Obstacle.NO_COPY))
+    states = [situation.arrays[array] for array in group.arrays]
+    if target and target == owner:
+        return Outcome(Verdict.CONTINUES, 0, (owner,), min(copies.count(x, ()) for x in states))
+    nodes = index.alive & {target} if target else index.alive - {owner}
+    group = replace(group, cause=model.Cause.COMMAND, former_owner=owner, target=target)
+    group = replace(group, failures=(), earlier_failures=0) if target else group
+    takeover = Succession(index, group, set(), set()).among(nodes)
+    if isinstance(takeover, Cause):
+        return _stop(takeover)
+    if takeover.node in index.without_facts:
+        return _unknown([takeover.node])
+    outcomes = (_moved(state, takeover, 0) for state in states)
+    return min(outcomes, key=lambda one: (one.cause is None, one.copies))
+
+
+class _Table:
+    """Works out each row. Arrays of one shape share their outcomes, so hundreds cost little."""
+
+    def __init__(self, index: Index) -> None:
+        self._index = index
+        numbers: dict[Hashable, int] = {}
+        self._shapes = {
+            uuid: numbers.setdefault(self._shape(state), len(numbers))
+            for uuid, state in index.in_use.items()
+        }
+        self._places: dict[str, tuple[ArrayId, int]] = {
+            member.device: (uuid, at)
+            for uuid, state in index.in_use.items()
+            for at, member in enumerate(state.members)
+        }
+        self._known: dict[Hashable, dict[int, Outcome]] = {}  # by loss, then by shape
+
+    def _shape(self, state: ArrayState) -> Hashable:
+        index = self._index
+        if state.uuid in index.groups or any(m.device in index.defective for m in state.members):
+            return state.uuid
+        members = tuple((m.role, m.state, m.site) for m in state.members)
+        return state.level, state.layout, state.raid_disks, members, state.running, bool(state.sync)
+
+    def _with_group(self, array: ArrayId) -> tuple[ArrayId, ...]:
+        return group.arrays if (group := self._index.groups.get(array)) else (array,)
+
+    def row(self, loss: Loss) -> dict[ArrayId, Outcome]:
+        key: Hashable = loss
+        arrays: Iterable[ArrayId] = self._shapes
+        if loss.kind is LossKind.DISK:
+            if loss.name not in self._places:
+                return {}
+            array, at = self._places[loss.name]
+            key, arrays = (self._shapes[array], at), self._with_group(array)
+        known, futures = self._known.setdefault(key, {}), None
+        for array in arrays:
+            if self._shapes[array] not in known:
+                futures, together = futures or _Futures(self._index, loss), self._with_group(array)
+                outcomes = futures.worst([self._index.in_use[one] for one in together])
+                known.update(zip((self._shapes[one] for one in together), outcomes, strict=True))
+        return {array: known[self._shapes[array]] for array in arrays}
+
+
+class _Futures:
+    """All the ways in which the cluster may go on after one loss."""
+
+    def __init__(self, index: Index, loss: Loss) -> None:
+        sides = quorum.sides_after(index, loss)
+        terms = quorum.possible_terms(index, loss, sides)
+        self._without_facts = [name for side in sides for name in side.nodes & index.without_facts]
+        self._futures = (
+            terms if isinstance(terms, Cause) else [_Future(index, loss, term) for term in terms]
+        )
+
+    def worst(self, states: list[ArrayState]) -> list[Outcome]:
+        """Return the outcomes of one array, or of the arrays of one failover."""
+        if isinstance(self._futures, Cause):
+            return [_stop(self._futures)] * len(states)
+        results = [future.outcomes(states) for future in self._futures]
+        possible = [one for one in results if not isinstance(one, Cause)]
+        if cause := next((one for one in results if isinstance(one, Cause)), None):
+            return [Outcome(Verdict.STOPS, cause=cause, is_worst_case=bool(possible))] * len(states)
+        if self._without_facts:
+            return [_unknown(self._without_facts)] * len(states)
+        return possible[0] if len(possible) == 1 else list(map(_worst, zip(*possible, strict=True)))
+
+
+class _Future:
+    """The course of events under one writer."""
+
+    def __init__(self, index: Index, loss: Loss, term: quorum.Term) -> None:
+        self._index = index
+        self._term = term
+        self._fences = Fences(index, loss, term)
+
+    def outcomes(self, states: list[ArrayState]) -> list[Outcome] | Cause:
+        index, side = self._index, self._term.side
+        devices = {member.device for state in states for member in state.writable}
+        lost = devices & side.lost
+        if lost and not all(copies.has_copy(state, lost) for state in states):
+            return Cause(Obstacle.NO_COPY)
+        users = {index.name_of(one) for state in states for one in state.running}
+        staying, silent = sorted(users & side.nodes), sorted(users - side.nodes)
+        if not staying:
+            return self._take_over(states, silent, lost)
+        pause_ms = self._pause_ms(states, silent, lost)
+        if isinstance(pause_ms, Cause):
+            return pause_ms
+        outcomes = [self._go_on(state, staying, silent, lost, pause_ms) for state in states]
+        return next((x.cause for x in outcomes if x.cause and not x.survives), outcomes)
+
+    def _pause_ms(
+        self, states: list[ArrayState], silent: list[str], lost: set[DeviceId]
+    ) -> int | Cause:
+        situation, elected_ms = self._index.situation, self._term.elected_ms
+        # A lease is up to two heartbeats old when the writer is lost.
+        lease_ms = situation.timing.io_lease_ms - 2 * situation.timing.heartbeat_ms
+        pause_ms = max(elected_ms - lease_ms, 0)
+        for state in states:
+            fails = any(m.device in lost and m.role >= 0 for m in state.members)
+            if fails:
+                pause_ms = max(pause_ms, elected_ms, situation.path_retry_ms or 0)
+            for node in silent if fails or state.sync else ():
+                # The range that a sync has suspended waits for the full fence.
+                fence = self._fences.of(node)
+                until_ms = fence.fenced_ms if state.sync else fence.unblocked_ms(state.uuid)
+                if until_ms is None:
+                    return fence.cause
+                pause_ms = max(pause_ms, until_ms)
+        return pause_ms
+
+    def _go_on(
+        self,
+        state: ArrayState,
+        staying: list[str],
+        silent: list[str],
+        lost: set[DeviceId],
+        pause_ms: int,
+    ) -> Outcome:
+        gone, cause = set(lost), None
+        preempts = any(self._fences.of(node).failed for node in silent)
+        for node in (self._term.writer, *staying) if preempts else staying:
+            if cost := copies.unreachable(self._index, node, state, gone):
+                gone, cause = gone.union(cost.devices), cause or cost
+                if not copies.has_copy(state, gone):
+                    return _stop(cost)
+        verdict = Verdict.PAUSES if pause_ms else Verdict.CONTINUES
+        return Outcome(verdict, pause_ms, tuple(staying), copies.count(state, gone), cause)
+
+    def _take_over(
+        self, states: list[ArrayState], owners: list[str], lost: set[DeviceId]
+    ) -> list[Outcome] | Cause:
+        index, term = self._index, self._term
+        group = index.groups.get(states[0].uuid)
+        if group and group.mode is model.Mode.SUSPENDED:
+            return Cause(Obstacle.SUSPENDED)
+        if not group or group.mode is not model.Mode.AUTOMATIC:
+            return Cause(Obstacle.NO_FAILOVER, tuple(owners))
+        fence = self._fences.of(owners[0])
+        failed = fence.failed.intersection(m.device for state in states for m in state.members)
+        group = replace(group, cause=model.Cause.HOST_LOST, former_owner=owners[0], failed_move="")
+        takeover = Succession(index, group, lost, failed).among(term.side.nodes)
+        if isinstance(takeover, Cause):
+            return takeover
+        if fence.fenced_ms is None:
+            return fence.cause
+        if failed - lost:
+            costs = (copies.unreachable(index, term.writer, state, lost) for state in states)
+            takeover = replace(takeover, costs=(*filter(None, costs), *takeover.costs))
+        start_ms = released_ms(index.situation.timing, term.elected_ms, fence.fenced_ms)
+        return [_moved(state, takeover, start_ms) for state in states]
+
+
+def _moved(state: ArrayState, takeover: Takeover, start_ms: int) -> Outcome:
+    in_sync = {member.device for member in state.in_sync}
+    cause = next((one for one in takeover.costs if in_sync.intersection(one.devices)), None)
+    left = copies.count(state, takeover.failed)
+    return Outcome(Verdict.MOVES, start_ms + takeover.wait_ms, (takeover.node,), left, cause)
+
+
+def _worst(outcomes: tuple[Outcome, ...]) -> Outcome:
+    if all(one == outcomes[0] for one in outcomes):
+        return outcomes[0]
+    slowest = max(outcomes, key=lambda one: (one.verdict, one.time_ms))
+    poorest = min(outcomes, key=lambda one: one.copies)
+    return replace(slowest, copies=poorest.copies, cause=poorest.cause, is_worst_case=True)
+
+
+def _stop(cause: Cause) -> Outcome:
+    return Outcome(Verdict.STOPS, cause=cause)
+
+
+def _unknown(nodes: list[str]) -> Outcome:
+    return Outcome(Verdict.UNKNOWN, cause=Cause(Obstacle.OLD_FACTS, tuple(sorted(nodes))))

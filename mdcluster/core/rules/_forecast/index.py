@@ -1,0 +1,63 @@
+"""Look-up tables over a `Situation`, which all losses of one forecast share."""
+
+from collections.abc import Iterable
+from functools import cached_property
+
+from mdcluster.core.model.ids import DeviceId, Incarnation
+from mdcluster.core.rules._forecast.facts import (
+    FACTS_EXPIRE_MS,
+    Flaw,
+    MemberDefect,
+    NodeFacts,
+    Situation,
+)
+from mdcluster.core.rules._standing import SiteRank, site_ranks
+
+
+class Index:
+    def __init__(self, situation: Situation) -> None:
+        cluster = situation.cluster
+        self.situation = situation
+        self.ids = {voter.name: voter.node for voter in cluster.voters if voter.node}
+        self.names = {node: name for name, node in self.ids.items()}
+        self.sites = dict.fromkeys(self.ids, "") | {x.name: x.site for x in situation.specs}
+        self.alive = situation.alive.intersection(self.ids)
+        fresh = {x: one for x, one in situation.facts.items() if one.age_ms <= FACTS_EXPIRE_MS}
+        self.without_facts = self.alive.difference(fresh)
+        self.facts = {name: fresh.get(name, NodeFacts()) for name in self.alive}
+        self.in_use = {
+            uuid: state
+            for uuid, state in situation.arrays.items()
+            if state.running and not (state.sync_only or state.released)
+        }
+        self.groups = {
+            array: group
+            for group in cluster.failovers
+            if all(one in self.in_use for one in group.arrays)
+            for array in group.arrays
+        }
+        self._defects: dict[str, dict[DeviceId, list[MemberDefect]]] = {x: {} for x in self.alive}
+        for name, facts in self.facts.items():
+            for defect in facts.members:
+                self._defects[name].setdefault(defect.device, []).append(defect)
+        self.defective = frozenset[DeviceId]().union(*self._defects.values())
+
+    def name_of(self, incarnation: Incarnation) -> str:
+        return self.names.get(incarnation.node, incarnation.node)
+
+    def defects(self, node: str, devices: Iterable[DeviceId], *flaws: Flaw) -> list[MemberDefect]:
+        if not (known := self._defects[node]):
+            return []
+        return [one for device in devices for one in known.get(device, ()) if one.flaw in flaws]
+
+    @cached_property
+    def site_ranks(self) -> dict[str, SiteRank]:
+        return site_ranks(self.situation.specs, self.situation.arrays.values())
+
+    @cached_property
+    def disks_by_site(self) -> dict[str, set[DeviceId]]:
+        found: dict[str, set[DeviceId]] = {}
+        for state in self.situation.arrays.values():
+            for member in state.writable:
+                found.setdefault(member.site, set()).add(member.device)
+        return {site: disks for site, disks in found.items() if site}

@@ -1,0 +1,106 @@
+"""The fourth question: which node would serve a failover after its owner.
+
+The candidates are tried in the writer's order, because an attempt that fails can still cost a
+member that the next candidate needs.
+"""
+
+from collections.abc import Set
+from dataclasses import dataclass, replace
+
+from mdcluster.core.model import _failover as model
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import DeviceId, Incarnation
+from mdcluster.core.rules import _failover as rules
+from mdcluster.core.rules import _failover_policy as policy
+from mdcluster.core.rules._forecast import copies
+from mdcluster.core.rules._forecast.index import Index
+from mdcluster.core.rules._forecast.outcomes import Cause, Obstacle
+
+
+@dataclass(frozen=True, slots=True)
+class Takeover:
+    node: str
+    wait_ms: int  # from the release of the arrays until the node begins to start the services
+    failed: frozenset[DeviceId]
+    costs: tuple[Cause, ...]  # the members that fail only because a candidate cannot reach them
+
+
+class Succession:
+    """The placement of a group that has no owner. `failed` members are not waited for."""
+
+    def __init__(
+        self, index: Index, group: model.Group, lost: Set[DeviceId], failed: Set[DeviceId]
+    ) -> None:
+        self._index = index
+        self._group = group
+        self._states = [index.situation.arrays[array] for array in group.arrays]
+        self._lost = lost
+        self._failed = set(failed)
+        self._wait_ms = 0
+        self._costs: list[Cause] = []
+
+    def among(self, nodes: Set[str]) -> Takeover | Cause:
+        index, situation = self._index, self._index.situation
+        eligible = policy.eligible_nodes(situation.cluster, self._group, sorted(nodes))
+        ready = [name for name in eligible if not index.facts[name].agent_problem]
+        refusals: dict[str, Cause] = {}
+        while not policy.gives_up(self._group, situation.cluster.level):
+            left = [name for name in ready if name not in refusals]
+            if all(unfitness(index, self._group, name) for name in left):
+                break
+            node = self._best(left)
+            if refusal := self._activate(node):
+                refusals[node] = refusal
+                continue
+            absent_ms = situation.timing.evict_ms if ready != eligible else 0
+            self._wait_ms += max(policy.pause_ms(self._group, situation.timing), absent_ms)
+            if not (unfit := unfitness(index, self._group, node)):
+                return Takeover(node, self._wait_ms, frozenset(self._failed), tuple(self._costs))
+            failed = policy.with_failure(self._group, node, unfit.detail)
+            cause = model.Cause.SERVICE_FAILED
+            self._group = replace(failed, cause=cause, former_owner=node, target="")
+        causes = (refusals.get(x) or unfitness(index, self._group, x) for x in eligible)
+        return next(filter(None, causes), None) or self._why_no_candidate(nodes)
+
+    def _best(self, names: list[str]) -> str:
+        index, key = self._index, self._group.key
+        unfit = [x for x in names if any(one.group == key for one in index.facts[x].unfit)]
+        nodes = {name: Incarnation(index.ids[name], "") for name in names}
+        states = list(map(self._without_failed, self._states))
+        return rules.best_node(self._group, nodes, states, index.sites, unfit)
+
+    def _without_failed(self, state: ArrayState) -> ArrayState:
+        members = tuple(one for one in state.members if one.device not in self._failed)
+        return state if members == state.members else replace(state, members=members)
+
+    def _activate(self, node: str) -> Cause | None:
+        """Start the arrays in turn, and return why one is refused."""
+        for state in self._states:
+            gone = self._failed | self._lost
+            if refusal := copies.start_refusal(self._index, node, state, gone):
+                return refusal
+            missing = {one for one in copies.devices_left(state, self._failed) if one in gone}
+            if cost := copies.unreachable(self._index, node, state, gone):
+                self._costs.append(cost)
+                missing.update(cost.devices)
+            if missing:
+                self._failed |= missing
+                self._wait_ms += self._index.situation.degraded_wait_ms
+        return None
+
+    def _why_no_candidate(self, nodes: Set[str]) -> Cause:
+        index, cluster = self._index, self._index.situation.cluster
+        listed = self._group.config.nodes or tuple(index.ids)
+        if drained := tuple(x for x in listed if x in cluster.drained and x in nodes):
+            return Cause(Obstacle.DRAINED, drained)
+        if unknown := tuple(x for x in listed if cluster.voter_named(x) is None):
+            return Cause(Obstacle.NOT_A_VOTER, unknown)
+        return Cause(Obstacle.NO_CANDIDATE, tuple(x for x in listed if x not in index.alive))
+
+
+def unfitness(index: Index, group: model.Group, node: str) -> Cause | None:
+    """Return why the node would not serve the group, even with its arrays."""
+    facts = index.facts[node]
+    details = [facts.agent_problem] if facts.agent_problem else []
+    details += [one.detail for one in (*facts.failing, *facts.unfit) if one.group == group.key]
+    return Cause(Obstacle.UNFIT, (node,), (), details[0]) if details else None
