@@ -96,6 +96,15 @@ def test_the_probe_finds_a_neighbour_with_the_address(hosts, lab):
     assert lab["node1"].run(["python", "-c", PROBE, *addresses]).lines == [mac, "free"] * 2
 
 
+def test_an_ext4_that_goes_on_after_an_error_stays(hosts):
+    owner, _ = hosts.roles()
+    owner.write_text("/sys/fs/ext4/md_data/trigger_fs_error", "test")
+    for _ in range(2):  # Each round of checks restores the address.
+        shell(owner, f"ip address del {ADDRESS} dev svc")
+        hosts.wait_for(owner, f"ip address | grep {ADDRESS}")
+    assert not hosts.group().failures
+
+
 def test_an_ext4_that_has_turned_read_only_is_checked_and_mounted_again(hosts):
     owner, other = hosts.roles()
     shell(owner, "mount -o remount,errors=remount-ro /srv/data")
@@ -119,12 +128,13 @@ def test_a_start_that_does_not_end_moves(hosts):
 def test_other_users_prevent_a_move_and_are_ended_after_a_fault(hosts):
     owner, other = hosts.roles()
     shell(owner, "mkdir -p /run/bound; mount --bind /srv/data /run/bound")
+    shell(owner, "modprobe loop; truncate -s1M /srv/data/image; losetup -f /srv/data/image")
     idle = owner.spawn("idle", "trap '' TERM; cd /run/bound; exec sleep infinity")
     reader = owner.spawn("reader", "exec tail -f /dev/null </dev/md_data")
     container = owner.spawn("container", "exec unshare -m sh -c ': >/run/in; exec sleep infinity'")
     hosts.wait_for(owner, "test -e /run/in")
     refusal = owner.run(f"mdcadm --failover-move data {other.name}", check=False, timeout_s=LIMIT_S)
-    assert all(name in refusal.err for name in ("sleep", "tail", "/run/bound")), refusal
+    assert all(name in refusal.err for name in ("sleep", "tail", "/run/bound", "loop")), refusal
     assert idle.poll() is None and hosts.group().state == "running"
     shell(owner, "systemctl stop app")
     hosts.until_failed_over(other, "is not running")
@@ -157,6 +167,7 @@ def test_a_long_fsck_is_shown_and_outlives_the_agent(hosts):
     assert not hosts.group().failures
 
 
+@pytest.mark.kernel_logs("source write-protected")  # mount(8) says so on the console.
 def test_a_read_only_array_stays_so_in_a_move(hosts):
     owner, other = hosts.roles()
     shell(owner, "mdcadm --failover-remove data; mdcadm --activate data; mdcadm --readonly data")
@@ -173,8 +184,9 @@ def test_without_a_carrier_it_moves_only_to_a_host_that_has_one(hosts):
     owner, other = hosts.roles()
     epoch = hosts.group().epoch
     hosts.each("ip link set eth0.7 down")
-    hosts.until(lambda: "no carrier" in hosts.group().problem, "the fault is reported")
-    assert hosts.status(other.name).health != "healthy"
+    hosts.until(lambda: hosts.group().has_fault, "the fault is reported")
+    assert "no carrier" in hosts.group().problem
+    hosts.until(lambda: hosts.status(other.name).health != "healthy", "the health shows it")
     assert hosts.group().epoch == epoch
     shell(other, "ip link set eth0.7 up")
     hosts.until_runs_on(other)
