@@ -96,7 +96,8 @@ class Run:
         self._report_slow_step()
 
     def report_fault(self, fault: str) -> None:
-        self._update(fault=fault if self.progress.job.action is Action.RUN else "")
+        if self.progress.job.action is Action.RUN:
+            self._update(fault=fault)
 
     async def other_users(self) -> list[str]:
         parts = (part for part in self._parts() if isinstance(part, OtherUsers))
@@ -259,7 +260,7 @@ class Run:
 
     async def _stop(self) -> float:
         if self.progress.state is not ServiceState.STUCK:
-            self._update(state=ServiceState.STOPPING, detail="")
+            self._update(state=ServiceState.STOPPING, detail="", fault="")
         if not await self._try_to_stop(self._parts()):
             return self._retry_s
         self._update(state=ServiceState.DOWN, detail="")
