@@ -70,7 +70,7 @@ class Hosts(InstalledCluster):
     def until_runs_on(self, guest):
         def runs():
             group = self.group()
-            return (group.state, group.owner, group.problem) == ("running", guest.name, "")
+            return (group.state, group.owner, group.has_fault) == ("running", guest.name, False)
 
         self.until(runs, f"it runs on {guest.name}")
 
@@ -191,6 +191,7 @@ def test_without_a_carrier_it_moves_only_to_a_host_that_has_one(hosts):
     shell(other, "ip link set eth0.7 up")
     hosts.until_runs_on(other)
     shell(owner, "ip link set eth0.7 up")
+    hosts.until(lambda: not hosts.group().problem, "both hosts could serve it")
 
 
 def test_the_owner_outlives_an_idle_writer_whose_cable_is_pulled(hosts):
