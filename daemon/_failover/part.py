@@ -15,6 +15,8 @@ class Part:
 
     step = ""
     """The work in progress that may rightly take long, for the status."""
+    outage = ""
+    """The fault that has made `step` necessary. It is reported, but moves nothing."""
 
     async def start(self) -> None:
         raise NotImplementedError

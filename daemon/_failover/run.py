@@ -144,14 +144,14 @@ class Run:
 
     def _report_slow_step(self) -> None:
         is_running = self.progress.state in (ServiceState.STARTING, ServiceState.UP)
-        step = next((part.step for part in self._parts() if part.step), "")
-        if not (step and is_running and self._goal is Goal.RUN):
+        busy = next((part for part in self._parts() if part.step), None)
+        if not (busy and is_running and self._goal is Goal.RUN):
             self._step_since_ms = None
             self._update(step="")
         elif self._step_since_ms is None:
             self._step_since_ms = self._host.now_ms()
         elif self._host.now_ms() - self._step_since_ms >= SLOW_STEP_MS:
-            self._update(state=ServiceState.STARTING, step=step)
+            self._update(state=ServiceState.STARTING, step=busy.step, detail=busy.outage)
 
     def _parts(self) -> list[Part]:
         """Keep the parts while their inputs are the same, since they remember what they saw."""

@@ -19,6 +19,10 @@ class RestartWatch:
         self._crashes = self._forgotten = int(unit["NRestarts"] or 0)
         self._state, self._since_ms = unit["SubState"], now_ms
 
+    @property
+    def has_crashed(self) -> bool:
+        return self._crashes > self._forgotten
+
     def check(self, unit: Properties, now_ms: int) -> None:
         awaits_restart = unit["SubState"] == "auto-restart"
         crashes = int(unit["NRestarts"] or 0) + awaits_restart

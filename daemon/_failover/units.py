@@ -35,7 +35,7 @@ class Units(Part):
 
     async def is_up(self) -> bool:
         units = await systemd.show(self._commands, self._units, *_WATCHED)
-        self.step, now_ms = "", self._host.now_ms()
+        self.step, self.outage, now_ms = "", "", self._host.now_ms()
         for name, unit in units.items():
             if systemd.has_ended(unit):
                 self._idle = IdleTimer()
@@ -46,6 +46,8 @@ class Units(Part):
             if unit["ActiveState"] not in ("active", "reloading", "refreshing"):
                 self._require_progress(name, unit)
                 self.step = f"waiting for {name}"
+                if self._restarts[name].has_crashed:
+                    self.outage = f"{name} is restarting after a crash; see journalctl -u {name}"
                 return False
         self._idle = IdleTimer()
         return True

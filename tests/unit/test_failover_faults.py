@@ -8,7 +8,8 @@ from ipaddress import ip_address, ip_interface
 
 import pytest
 
-from mdcluster.core.model._failover import Action
+from mdcluster.core.model._failover import Action, Group, ServiceStatus
+from mdcluster.core.rules._failover_policy import with_status
 from mdcluster.daemon._failover import address, address_probe, agent, link_watch, run, users
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.network import Assignment
@@ -106,6 +107,19 @@ async def test_a_unit_fails_by_three_crashes_in_a_row(rig, life_ms, state):
         rig.units["db.service"]["NRestarts"] = restarts
     assert await after(rig, 0) == state
     assert await after(rig, 60_000) == "up"
+
+
+async def test_a_slow_recovery_from_a_crash_is_an_outage_but_no_failure(rig):
+    await rig.up()
+    rig.units["db.service"] |= {"ActiveState": "activating", "NRestarts": 1}
+    await pass_time_until(rig, lambda: "after a crash" in progress(rig).detail)
+    assert await after(rig, 100_000) == "starting"
+    assert not progress(rig).fault
+    status = ServiceStatus("g", 1, progress(rig).state, progress(rig).detail, progress(rig).step)
+    assert with_status(Group(config=None), status).has_fault
+    rig.set_unit("db.service", "active")
+    await rig.reaches("up")
+    assert not progress(rig).detail
 
 
 async def test_a_long_wait_for_a_restart_is_a_failure(rig):

@@ -65,6 +65,8 @@ def with_status(group: Group, status: ServiceStatus) -> Group:
     problem = status.detail if is_troubled else status.fault
     if status.state is ServiceState.STOPPING:
         problem = ""
+    elif status.state is ServiceState.STARTING:
+        problem = problem or status.detail  # A unit recovers from a crash.
     step = status.step if status.state is ServiceState.STARTING and not problem else ""
     return replace(group, problem=clipped(problem), has_fault=bool(problem), step=clipped(step))
 
