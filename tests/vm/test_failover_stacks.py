@@ -8,7 +8,8 @@ from tests.vm.cluster.recipes import LIMIT_S, shell
 from tests.vm.lab.packages import add_packages
 
 LAB = installed_lab_args(64, count=4) | {"append": database.LAB["append"]}
-pytestmark = pytest.mark.kernel("6.12")
+# The console also has the warning of mount(8) about the read-only array.
+pytestmark = [pytest.mark.kernel("6.12"), pytest.mark.kernel_logs("source write-protected")]
 CREATE = """
 mdcadm --create /dev/md/data -R -l1 -n2 --assume-clean --exclusive /dev/mapper/d[12]
 mdcadm --create /dev/md/more -R -l1 -n2 --assume-clean --exclusive /dev/mapper/d[34]
