@@ -51,9 +51,9 @@ from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, Incarnation, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.quorum.election import Election
-from mdcluster.core.quorum.stable_state import is_quorum
 from mdcluster.core.rules import arrays, bitmaps, snapshots
 from mdcluster.core.rules._copies import reads, views
+from mdcluster.core.rules.cluster._votes import is_quorum
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.rules.sync import _scrubs, crash_repair, mismatches
 from mdcluster.core.timing import Timing

@@ -17,10 +17,10 @@ from mdcluster.core.leader.commit._replication import Replication
 from mdcluster.core.model.changes import FailMember
 from mdcluster.core.quorum import reconfigure
 from mdcluster.core.quorum.reconfigure import WitnessSetup
-from mdcluster.core.quorum.stable_state import is_quorum
 from mdcluster.core.quorum.waiver import DeadPeerWaiver
 from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.rules.cluster import voters
+from mdcluster.core.rules.cluster._votes import is_quorum
 from mdcluster.core.rules.cluster.witness_votes import next_step
 from mdcluster.core.timing import Timing
 from tests.sim.cores import node_core
