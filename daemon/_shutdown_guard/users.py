@@ -50,7 +50,7 @@ class Stack:
         return before != (len(self._names), len(self._numbers))
 
     def _holds(self, path: str, mounts: dict[str, Mount] | None = None) -> bool:
-        if path.startswith("/dev/"):
+        if path.startswith("/dev/") and not path.startswith("/dev/shm/"):
             return os.path.basename(os.path.realpath(self._host.root / path[1:])) in self._names
         if not path.startswith("/"):
             return False

@@ -155,6 +155,7 @@ MODULES_THAT_WRITE = {
     "daemon/_failover/commands.py": "markers of the agent's children, in the run directory",
     "daemon/_failover/launcher.py": "the agent's log in the run directory",
     "daemon/_failover/main.py": "the agent's lock and pid file in the run directory",
+    "daemon/_failover/network.py": "promote_secondaries of an interface",
     "daemon/_failover/records.py": "orders, lease and report in the run directory",
     "daemon/_failover/systemd.py": "unit files below /run/systemd",
     "daemon/_shutdown_guard/deadline.py": "the SysRq trigger, and its own command line",
