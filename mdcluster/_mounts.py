@@ -14,6 +14,7 @@ class Mount(NamedTuple):
     source: str  # a device, or an overlay's upper directory
     options: tuple[str, ...] = ()  # those of the mount, then those of its file system
     kind: str = ""  # the type of the file system
+    parent: str = ""  # the ID of the mount on which it lies
 
 
 def mounts_of(process: Path) -> dict[str, Mount]:
@@ -25,12 +26,13 @@ def _parse_mounts(table: str) -> dict[str, Mount]:
     """Parse proc_pid_mountinfo(5) into mounts by their IDs."""
     mounts = {}
     for line in filter(None, table.split("\n")):
-        mount_id, _, number, _, point, *rest = line.split(" ")
+        mount_id, parent, number, _, point, *rest = line.split(" ")
         upper = re.search(r"\bupperdir=([^,]+)", rest[-1])
         kind, source, *_ = rest[rest.index("-") + 1 :]
         source = upper[1] if upper else source
         options = tuple(unescape(f"{rest[0]},{rest[-1]}").split(","))
-        mounts[mount_id] = Mount(number, Path(unescape(point)), unescape(source), options, kind)
+        path = Path(unescape(point))
+        mounts[mount_id] = Mount(number, path, unescape(source), options, kind, parent)
     return mounts
 
 

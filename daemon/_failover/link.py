@@ -25,6 +25,7 @@ from mdcluster.daemon._failover.records import (
     HostSetup,
     Job,
     Plan,
+    Progress,
     Spec,
     Volume,
     json_line,
@@ -60,6 +61,7 @@ class AgentLink:
         self._next_publish: asyncio.TimerHandle | None = None
         self._recent_checks = 0
         self._is_leaving = False
+        self._agent_error = self._lease_error = ""
         self.queries = HostQueries(self._setup, self._candidacies)
 
     def start(self) -> None:
@@ -125,11 +127,19 @@ class AgentLink:
             if not self._mailbox.directory.exists():
                 self._mailbox.create()
             self._mailbox.write_lease(effect.until_ms)
+            self._note_lease_error("")
         except OSError as error:
             log.error("cannot renew the lease of the failovers: %s", error)
             if effect.until_ms < self._mailbox.lease_ms():
                 self._mailbox.revoke_lease()
+            cause = f"the services pause, because {self._mailbox.run_dir} cannot be written"
+            self._note_lease_error(f"{cause}: {error.strerror}")
         self._ring()
+
+    def _note_lease_error(self, text: str) -> None:
+        if text != self._lease_error:
+            self._lease_error = text
+            asyncio.get_running_loop().call_soon(self._tell_core)
 
     def _on_reboot(self, effect: RebootHost) -> None:
         log.critical("this host must reboot: %s", effect.why)
@@ -209,6 +219,7 @@ class AgentLink:
                 if failures == QUIET_ATTEMPTS:
                     hint = self._launcher.log_hint
                     log.error("the failover agent does not answer (%s); see %s", error, hint)
+                    self._agent_error = f"no failover agent watches the services; see {hint}"
             self._tell_core()
             await asyncio.sleep(RETRY_S)
             if not self._is_needed.is_set():
@@ -220,6 +231,7 @@ class AgentLink:
             writer.write(b"\n")
             while await reader.read(4096):
                 self._agent, self._report = writer, self._mailbox.report()
+                self._agent_error = ""
                 if not self._is_connected.is_set():
                     self._is_connected.set()
                     self._ring()
@@ -234,12 +246,7 @@ class AgentLink:
         readiness = Readiness.READY if self._agent else Readiness.ABSENT
         if self._is_leaving or (self._agent and self._report.is_leaving):
             readiness = Readiness.LEAVING
-        statuses = tuple(
-            model.ServiceStatus(
-                ArrayId(run.job.group), run.job.epoch, run.state, run.detail, run.step, run.fault
-            )
-            for run in self._report.runs
-        )
+        statuses = tuple(map(self._status_of, self._report.runs))
         details = dict(self._report.unfit)
         unfit = tuple(
             model.Unfitness(group.key, detail)
@@ -249,6 +256,15 @@ class AgentLink:
         if (observed := ServicesObserved(readiness, statuses, unfit)) != self._observed:
             self._observed = observed
             self._runtime.feed(observed)
+
+    def _status_of(self, run: Progress) -> model.ServiceStatus:
+        """Return the run's state, unless the agent has had no way to report a change of it."""
+        doubt = self._agent_error or self._lease_error
+        if doubt and run.state in (ServiceState.STARTING, ServiceState.UP):
+            # This outage moves nothing, since the agent could not carry out a stop either.
+            run = run._replace(state=ServiceState.STARTING, detail=doubt, step="", fault="")
+        group, epoch = ArrayId(run.job.group), run.job.epoch
+        return model.ServiceStatus(group, epoch, run.state, run.detail, run.step, run.fault)
 
     # --- checks ----------------------------------------------------------------------------
 

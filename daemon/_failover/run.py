@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from mdcluster.core._backoff import doubled
 from mdcluster.core.model._failover import Action, ServiceState
@@ -44,6 +44,14 @@ class Goal(Enum):
     KILL = auto()
 
 
+class _Failures(NamedTuple):
+    """The attempts in a row that have failed to stop the same part."""
+
+    part: Part | None
+    first_ms: int
+    last_ms: int
+
+
 class Supervisor(Protocol):
     def save(self) -> bool: ...
 
@@ -63,6 +71,7 @@ class Run:
         self._goal: Goal | None = None
         self._stopping_since_ms: int | None = None
         self._interruptible: asyncio.Task[float] | None = None
+        self._failures = _Failures(None, 0, 0)
         self._has_stopped_programs = False
         self._retry_s = RETRY_MIN_S
         self._built_parts: tuple[object, list[Part]] = None, []
@@ -100,6 +109,8 @@ class Run:
             self._update(fault=fault)
 
     async def other_users(self) -> list[str]:
+        if not self.progress.is_started:  # fsck, mount and cryptsetup would be among them.
+            return []
         parts = (part for part in self._parts() if isinstance(part, OtherUsers))
         return [name for part in parts for name in await part.names()]
 
@@ -137,7 +148,10 @@ class Run:
         return self._host.now_ms() - self._stopping_since_ms if self._stopping_since_ms else 0
 
     def _report_slow_stop(self) -> None:
-        kill_ms = 0 if self.stop_error else self.progress.setup.timeout_ms
+        # The next attempt of an orderly stop may be slow and succeed, as an unmount that flushes.
+        keeps_failing = self._failures.last_ms - self._failures.first_ms >= FAILING_STOP_MS
+        is_hopeless = self.stop_error and (keeps_failing or self._goal is not Goal.STOP)
+        kill_ms = 0 if is_hopeless else self.progress.setup.timeout_ms
         if self._stopping_ms >= kill_ms + FAILING_STOP_MS:
             detail = self.stop_error or "the stop has exceeded [failover] timeout_ms"
             self._update(state=ServiceState.STUCK, detail=detail)
@@ -268,6 +282,7 @@ class Run:
 
     async def _try_to_stop(self, parts: Sequence[Part]) -> bool:
         self._stopping_since_ms = self._stopping_since_ms or self._host.now_ms()
+        part = None
         try:
             if self._commands.kill_leftovers():
                 await asyncio.sleep(RETRY_MIN_S)
@@ -278,10 +293,14 @@ class Run:
             if leftovers:
                 raise PartError(f"process {leftovers[0]} does not end; see mdcadm --why")
         except (MdclusterError, OSError) as error:
+            now_ms = self._host.now_ms()
             if not self.stop_error:
                 log.warning("%s: %s", self.progress.job.spec.name, error)
                 # A slow but successful first part must not use up the time for retries.
-                self._stopping_since_ms = self._host.now_ms()
+                self._stopping_since_ms = now_ms
+            is_repeated = self.stop_error and part is self._failures.part
+            first_ms = self._failures.first_ms if is_repeated else now_ms
+            self._failures = _Failures(part, first_ms, now_ms)
             self.stop_error, self._retry_s = str(error), doubled(self._retry_s, RETRY_MAX_S)
             return False
         self._stopping_since_ms, self.stop_error, self._retry_s = None, "", RETRY_MIN_S

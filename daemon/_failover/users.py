@@ -72,6 +72,9 @@ class OtherUsers(Part):
             points = [x for x in self._other_mounts(stack) if mount_unit_name(x) not in dependents]
             found += [f"the mount on {point} uses {self._spec.name}" for point in points]
             found += [f"{loop} uses {self._spec.name}" for loop in stack.loop_devices]
+            visible = stack.visible_mount_points(self._host.root / "proc/self")
+            covered = sorted({*map(str, stack.mount_points)} - {*visible})
+            found += [f"another mount covers {point}" for point in covered]
         return found
 
     def kill(self) -> None:
@@ -97,12 +100,15 @@ class OtherUsers(Part):
 
     def _processes(self) -> list[Process]:
         stack = Stack(self._proc_host, map(self._host.block_dir, self._arrays))
-        found = filter(stack.is_used_by, processes(self._proc_host, Role.PROGRAM))
+        programs, inner = processes(self._proc_host, Role.PROGRAM), stack.inner_mounts()
+        found = (one for one in programs if stack.is_used_by(one) or stack.uses_mounts(one, inner))
         return sorted(found, key=lambda one: one.pid)
 
     def _other_mounts(self, stack: Stack) -> list[str]:
-        points = stack.visible_mount_points(self._host.root / "proc/self")
-        return [point for point in points if point not in self._points]
+        """Return their mount points, each before those inside it."""
+        points = {*stack.visible_mount_points(self._host.root / "proc/self")}
+        points |= {str(mount.point) for mount in stack.inner_mounts().values()}
+        return sorted(points - self._points)
 
     async def _dependent_units(self) -> set[str]:
         if not self._setup.has_systemd:

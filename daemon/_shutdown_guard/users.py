@@ -76,6 +76,26 @@ class Stack:
             or (mount.kind == "btrfs" and self._holds(mount.source))
         ]
 
+    def inner_mounts(self) -> dict[str, Mount]:
+        """Return the mounts of any kind inside the visible ones, by ID. They prevent an unmount."""
+        visible = self.visible_mount_points(self._host.proc / "self")
+        top = {str(mount.point): key for key, mount in self._mounts.items()}
+        parents, found = {top[point] for point in visible if point in top}, set[str]()
+        while parents := {key for key, x in self._mounts.items() if x.parent in parents} - found:
+            found |= parents
+        return {key: mount for key, mount in self._mounts.items() if key in found}
+
+    def uses_mounts(self, process: Process, mounts: dict[str, Mount]) -> bool:
+        """Only these very mounts count, since one may be a bind mount of the host's /dev."""
+        if not mounts:
+            return False
+        prefixes = tuple(f"{mount.point}/" for mount in mounts.values())
+        for link in (process.path / name for name in ("cwd", "root", "exe")):
+            is_inside = f"{_link_target(link)}/".startswith(prefixes)
+            if is_inside and self._host.try_read(link, self._mount_id_of) in mounts:
+                return True
+        return any(_mount_id(process.path, x.name) in mounts for x in entries(process.path / "fd"))
+
     def is_used_by(self, process: Process) -> bool:
         mounts = mounts_of(process.path)
         if self._holds(_link_target(cwd := process.path / "cwd"), mounts):

@@ -4,14 +4,18 @@ import asyncio
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from mdcluster.daemon._failover.records import Mailbox
 from mdcluster.daemon._shutdown_guard.processes import stat_fields
+from tests import released
 from tests.cluster.commands import assert_succeeded, create, mdcadm, refusal
 from tests.cluster.harness import Cluster
+from tests.cluster.mixed_releases import CURRENT_PYTHON, ReleaseDaemon
 from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster
@@ -166,3 +170,73 @@ def test_a_failed_move_goes_back_and_a_suspended_outage_is_reported(tmp_path):
         cluster.until(lambda: "suspended (a was lost)" in problems(), "the outage is reported")
         cluster.command("--failover-resume", "r")
         assert cluster.running() == "b"
+
+
+@pytest.mark.extended
+def test_services_that_are_paused_or_unwatched_are_not_healthy(tmp_path):
+    def is_reported(text):
+        status = cluster["c"].status()
+        return status.health == "blocked" and any(text in one.reason for one in status.problems)
+
+    with Failover(tmp_path) as cluster:
+        cluster.start_all()
+        cluster.command("--failover", "r", "--prefer=a")
+        files = cluster.mailbox("a").directory
+        # Each directory makes a write fail, as in a full /run.
+        for name, text in (("lease.new", "cannot be written"), ("lock", "no failover agent")):
+            cluster.until(partial(replace_by_directory, files / name), "the file is replaced")
+            try:
+                if name == "lock":
+                    os.kill(cluster.agent_pid("a"), signal.SIGKILL)
+                cluster.until(partial(is_reported, text), "the health shows it")
+            finally:
+                (files / name).rmdir()
+            cluster.until_runs_on("a")
+        assert not cluster.group().failures
+
+
+def replace_by_directory(path):
+    with suppress(FileExistsError):  # The daemon is writing it.
+        if path.suffix != ".new":
+            path.unlink()
+        path.mkdir()
+    return path.is_dir()
+
+
+class MixedFailover(Failover):
+    def _daemon(self, name, port):
+        plain = super()._daemon(name, port)
+        return ReleaseDaemon(name, plain.base, plain.clusterips, port)
+
+
+@pytest.mark.extended
+def test_a_failover_of_the_last_release_moves_throughout_an_upgrade(tmp_path):
+    def upgrade(node):
+        assert cluster[node].stop() == 0
+        cluster[node].python = CURRENT_PYTHON
+        cluster[node].start()
+        cluster.writer()
+
+    def move(node):
+        cluster.until(
+            lambda: not mdcadm(cluster, "a", "--failover-move", "r", node).returncode, "it moves"
+        )
+        cluster.until_runs_on(node)
+
+    old = released.install(tmp_path / "old", "a8d0b702")
+    with MixedFailover(tmp_path) as cluster:
+        for daemon in cluster.daemons.values():
+            daemon.python = old
+        cluster.start_all()
+        cluster.command("--failover", "r", "--prefer=a,b,c")
+        upgrade("a")
+        cluster.until_runs_on("b")
+        for writer in "ca":
+            cluster.command("--transfer", writer)
+            for node in "ab":
+                move(node)
+        for node in "bc":
+            upgrade(node)
+        cluster.until(lambda: cluster["c"].status().feature_level > 7, "the level rises")
+        cluster.until_runs_on("a")
+        move("c")

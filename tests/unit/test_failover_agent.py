@@ -163,6 +163,22 @@ async def test_a_slow_stop_is_killed_before_it_counts_as_stuck(rig):
     assert rig.states() == [(1, "stopping")]
 
 
+@pytest.mark.parametrize("step", ["stop db.service", "stop srv-data.mount"])
+async def test_a_slow_unmount_after_a_brief_failure_is_not_stuck(rig, step):
+    await rig.up()
+    rig.failing = {step}
+    rig.order(Action.STOP)
+    await until(lambda: rig.steps.count(step) > 1)
+    rig.failing, rig.hanging, rig.steps = set(), {"stop srv-data.mount"}, []
+    await until(lambda: "stop srv-data.mount" in rig.steps)
+    rig.now_ms += 30_000
+    rig.has_link = False  # Its report shows that the agent has seen the time.
+    await until(lambda: rig.mailbox.report().unfit)
+    assert rig.states() == [(1, "stopping")], "with --reboot, a stuck stop resets the host"
+    rig.now_ms += 40_000
+    await rig.reaches("stuck")
+
+
 async def test_a_unit_that_runs_without_its_mount_is_stopped_first(rig):
     rig.set_unit("db.service", "active")
     assert (await rig.up())[1:3] == ["stop db.service", "fsck /dev/md_data"]

@@ -279,6 +279,42 @@ async def test_a_shell_in_the_directory_below_the_mount_is_no_user(rig, is_cover
     assert await other_users(rig) == ([] if is_covered else ["bash (pid 10) uses data"])
 
 
+async def test_the_users_of_a_mount_inside_the_file_system_are_named_and_ended(rig):
+    await rig.up()
+    others = (
+        "31 30 0:5 / /srv/data/dev rw - devtmpfs udev rw\n"
+        "32 31 0:6 / /srv/data/dev/shm rw - tmpfs tmpfs rw\n"
+        "33 1 0:6 / /dev/shm rw - tmpfs tmpfs rw\n"
+        "34 1 0:7 / /srv/data/hidden rw - tmpfs tmpfs rw\n"
+    )
+    rig.write("proc/self/mountinfo", MOUNT_LINE + others)
+    rig.units["srv-data.mount"]["RequiredBy"] = "srv-data-dev.mount srv-data-dev-shm.mount"
+    for pid, path in ((32, "/srv/data/dev/shm"), (33, "/dev/shm"), (34, "/srv/data/hidden")):
+        rig.add_process(pid, "tail", "/")
+        rig.write(f"proc/{pid}/fdinfo/3", f"mnt_id: {pid}")
+        (rig.root / f"proc/{pid}/fd").mkdir()
+        (rig.root / f"proc/{pid}/fd/3").symlink_to(f"{path}/file")
+    assert await other_users(rig) == ["tail (pid 32) uses data"]
+    rig.order(Action.STOP)
+    steps = ["terminate 32", "umount /srv/data/dev/shm", "umount /srv/data/dev"]
+    assert await rig.reaches("down") == [*STOP_STEPS[:2], *steps, STOP_STEPS[2]]
+
+
+async def test_a_mount_that_covers_the_file_system_is_named(rig):
+    await rig.up()
+    rig.write("proc/self/mountinfo", MOUNT_LINE + "31 30 0:5 / /srv/data rw - tmpfs tmpfs rw\n")
+    assert await other_users(rig) == ["another mount covers /srv/data"]
+
+
+async def test_a_mount_in_progress_is_no_other_user(rig):
+    rig.hanging = {"start srv-data.mount"}
+    rig.order(Action.RUN)
+    await until(lambda: "start srv-data.mount" in rig.steps)
+    rig.write("proc/self/mountinfo", MOUNT_LINE)
+    rig.add_process(10, "mount", "/srv/data", "srv-data.mount")
+    assert await other_users(rig) == []
+
+
 async def test_beside_a_start_program_only_users_with_a_terminal_are_named(rig):
     rig.setup = PROGRAMS
     await rig.up()

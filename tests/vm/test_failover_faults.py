@@ -130,15 +130,19 @@ def test_other_users_prevent_a_move_and_are_ended_after_a_fault(hosts):
     shell(owner, "mkdir -p /run/bound; mount --bind /srv/data /run/bound")
     shell(owner, "modprobe loop; truncate -s1M /srv/data/image; losetup -f /srv/data/image")
     idle = owner.spawn("idle", "trap '' TERM; cd /run/bound; exec sleep infinity")
+    shell(owner, "mount -m -t tmpfs inner /srv/data/inner")
+    inner = owner.spawn("inner", "cd /srv/data/inner; exec timeout 0 sleep infinity")
     reader = owner.spawn("reader", "exec tail -f /dev/null </dev/md_data")
     container = owner.spawn("container", "exec unshare -m sh -c ': >/run/in; exec sleep infinity'")
     hosts.wait_for(owner, "test -e /run/in")
     refusal = owner.run(f"mdcadm --failover-move data {other.name}", check=False, timeout_s=LIMIT_S)
     assert all(name in refusal.err for name in ("sleep", "tail", "/run/bound", "loop")), refusal
+    assert "timeout" in refusal.err, refusal
     assert idle.poll() is None and hosts.group().state == "running"
     shell(owner, "systemctl stop app")
     hosts.until_failed_over(other, "is not running")
     assert [one.poll() is None for one in (idle, reader, container)] == [False, False, True]
+    assert inner.poll() is not None
 
 
 def test_the_hosts_own_address_survives(hosts):

@@ -164,8 +164,9 @@ def _command(
 def _in_mode(group: Group, mode: Mode) -> Group:
     if mode is Mode.AUTOMATIC:
         return replace(without_failures(group), mode=mode)
-    readonly = group.readonly if mode is Mode.SUSPENDED else ()
-    return replace(group, mode=mode, origin="", readonly=readonly)
+    if mode is Mode.SUSPENDED:
+        return replace(group, mode=mode)
+    return replace(group, mode=mode, origin="", readonly=())
 
 
 def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) -> Group | Reason:

@@ -109,6 +109,14 @@ def sent_back(group: Group, why: str) -> Group:
     return replace(group, origin=group.former_owner, failed_move=clipped(why))
 
 
+def left_alone(group: Group) -> Group:
+    """Return a group that has no owner and gets none. A move was never meant to stop it."""
+    if group.mode is Mode.SUSPENDED and group.origin:
+        problem = f"it was suspended during its move from {group.origin}"
+        return replace(group, problem=clipped(problem), has_fault=True)
+    return group
+
+
 def eligible_nodes(
     cluster: ClusterState, group: Group, ready: Collection[str], refused: Collection[str] = ()
 ) -> list[str]:

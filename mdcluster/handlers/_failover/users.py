@@ -10,12 +10,13 @@ from mdcluster.runtime.remote import RemoteCalls
 log = logging.getLogger(__name__)
 
 _TIMEOUT_S: Final = 12.0
+_LIVE_STAGES: Final = (Stage.STARTING, Stage.RUNNING)
 
 
 async def other_users(calls: RemoteCalls, group: Group) -> list[str]:
     """Return the users that the owner finds. A silent or older owner does not prevent a move."""
     ownership = group.ownership
-    if not ownership or ownership.stage is not Stage.RUNNING or group.mode is not Mode.AUTOMATIC:
+    if not ownership or ownership.stage not in _LIVE_STAGES or group.mode is not Mode.AUTOMATIC:
         return []
     try:
         users = await calls.call(ownership.owner.node, "failover_users", group.key, _TIMEOUT_S)

@@ -307,8 +307,9 @@ def test_the_tries_last_a_quarter_of_an_hour_once_they_can_be_counted(level, spa
     assert (paused_ms, required_level(group)) == (1000 * span_s, level)
 
 
-def test_other_users_refuse_a_move_or_drain_unless_it_is_forced(monkeypatch):
-    node = Mock(view_without_waits=lambda: view(owned(0)), array=lambda _: DATA)
+@pytest.mark.parametrize("stage", [Stage.RUNNING, Stage.STARTING])
+def test_other_users_refuse_a_move_or_drain_unless_it_is_forced(monkeypatch, stage):
+    node = Mock(view_without_waits=lambda: view(owned(0, stage)), array=lambda _: DATA)
     node.runtime.remote_calls.call = call = AsyncMock(return_value=["sh (pid 7) uses /srv"])
     proposals = Mock(is_cached_or_stored=lambda _: False, propose=AsyncMock(side_effect=EOFError))
 

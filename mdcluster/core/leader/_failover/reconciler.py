@@ -180,7 +180,7 @@ class FailoverReconciler:
         """Return the group after its next step, and propose any start or stop that it needs."""
         ownership, progress = group.ownership, self._progress_of(group)
         if ownership is None:
-            return self._place(group) if group.mode is Mode.AUTOMATIC else group
+            return self._place(group) if group.mode is Mode.AUTOMATIC else policy.left_alone(group)
         if ownership.stage is Stage.RELEASING:
             return self._release(group, ownership.owner)
         has_arrays = rules.has_all_arrays(ownership, map(self._state, group.arrays))
