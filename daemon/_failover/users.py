@@ -9,8 +9,9 @@ import logging
 import re
 import signal
 import time
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from mdcluster.daemon._failover import systemd
@@ -100,15 +101,21 @@ class OtherUsers(Part):
 
     def _processes(self) -> list[Process]:
         stack = Stack(self._proc_host, map(self._host.block_dir, self._arrays))
-        programs, inner = processes(self._proc_host, Role.PROGRAM), stack.inner_mounts()
+        inner = stack.inner_mounts(self._host.root / "proc/self", self._points_of_other_groups())
+        programs = processes(self._proc_host, Role.PROGRAM)
         found = (one for one in programs if stack.is_used_by(one) or stack.uses_mounts(one, inner))
         return sorted(found, key=lambda one: one.pid)
 
     def _other_mounts(self, stack: Stack) -> list[str]:
-        """Return their mount points, each before those inside it."""
-        points = {*stack.visible_mount_points(self._host.root / "proc/self")}
-        points |= {str(mount.point) for mount in stack.inner_mounts().values()}
-        return sorted(points - self._points)
+        points = _points_to_unmount(
+            stack, self._host.root / "proc/self", self._points_of_other_groups()
+        )
+        return [point for point in points if point not in self._points]
+
+    def _points_of_other_groups(self) -> set[str]:
+        """Release 0.7 accepted one group's mount inside another's. Each stops its own services."""
+        jobs = self._host.mailbox.plan().jobs
+        return {one.mount_point for job in jobs for one in job.spec.volumes} - self._points
 
     async def _dependent_units(self) -> set[str]:
         if not self._setup.has_systemd:
@@ -188,9 +195,15 @@ def _mounts_by_namespace(host: Host, device: str) -> list[tuple[str, list[str]]]
             members[(process / "ns/mnt").readlink()] = process, (process / "root").readlink()
     # After chroot(2), a process lists its mounts below its own root, which umount does not enter.
     return [
-        (process.name, [str(root / point[1:]) for point in stack.visible_mount_points(process)])
+        (process.name, [str(root / point[1:]) for point in _points_to_unmount(stack, process)])
         for process, root in members.values()
     ]
+
+
+def _points_to_unmount(stack: Stack, process: Path, spared: Container[str] = ()) -> list[str]:
+    """Return the mount points in a process's namespace, each before those inside it."""
+    inner = (str(mount.point) for mount in stack.inner_mounts(process, spared).values())
+    return sorted({*stack.visible_mount_points(process), *inner})
 
 
 def _stack(host: Host, devices: Iterable[str]) -> Stack:

@@ -6,7 +6,7 @@ A stat(2) of a file can wait for its file system, so open files are identified b
 import os
 import re
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -76,14 +76,15 @@ class Stack:
             or (mount.kind == "btrfs" and self._holds(mount.source))
         ]
 
-    def inner_mounts(self) -> dict[str, Mount]:
+    def inner_mounts(self, process: Path, spared: Container[str] = ()) -> dict[str, Mount]:
         """Return the mounts of any kind inside the visible ones, by ID. They prevent an unmount."""
-        visible = self.visible_mount_points(self._host.proc / "self")
-        top = {str(mount.point): key for key, mount in self._mounts.items()}
+        mounts, visible = mounts_of(process), self.visible_mount_points(process)
+        top = {str(mount.point): key for key, mount in mounts.items()}
         parents, found = {top[point] for point in visible if point in top}, set[str]()
-        while parents := {key for key, x in self._mounts.items() if x.parent in parents} - found:
+        links = {key: one.parent for key, one in mounts.items() if str(one.point) not in spared}
+        while parents := {key for key, parent in links.items() if parent in parents} - found:
             found |= parents
-        return {key: mount for key, mount in self._mounts.items() if key in found}
+        return {key: mount for key, mount in mounts.items() if key in found}
 
     def uses_mounts(self, process: Process, mounts: dict[str, Mount]) -> bool:
         """Only these very mounts count, since one may be a bind mount of the host's /dev."""

@@ -13,7 +13,7 @@ from mdcluster.core.rules._failover_policy import with_status
 from mdcluster.daemon._failover import address, address_probe, agent, link_watch, run, users
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.network import Assignment
-from mdcluster.daemon._failover.records import json_line
+from mdcluster.daemon._failover.records import Job, Spec, Volume, json_line
 from tests.support.failover_host import DB_GROUP, MOUNT_LINE
 from tests.support.failover_rig import PROGRAMS, SPEC, STOP_STEPS, running_rig, until
 
@@ -300,6 +300,19 @@ async def test_the_users_of_a_mount_inside_the_file_system_are_named_and_ended(r
     assert await rig.reaches("down") == [*STOP_STEPS[:2], *steps, STOP_STEPS[2]]
 
 
+async def test_a_nested_failover_of_the_last_release_is_no_other_user(rig):
+    await rig.up()
+    nested = Job("h", 1, Action.STOP, Spec((Volume("logs", "/srv/data/logs"),)))
+    rig.plan(jobs=(*rig.mailbox.plan().jobs, nested))
+    mount = "31 30 9:513 / /srv/data/logs rw - ext4 /dev/md_logs rw\n"
+    rig.write("proc/self/mountinfo", MOUNT_LINE + mount)
+    rig.add_process(10, "logger", "/")
+    rig.write("proc/10/fdinfo/3", "mnt_id: 31")
+    (rig.root / "proc/10/fd").mkdir()
+    (rig.root / "proc/10/fd/3").symlink_to("/srv/data/logs/file")
+    assert await other_users(rig) == []
+
+
 async def test_a_mount_that_covers_the_file_system_is_named(rig):
     await rig.up()
     rig.write("proc/self/mountinfo", MOUNT_LINE + "31 30 0:5 / /srv/data rw - tmpfs tmpfs rw\n")
@@ -375,12 +388,13 @@ async def test_a_service_outside_the_units_gets_time_to_save_its_data(rig, is_gu
 @pytest.mark.parametrize(("root", "point"), [("/", "/home"), ("/jail", "/jail/home")])
 async def test_a_mount_in_another_namespace_is_unmounted_by_its_whole_path(rig, root, point):
     rig.write("sys/class/block/md_data/dev", "9:512")
-    rig.write("proc/10/mountinfo", MOUNT_LINE.replace("/srv/data", "/home"))
+    inner = "31 30 0:5 / /home/tmp rw - tmpfs tmpfs rw\n"
+    rig.write("proc/10/mountinfo", MOUNT_LINE.replace("/srv/data", "/home") + inner)
     (rig.root / "proc/10/ns").mkdir()
     (rig.root / "proc/10/ns/mnt").symlink_to("mnt:[7]")
     (rig.root / "proc/10/root").symlink_to(root)
     await users.unmount_in_other_namespaces(rig.host, rig, "/dev/md_data")
-    assert rig.steps == [f"umount {point}"]
+    assert rig.steps == [f"umount {point}/tmp", f"umount {point}"]
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
