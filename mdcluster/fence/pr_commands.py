@@ -21,6 +21,7 @@ from mdcluster import _multipathd, blockdev
 from mdcluster._passthrough import COMMAND_ATTEMPTS, reserve_in
 from mdcluster.core.model.ids import NodeId
 from mdcluster.errors import MdclusterError
+from mdcluster.fence import _linux_target
 from mdcluster.fence.pr_status import (
     READ_KEYS,
     ReservationStatus,
@@ -42,7 +43,7 @@ TWO_KEY_ARGUMENT = struct.Struct("=QQII")
 CONFLICT_STATUSES = (0x18, 0x83)
 """SCSI's and NVMe's status for a reservation conflict. NVMe's 0x83 appears before Linux 6.2."""
 _MAP_RELOAD_TIMEOUT_S = 30
-LIO_VENDOR = "LIO-ORG"
+LIO_VENDOR = _linux_target.VENDOR
 UNSUPPORTED_TEXT = "it does not support persistent reservations"
 
 
@@ -81,10 +82,10 @@ class Lun:
 
     @property
     def can_abort(self) -> bool:
-        """Whether PREEMPT AND ABORT is safe. It can deadlock Linux's own SCSI target (LIO)."""
+        """Whether PREEMPT AND ABORT is safe. On Linux's own SCSI target, it is not."""
         device = blockdev.sysfs_dir(self.path)
         disks = blockdev.disks_below(device) if device else []
-        return all(blockdev.read_attribute(disk, "device/vendor") != LIO_VENDOR for disk in disks)
+        return not any(map(_linux_target.may_be_linux_target, disks))
 
     def paths(self) -> list["Lun"]:
         """Return the I/O paths that are up, or all if none is. An NVMe disk counts as one path."""

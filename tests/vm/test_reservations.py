@@ -2,6 +2,7 @@
 
 import random
 import re
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -27,10 +28,10 @@ pytestmark = pytest.mark.kernel("6.12")
 
 
 @pytest.fixture
-def cluster(lab: Lab) -> Iterator[IscsiCluster]:
+def cluster(lab: Lab, request: pytest.FixtureRequest) -> Iterator[IscsiCluster]:
     if lab["node3"].run(f"test -e {CONFIG}", check=False).ok:
         lab.reset()
-    made = IscsiCluster(lab)
+    made = IscsiCluster(lab, getattr(request, "param", ""))
     made.lab.each(made.log_in)
     lab["node1"].run("mdcadm --init-quorum-disk /dev/mapper/quorum", timeout_s=TIMEOUT_S)
     yield made
@@ -112,6 +113,32 @@ def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> 
     cluster.client(first).call(Verb.RELEASE, ReleaseArgs(cluster.new_proposal_id(), "data"))
     cluster.until(lambda: not any(map(cluster.registered, MEMBERS)), "keys are cleared", FENCE_S)
     assert not any(map(cluster.is_reserved, MEMBERS))
+
+
+@pytest.mark.parametrize("cluster", ["ACME"], indirect=True)
+def test_a_renamed_target_takes_no_write_after_the_fence(lab, cluster):
+    """The target confirms the abort of a follower's write at once, but lets that write land."""
+    cluster.start_all()
+    cluster.until(lambda: cluster.status("node1").quorum.alive == 3, "the disk votes", FENCE_S)
+    cluster.create("data", *MEMBERS, options="--assume-clean")
+    cluster.until(lambda: all(map(cluster.is_reserved, MEMBERS)), "members are reserved", FENCE_S)
+    survivor = cluster.writer()
+    (victim,) = set(cluster.daemons) - {survivor}
+    assert "LIO" not in lab[victim].run("cat /sys/block/sd?/device/vendor").out
+    slow, sector = cluster.target.disks["d2"], cluster.detail().array_sectors - 8
+    slow.stall_writes(superblock(lab.image("d2")).data_offset_sectors + sector)
+    write = f"dd if=/dev/urandom of=/dev/md/data bs=4k seek={sector // 8} count=1 oflag=direct"
+    lab[victim].spawn("write", write)
+    cluster.until(slow.stalled_writes, "the write is in flight")
+
+    cluster.power_cut(victim)
+    cluster.until(lambda: cluster.registered("d2") == [survivor], "it is preempted", FENCE_S)
+    time.sleep(3)  # This is well within the device timeout, and long enough for a wrong fence.
+    assert slow.stalled_writes() and not cluster.events(survivor, "node_fenced")
+    slow.heal()
+    until_alone(cluster, survivor)
+    cluster.until_in_sync()
+    assert data_area(lab.image("d1")) == data_area(lab.image("d2"))
 
 
 def test_the_manual_ends_the_use_of_reservations(lab, cluster):

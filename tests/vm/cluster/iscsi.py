@@ -17,6 +17,10 @@ for disk; do
     echo udev_path=/dev/mapper/$disk >$store/control
     echo 1 >$store/enable
     echo abc$lun >$store/wwn/vpd_unit_serial
+    if [ "$BRAND" ]; then
+        echo $BRAND | tee $store/wwn/vendor_id >$store/wwn/product_id
+        echo 0xabc >$store/wwn/company_id
+    fi
     ln -s $store $group/lun/lun_$lun/disk
     for node in $0; do
         acl=$group/acls/{IQN}:$node
@@ -44,12 +48,14 @@ done
 class IscsiCluster(VmCluster):
     """A cluster of all guests but the last, which is the target. The disk `quorum` is a witness."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: Lab, brand: str = "") -> None:
+        """`brand` replaces the target's names, as in an appliance."""
         self.target = lab.guests[-1]
         settings = f'{SLOW_RESYNC}[quorum]\ndisk = "/dev/mapper/quorum"\n'
         super().__init__(lab.without(self.target.name), settings)
         nodes = " ".join(guest.name for guest in self.lab.guests)
-        self.target.run(["sh", "-ec", EXPORT, nodes, *self.target.disks], timeout_s=TIMEOUT_S)
+        export = ["sh", "-ec", EXPORT, nodes, *self.target.disks]
+        self.target.run(export, timeout_s=TIMEOUT_S, env={"BRAND": brand})
 
     def _fencing(self) -> str:
         return '[fence]\nreservations = ["/dev/mapper/d?"]\n'
