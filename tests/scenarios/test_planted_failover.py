@@ -29,6 +29,7 @@ BUGS = {
     "suspended_move_is_healthy": (policy, "left_alone", lambda group: group, "returns"),
     "a_move_makes_it_writable": (policy, "with_readonly", lambda group, _: group, "readonly"),
     "leftovers_are_ignored": (FailoverReconciler, "_leftover", lambda *_: None, "leftover"),
+    "each_writer_waits_anew": (policy, "is_taken_over", lambda *_: False, "absent-agent"),
     "moves_for_late_paths": (storage_watch, "_OUTAGE_RETRY_TIMES", 0, "storage"),
 }
 

@@ -8,7 +8,8 @@ from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import Cause, Group, Mode, ServiceState, ServiceStatus
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.rules._failover import clipped, is_candidate
+from mdcluster.core.model.ids import Incarnation
+from mdcluster.core.rules._failover import clipped, is_candidate, join_epoch_of
 from mdcluster.core.timing import Timing
 
 FEATURE_LEVEL: Final = 8
@@ -44,6 +45,13 @@ def pause_ms(group: Group, timing: Timing) -> int:
     if group.target or group.cause not in (Cause.SERVICE_FAILED, Cause.STORAGE_LOST):
         return 0
     return timing.retry_max_ms * _PAUSES[min(group.failure_count, len(_PAUSES) - 1)]
+
+
+def is_taken_over(group: Group, states: list[ArrayState], nodes: Iterable[Incarnation]) -> bool:
+    """Return whether one of `nodes` has begun to take a lost owner's group. The resync then moves
+    the writer role, and the next writer must not wait for other candidates again."""
+    is_begun = any(join_epoch_of(state, node) for node in nodes for state in states)
+    return is_begun and group.cause is Cause.HOST_LOST and not group.target
 
 
 def gives_up(group: Group, level: int) -> bool:

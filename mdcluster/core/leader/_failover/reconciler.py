@@ -244,7 +244,8 @@ class FailoverReconciler:
         placement, hosts = self._progress_of(group).placement, self._ready_hosts()
         names = policy.eligible_nodes(self._cluster, group, hosts, placement.refused)
         nodes, states = {name: hosts[name] for name in names}, self._states(group)
-        if not self._is_settled(group) or (group.target not in nodes and self._awaits_nodes(group)):
+        is_chosen = group.target in nodes or policy.is_taken_over(group, states, nodes.values())
+        if not self._is_settled(group) or (not is_chosen and self._awaits_nodes(group)):
             return group
         if not nodes:
             return replace(group, problem="every candidate is down, drained, or without its agent")
