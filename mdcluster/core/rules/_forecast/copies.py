@@ -1,13 +1,17 @@
 """The third question: whether a survivor can use a copy of all of an array's data."""
 
 from collections.abc import Collection, Set
+from dataclasses import replace
 
-from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.model.array import ArrayState, MemberState
+from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId, Incarnation
+from mdcluster.core.rules._copies.views import misplaced_nodes
 from mdcluster.core.rules._forecast.facts import Flaw, MemberDefect
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import Cause, Obstacle
 from mdcluster.core.rules.geometry import mirror_sets, survives_without
+
+_CURRENT = replace(ZERO_VERSION, term=1)
 
 
 def devices_left(state: ArrayState, gone: Collection[DeviceId]) -> list[DeviceId]:
@@ -24,16 +28,45 @@ def has_copy(state: ArrayState, gone: Set[DeviceId]) -> bool:
     return survives_without(state, *(m.device for m in state.members if m.device in gone))
 
 
+def with_failed(state: ArrayState, failed: Set[DeviceId]) -> ArrayState:
+    for member in (one for one in state.members if one.device in failed):
+        state = state.with_member(replace(member, state=MemberState.FAULTY, role=-1))
+    return state
+
+
 def unreachable(index: Index, node: str, state: ArrayState, gone: Set[DeviceId]) -> Cause | None:
     """Return the further members that would fail if the node used the array."""
     flaws = Flaw.UNREACHABLE, Flaw.OLD_COPY
     return _cause(node, index.defects(node, devices_left(state, gone), *flaws))
 
 
-def start_refusal(index: Index, node: str, state: ArrayState, gone: Set[DeviceId]) -> Cause | None:
-    """Return why the node could not start the array, not even degraded."""
-    if clones := index.defects(node, devices_left(state, gone), Flaw.TWIN, Flaw.OLD_COPY):
-        return _cause(node, clones)
+def start_refusal(
+    index: Index, node: str, state: ArrayState, gone: Set[DeviceId], peers: Set[str]
+) -> Cause | None:
+    """Return why the node could not start the array, not even degraded. `peers` are connected."""
+    devices = devices_left(state, gone)
+    if twins := index.defects(node, devices, Flaw.TWIN):
+        return _cause(node, twins)
+    if clones := index.defects(node, devices, Flaw.OLD_COPY):
+        seen = {Incarnation(index.ids[x], ""): _view(index, x, devices) for x in peers}
+        if Incarnation(index.ids[node], "") in misplaced_nodes(seen, _CURRENT):
+            return _cause(node, clones)
+    return lack(index, node, state, gone)
+
+
+def _view(index: Index, node: str, devices: list[DeviceId]) -> dict[DeviceId, CommitVersion]:
+    """Return the versions that the node would report in the round that opens the members."""
+    if index.defects(node, devices, Flaw.TWIN):
+        return {}
+    return {
+        device: ZERO_VERSION if index.defects(node, [device], Flaw.OLD_COPY) else _CURRENT
+        for device in devices
+        if not index.defects(node, [device], Flaw.UNREACHABLE)
+    }
+
+
+def lack(index: Index, node: str, state: ArrayState, gone: Set[DeviceId]) -> Cause | None:
+    """Return the unreachable members that leave the node without a copy of some data."""
     missing = unreachable(index, node, state, gone)
     return missing if missing and not has_copy(state, {*gone, *missing.devices}) else None
 

@@ -10,7 +10,7 @@ from mdcluster.core.rules._failover import takeover_delay_ms
 from mdcluster.core.rules._forecast.facts import FenceMethod, Flaw, Provider
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import Cause, Loss, LossKind, Obstacle
-from mdcluster.core.rules._forecast.quorum import Term
+from mdcluster.core.rules._forecast.quorum import Term, failing_members
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.timing import Timing
 
@@ -29,7 +29,15 @@ class FenceResult:
     fenced_ms: int | None = None
     reset_ms: int | None = None  # it completes no more writes, but some may still land
     locked_out_ms: Mapping[ArrayId, int] = field(default_factory=dict)
-    failed: frozenset[DeviceId] = frozenset()  # the members that the writer gives up to fence it
+    failed_ms: Mapping[DeviceId, int] = field(default_factory=dict)  # by a deferral of the fence
+
+    @property
+    def failed(self) -> frozenset[DeviceId]:
+        """The members that the writer gives up before any method has fenced the node."""
+        ended_ms = self.fenced_ms
+        return frozenset(
+            x for x, ms in self.failed_ms.items() if ended_ms is None or ms <= ended_ms
+        )
 
     def unblocked_ms(self, array: ArrayId) -> int | None:
         """Return when the array's writes no longer wait for this node after a member's failure."""
@@ -81,7 +89,7 @@ class Fences:
             _earliest(*(one.fenced_ms for one in results)),
             _earliest(*(one.reset_ms for one in results)),
             {array: ms for one in results for array, ms in one.locked_out_ms.items()},
-            frozenset[DeviceId]().union(*(one.failed for one in results)),
+            {device: ms for one in results for device, ms in one.failed_ms.items()},
         )
 
     def _failure(self, node: str, detail: str = "", *devices: DeviceId) -> FenceResult:
@@ -97,8 +105,10 @@ class Fences:
         fenced_ms = confirmed_ms(timing, method, elected_ms, was_writer=node == situation.writer)
         if method.provider is Provider.RESERVATION:
             return self._preempt(node, fenced_ms - method.action_ms, method.action_ms)
-        resets = method.provider is Provider.WATCHDOG
-        reset_ms = elected_ms + timing.watchdog_reset_ms if resets else None
+        if method.provider is Provider.WATCHDOG:
+            reset_ms = elected_ms + timing.watchdog_reset_ms
+        else:
+            reset_ms = fenced_ms - min(method.action_ms, timing.write_settle_ms)
         return replace(self._failure(node), fenced_ms=fenced_ms, reset_ms=reset_ms)
 
     def _preempt(self, node: str, start_ms: int, settle_ms: int) -> FenceResult:
@@ -107,7 +117,7 @@ class Fences:
         for name in sorted(term.side.nodes - index.without_facts):
             if all(one.provider is not Provider.RESERVATION for one in index.facts[name].fencing):
                 return self._failure(node, f"{name} does not use reservations")
-        failure, locked_out_ms, failed = None, {}, set[DeviceId]()
+        failure, locked_out_ms, failed_ms = None, {}, dict[DeviceId, int]()
         for state in index.situation.arrays.values():
             if node not in map(index.name_of, state.running):
                 continue
@@ -115,18 +125,20 @@ class Fences:
             left = [device for device in devices if device not in term.side.lost]
             missing = index.defects(term.writer, left, Flaw.UNREACHABLE)
             away = term.side.lost.intersection(devices).union(one.device for one in missing)
+            is_deferrable = not away or survives_without(state, *away)
+            deferred_ms = self._deferred_ms(node, state, away, start_ms)
+            failed_ms.update(dict.fromkeys(away if is_deferrable else (), deferred_ms))
             if refusing := index.defects(term.writer, left, *_REFUSE_PREEMPTION):
                 failure = failure or self._failure(node, refusing[0].detail, refusing[0].device)
-            elif away and not survives_without(state, *away):
+            elif not is_deferrable:
                 named = [one.device for one in missing] or sorted(away)
                 detail = f"{term.writer} would reach no full copy of {state.name} to preempt it on"
                 failure = failure or self._failure(node, detail, *named)
             else:
-                failed |= away
-                locked_out_ms[state.uuid] = self._deferred_ms(node, state, away, start_ms)
+                locked_out_ms[state.uuid] = deferred_ms
         fenced_ms = None if failure else max(locked_out_ms.values(), default=start_ms) + settle_ms
         cause = (failure or self._failure(node)).cause
-        return FenceResult(cause, fenced_ms, None, locked_out_ms, frozenset(failed))
+        return FenceResult(cause, fenced_ms, None, locked_out_ms, failed_ms)
 
     def _deferred_ms(
         self, node: str, state: ArrayState, away: frozenset[DeviceId], start_ms: int
@@ -136,8 +148,7 @@ class Fences:
             return start_ms
         index, term = self._index, self._term
         timing, retry_ms = index.situation.timing, index.situation.path_retry_ms
-        is_written = not term.side.nodes.isdisjoint(map(index.name_of, state.running))
-        if is_written and away <= term.side.lost:
+        if away <= failing_members(index, term.side, state):
             return max(start_ms, retry_ms or 0)  # A survivor reports the failure first.
         sites = index.sites[node], index.sites[term.writer]
         return start_ms + max(

@@ -17,6 +17,7 @@ from dataclasses import replace
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules._failover import is_candidate
 from mdcluster.core.rules._forecast import copies, quorum
 from mdcluster.core.rules._forecast.facts import Situation
 from mdcluster.core.rules._forecast.fences import Fences, released_ms
@@ -70,7 +71,7 @@ def planned_move(situation: Situation, group: model.Group, target: str = "") -> 
     nodes = index.alive & {target} if target else index.alive - {owner}
     group = replace(group, cause=model.Cause.COMMAND, former_owner=owner, target=target)
     group = replace(group, failures=(), earlier_failures=0) if target else group
-    takeover = Succession(index, group, set(), set()).among(nodes)
+    takeover = Succession(index, group, quorum.Side(index.alive), set()).among(nodes)
     if isinstance(takeover, Cause):
         return _stop(takeover)
     if takeover.node in index.without_facts:
@@ -154,6 +155,7 @@ class _Future:
         self._index = index
         self._term = term
         self._fences = Fences(index, loss, term)
+        self._stranded = _stranded_owners(index, term.side)
 
     def outcomes(self, states: list[ArrayState]) -> list[Outcome] | Cause:
         index, side = self._index, self._term.side
@@ -165,39 +167,16 @@ class _Future:
         staying, silent = sorted(users & side.nodes), sorted(users - side.nodes)
         if not staying:
             return self._take_over(states, silent, lost)
-        pause_ms = self._pause_ms(states, silent, lost)
-        if isinstance(pause_ms, Cause):
-            return pause_ms
-        outcomes = [self._go_on(state, staying, silent, lost, pause_ms) for state in states]
-        return next((x.cause for x in outcomes if x.cause and not x.survives), outcomes)
-
-    def _pause_ms(
-        self, states: list[ArrayState], silent: list[str], lost: set[DeviceId]
-    ) -> int | Cause:
-        situation, elected_ms = self._index.situation, self._term.elected_ms
-        # A lease is up to two heartbeats old when the writer is lost.
-        lease_ms = situation.timing.io_lease_ms - 2 * situation.timing.heartbeat_ms
-        pause_ms = max(elected_ms - lease_ms, 0)
-        for state in states:
-            fails = any(m.device in lost and m.role >= 0 for m in state.members)
-            if fails:
-                pause_ms = max(pause_ms, elected_ms, situation.path_retry_ms or 0)
-            for node in silent if fails or state.sync else ():
-                # The range that a sync has suspended waits for the full fence.
-                fence = self._fences.of(node)
-                until_ms = fence.fenced_ms if state.sync else fence.unblocked_ms(state.uuid)
-                if until_ms is None:
-                    return fence.cause
-                pause_ms = max(pause_ms, until_ms)
-        return pause_ms
+        if cause := next(filter(None, map(self._stranded.get, staying)), None):
+            return cause
+        outcomes = [self._go_on(state, staying, silent, lost) for state in states]
+        if cause := next((x.cause for x in outcomes if not x.survives), None):
+            return cause
+        slowest = max(outcomes, key=lambda one: one.time_ms)
+        return [replace(x, verdict=slowest.verdict, time_ms=slowest.time_ms) for x in outcomes]
 
     def _go_on(
-        self,
-        state: ArrayState,
-        staying: list[str],
-        silent: list[str],
-        lost: set[DeviceId],
-        pause_ms: int,
+        self, state: ArrayState, staying: list[str], silent: list[str], lost: set[DeviceId]
     ) -> Outcome:
         gone, cause = set(lost), None
         preempts = any(self._fences.of(node).failed for node in silent)
@@ -206,8 +185,32 @@ class _Future:
                 gone, cause = gone.union(cost.devices), cause or cost
                 if not copies.has_copy(state, gone):
                     return _stop(cost)
+        pause_ms = self._pause_ms(state, staying, silent, gone)
+        if isinstance(pause_ms, Cause):
+            return _stop(pause_ms)
         verdict = Verdict.PAUSES if pause_ms else Verdict.CONTINUES
         return Outcome(verdict, pause_ms, tuple(staying), copies.count(state, gone), cause)
+
+    def _pause_ms(
+        self, state: ArrayState, staying: list[str], silent: list[str], gone: set[DeviceId]
+    ) -> int | Cause:
+        situation, elected_ms = self._index.situation, self._term.elected_ms
+        # A lease is up to two heartbeats old when the writer is lost.
+        lease_ms = situation.timing.io_lease_ms - 2 * situation.timing.heartbeat_ms
+        if situation.writer in self._term.side.nodes.difference(staying):
+            lease_ms += situation.timing.lease_ms  # It grants leases for as long as it has its own.
+        pause_ms = max(elected_ms - lease_ms, 0)
+        fails = any(m.device in gone and m.role >= 0 for m in state.members)
+        if fails:
+            pause_ms = max(pause_ms, elected_ms, situation.path_retry_ms or 0)
+        for node in silent if fails or state.sync else ():
+            # The range that a sync has suspended waits for the full fence.
+            fence = self._fences.of(node)
+            until_ms = fence.fenced_ms if state.sync else fence.unblocked_ms(state.uuid)
+            if until_ms is None:
+                return fence.cause
+            pause_ms = max(pause_ms, until_ms)
+        return pause_ms
 
     def _take_over(
         self, states: list[ArrayState], owners: list[str], lost: set[DeviceId]
@@ -221,7 +224,7 @@ class _Future:
         fence = self._fences.of(owners[0])
         failed = fence.failed.intersection(m.device for state in states for m in state.members)
         group = replace(group, cause=model.Cause.HOST_LOST, former_owner=owners[0], failed_move="")
-        takeover = Succession(index, group, lost, failed).among(term.side.nodes)
+        takeover = Succession(index, group, term.side, failed).among(term.side.nodes)
         if isinstance(takeover, Cause):
             return takeover
         if fence.fenced_ms is None:
@@ -231,6 +234,20 @@ class _Future:
             takeover = replace(takeover, costs=(*filter(None, costs), *takeover.costs))
         start_ms = released_ms(index.situation.timing, term.elected_ms, fence.fenced_ms)
         return [_moved(state, takeover, start_ms) for state in states]
+
+
+def _stranded_owners(index: Index, side: quorum.Side) -> dict[str, Cause]:
+    """Return the owners that reach no copy of a failover, while a candidate does. The writer takes
+    the group from such a host, which then has to be fenced for its writes in flight."""
+    cluster, stranded = index.situation.cluster, {}
+    for array, group in index.groups.items() if index.defective else ():
+        state = index.in_use[array]
+        owner = index.name_of(state.running[0])
+        lacking = {x: copies.lack(index, x, state, side.lost) for x in side.nodes}
+        able = (x for x in side.nodes if not lacking[x] and is_candidate(cluster, group, x))
+        if (cause := lacking.get(owner)) and group.mode is model.Mode.AUTOMATIC and any(able):
+            stranded[owner] = cause
+    return stranded if index.situation.arrays_outlive_daemon else {}
 
 
 def _moved(state: ArrayState, takeover: Takeover, start_ms: int) -> Outcome:

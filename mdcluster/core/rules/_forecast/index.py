@@ -11,7 +11,6 @@ from mdcluster.core.rules._forecast.facts import (
     NodeFacts,
     Situation,
 )
-from mdcluster.core.rules._standing import SiteRank, site_ranks
 
 
 class Index:
@@ -49,10 +48,6 @@ class Index:
         if not (known := self._defects[node]):
             return []
         return [one for device in devices for one in known.get(device, ()) if one.flaw in flaws]
-
-    @cached_property
-    def site_ranks(self) -> dict[str, SiteRank]:
-        return site_ranks(self.situation.specs, self.situation.arrays.values())
 
     @cached_property
     def disks_by_site(self) -> dict[str, set[DeviceId]]:

@@ -1,12 +1,16 @@
 """The first question: which nodes keep a quorum after a loss, and which may be their writer."""
 
+from collections.abc import Iterable, Set
 from dataclasses import dataclass
 
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.witness import Bid
+from mdcluster.core.rules._failover import takeover_delay_ms
+from mdcluster.core.rules._forecast import copies
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import Cause, Loss, LossKind, Obstacle
-from mdcluster.core.rules._standing import SiteRank, Standing, may_yield, standing
+from mdcluster.core.rules._standing import SiteRank, Standing, may_yield, site_ranks, standing
 from mdcluster.core.rules.cluster._votes import is_quorum
 
 
@@ -58,15 +62,48 @@ def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | 
     }
     if not electable:
         return _why_no_quorum(index, [x for x in sides if has_quorum(index, x, has_witness)])
-    elected_ms = timing.election_max_ms
     if ours := electable.get(writer):
-        electable = {name: side for name, side in electable.items() if side is not ours}
-        if not any(_yields_to(index, ours, bidder) for bidder in electable):
-            return [Term(ours, writer)]
-        elected_ms += 2 * timing.heartbeat_ms  # The bid and the resignation pass the witness.
+        bidders = {name: side for name, side in electable.items() if side is not ours}
+        return _after_tie(index, Term(ours, writer), bidders, 0)
     # A writer without a quorum keeps its followers from campaigning until its lease ends.
-    terms = [Term(x, name, elected_ms) for name, x in electable.items() if writer not in x.nodes]
-    return terms or [Term(x, name, elected_ms + timing.lease_ms) for name, x in electable.items()]
+    late = {name: side for name, side in electable.items() if writer in side.nodes}
+    elected_ms = timing.election_max_ms
+    firsts = [Term(side, name, elected_ms) for name, side in electable.items() if name not in late]
+    terms = [term for first in firsts for term in _after_tie(index, first, late, timing.lease_ms)]
+    return terms or [Term(x, name, elected_ms + timing.lease_ms) for name, x in late.items()]
+
+
+def _after_tie(index: Index, term: Term, bidders: dict[str, Side], heard_ms: int) -> list[Term]:
+    """Return the terms that may follow if `bidders`, who hear a writer until `heard_ms`, want the
+    witness. The members that this term's side cannot reach fail, which can change the standings."""
+    situation, timing, cluster = index.situation, index.situation.timing, index.situation.cluster
+    if not bidders or cluster.level < Bid.SINCE or not may_yield(cluster, len(term.side.nodes)):
+        return [term]
+    failed = {x for one in index.in_use.values() for x in failing_members(index, term.side, one)}
+    failed_ms = max(situation.path_retry_ms or 0, term.elected_ms)
+    # The bid and the resignation pass the witness.
+    first_ms = heard_ms + timing.election_min_ms - timing.heartbeat_ms
+    last_ms = heard_ms + timing.election_max_ms + 2 * timing.heartbeat_ms
+    terms = []
+    if failed_ms + timing.heartbeat_ms >= first_ms and _yields(index, term, bidders, set()):
+        terms = [Term(side, name, last_ms) for name, side in bidders.items()]
+        if failed_ms > last_ms:
+            return terms
+    undecided_ms = term.elected_ms + takeover_delay_ms(timing)
+    if failed_ms >= undecided_ms or not _yields(index, term, bidders, failed):
+        return [*terms, term]
+    elected_ms = max(last_ms, failed_ms + 2 * timing.heartbeat_ms)
+    terms += [Term(Side(x.nodes, x.lost | failed), name, elected_ms) for name, x in bidders.items()]
+    return [*terms, term] if elected_ms + timing.heartbeat_ms >= undecided_ms else terms
+
+
+def failing_members(index: Index, side: Side, state: ArrayState) -> set[DeviceId]:
+    """Return the members that fail because the side's nodes use the array without reaching them."""
+    users = side.nodes.intersection(map(index.name_of, state.running))
+    gone = {one.device for one in state.writable if users and one.device in side.lost}
+    for cost in filter(None, [copies.unreachable(index, x, state, gone) for x in users]):
+        gone.update(cost.devices)
+    return gone if gone and copies.has_copy(state, gone) else set()
 
 
 def has_quorum(index: Index, side: Side, with_witness: bool) -> bool:
@@ -81,16 +118,14 @@ def _why_no_quorum(index: Index, lacking_witness: list[Side]) -> Cause:
     return Cause(Obstacle.NO_QUORUM, tuple(sorted(index.ids.keys() - index.alive)))
 
 
-def _yields_to(index: Index, ours: Side, bidder: str) -> bool:
-    cluster, writer = index.situation.cluster, index.situation.writer
-    if cluster.level < Bid.SINCE or not may_yield(cluster, len(ours.nodes)):
-        return False
-    return _standing(index, bidder, frozenset({bidder})) > _standing(index, writer, ours.nodes)
+def _yields(index: Index, term: Term, bidders: Iterable[str], failed: Set[DeviceId]) -> bool:
+    situation, cluster = index.situation, index.situation.cluster
+    states = (copies.with_failed(state, failed) for state in situation.arrays.values())
+    ranks = site_ranks(situation.specs, states)
+    owners = [group.ownership.owner for group in cluster.failovers if group.ownership]
 
+    def standing_of(writer: str, nodes: Set[str]) -> Standing:
+        side = {owner for owner in owners if index.name_of(owner) in nodes}
+        return standing(cluster, side, ranks.get(writer, SiteRank.ORDINARY), has_carrier=True)
 
-def _standing(index: Index, writer: str, nodes: frozenset[str]) -> Standing:
-    cluster = index.situation.cluster
-    owners = (group.ownership.owner for group in cluster.failovers if group.ownership)
-    side = {owner for owner in owners if index.name_of(owner) in nodes}
-    rank = index.site_ranks.get(writer, SiteRank.ORDINARY)
-    return standing(cluster, side, rank, has_carrier=True)
+    return any(standing_of(x, {x}) > standing_of(term.writer, term.side.nodes) for x in bidders)

@@ -8,13 +8,13 @@ from collections.abc import Set
 from dataclasses import dataclass, replace
 
 from mdcluster.core.model import _failover as model
-from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId, Incarnation
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_policy as policy
 from mdcluster.core.rules._forecast import copies
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import Cause, Obstacle
+from mdcluster.core.rules._forecast.quorum import Side
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,13 +28,11 @@ class Takeover:
 class Succession:
     """The placement of a group that has no owner. `failed` members are not waited for."""
 
-    def __init__(
-        self, index: Index, group: model.Group, lost: Set[DeviceId], failed: Set[DeviceId]
-    ) -> None:
+    def __init__(self, index: Index, group: model.Group, side: Side, failed: Set[DeviceId]) -> None:
         self._index = index
         self._group = group
         self._states = [index.situation.arrays[array] for array in group.arrays]
-        self._lost = lost
+        self._side = side
         self._failed = set(failed)
         self._wait_ms = 0
         self._costs: list[Cause] = []
@@ -66,18 +64,14 @@ class Succession:
         index, key = self._index, self._group.key
         unfit = [x for x in names if any(one.group == key for one in index.facts[x].unfit)]
         nodes = {name: Incarnation(index.ids[name], "") for name in names}
-        states = list(map(self._without_failed, self._states))
+        states = [copies.with_failed(state, self._failed) for state in self._states]
         return rules.best_node(self._group, nodes, states, index.sites, unfit)
-
-    def _without_failed(self, state: ArrayState) -> ArrayState:
-        members = tuple(one for one in state.members if one.device not in self._failed)
-        return state if members == state.members else replace(state, members=members)
 
     def _activate(self, node: str) -> Cause | None:
         """Start the arrays in turn, and return why one is refused."""
         for state in self._states:
-            gone = self._failed | self._lost
-            if refusal := copies.start_refusal(self._index, node, state, gone):
+            gone = self._failed | self._side.lost
+            if refusal := copies.start_refusal(self._index, node, state, gone, self._side.nodes):
                 return refusal
             missing = {one for one in copies.devices_left(state, self._failed) if one in gone}
             if cost := copies.unreachable(self._index, node, state, gone):
