@@ -68,7 +68,7 @@ test-extended: $(READY) ## what CI runs after `make test` (VM=vm: all guests)
 .PHONY: extended-simulated extended-real
 ALONE := env -u MAKEFLAGS $(MAKE) --no-print-directory JOBS=$(JOBS)
 extended-simulated:
-	nice -n 19 $(ALONE) sim planted SEEDS=200
+	nice -n 19 $(ALONE) sim planted forecasts SEEDS=200
 
 extended-real:
 	$(ALONE) extended-tools uml-tools
@@ -79,7 +79,7 @@ extended: $(READY)
 	$(CLUSTER) $(EXTENDED)
 
 SOAK_SEED := $(or $(SEED),$(shell shuf -i 1-99999999 -n 1))
-SOAK := sim-soak SEEDS=4000 FIRST=$(SOAK_SEED) soak-tests cluster DELAYS=$(SOAK_SEED) \
+SOAK := sim-soak forecast-soak SEEDS=4000 FIRST=$(SOAK_SEED) soak-tests cluster DELAYS=$(SOAK_SEED) \
 	walk copy-walk pairs WALK_S=360 WALK_SEED=$(SOAK_SEED) vm-smoke VM_SEED=$(SOAK_SEED)
 
 soak: ## new seeds, random delays and guests, the tests marked `soak` (80 min; SEED=n: again)
@@ -179,7 +179,13 @@ oracle-fixed: $(READY)
 sim: $(READY) ## SEEDS=N simulated clusters, or REPLAY=seed to see one in words
 	$(BIN)/python -m tests.sim.run $(if $(REPLAY),--replay $(REPLAY),--seeds $(SEEDS))
 
-.PHONY: sim-soak
+.PHONY: forecasts forecast-soak sim-soak
+forecasts: $(READY) ## the forecast against SEEDS=N simulated losses, or REPLAY=seed to see one
+	$(BIN)/python -m tests.sim.forecasts $(if $(REPLAY),--replay $(REPLAY),--seeds $(SEEDS) --jobs $(JOBS))
+
+forecast-soak: $(READY)
+	$(BIN)/python -m tests.sim.forecasts --first $(or $(FIRST),random) --seeds 2000 --jobs $(JOBS)
+
 sim-soak: SEEDS := 10000
 sim-soak: $(READY) ## SEEDS=10000 from a random, printed seed (FIRST=n repeats a run)
 	$(BIN)/python -m tests.sim.run --first $(or $(FIRST),random) --seeds $(SEEDS) --jobs $(JOBS)

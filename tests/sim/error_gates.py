@@ -29,15 +29,14 @@ from tests.sim.disks import BLOCKS
 from tests.sim.mdmodel import MdArray
 from tests.sim.shell import ArrayShell
 
-RETRY_MS = 1000
-POLICY = GatePolicy(RETRY_MS)
 TICK_US = int(PROBE_INTERVAL_S * 1_000_000)
 
 
 class GatedArray(MdArray):
     def __init__(self, host, state, slot):
         super().__init__(host, state, slot)
-        self.gates = defaultdict(lambda: GateState(POLICY))  # each `MdMember`'s error gate
+        self.policy = GatePolicy(host.world.quirks.path_retry_ms)
+        self.gates = defaultdict(lambda: GateState(self.policy))  # each `MdMember`'s error gate
         self.parked = []  # waiting writes: (write, target member, member whose error gate holds it)
         self._probing = set()
         self._read_held = False
@@ -148,9 +147,9 @@ class GatedArray(MdArray):
             self._probing.discard(leg)
 
     def _probe(self, leg, seen, now_ms):
-        gate = self.gates[leg]
+        gate, retry_ms = self.gates[leg], self.policy.retry_ms
         for one in self.members:
-            seen[one].record(now_ms, now_ms, answered=self._is_reachable(one), retry_ms=RETRY_MS)
+            seen[one].record(now_ms, now_ms, answered=self._is_reachable(one), retry_ms=retry_ms)
         others = [x for x in self.members if x is not leg and x.in_sync and not x.faulty]
         groups = [roles for roles in self.layout.mirror_groups if leg.role in roles]
         mirrors = [[seen[x] for x in others if x.role in roles] for roles in groups]
@@ -175,7 +174,7 @@ class GatedArray(MdArray):
         self.host.world.event_counts["daemon starts with I/O at a gate"] += bool(self.parked)
         for leg, gate in self.gates.items():
             at = GatePosition.OPEN if gate.position is GatePosition.RETRY else gate.position
-            self.gates[leg] = GateState(POLICY, INITIAL_PHASE_BY_POSITION[at])
+            self.gates[leg] = GateState(self.policy, INITIAL_PHASE_BY_POSITION[at])
 
     def dropped_by(self, state):
         in_use = {member.device for member in state.writable}

@@ -10,7 +10,7 @@ from random import Random
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.changes import BumpEventCount
 from tests.sim.disks import EVERY_HOST
-from tests.sim.error_gates import RETRY_MS, GatedShell
+from tests.sim.error_gates import GatedShell
 from tests.sim.faults import SECOND_US
 from tests.sim.network import NetworkQuality
 from tests.sim.swarm import RunConfig
@@ -18,7 +18,7 @@ from tests.sim.world import Quirks
 
 SEED_MODULUS = 19
 """Seeds divisible by this number use error gates, unless another kind of run takes them first."""
-RETRY_US = RETRY_MS * 1000
+RETRY_US = Quirks().path_retry_ms * 1000
 POLL_US = 100_000
 
 
@@ -131,7 +131,7 @@ def install_gates(run):
 
     def gated_core(host):
         core = make_core(host)
-        core.reconfigure(path_retry_ms=RETRY_MS)
+        core.reconfigure(path_retry_ms=world.quirks.path_retry_ms)
         return core
 
     world.make_core, world.make_shell = gated_core, GatedShell

@@ -104,6 +104,7 @@ class Quirks:
     arrays_outlive_daemon: bool = (
         False  # arrays keep running, in the same incarnation, after their daemon exits
     )
+    path_retry_ms: int = 1000  # only in worlds with error gates
     fence_agent: bool = False  # a fence agent powers off silent hosts
     reads_stable_after_us: int = (
         0  # reads must be stable this long after a host dies; 0 means unchecked

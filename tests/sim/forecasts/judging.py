@@ -1,0 +1,107 @@
+"""The criteria for one forecast, and for a run of many seeds."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+from mdcluster.core.rules._forecast.facts import Provider
+from mdcluster.core.rules._forecast.outcomes import LossKind, Obstacle, Verdict
+from tests.sim.forecasts.defects import KINDS
+from tests.sim.forecasts.trial import run_trial
+
+UNREACHED_OBSTACLES = (Obstacle.NOT_A_VOTER, Obstacle.OLD_FACTS)  # unit tests have these
+RIGHT_STOPS_MIN = 0.95
+TOLERANCE, TOLERANCE_MS = 0.2, 2000
+WRONG_SURVIVAL, WRONG_STOP, WRONG_TIME = "wrong survivals", "wrong stops", "wrong times"
+VIOLATION, SLOWER_ELECTION = "violations", "times of a slower election"
+SURVIVALS, STOPS = "survivals", "forecast stops"
+MINIMUM_COUNTS = {
+    **{f"loss of {kind}": 0.015 for kind in LossKind},
+    **{f"defect {kind}": 0.012 for kind in KINDS},
+    **{f"forecast {verdict}": 0.1 for verdict in ("continues", "pauses", "moves", "stops")},
+    **{f"moves with {provider}": 0.007 for provider in Provider},
+    **{f"obstacle {one}": 0.005 for one in Obstacle if one not in UNREACHED_OBSTACLES},
+}
+"""The least averages per seed. They are rounded down, so a short run is judged on fewer."""
+
+
+@dataclass
+class Score:
+    counts: Counter = field(default_factory=Counter)
+    errors: list = field(default_factory=list)
+
+    def blame(self, kind, text):
+        self.counts[kind] += 1
+        self.errors.append(f"{kind}: {text}")
+
+
+def score(seed):
+    try:
+        return judge(run_trial(seed))
+    except Exception as error:  # noqa: BLE001 - report the seed; a replay shows the traceback
+        result = Score(Counter(["seeds"]))
+        result.blame(VIOLATION, repr(error))
+        return result
+
+
+def judge(trial):
+    names = ["seeds", f"loss of {trial.loss.kind}", *(f"defect {x}" for x in trial.defects)]
+    result = Score(Counter(names))
+    for uuid, (outcome, fate) in trial.arrays.items():
+        result.counts.update(_names(trial.setup, outcome))
+        kind = _error(outcome, fate)
+        if kind == WRONG_TIME and outcome.is_worst_case and _is_slowest_election(trial, uuid):
+            result.counts[SLOWER_ELECTION] += 1
+        elif kind:
+            result.blame(kind, f"{uuid}, {trial.loss}, {trial.defects}: {outcome}, but {fate}")
+    return result
+
+
+def _is_slowest_election(trial, uuid):
+    """Whether the forecast has the time that the loss takes if another node wins the election."""
+    outcome, fate = trial.arrays[uuid]
+    others = (run_trial(trial.seed, favourite=spec.name) for spec in trial.setup.specs)
+    fates = (other.arrays[uuid][1] for other in others if other.loss == trial.loss)
+    return fate.time_ms < outcome.time_ms and any(not _error(outcome, one) for one in fates)
+
+
+def _names(setup, outcome):
+    yield f"forecast {outcome.verdict.name.lower()}"
+    if outcome.is_worst_case:
+        yield f"worst cases, {outcome.verdict.name.lower()}"
+    if outcome.survives:
+        yield SURVIVALS
+    else:
+        yield f"obstacle {outcome.cause.obstacle}"
+    if outcome.verdict is Verdict.MOVES:
+        yield from (f"moves with {provider}" for provider in setup.fencing)
+
+
+def _error(outcome, fate):
+    if not outcome.survives:
+        return WRONG_STOP if fate.nodes else ""
+    if not fate.nodes or fate.copies < outcome.copies:
+        return WRONG_SURVIVAL
+    is_as_told = (fate.nodes, fate.has_moved) == (outcome.nodes, outcome.verdict is Verdict.MOVES)
+    if not (is_as_told or outcome.is_worst_case):
+        return WRONG_SURVIVAL
+    is_near = abs(outcome.time_ms - fate.time_ms) <= max(TOLERANCE * fate.time_ms, TOLERANCE_MS)
+    return "" if is_near else WRONG_TIME
+
+
+def summary(counts):
+    names = (SURVIVALS, WRONG_SURVIVAL, STOPS, WRONG_STOP, WRONG_TIME, SLOWER_ELECTION, VIOLATION)
+    return ", ".join(f"{counts[name]} {name}" for name in ("seeds", *names))
+
+
+def failures(counts):
+    """Return why a run with these counts fails, or is void."""
+    found = [
+        f"FAILED: {counts[x]} {x}" for x in (VIOLATION, WRONG_SURVIVAL, WRONG_TIME) if counts[x]
+    ]
+    stops = counts[STOPS]
+    if stops - counts[WRONG_STOP] < RIGHT_STOPS_MIN * stops:
+        found.append(f"FAILED: {counts[WRONG_STOP]} of {stops} stops did not happen")
+    for name, share in MINIMUM_COUNTS.items():
+        if counts[name] < (least := int(share * counts["seeds"])):
+            found.append(f"VOID: {counts[name]} times {name}, expected {least}")
+    return found

@@ -1,0 +1,51 @@
+"""A forecast that leaves out one of its four questions must be caught promising a survival."""
+
+from collections import Counter
+
+import pytest
+
+from mdcluster.core.rules._forecast import copies, quorum, successor
+from mdcluster.core.rules._forecast.fences import FenceResult, Fences
+from tests.sim.catching import HINTS
+from tests.sim.forecasts.judging import (
+    MINIMUM_COUNTS,
+    STOPS,
+    WRONG_STOP,
+    WRONG_SURVIVAL,
+    WRONG_TIME,
+    failures,
+    score,
+)
+
+BUGS = {
+    "forecast_needs_no_quorum": (quorum, "has_quorum", lambda _, side, __: bool(side.nodes)),
+    "forecast_needs_no_fence": (Fences, "of", lambda *_: FenceResult(None, fenced_ms=6500)),
+    "forecast_needs_no_copy": (copies, "start_refusal", lambda *_: None),
+    "forecast_needs_no_successor": (successor, "unfitness", lambda *_: None),
+}
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_is_caught(name, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(*BUGS[name])
+        seeds = (HINTS.get(name, 1), *range(1, 200))
+        seed = next((seed for seed in seeds if score(seed).counts[WRONG_SURVIVAL]), None)
+    assert seed is not None, f"{name} was not caught"
+    print(f'"{name}": {seed},')
+    assert score(seed).errors == []
+
+
+@pytest.mark.parametrize(
+    ("counts", "passes"),
+    [
+        ({WRONG_STOP: 50}, True),
+        ({WRONG_STOP: 51}, False),
+        ({WRONG_SURVIVAL: 1}, False),
+        ({WRONG_TIME: 1}, False),
+        ({"defect twin": 0}, False),
+    ],
+)
+def test_the_criteria_of_a_run(counts, passes):
+    enough = dict.fromkeys(("seeds", STOPS, *MINIMUM_COUNTS), 1000)
+    assert (failures(Counter(enough | counts)) == []) == passes
