@@ -92,6 +92,10 @@ class ReloadableFenceChain(FenceChain):
             self._agent_monitor_task = asyncio.create_task(monitor)
         self.set_providers(chain)
 
+    @property
+    def agent(self) -> AgentFence | None:
+        return self._agent
+
     def stall_ms(self) -> int | None:
         """Return the longest time that fencing a dead node can take, or None without fencing."""
         return longest_stall_ms(self._settings, AgentMetadata()) if self._settings else None

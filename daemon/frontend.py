@@ -26,6 +26,9 @@ from mdcluster.daemon.shared_disks import report_shared_disks
 from mdcluster.daemon.sites import report_member_sites
 from mdcluster.daemon.startup import Core, EffectHandlers, Network
 from mdcluster.handlers._clone_monitor import clone_waits, clone_warnings, log_clones
+from mdcluster.handlers._forecast.exchange import FactExchange, FactSource
+from mdcluster.handlers._forecast.lookout import Lookout
+from mdcluster.handlers._forecast.monitor import ForecastMonitor
 from mdcluster.handlers._member_failures import MemberFailures
 from mdcluster.handlers.dispatcher import Dispatcher, Reloader
 from mdcluster.handlers.fence_drill import FenceDrill
@@ -45,6 +48,7 @@ from mdcluster.runtime.view_cache import ViewCache
 from mdcluster.status._node_states import NodeStates
 
 CONTROL_SOCKET = "control.sock"
+_FACTS_WAIT_S = 5.0
 
 
 class ServiceControl(Reloader, Protocol):
@@ -64,8 +68,9 @@ class Frontend:
         network: Network,
         more_checks: Sequence[Callable[[], Awaitable[list[Finding]]]] = (),
         more_advice: Sequence[Callable[[], Awaitable[list[Finding]]]] = (),
+        facts: FactSource | None = None,
     ) -> None:
-        self._more_checks, self._more_advice = more_checks, more_advice
+        self._more_checks, self._more_advice, self._facts = more_checks, more_advice, facts
         self._live_config, self._core, self._effects, self._network = (
             live_config,
             core,
@@ -89,7 +94,10 @@ class Frontend:
 
         states, changed_s = NodeStates(), _change_times_s(_all_entries(history))
         failures = MemberFailures(runtime.remote_calls, view, _all_entries(history))
-        monitor = HealthMonitor(access, peers.mesh.links, disk_waits, sampler, forks, states)
+        forecast, lookout = self._start_forecast(owned, access)
+        monitor = HealthMonitor(
+            access, peers.mesh.links, disk_waits, sampler, forks, states, forecast
+        )
         runtime.wait_exchange.local_waits = monitor.local_waits
         mesh = PeerInfoSources(peers.mesh.links, live.spectators, self._add_mesh_status)
         queries = Queries(
@@ -101,6 +109,7 @@ class Frontend:
             node_states=states,
             changed_s=changed_s,
             failures=failures.of_array,
+            forecast=forecast,
         )
         mdstat: MdstatCopy = MdstatCopy(
             paths.run_dir,
@@ -111,7 +120,7 @@ class Frontend:
         builder = RequestBuilder(
             disks, view, scope=scope, detector=disks.forks, sites=lambda: live.settings.sites
         )
-        proposals = Proposals(access, builder, mdstat.show, snapshots, forks)
+        proposals = Proposals(access, builder, mdstat.show, snapshots, forks, lookout)
         shutdown = Shutdown(runtime.wait_exchange, view, driver, service.request_stop)
         events_after, stall_ms = history.entries_after, self._effects.fencing.stall_ms
         checker = NodeChecker(
@@ -120,7 +129,7 @@ class Frontend:
             disks.registry,
             self._live_findings,
             self._more_checks,
-            self._more_advice,
+            [*self._more_advice, *([partial(_renew_facts, forecast)] if forecast else [])],
         )
         bundle = SupportBundle(live.snapshot, queries.metrics_snapshot, events_after)
         drill = FenceDrill(runtime.remote_calls, node.view, stall_ms, runtime.fall_silent)
@@ -128,7 +137,15 @@ class Frontend:
             runtime.remote_calls, view, checker, bundle, drill, driver, service.set_speed
         )
         handler = Dispatcher(
-            access, queries, monitor, proposals, verbs, events_after, service, shutdown
+            access,
+            queries,
+            monitor,
+            proposals,
+            verbs,
+            events_after,
+            service,
+            shutdown,
+            lookout=lookout,
         )
         entries = node.stable_state.entries.values()
         names = partial(naming.display_names, node, disks.registry)
@@ -152,12 +169,23 @@ class Frontend:
         owned.callback(refreshing.cancel)
         sites = report_member_sites(lambda: live.settings.sites, disks, runtime.feed)
         shared = report_shared_disks(disks, runtime.feed)
-        for job in (forks.run(), space.run(), sampler.rescan(), monitor.run(), sites, shared):
-            owned.callback(asyncio.create_task(job).cancel)
         carrier = report_carrier([host for host, _ in peers.mesh.addresses], runtime.feed)
-        owned.callback(asyncio.create_task(carrier).cancel)
-        owned.callback(asyncio.create_task(log_clones(disks, name)).cancel)
+        jobs = forks.run(), space.run(), sampler.rescan(), monitor.run(), sites, shared, carrier
+        for job in (*jobs, log_clones(disks, name)):
+            owned.callback(asyncio.create_task(job).cancel)
         return mdstat
+
+    def _start_forecast(
+        self, owned: AsyncExitStack, access: NodeAccess
+    ) -> tuple[ForecastMonitor, Lookout] | tuple[None, None]:
+        if self._facts is None:
+            return None, None
+        env = self._core.node.env
+        exchange = FactExchange(access.runtime, access.view_without_waits, self._facts)
+        forecast = ForecastMonitor(access, exchange, lambda: (env.config, env.timing))
+        for job in (exchange.run(), forecast.run()):
+            owned.callback(asyncio.create_task(job).cancel)
+        return forecast, Lookout(access, forecast)
 
     def _live_findings(self) -> list[Finding]:
         peers = self._network.peers
@@ -183,6 +211,12 @@ class Frontend:
             warnings=(*status.warnings, *risks),
             problems=tuple(WaitInfo(status.node, text, 0, WaitCause.FENCING) for text in risks),
         )
+
+
+async def _renew_facts(forecast: ForecastMonitor) -> list[Finding]:
+    """The doctor also reports health, which must not show a defect that has been cured."""
+    await forecast.exchange.renew_own(_FACTS_WAIT_S)
+    return []
 
 
 def _all_entries(history: History) -> Iterator[HistoryEntry]:

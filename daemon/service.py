@@ -20,6 +20,7 @@ from mdcluster.core.view import NodeView
 from mdcluster.daemon import startup
 from mdcluster.daemon._cpu_demand import watch_cpu_demand
 from mdcluster.daemon._failover.link import AgentLink
+from mdcluster.daemon._forecast.finder import FactFinder
 from mdcluster.daemon._storage_test.sessions import StorageTests
 from mdcluster.daemon.checks._advice import daemon_advice
 from mdcluster.daemon.checks.config import configuration_findings
@@ -87,7 +88,9 @@ class Service:
         owned.push_async_callback(self._failover.close)
         self._network, self._can_reload = network, True
         checks, advice = [self._failover.findings], [self._failover.queries.advice]
-        self._frontend = Frontend(live, core, effects, network, checks, advice)
+        finder = FactFinder(live, core, effects, self._failover)
+        owned.callback(finder.close)
+        self._frontend = Frontend(live, core, effects, network, checks, advice, finder)
         effects.executor.on_applied = (await self._frontend.start(owned, self)).on_applied
         # Record the start only now, so that repeated failed starts cannot flood the event log.
         start, me = core.store.contents.start_record.start_count, core.runtime.me

@@ -20,7 +20,9 @@ from mdcluster.daemon._failover import link_watch, systemd
 from mdcluster.daemon._failover.check import host_problems
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.records import (
+    FATAL_KEY,
     USERS_KEY,
+    Hazard,
     HostSetup,
     Progress,
     Report,
@@ -224,7 +226,8 @@ class Agent:
             return {USERS_KEY: await runs[0].other_users() if runs else []}
         spec = from_json(Spec, request, "check", strict=False)
         running = [run.progress.job.spec for run in self._live_runs]
-        return await host_problems(self._host, self._host.mailbox.plan().setup, spec, running)
+        found = await host_problems(self._host, self._host.mailbox.plan().setup, spec, running)
+        return [text for text in found if not (FATAL_KEY in request and isinstance(text, Hazard))]
 
     async def _follow_daemon(self, reader: asyncio.StreamReader, to: asyncio.StreamWriter) -> None:
         self._daemons.add(to)

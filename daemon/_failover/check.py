@@ -16,7 +16,7 @@ from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.layer_check import layer_problems
 from mdcluster.daemon._failover.names import mount_unit_name, spec_problems
 from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.records import MAPPER, HostSetup, Spec, Volume
+from mdcluster.daemon._failover.records import MAPPER, Hazard, HostSetup, Spec, Volume
 
 _STARTERS: Final = ("WantedBy", "RequiredBy", "BoundBy", "UpheldBy", "TriggeredBy")
 _BOOT_TARGETS: Final = {"default.target", "multi-user.target", "graphical.target", "basic.target"}
@@ -59,7 +59,9 @@ def _fstab_problems(host: Host, volume: Volume, device: str) -> Iterator[str]:
         is_ours |= os.path.normpath(point) == volume.mount_point
         is_manual = "noauto" in options.split(",") and "x-systemd.automount" not in options
         if is_ours and not is_manual and not source.startswith("#"):
-            yield f"/etc/fstab mounts {point}; remove that line, and run systemctl daemon-reload"
+            yield Hazard(
+                f"/etc/fstab mounts {point}; remove that line, and run systemctl daemon-reload"
+            )
 
 
 def _alias(volume: Volume) -> str:
@@ -74,7 +76,9 @@ def _mount_problems(host: Host, volume: Volume, device: str) -> Iterator[str]:
     point, (own, others) = volume.mount_point, host.mount_points(device)
     path, unit_file = host.root / point[1:], f"etc/systemd/system/{mount_unit_name(point)}"
     if os.path.lexists(host.root / unit_file):
-        yield f"/{unit_file} also defines {point}; remove it, and run systemctl daemon-reload"
+        yield Hazard(
+            f"/{unit_file} also defines {point}; remove it, and run systemctl daemon-reload"
+        )
     if point in others:
         yield f"another file system is mounted on {point}; unmount it"
     elif point in own:
@@ -90,7 +94,9 @@ def _mount_problems(host: Host, volume: Volume, device: str) -> Iterator[str]:
 def _address_problems(host: Host, spec: Spec, running: Sequence[Spec]) -> Iterator[str]:
     address = FloatingAddress(host.network, spec)
     if address.present() and not any(one.address == spec.address for one in running):
-        yield f"this host already has the address {spec.address}; remove it, or choose a free one"
+        yield Hazard(
+            f"this host already has the address {spec.address}; remove it, or choose a free one"
+        )
     elif spec.is_address_new and (mac := address.claimant()):
         yield f"the host {mac} already answers for {spec.address}; choose a free address"
     try:
@@ -107,11 +113,11 @@ async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIt
             cure = f"run systemctl disable {starter}"
             if starter != unit and starter.endswith(".mount"):
                 cure = "remove that mount from /etc/fstab, and run systemctl daemon-reload"
-            yield f"{unit} starts at boot{how}; {cure}"
+            yield Hazard(f"{unit} starts at boot{how}; {cure}")
     if not units:
         return
     if unified_hierarchy(host) is None:
-        yield "units cannot be frozen here; boot with systemd.unified_cgroup_hierarchy=1"
+        yield Hazard("units cannot be frozen here; boot with systemd.unified_cgroup_hierarchy=1")
     has_array = not spec.name or (host.root / host.device(spec.name, setup)[1:]).exists()
     names = "LoadState", "ActiveState", "Type", "RemainAfterExit", "ExecStart", "ConsistsOf"
     for name, found in (await systemd.show(commands, units, *names, "After")).items():
@@ -119,11 +125,11 @@ async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIt
         is_new = not systemd.has_drop_in(host, name)
         for later in units[units.index(name) + 1 :] if is_new else ():
             if later in found["After"].split():
-                yield f"{name} starts after {later}; name {later} first"
+                yield Hazard(f"{name} starts after {later}; name {later} first")
         for text in _unit_problems(name, found):
             yield text
         if found["ActiveState"] == "active" and not has_array:
-            yield f"{name} runs here without {spec.name}; run systemctl stop {name}"
+            yield Hazard(f"{name} runs here without {spec.name}; run systemctl stop {name}")
 
 
 def _unit_problems(name: str, unit: systemd.Properties) -> Iterator[str]:
@@ -132,10 +138,12 @@ def _unit_problems(name: str, unit: systemd.Properties) -> Iterator[str]:
     elif unit["LoadState"] != "loaded":
         yield f"{name} cannot be started ({unit['LoadState']}); see systemctl status {name}"
     elif unit["Id"] != name:
-        yield f"{name} is an alias; name {unit['Id']} instead"
+        yield Hazard(f"{name} is an alias; name {unit['Id']} instead")
     elif re.search(r"path=(\S*/)?true ", unit["ExecStart"]):
         parts = unit["ConsistsOf"] or "those"
-        yield f"{name} only groups other units, and hides their failures; name {parts} instead"
+        yield Hazard(
+            f"{name} only groups other units, and hides their failures; name {parts} instead"
+        )
     elif (unit["Type"], unit["RemainAfterExit"]) == ("oneshot", "no"):
         yield f"{name} ends at once, which counts as a failure; give it RemainAfterExit=yes"
 

@@ -11,7 +11,7 @@ from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.layers import GroupReport, VolumeGroup, devices_of, name_clashes
 from mdcluster.daemon._failover.names import luks_unit_name
 from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.records import HostSetup, Spec
+from mdcluster.daemon._failover.records import Hazard, HostSetup, Spec
 
 _TOOLS: Final = {LayerKind.LUKS: ("dmsetup", "dmsetup"), LayerKind.LVM: ("lvm", "lvm2")}
 """Each kind needs this program, from this package."""
@@ -64,7 +64,7 @@ def _crypttab_problems(root: Path, layer: Layer) -> Iterator[str]:
     _, _, key, text, *_ = *words, "", "", ""
     options = {option.partition("=")[0] for option in text.split(",")}
     if "noauto" not in options:
-        yield f"/etc/crypttab opens {name} at boot; add the option noauto, and {_RELOAD}"
+        yield Hazard(f"/etc/crypttab opens {name} at boot; add the option noauto, and {_RELOAD}")
     if "keyscript" in options:
         yield f"systemd ignores the keyscript of {name}; name a key file in /etc/crypttab"
     elif key in ("", "-", "none"):

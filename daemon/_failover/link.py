@@ -9,17 +9,19 @@ from typing import Any, Final
 
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors
-from mdcluster.control.json_records import from_json
+from mdcluster.control.json_records import from_json, to_json
 from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.events import ServicesObserved
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import Action, Readiness, ServiceState
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
+from mdcluster.core.rules._failover import clipped
 from mdcluster.daemon._failover.launcher import POLL_S, Launcher
 from mdcluster.daemon._failover.names import full_unit_name
 from mdcluster.daemon._failover.queries import HostQueries
 from mdcluster.daemon._failover.records import (
+    FATAL_KEY,
     MAPPER,
     USERS_KEY,
     HostSetup,
@@ -275,6 +277,36 @@ class AgentLink:
             f"the failover of {spec.name}: {text}" for spec, found in results for text in found
         )
         return errors(Topic.HOST, *texts)
+
+    @property
+    def agent_problem(self) -> str:
+        """Why this node takes no failover at all, or ''."""
+        if self._observed is None or not self._written.candidacies:
+            return ""
+        return {
+            Readiness.ABSENT: f"the failover agent does not answer; see {self._launcher.log_hint}",
+            Readiness.LEAVING: "the host is shutting down",
+        }.get(self._observed.readiness, "")
+
+    @property
+    def unfit(self) -> tuple[model.Unfitness, ...]:
+        return self._observed.unfit if self._observed else ()
+
+    async def start_problems(self) -> tuple[model.Unfitness, ...]:
+        """Return those findings of the check that would make a start on this host fail."""
+        groups = self._node.stable_state.cluster.failovers
+        keys = {self._name_of(group.key): group.key for group in groups}
+
+        async def check(spec: Spec) -> list[model.Unfitness]:
+            try:
+                question = {**to_json(spec), FATAL_KEY: True}
+                texts = await asyncio.wait_for(self._ask(question), CHECK_TIMEOUT_S)
+            except TimeoutError:
+                texts = [f"its check does not end; see {self._launcher.log_hint}"]
+            return [model.Unfitness(keys[spec.name], clipped(text)) for text in texts[:1]]
+
+        found = await asyncio.gather(*map(check, self._candidacies()))
+        return tuple(one for some in found for one in some)
 
     async def _on_check(self, _: NodeId, argument: str) -> list[str]:
         try:

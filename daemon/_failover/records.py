@@ -16,8 +16,16 @@ from mdcluster.core.model._failover import Action, Layer, ServiceState
 UNIT_RUN_DIR: Final = Path("/run/mdcluster")
 """The run directory of an agent that systemd starts."""
 MAPPER: Final = "/dev/mapper/"
+FATAL_KEY: Final = "only_fatal"
+"""A check with this key leaves out each `Hazard`."""
 USERS_KEY: Final = "users"
 """The only key of the question for a group's other users, and of its answer."""
+
+
+class Hazard(str):
+    """A finding of the check that would not keep the services from starting."""
+
+    __slots__ = ()
 
 
 class Volume(NamedTuple):

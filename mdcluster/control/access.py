@@ -21,6 +21,7 @@ READ_ONLY_VERBS: Final = frozenset(
         Verb.HISTORY,
         Verb.MEMBER_IO,
         Verb.MONITORS,
+        Verb.WHAT_IF,
     }
 )
 READ_ONLY_CLIENTS_MAX: Final = 16

@@ -4,6 +4,8 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from mdcluster.control._failover import FailoverInfo
+from mdcluster.control._forecast import ForecastStatus
+from mdcluster.control._later_fields import tuple_length
 from mdcluster.control.arrays import Health, WaitInfo
 
 
@@ -70,6 +72,7 @@ class SyncBudgetInfo(NamedTuple):
     parallel: bool = False  # True if arrays that share a disk sync at the same time
 
 
+@tuple_length(24)
 class ClusterStatus(NamedTuple):
     """The cluster as this node sees it. `writer` is '' while no writer is known."""
 
@@ -98,6 +101,7 @@ class ClusterStatus(NamedTuple):
     sync_budget: SyncBudgetInfo = SyncBudgetInfo()
     level_held_by: tuple[str, ...] = ()  # those of `to_upgrade` that set `feature_level_max`
     failovers: tuple[FailoverInfo, ...] = ()
+    forecast: ForecastStatus | None = None  # None without a writer, or while no array is in use
 
 
 class WhyData(NamedTuple):

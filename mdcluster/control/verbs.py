@@ -78,6 +78,7 @@ class Verb(StrEnum):
     FAILOVER_REMOVE = "failover_remove"
     DRAIN = "drain"
     UNDRAIN = "undrain"
+    WHAT_IF = "what_if"
 
 
 class NoArgs(NamedTuple):
@@ -122,6 +123,13 @@ class StorageTestArgs(NamedTuple):
 class MonitorsArgs(NamedTuple):
     report: str = ""  # JSON in a format that is private to `mdcadm --monitor`
     collect: bool = False  # True returns the reports of all nodes.
+
+
+class WhatIfArgs(NamedTuple):
+    """Asks what single losses would do to the arrays that are in use."""
+
+    name: str = ""  # only the losses of this node or site
+    array: str = ""  # only this array
 
 
 class CreateArgs(NamedTuple):
@@ -325,9 +333,11 @@ class EraseArgs(NamedTuple):
     force: bool = False  # True also accepts a member of another cluster.
 
 
+@tuple_length(2)
 class NodeArgs(NamedTuple):
     proposal: str  # a unique ID for this request
     node: str
+    force: bool = False  # True lets `drain` stop services that no other node could start.
 
 
 class ContinueWithoutArgs(NamedTuple):
@@ -389,7 +399,7 @@ class FailoverMoveArgs(NamedTuple):
     proposal: str  # a unique ID for this request
     array: str
     node: str
-    force: bool = False  # end the other users of its mounts and arrays
+    force: bool = False  # end the other users of its mounts and arrays, and try an unfit node
 
 
 ChangeArgs = (
@@ -429,6 +439,7 @@ Args = (
     | DiagnosticsArgs
     | StorageTestArgs
     | MonitorsArgs
+    | WhatIfArgs
     | ChangeArgs
 )
 
@@ -490,6 +501,7 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.FAILOVER_REMOVE: ArrayModeArgs,
     Verb.DRAIN: NodeArgs,
     Verb.UNDRAIN: NodeArgs,
+    Verb.WHAT_IF: WhatIfArgs,
 }
 
 

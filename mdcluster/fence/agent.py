@@ -18,6 +18,7 @@ A failed agent is retried with exponential backoff.
 """
 
 import asyncio
+import os
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
@@ -88,6 +89,7 @@ class AgentFence:
         self._clock_ms = clock_ms
         self._observer = observer or FenceObserver()
         self._metadata = None if read_agent_metadata else AgentMetadata()
+        self._has_read_metadata = False
         self._monitor: AgentMonitor | None = None
         self._delay_ends_ms: dict[tuple[Incarnation, int], int] = {}
         self._power_offs: dict[Incarnation, _PowerOff] = {}
@@ -129,6 +131,7 @@ class AgentFence:
     ) -> None:
         """Until cancelled, verify that the fence agent reports the `connected` nodes as on."""
         metadata = await self.metadata() or AgentMetadata()
+        self._has_read_metadata = True
         if self._agent.verify and not metadata.why_unusable(self._agent):
             inherited = self._monitor
             self._monitor = AgentMonitor(
@@ -137,6 +140,30 @@ class AgentFence:
             if inherited is not None:
                 self._monitor.copy_results_from(inherited, self._agent.nodes)
             await self._monitor.run()
+
+    @property
+    def is_untried(self) -> bool:
+        """Whether `defect` lacks the result of a first run."""
+        return self._monitor.is_untried if self._monitor else not self._has_read_metadata
+
+    async def recheck_failures(self) -> None:
+        if self._monitor:
+            await self._monitor.recheck_failures()
+
+    def defect(self, name: str) -> str:
+        """Return why a fence of this node would fail, as far as is known without a run, or ''."""
+        command, last = self._agent.command, self._monitor and self._monitor.results.get(name)
+        if refusal := self._why_misconfigured(name):
+            return refusal
+        if refusal := (self._metadata or AgentMetadata()).why_unusable(self._agent):
+            return refusal
+        if not os.access(command, os.X_OK):
+            return f"{command} is not an executable program"
+        if not last or last.code == STATUS_ON:
+            return ""
+        if last.code == STATUS_OFF:
+            return f"{command.name} reports it as off while it runs"
+        return f"{command.name} fails: {last.summary}"
 
     async def status(self, name: str) -> RunResult:
         return await self._run_agent(name, "status")
@@ -167,15 +194,18 @@ class AgentFence:
         heard = off is not None and request.last_request_ms > off.at_ms
         return heard and request.successor_seen_ms == NEVER and not request.daemon_exited
 
-    def _reason_to_wait(self, ask: Fence) -> NotConfirmed | None:
-        if ask.name not in self._agent.nodes:
-            return NotConfirmed(f"there is no [fence.agent.nodes.{ask.name}] in the settings")
-        if self._agent.has_plug_option(ask.name) and (
-            twins := self._agent.nodes_with_same_options(ask.name)
+    def _why_misconfigured(self, name: str) -> str:
+        if name not in self._agent.nodes:
+            return f"there is no [fence.agent.nodes.{name}] in the settings"
+        if self._agent.has_plug_option(name) and (
+            twins := self._agent.nodes_with_same_options(name)
         ):
-            return NotConfirmed(
-                f"{twins[0]} has the same plug; correct the settings, and reload them"
-            )
+            return f"{twins[0]} has the same plug; correct the settings, and reload them"
+        return ""
+
+    def _reason_to_wait(self, ask: Fence) -> NotConfirmed | None:
+        if refusal := self._why_misconfigured(ask.name):
+            return NotConfirmed(refusal)
         now_ms = self._clock_ms()
         if wait := reason_to_postpone(ask, now_ms):
             return wait

@@ -2,8 +2,12 @@
 
 An agent that reports a running node as off, for example because of a wrong plug, would confirm a
 fence without stopping the node. Such an agent is distrusted for that node until it reports "on".
+
+The results are also facts for the forecast. To keep them fresh, the nodes are queried again in
+turn, so that each power switch gets about one query per `TURN_MS` from the whole cluster.
 """
 
+import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
@@ -20,6 +24,10 @@ POLL_S = 1.0
 RECHECK_OFF_MS = 30_000
 """The wait before a host reported as off is queried again. If really off, it has disconnected."""
 RETRY_FAILED_MS = 600_000
+"""Failures are retried rarely, because failed logins can lock a power switch's account."""
+TURN_MS = 90_000
+_FIRST_RETRY_MS = 5_000
+"""The first failure may only be due to another node's session on the power switch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +36,8 @@ class _StatusResult:
     at_ms: int
     term: int
     proven_wrong: bool = False  # The agent reported a connected node as off twice.
+    summary: str = ""
+    is_repeated: bool = False  # The query before had the same result.
 
 
 class AgentMonitor:
@@ -45,6 +55,7 @@ class AgentMonitor:
         self._term = term
         self._clock_ms = clock_ms
         self.results: dict[str, _StatusResult] = {}
+        self._due: set[str] = set()
 
     async def run(self) -> None:
         while True:
@@ -53,16 +64,40 @@ class AgentMonitor:
 
     async def check(self) -> None:
         """Query each due node's power state, one at a time, as power switches allow few logins."""
-        for name in sorted(self._connected_nodes()):
+        names = sorted(self._connected_nodes())
+        self._due.update(self._next_in_turn(names))
+        for name in names:
             last = self.results.get(name)
-            if name in self._connected_nodes() and (last is None or self._is_check_due(last)):
+            is_due = last is None or name in self._due or self._is_check_due(last)
+            if is_due and name in self._connected_nodes():
                 await self._check_node(name, last)
+                self._due.discard(name)
+
+    def _next_in_turn(self, names: Collection[str]) -> list[str]:
+        known = ((name, self.results.get(name)) for name in names)
+        times_ms = {name: last.at_ms for name, last in known if last and last.code == STATUS_ON}
+        is_time = times_ms and self._clock_ms() - max(times_ms.values()) >= TURN_MS
+        return [min(times_ms, key=times_ms.__getitem__)] if is_time else []
+
+    @property
+    def is_untried(self) -> bool:
+        """Whether a connected node has not been queried yet."""
+        return not self.results.keys() >= set(self._connected_nodes())
+
+    async def recheck_failures(self) -> None:
+        """Have `run` repeat the failed queries, and wait until each node has a result."""
+        since_ms = self._clock_ms() - _FIRST_RETRY_MS
+        failed = {x for x, one in self.results.items() if one.code != STATUS_ON}
+        self._due |= {name for name in failed if self.results[name].at_ms <= since_ms}
+        while self.is_untried or self._due.intersection(self._connected_nodes()):  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S / 10)
 
     def _is_check_due(self, last: _StatusResult) -> bool:
         age_ms = self._clock_ms() - last.at_ms
         if last.code == STATUS_OFF and not last.proven_wrong:
             return age_ms >= RECHECK_OFF_MS or last.term != self._term()
-        return last.code != STATUS_ON and age_ms >= RETRY_FAILED_MS
+        retry_ms = RETRY_FAILED_MS if last.is_repeated else _FIRST_RETRY_MS
+        return last.code != STATUS_ON and age_ms >= retry_ms
 
     async def _check_node(self, name: str, last: _StatusResult | None) -> None:
         status = await self._query_status(name)
@@ -77,7 +112,13 @@ class AgentMonitor:
         if status.code != STATUS_ON and last is not None:
             twice = last.code == status.code == STATUS_OFF
             wrong = last.proven_wrong or (twice and now_ms - last.at_ms >= RECHECK_OFF_MS)
-        self.results[name] = _StatusResult(status.code, now_ms, self._term(), wrong)
+        is_repeated = last is not None and last.code == status.code
+        self.results[name] = _StatusResult(
+            status.code, now_ms, self._term(), wrong, status.summary, is_repeated
+        )
+        if last and not is_repeated and status.code not in (STATUS_ON, STATUS_OFF):
+            # The agent itself may be broken.
+            self._due |= {x for x, one in self.results.items() if one.code == STATUS_ON}
 
     def distrusts_agent(self, request: Fence) -> bool:
         last = self.results.get(request.name)

@@ -15,6 +15,7 @@ from mdcluster.core.effects import ClientReply
 from mdcluster.core.model.reasons import Code, Reason, ReplyState
 from mdcluster.errors import MdclusterError
 from mdcluster.handlers._failover.commands import FailoverCommands
+from mdcluster.handlers._forecast.lookout import Lookout
 from mdcluster.handlers.continue_without import ContinueWithoutRequest
 from mdcluster.handlers.fence_ack import confirm_fencing, nodes_to_confirm
 from mdcluster.handlers.health_monitor import HealthMonitor
@@ -65,7 +66,10 @@ class Dispatcher:
         history: Callable[[int], HistoryData],
         reloader: Reloader,
         shutdown: Shutdown,
+        *,
+        lookout: Lookout | None = None,
     ) -> None:
+        self._lookout = lookout
         self._node, self._proposals, self._per_node_handler = node, proposals, per_node_handler
         self._history, self._reloader, self._shutdown = history, reloader, shutdown
         self.handlers_by_verb = {
@@ -75,6 +79,7 @@ class Dispatcher:
             Verb.MDSTAT: VerbHandlers(queries.mdstat),
             Verb.WAIT: VerbHandlers(queries.wait),
             Verb.WHY: VerbHandlers(monitor.why),
+            Verb.WHAT_IF: VerbHandlers(lookout.monitor.what_if if lookout else _refuse_forecast),
             Verb.EVENTS: VerbHandlers(self._refuse_event_stream),
             Verb.HISTORY: VerbHandlers(self._send_history),
             Verb.MEMBER_IO: VerbHandlers(per_node_handler.answer),
@@ -175,12 +180,14 @@ class Dispatcher:
         try:
             if not args.force:
                 await self._reloader.prepare_reload()
-            sink.done(self._reloader.reload())
+            warnings = await self._lookout.review_reload() if self._lookout else []
+            sink.done("; ".join(filter(None, (self._reloader.reload(), *warnings))))
         except MdclusterError as error:
             raise RequestError(f"not reloaded: {error}") from None
 
     async def _plan_reload(self, _args: Args, _sink: ReplySink) -> DryRunData:
-        return dry_run.reload_plan(self._node.names())
+        risks = await self._lookout.review_reload() if self._lookout else []
+        return dry_run.reload_plan(self._node.names())._replace(risks=tuple(risks))
 
     async def _shut_down(self, _args: Args, sink: ReplySink) -> None:
         planned = await self._shutdown.plan()
@@ -190,6 +197,10 @@ class Dispatcher:
             sink.done("; ".join([f"stopping the daemons of {names}", *planned.risks]))
         finally:
             self._shutdown.stop_this_daemon()
+
+
+async def _refuse_forecast(_args: Args, _sink: ReplySink) -> None:
+    raise RequestError(f"this daemon does not support {Verb.WHAT_IF}")
 
 
 def _report_late_outcome(

@@ -12,6 +12,7 @@ from mdcluster.control.verbs import NoArgs
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
+from mdcluster.handlers._forecast.monitor import ForecastMonitor
 from mdcluster.handlers.error_gate_waits import error_gate_waits
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.node_access import NodeAccess
@@ -46,7 +47,9 @@ class HealthMonitor:
         sampler: HealthSampler | None,
         forks: ForkMonitor | None,
         node_states: NodeStates | None = None,
+        forecast: ForecastMonitor | None = None,
     ) -> None:
+        self._forecast = forecast
         self._node_states = node_states or NodeStates()
         self._node, self._links, self._state_disk_waits = node, links, state_disk_waits
         self._sampler, self._forks = sampler, forks
@@ -111,7 +114,8 @@ class HealthMonitor:
         listed = {wait.key for wait in found.waiting}
         reports = assessment.rate_arrays(states).values()
         problems = dict.fromkeys(w for one in reports for w in one.problems if w.key not in listed)
-        found = found._replace(problems=tuple(problems)[: health.PROBLEMS_MAX])
+        risks = self._forecast.problems() if self._forecast else ()
+        found = found._replace(problems=(*problems, *risks)[: health.PROBLEMS_MAX])
         sink.done("", with_paths_in_advice(found, self._node.registry.paths))
 
     def _local_why_reply(self, view: NodeView) -> WhyData:

@@ -8,6 +8,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 from uuid import uuid4
@@ -31,6 +32,7 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
 from mdcluster.core.model.reasons import Code, Reason, ReplyState
+from mdcluster.handlers._forecast.lookout import Lookout
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.md.kernel import _udev
@@ -60,7 +62,9 @@ class Proposals:
         flush_mdstat: Callable[[], Awaitable[None]],
         snapshots: LocalSnapshots | None,
         forks: ForkMonitor | None,
+        lookout: Lookout | None = None,
     ) -> None:
+        self._lookout = lookout
         self._node, self._builder, self._flush_mdstat = node, builder, flush_mdstat
         self._snapshots, self._forks = snapshots, forks
         self._changes_by_proposal: OrderedDict[str, tuple[tuple[Verb, Args], Changes]] = (
@@ -84,7 +88,13 @@ class Proposals:
         plan = dry_run.describe_plan(changes, reply.plan, self._node.names())
         if verb is Verb.ADOPT and requests[0].warning:
             plan = plan._replace(risks=(*plan.risks, requests[0].warning))
-        return plan._replace(waits=tuple(map(self._node.with_paths, plan.waits)))
+        risks = (*plan.risks, *await self._review(args, requests))
+        return plan._replace(waits=tuple(map(self._node.with_paths, plan.waits)), risks=risks)
+
+    async def _review(self, args: Args, requests: Changes) -> list[str]:
+        """Return how the changes would worsen the forecast, or raise RequestError."""
+        force = bool(getattr(args, "force", False))
+        return await self._lookout.review(requests, force=force) if self._lookout else []
 
     async def propose(
         self, verb: Verb, args: verbs.ChangeArgs, sink: ReplySink, built: Changes = ()
@@ -224,6 +234,10 @@ class Proposals:
                 sink.waiting("", _completed_steps(requests[: number + 1]))
         return reply
 
+    def warnings_of(self, proposal: str) -> list[str]:
+        _, requests = self._changes_by_proposal.get(proposal, (None, ()))
+        return [request.warning for request in requests if request.warning]
+
     def is_cached(self, proposal: str) -> bool:
         return proposal in self._changes_by_proposal
 
@@ -256,6 +270,9 @@ class Proposals:
         if proposal not in self._changes_by_proposal:
             left = self._without_committed_steps(args)
             requests = built or await self._builder.build_changes(verb, left)
+            if warnings := await self._review(args, requests):
+                text = "; ".join(filter(None, (requests[-1].warning, *warnings)))
+                requests = (*requests[:-1], replace(requests[-1], warning=text))
             self._changes_by_proposal[proposal] = ((verb, args), requests)
             while len(self._changes_by_proposal) > CACHED_REQUESTS_MAX:
                 self._changes_by_proposal.popitem(last=False)

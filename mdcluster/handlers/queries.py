@@ -28,6 +28,7 @@ from mdcluster.core.model.reasons import Reason, reason_of
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
 from mdcluster.handlers import _check_windows
+from mdcluster.handlers._forecast.monitor import ForecastMonitor
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.health_monitor import HealthMonitor, with_paths_in_advice
 from mdcluster.handlers.node_access import NodeAccess
@@ -80,12 +81,13 @@ class Queries:
         node_states: NodeStates | None = None,
         changed_s: Mapping[str, int] | None = None,
         failures: Callable[[ArrayState], tuple[FailureInfo, ...]] = lambda _: (),
+        forecast: ForecastMonitor | None = None,
     ) -> None:
         """`changed_s` has the Unix time of each array's last change before this daemon started."""
         self._node_states = node_states or NodeStates()
         self._node, self._health, self._peer_info = node, monitor, peer_info
         self._snapshots, self._forks, self._program_version = snapshots, forks, program_version
-        self._failures = failures
+        self._failures, self._forecast = failures, forecast
         self._check_windows = _check_windows.CheckWindows(node)
         self._speeds = SyncSpeeds()
         self._mdstat_cache = MdstatRows(self._speeds)
@@ -116,7 +118,8 @@ class Queries:
         states = views.array_states(view)
         found = assessment.rate_cluster(status, states)
         waits = trim_to_fit_reply(assessment.with_slow_members(waits, states))
-        return status._replace(waiting=waits, health=found.health, problems=found.problems)
+        status = status._replace(waiting=waits, health=found.health, problems=found.problems)
+        return self._forecast.add_to(status) if self._forecast else status
 
     async def arrays(self, _args: NoArgs, sink: ReplySink) -> None:
         view, state = self._node.view_without_waits(), self._local_state(())

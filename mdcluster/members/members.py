@@ -8,6 +8,7 @@ the writer's lease is renewed. The parts in `_disks/` do the work, and document 
 
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from mdcluster.blockdev import DiskIdentity
@@ -21,7 +22,9 @@ from mdcluster.core.model.ids import (
     DeviceId,
     NodeId,
 )
+from mdcluster.core.rules._copies.twins import Answer
 from mdcluster.core.timing import Timing
+from mdcluster.errors import MdclusterError
 from mdcluster.members._disks.access import DiskAccess
 from mdcluster.members._disks.blank_slots import is_slot_blank
 from mdcluster.members._disks.claiming import Claims
@@ -142,6 +145,15 @@ class MemberDisks:
         scans = await self._disks.look(paths)
         told_apart = await with_twins(self._disks, self._membership, [*scans.values()])
         return dict(zip(scans, told_apart, strict=True))
+
+    async def ask_owners(self, seen: DeviceScan) -> Answer:
+        """Ask the nodes that run the disk's array whether the disk is the member or a clone."""
+        with suppress(MdclusterError):
+            if seen.array and seen.device:
+                state = self.state(seen.array)
+                if member := state.member(seen.device):
+                    return await self._membership.ask(state, member, [seen])
+        return Answer(is_missing=True)
 
     async def with_history(self, looks: Mapping[str, DeviceScan]) -> dict[str, DeviceScan]:
         return await self._disks.with_history(looks)

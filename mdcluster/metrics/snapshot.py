@@ -6,6 +6,7 @@ from itertools import chain
 from prometheus_client import Metric
 
 from mdcluster.control._failover import failure_count, is_outage
+from mdcluster.control._forecast import ForecastState
 from mdcluster.control.arrays import ArrayDetail, Health, MemberStateName
 from mdcluster.control.member_io import MemberCounters
 from mdcluster.control.status import ClusterStatus, NodeRole
@@ -16,6 +17,7 @@ HELP = {
     "info": "The daemon's version and its cluster's name.",
     "feature_level": "The cluster's feature level.",
     "health": "0 healthy, 1 degraded, 2 blocked: the exit code of mdcadm --cluster --test.",
+    "forecast_state": "1 for the state of the forecast of mdcadm --what-if, and 0 for the others.",
     "is_writer": "Whether this node is the writer.",
     "has_writer": "Whether this node knows a writer.",
     "term": "The current election term.",
@@ -89,6 +91,9 @@ def _cluster_samples(status: ClusterStatus) -> Samples:
     yield "feature_level", {}, status.feature_level
     if status.health:
         yield "health", {}, list(Health).index(status.health)
+    if forecast := status.forecast:
+        for state in ForecastState:
+            yield "forecast_state", {"state": state.value}, forecast.state == state
     yield "is_writer", {}, status.role is NodeRole.WRITER
     yield "has_writer", {}, bool(status.writer)
     yield "term", {}, status.term

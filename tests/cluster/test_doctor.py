@@ -72,7 +72,8 @@ def doctor(daemon):
 def test_the_doctor_reads_the_daemons_and_a_reload_cures_fencing(cluster):
     a, b = cluster["a"], cluster["b"]
     cluster.until(lambda: doctor(a) == (0, ""), "a healthy cluster has no findings")
-    advice, verdict = run_mdcadm(a, "--doctor").stdout.splitlines()
+    advice, forecast, verdict = run_mdcadm(a, "--doctor").stdout.splitlines()
+    assert forecast.startswith("Forecast: ")
     assert advice.startswith("advice: alerts: a, b, c: no monitor")
     assert verdict == "Verdict: no problems found (examined: a, b, c)"
 

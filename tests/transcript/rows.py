@@ -23,6 +23,7 @@ SCRIPT = """
 1 --detail absent
 0 --mdstat
 0 --why
+? --what-if
 0 --history r
 0 --query images/A
 0 --examine images/A

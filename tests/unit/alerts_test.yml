@@ -48,6 +48,15 @@ tests:
         exp_samples: [{labels: '{alertname="MdclusterFencingStuck"}', value: 1}]
   - interval: 1m
     input_series:
+      - series: mdcluster_forecast_state{job="mdcluster",node="a",state="at_risk"}
+        values: 0+0x10 1+0x10
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 10m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MdclusterForecastAtRisk"}', value: 1}]
+  - interval: 1m
+    input_series:
       - series: mdcluster_member_state{job="mdcluster",array="data",member="m",state="faulty"}
         values: 0+0x10 1+0x10
     promql_expr_test:

@@ -68,6 +68,7 @@ ACTIONS: Final = {
     "mdstat": Action("commands.reports:mdstat", CallStyle.CLIENT),
     "cluster": Action("commands.reports:cluster", CallStyle.CLIENT),
     "why": Action("commands.reports:why", CallStyle.CLIENT),
+    "what-if": Action("commands._what_if:run", CallStyle.CLIENT),
     "history": Action("commands.reports:history", CallStyle.CLIENT),
     "wait": Action("commands.reports:wait", CallStyle.CLIENT),
     "wait-clean": Action("commands.reports:wait_clean", CallStyle.CLIENT),
@@ -137,7 +138,8 @@ ACTIONS: Final = {
     "failover-remove": _step_action("failover_remove", "array",
         "{array} has no failover now; --activate starts it.", "remove the failover of {array}",
         by="_failover:control"),
-    "drain": _step_action("drain", "node", "{name} is drained.", by="_failover:control"),
+    "drain": _step_action("drain", "node", "{name} is drained.", "", "force",
+        by="_failover:control"),
     "undrain": _step_action("undrain", "node", "{name} is no longer drained.",
         by="_failover:control"),
 

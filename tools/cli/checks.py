@@ -23,14 +23,14 @@ _DEVICE_ACTIONS: Final = ("examine", "examine-bitmap", "examine-badblocks", "zer
 _READ_ONLY_ACTIONS: Final = {
     *("detail", "examine", "examine-bitmap", "examine-badblocks", "detail-platform", "query"),
     *("cluster", "mdstat", "why", "check-timing", "test-fencing", "events", "watch", "history"),
-    *("wait", "wait-clean", "wait-ready", "udev-rules", "dump", "doctor", "report"),
+    *("wait", "wait-clean", "wait-ready", "udev-rules", "dump", "doctor", "report", "what-if"),
 }
 ARRAY_ACTIONS: Final = {
     *("detail", "stop", "run", "readonly", "readwrite", "rejoin"),
     *("action", "wait", "wait-clean", "release", "forget", "pause", "resume"),
     *("wait-ready", "exclusive", "shared", "activate", "deactivate", "serve", "resolve-fork"),
     *("failover", "failover-suspend", "failover-resume", "failover-stop", "failover-remove"),
-    *OPTIONAL_ARRAY_ACTIONS,
+    *(action for action in OPTIONAL_ARRAY_ACTIONS if action != "what-if"),
 }
 """Misc-mode actions whose arguments are always arrays."""
 _SCAN_ACTIONS: Final = ("detail", "examine", "stop", "wait", "wait-clean", "detail-platform")
@@ -118,6 +118,7 @@ def _check_misc(command: Command) -> None:
     if action == "setup" and not device:
         raise UsageError("--setup needs the hosts, as in --setup alpha beta gamma")
     _check_sync_options(command, action)
+    _check_what_if(command, action)
     _failover.check(command, action)
     if action in MISC_ACTIONS and not device:
         if action in ("examine", "adopt") and not command.has("scan"):
@@ -150,6 +151,11 @@ def _check_sync_options(command: Command, action: str) -> None:
             raise UsageError(f"--{name} is only meaningful with --action=repair")
     if command.has("trust") and (len(command.steps) > 1 or not command.options["trust"]):
         raise UsageError("give one array and one member: --action=repair --trust=MEMBER ARRAY")
+
+
+def _check_what_if(command: Command, action: str) -> None:
+    if action == "what-if" and len(command.steps) > 1:
+        raise UsageError("--what-if takes one node or site, since it forecasts single losses")
 
 
 def _check_adoption(command: Command, action: str) -> None:

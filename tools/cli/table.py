@@ -99,6 +99,8 @@ _CLUSTER_REPORT_OPTIONS: Final = (
     _own_deviceless("mdstat", "print all arrays in the format of /proc/mdstat"),
     _own_action("why", "explain what is blocked, and how to unblock it",
         kind=OptionKind.OPTIONAL_ARRAYS),
+    _own_action("what-if", "forecast what each single loss would do to the arrays",
+        kind=OptionKind.OPTIONAL_ARRAYS),
     _own_action("events", "stream events, one JSON object per line",
         kind=OptionKind.OPTIONAL_ARRAYS),
     _own_deviceless("watch", "show a live view of the cluster; q quits",

@@ -100,6 +100,11 @@ VERB_HELP: Final = {
     "why": _report("--why [ARRAY...]", "--why", "--why /dev/md/data",
         text="Each entry is one cause: what is wrong, what ends it, and what waits for it.",
         codes="0 even if something is blocked; 1 for an unknown array."),
+    "what-if": _report("--what-if [NODE|SITE]", "--what-if", "--what-if alpha",
+        text="It covers each host, disk, site and link, and the witness. Equal rows and columns "
+        "are folded. The times leave out the start of the services.",
+        codes="0 if all arrays would survive; 1 if one would stop; 4 if that is unknown, as "
+        "without a writer or a daemon."),
     "events": _report("--events [--kinds=KIND,...] [ARRAY...]",
         "--events --kinds=changed,health_changed", options="kinds",
         text="The events are this node's. Every node reports changed, but only one that notices "
@@ -210,13 +215,15 @@ VERB_HELP: Final = {
         "arrays, mounts, address and units can change only after --failover-stop.",
         codes="1 also if the settings are stored, but the services do not start."),
     "failover-move": _change("--failover-move ARRAY NODE", "--failover-move data beta",
-        options="force", text="--force ends other processes that use its mounts or arrays.",
+        options="force", text="--force ends other processes that use its mounts or arrays, and "
+        "tries a node on which the services are not expected to start.",
         codes="1 also if the services end up on another node."),
     "failover-suspend": _change("--failover-suspend ARRAY...", "--failover-suspend data"),
     "failover-resume": _change("--failover-resume ARRAY...", "--failover-resume data"),
     "failover-stop": _change("--failover-stop ARRAY...", "--failover-stop data"),
     "failover-remove": _change("--failover-remove ARRAY...", "--failover-remove data"),
-    "drain": _change("--drain NODE", "--drain alpha",
+    "drain": _change("--drain NODE", "--drain alpha", options="force",
+        text="--force also stops services that no other node is expected to start.",
         codes="1 also if a failover cannot leave NODE, which stays marked as drained."),
     "undrain": _change("--undrain NODE", "--undrain alpha"),
 

@@ -14,6 +14,7 @@ from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli._failover import settings
 from mdcluster.tools.cli.command import Step
+from mdcluster.tools.commands import _what_if
 from mdcluster.tools.commands.changes import ChangeRunner, done_text, new_proposal_id
 from mdcluster.tools.output import array_path
 
@@ -41,6 +42,8 @@ def configure(runner: ChangeRunner, step: Step) -> None:
             output.info(Hint(_WHY_REBOOT, "; to let it reboot itself, run ", cure))
     if is_new:
         _warn_about_fencing(runner)
+    if not (runner.dry_run or output.quiet or runner.command.has("json")):
+        _what_if.show_after_change(runner.client, output, step.device)
 
 
 def move(runner: ChangeRunner) -> None:
@@ -56,7 +59,10 @@ def move(runner: ChangeRunner) -> None:
 def control(runner: ChangeRunner, step: Step) -> None:
     verb = Verb(step.action.replace("-", "_"))
     subject = {"node" if verb in (Verb.DRAIN, Verb.UNDRAIN) else "array": step.device}
-    _report(runner, verb, runner.send_step(step), done_text(step), **subject)
+    reply = runner.send_step(step)
+    if reply.text and not runner.dry_run:
+        runner.output.error(f"warning: {reply.text}")
+    _report(runner, verb, reply, done_text(step), **subject)
 
 
 def _report(

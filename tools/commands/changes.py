@@ -26,6 +26,11 @@ from mdcluster.tools.output import Output, array_path, waiting_text
 if TYPE_CHECKING:
     from mdcluster.control.arrays import StartResult
 
+_WARNING_VERBS = (
+    *(Verb.ADOPT, Verb.ERASE, Verb.RELEASE, Verb.GROW),
+    *(Verb.ADD, Verb.ATTACH, Verb.FAIL, Verb.SPLIT),
+)
+
 
 class ChangeRunner:
     """Runs the changes of one command line and collects their results for `--json`."""
@@ -107,7 +112,7 @@ class ChangeRunner:
                 self.output.print(dry_run.verbose_text(reply.data, ", ".join(actions)))
             return
         self.output.info(text)
-        may_warn = verb in (Verb.ADOPT, Verb.ERASE, Verb.RELEASE, Verb.GROW, Verb.ADD)
+        may_warn = verb in _WARNING_VERBS
         if reply.text not in text and (may_warn or self.command.verbosity > 0):
             self.output.info(reply.text)
         if verb in (Verb.CREATE, Verb.ASSEMBLE, Verb.ADOPT) and reply.data is not None:

@@ -6,6 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
+from mdcluster.control._forecast import summary
+from mdcluster.control._later_fields import tuple_length
 from mdcluster.control._monitors import Channel, MonitorReport, MonitorsData, NodeMonitors
 from mdcluster.control.arrays import Health
 from mdcluster.control.checkup import (
@@ -35,11 +37,13 @@ class NodeCheckup(NamedTuple):
     clock_offset_ms: int = 0  # how far the node's clock is ahead of this host's
 
 
+@tuple_length(4)
 class Diagnosis(NamedTuple):
     verdict: str
     examined: tuple[str, ...]  # the nodes that returned a self-check
     findings: tuple[Finding, ...]
     advice: tuple[Finding, ...] = ()  # findings that do not affect the exit code
+    forecast: str = ""  # '' without a writer, or while no array is in use
 
     @property
     def exit_code(self) -> int:
@@ -62,6 +66,7 @@ def diagnosis_text(found: Diagnosis) -> str:
         f"{x.severity}: {x.topic}: {', '.join(x.nodes) + ': ' if x.nodes else ''}{x.text}"
         for x in (*found.findings, *(one._replace(severity="advice") for one in found.advice))
     ]
+    lines += [f"Forecast: {found.forecast}"] if found.forecast else []
     lines.append(f"Verdict: {found.verdict} (examined: {', '.join(found.examined) or 'no node'})")
     return "".join(f"{one_line(line)}\n" for line in lines)
 
@@ -145,7 +150,8 @@ def diagnose_checkups(
     findings = tuple(sorted(found, key=lambda one: one.severity != Severity.ERROR))
     advice = tuple(_merge_findings({name: one.advice for name, one in checkups.items()}))
     verdict = summarize_findings(findings) + (", apart from the advice" if advice else "")
-    return Diagnosis(verdict, tuple(examined), findings, advice)
+    forecast = summary(status.forecast) if status.forecast else ""
+    return Diagnosis(verdict, tuple(examined), findings, advice, forecast)
 
 
 def _unexamined_node_findings(
@@ -167,7 +173,12 @@ def _health_findings(status: ClusterStatus) -> list[Finding]:
     texts = (describe_wait(wait) for wait in status.problems if wait.subject not in silent)
     slow = (describe_wait(wait) for wait in status.waiting if wait.cause == "slow")
     rate = errors if status.health is Health.BLOCKED else warnings
-    return [*rate(Topic.HEALTH, *texts), *warnings(Topic.PATHS, *slow)]
+    planned = map(describe_wait, status.forecast.maintenance if status.forecast else ())
+    return [
+        *rate(Topic.HEALTH, *texts),
+        *warnings(Topic.HEALTH, *planned),
+        *warnings(Topic.PATHS, *slow),
+    ]
 
 
 def _merge_findings(by_node: Mapping[str, Iterable[Finding]]) -> Iterator[Finding]:

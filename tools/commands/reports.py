@@ -226,6 +226,6 @@ def history(command: Command, client: Client, output: Output) -> int:
 def failure_exit_code(command: Command) -> int:
     """Return the exit code for a command that failed as a whole, for example without a daemon."""
     actions = {step.action for step in command.steps}
-    if "doctor" in actions or (command.has("test") and actions & {"detail", "cluster"}):
+    if actions & {"doctor", "what-if"} or (command.has("test") and actions & {"detail", "cluster"}):
         return EXIT_TEST_ERROR
     return EXIT_WAIT_ERROR if actions and actions <= {"wait", "wait-clean"} else 1

@@ -22,6 +22,7 @@ from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.tools.live._alerting.failovers import FailoverAlerts
 from mdcluster.tools.output import array_path
 from mdcluster.tools.render._advice import reasons_without_writer, root_reason
+from mdcluster.tools.render.health import describe_wait
 
 NO_WRITER_ALERT_MS: Final = 30_000
 """Time without a writer before a NoWriter alert. An election takes only a second or two."""
@@ -247,7 +248,9 @@ class AlertDetector:
                 problems[array_path(array.name), cause] = reasons.get((array.name, cause), cause)
         names = {array.name for array in poll.arrays}
         for wait in status.problems if self._options.scan and status.writer else ():
-            if wait.subject not in names and wait.cause not in _CAUSES_WITH_OWN_ALERT:
+            if wait.cause == "forecast":
+                problems[status.name, f"forecast {wait.by[:1]}"] = describe_wait(wait)
+            elif wait.subject not in names and wait.cause not in _CAUSES_WITH_OWN_ALERT:
                 problems[status.name, wait.cause] = f"{wait.subject}: {wait.reason}"
         self._problem_since_ms = {key: self._problem_since_ms.get(key, now_ms) for key in problems}
         for key in sorted(problems.keys() - self._problems_reported):

@@ -16,6 +16,7 @@ from rich.cells import cell_len
 from rich.console import Console
 from rich.text import Text
 
+from mdcluster.control import _forecast
 from mdcluster.control._failover import summary
 from mdcluster.control.arrays import (
     ArrayStateName,
@@ -213,6 +214,9 @@ def _header_lines(state: WatchState, width: int = WIDTH_MAX) -> Iterator[Text]:
             _quorum_text(status),
         )
         yield from _wrap([line], width)
+        if forecast := status.forecast:
+            colour = "" if forecast.state == _forecast.ForecastState.AS_PROMISED else "yellow"
+            yield Text(f"Forecast: {one_line(_forecast.summary(forecast))}", colour)
     if state.problem:
         line = Text(f"RECONNECTING: {one_line(state.problem)}", "red")
         yield from _wrap([line], width)[:ERROR_LINES_MAX]

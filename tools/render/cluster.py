@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
+from mdcluster.control import _forecast
 from mdcluster.control._failover import summary
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
 from mdcluster.core.model.cures import steps_to_raise_level
@@ -86,6 +87,8 @@ def _header_lines(status: ClusterStatus) -> Iterator[str]:
     yield f" This node : {one_line(status.node)} ({status.role})"
     if status.health:
         yield f"    Health : {status.health}"
+    if status.forecast:
+        yield f"  Forecast : {one_line(_forecast.summary(status.forecast))}"
     yield f"    Writer : {one_line(status.writer) or 'none'}"
     yield f"      Term : {status.term}"
     yield f"     Lease : {_lease_text(status)}"

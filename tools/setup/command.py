@@ -110,6 +110,9 @@ def _execute(plan: SetupPlan, report: dict[str, Any], command: Command, output: 
     report["doctor"] = found = from_json(doctor.Diagnosis, answer, "the doctor")
     if not command.has("json"):
         output.print(doctor.diagnosis_text(found))
+        if command.action == "setup":
+            forecast = plan.doctor_host.run_mdcadm("--what-if", codes=(0, 1, 2, 4))
+            output.print(f"\n{forecast}" if forecast else "")
         output.out.flush()
     if failures:
         raise SetupError("\n".join(failures))

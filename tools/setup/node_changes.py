@@ -139,8 +139,16 @@ def plan_remove(sessions: Sessions, name: str) -> SetupPlan:
     settings = files.parse_planned_settings(local.config_texts[ConfigFile.SETTINGS])
     warnings = list(choices.fencing_and_quorum_risks(settings, len(voters), {}))
     warnings += [f"{name} cannot be reached; disable mdclusterd before it returns"] * (not leaver)
+    warnings += _lost_standbys(status, name, [node.name for node in voters])
     made.sections["Warnings"] = warnings
     return made
+
+
+def _lost_standbys(status: ClusterStatus | None, name: str, voters: list[str]) -> Iterator[str]:
+    for info in status.failovers if status else ():
+        listed = info.candidates or (name, *voters)
+        if name in listed and len(set(listed).intersection(voters)) < 2:
+            yield f"afterwards, no other node could take over the failover of {info.name}"
 
 
 def _refuse_if_failover_needs(status: ClusterStatus | None, name: str) -> None:

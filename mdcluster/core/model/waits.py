@@ -56,6 +56,7 @@ class WaitCause(StrEnum):
     UNREADABLE = "unreadable"
     LINK = "link"  # a network link to a node is down
     WITNESS = "witness"
+    FORECAST = "forecast"  # a loss would do more harm than the configuration promises
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,6 +67,7 @@ class FailoverCommands:
         await self._proposals.propose(
             verb, args, ReplySink(NO_ID, relay_progress, sink.caller), changes
         )
+        warnings += self._proposals.warnings_of(args.proposal)
         await self._committed_view(args.proposal)
         goals = self._goals(verb, args) | goals  # A group may just have come to a drained node.
         results = [await self._wait(array, goal, sink) for array, goal in goals.items()]

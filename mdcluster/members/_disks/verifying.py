@@ -254,6 +254,15 @@ class Verifier:
         return f"none of {len(scans)} devices here shows {what}{where}"
 
 
+def why_unusable(seen: DeviceScan, state: ArrayState, member: Member) -> str:
+    """Return why a start would leave out this readable member, or ''."""
+    if seen.other_cluster:
+        return str(adopted_elsewhere_message(seen.path, seen.other_cluster))
+    if seen.lost_header:
+        return f"the cluster's metadata on {seen.path} was overwritten"
+    return seen.plain_md_problem or _size_problem(seen, member, state.used_sectors)
+
+
 def _missing_if_adopted_elsewhere(
     claims: Sequence[DeviceClaim], scans: Sequence[DeviceScan]
 ) -> tuple[tuple[DeviceId, str], ...]:

@@ -30,6 +30,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A silent node has not been fenced; see mdcadm --why"
+      - alert: MdclusterForecastAtRisk
+        expr: max by (job) (mdcluster_forecast_state{state="at_risk"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The next failure would do more harm than the set-up promises; see mdcadm --what-if"
       - alert: MdclusterMemberFailed
         expr: max by (job, array, member) (mdcluster_member_state{state="faulty"}) == 1
         labels: {severity: critical}

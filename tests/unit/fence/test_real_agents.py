@@ -179,4 +179,25 @@ async def test_a_fence_device_that_is_down_is_asked_rarely_and_logged_once(caplo
     for _ in range(3600):
         clock.now_ms += 1000
         await watching.check()
-    assert (len(runs), caplog.text.count("no route")) == (6, 1)
+    assert (len(runs), caplog.text.count("no route")) == (7, 1)
+
+
+async def test_working_devices_are_asked_in_turn_and_all_at_once_after_a_failure():
+    clock, runs, codes = Clock(), [], [0]
+
+    async def status(name):
+        runs.append(name)
+        return program.RunResult(codes[0], "")
+
+    async def runs_within(seconds):
+        runs.clear()
+        for _ in range(seconds):
+            clock.now_ms += 1000
+            await watching.check()
+        return "".join(runs)
+
+    watching = monitor.AgentMonitor(status, lambda: {*"bcd"}, term=lambda: 1, clock_ms=clock)
+    assert await runs_within(1) == "bcd"
+    assert await runs_within(4 * monitor.TURN_MS // 1000) == "bcdb"
+    codes[0] = 1
+    assert await runs_within(monitor.TURN_MS // 1000 + 1) == "cdb"

@@ -12,6 +12,7 @@ from mdcluster.tools.live.alerts import (
     MonitorOptions,
 )
 from mdcluster.tools.render._advice import reasons_without_writer
+from mdcluster.tools.render.health import describe_wait
 
 INTERVAL_MS: Final = 86_400_000
 
@@ -46,6 +47,8 @@ class Reminders:
         status = poll.status
         if not status.writer:
             yield Alert("NoWriter", status.name, extra=reasons_without_writer(status))
+        if status.forecast and (waits := status.forecast.maintenance):
+            yield Alert("Waiting", status.name, extra="; ".join(map(describe_wait, waits)))
         for node in status.nodes:
             if not node.alive and node.role is not NodeRole.SPECTATOR:
                 yield Alert("NodeLost", status.name, node.name)

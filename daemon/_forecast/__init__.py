@@ -1,0 +1,1 @@
+"""The background checks that give this node's facts for the forecast."""

@@ -1,0 +1,172 @@
+"""This node's facts: its members, its fencing, its witness, and its fitness for each failover.
+
+The checks are those of `mdcadm --doctor`, or read what other parts of the daemon have observed.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from mdcluster.config.settings import Settings
+from mdcluster.core.events import NodeSpec
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules._failover import clipped
+from mdcluster.core.rules._forecast.facts import (
+    FenceDefect,
+    FenceMethod,
+    Flaw,
+    MemberDefect,
+    NodeFacts,
+    Provider,
+    Situation,
+)
+from mdcluster.daemon._failover.link import AgentLink
+from mdcluster.daemon._forecast.members import MemberCheck
+from mdcluster.daemon._forecast.periodic import PERIOD_MAX_MS, PeriodicCheck
+from mdcluster.daemon.live_config import LiveConfig
+from mdcluster.daemon.reloading import settings_after_reload
+from mdcluster.daemon.startup import Core, EffectHandlers
+from mdcluster.daemon.timings import with_live_timing
+from mdcluster.fence._methods import fence_methods
+from mdcluster.runtime.view_cache import ViewCache
+from mdcluster.status._forecast.situations import with_nodes
+from mdcluster.write_gate import boottime_ms
+
+_SHORT_PERIOD_MS: Final = 10_000
+_Members = tuple[tuple[ArrayId, tuple[DeviceId, ...], bool], ...]
+
+
+class FactFinder:
+    def __init__(
+        self, live: LiveConfig, core: Core, effects: EffectHandlers, agent_link: AgentLink
+    ) -> None:
+        self._live, self._node, self._effects, self._link = live, core.node, effects, agent_link
+        self._registry, self._view = core.disks.registry, ViewCache(core.node, core.runtime)
+        versions = core.node.stable_state.version_on_members
+        check = MemberCheck(core.disks, versions, effects.reservations)
+        self._members = PeriodicCheck(
+            self._member_ids, lambda _: check.defects(self._arrays()), lambda _: _SHORT_PERIOD_MS
+        )
+        self._methods = PeriodicCheck(self._settings, self._fence_methods)
+        self._starts = PeriodicCheck(
+            self._failover_setup,
+            lambda _: agent_link.start_problems(),
+            lambda failing: _SHORT_PERIOD_MS if failing else PERIOD_MAX_MS,
+        )
+        self._checks = self._members, self._methods, self._starts
+
+    def start_due_checks(self) -> None:
+        for check in self._checks:
+            check.start_if_due()
+
+    def close(self) -> None:
+        for check in self._checks:
+            check.close()
+
+    async def renew(self, wait_s: float) -> None:
+        runs = [check.start() for check in self._checks]
+        runs.append(power := asyncio.create_task(self._await_power_states()))
+        try:
+            await asyncio.wait(runs, timeout=wait_s)
+        finally:
+            power.cancel()
+
+    async def _await_power_states(self) -> None:
+        if agent := self._effects.fencing.agent:
+            await agent.recheck_failures()
+
+    def facts(self) -> NodeFacts | None:
+        members, methods, failing = self._members.result, self._methods.result, self._starts.result
+        agent = self._effects.fencing.agent
+        if members is None or methods is None or failing is None or (agent and agent.is_untried):
+            return None
+        return NodeFacts(
+            age_ms=boottime_ms() - min(check.checked_ms for check in self._checks),
+            fencing=tuple(replace(x, defects=self._fence_defects(x.provider)) for x in methods),
+            members=(*members, *self._failing_open_members()),
+            witness_problem=self._witness_problem(),
+            agent_problem=self._link.agent_problem,
+            unfit=self._link.unfit,
+            failing=failing,
+        )
+
+    async def after_reload(self, situation: Situation) -> Situation:
+        loaded, file, line = self._live.read_files()
+        settings = settings_after_reload(self._live.settings, loaded)
+        specs = (NodeSpec(x.name, x.spectator, x.priority, x.site, x.preferred) for x in file.nodes)
+        after = with_nodes(situation, tuple(specs))
+        if not (settings.quorum.disk or settings.quorum.etcd):
+            after = replace(after, cluster=replace(after.cluster, witness=None))
+        if settings.fence == self._live.settings.fence or line.name not in after.facts:
+            return after
+        methods = await self._fence_methods(with_live_timing(settings, self._node))
+        known = settings.fence.agent.nodes if settings.fence.agent else ()
+        gaps = tuple(
+            FenceDefect(name, f"there is no [fence.agent.nodes.{name}] in the settings")
+            for name in sorted(after.alive.difference(known))
+        )
+        methods = tuple(
+            replace(one, defects=gaps) if one.provider is Provider.AGENT else one for one in methods
+        )
+        own = replace(after.facts[line.name], fencing=methods)
+        return replace(after, facts={**after.facts, line.name: own})
+
+    # --- members ---------------------------------------------------------------------------
+
+    def _arrays(self) -> list[ArrayState]:
+        """Return the arrays that this node may have to start, or on which it may have to fence."""
+        stable_state = self._node.stable_state
+        moving = (array for group in stable_state.cluster.failovers for array in group.arrays)
+        arrays = map(ArrayId, stable_state.entries) if self._effects.reservations else moving
+        return [state for state in map(stable_state.array, arrays) if state and state.running]
+
+    def _member_ids(self) -> _Members:
+        me = self._node.env.me
+        return tuple(
+            (state.uuid, tuple(one.device for one in state.writable), me in state.running)
+            for state in self._arrays()
+        )
+
+    def _failing_open_members(self) -> Iterator[MemberDefect]:
+        """The daemon reads the members of its running arrays all the time, for their health."""
+        view = self._view()
+        for wait in self._effects.sampler.waiting(view.states, view.name):
+            is_unreadable = wait.cause in (WaitCause.MEMBER, WaitCause.PATH)
+            if is_unreadable and wait.by[-1] in self._registry.disks_in_use():
+                yield MemberDefect(DeviceId(wait.by[-1]), Flaw.UNREACHABLE)
+
+    # --- fencing, the witness and failovers --------------------------------------------------
+
+    def _settings(self) -> Settings:
+        return with_live_timing(self._live.settings, self._node)
+
+    async def _fence_methods(self, settings: Settings) -> tuple[FenceMethod, ...]:
+        if not settings.fence.reservations:
+            return fence_methods(settings, ())
+        paths = self._registry.paths
+        members = (one.device for state in self._arrays() for one in state.writable)
+        known = [paths[device] for device in members if device in paths]
+        return await asyncio.to_thread(fence_methods, settings, known)
+
+    def _fence_defects(self, provider: Provider) -> tuple[FenceDefect, ...]:
+        if provider is Provider.RESERVATION and not self._node.env.config.uses_reservations:
+            return (FenceDefect("", "its key could not be registered at start-up; see its log"),)
+        if provider is not Provider.AGENT or (agent := self._effects.fencing.agent) is None:
+            return ()
+        view = self._view()
+        peers = (voter.name for voter in view.cluster.voters if voter.node != view.me.node)
+        return tuple(FenceDefect(x, clipped(why)) for x in peers if (why := agent.defect(x)))
+
+    def _witness_problem(self) -> str:
+        view = self._view()
+        if view.cluster.witness is None or view.witness_usable:
+            return ""
+        return clipped(view.witness_warning or "it does not show the writer's heartbeats there")
+
+    def _failover_setup(self) -> object:
+        groups = self._node.stable_state.cluster.failovers
+        owned = [(one.config, one.ownership and one.ownership.owner) for one in groups]
+        return self._live.settings.failover, owned

@@ -1,0 +1,105 @@
+"""Finds the members that this node could not use if it had to start their array or fence on them.
+
+It reads only the known paths of members, unless a disk has come or gone or a defect is known.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from mdcluster.core.model.array import ArrayState, Member
+from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId
+from mdcluster.core.rules._failover import clipped
+from mdcluster.core.rules._forecast.facts import Flaw, MemberDefect
+from mdcluster.core.rules.old_copies import min_current_version
+from mdcluster.members._disks.verifying import why_unusable
+from mdcluster.members.discovery.device_scan import DeviceScan
+from mdcluster.members.members import MemberDisks
+from mdcluster.runtime.effects.reservations import MemberReservations
+from mdcluster.write_gate import boottime_ms
+
+_PROOF_VALID_MS: Final = 600_000
+"""How long a disk counts as the member once its owner has marked it. Each mark is a write."""
+
+
+class MemberCheck:
+    def __init__(
+        self,
+        disks: MemberDisks,
+        version_on_members: Callable[[ArrayId], CommitVersion],
+        reservations: MemberReservations | None,
+    ) -> None:
+        self._disks, self._registry = disks, disks.registry
+        self._version_on_members, self._reservations = version_on_members, reservations
+        self._proofs_ms: dict[tuple[DeviceId, object], int] = {}  # by device and disk identity
+
+    async def defects(self, arrays: Iterable[ArrayState]) -> tuple[MemberDefect, ...]:
+        members = {m.device: (state, m) for state in arrays for m in state.writable}
+        if not members:
+            return ()
+        # The versions are noted before the disks are read, so that a commit outdates no member.
+        least = {
+            device: min_current_version(state, member, self._version_on_members(state.uuid))
+            for device, (state, member) in members.items()
+        }
+        unopened = members.keys() - self._registry.disks_in_use().keys()
+        await self._registry.scan_if_disks_changed()
+        scans = await self._read(unopened)
+        lost = {x for x in unopened if x not in scans or scans[x].device != x}
+        if doubtful := lost | (self._registry.twins.keys() & members.keys()):
+            await self._registry.scan(only=doubtful)
+            scans |= await self._read(doubtful & unopened)
+        found = [_defect(*members[x], scans.get(x), least[x]) for x in sorted(unopened)]
+        defects = {one.device: one for one in found if one}
+        for device in self._registry.twins.keys() & members.keys():
+            paths = " and ".join(self._registry.twins[device])
+            defects[device] = MemberDefect(device, Flaw.TWIN, clipped(f"{paths} have one UUID"))
+        readable = {device: seen for device, seen in scans.items() if device not in defects}
+        for device in await self._clones_among(readable):
+            defects[device] = MemberDefect(device, Flaw.OLD_COPY, scans[device].path)
+        usable = sorted(members.keys() - defects.keys())
+        return (*(defects[x] for x in sorted(defects)), *await self._unreservable(usable))
+
+    async def _read(self, devices: Iterable[DeviceId]) -> dict[DeviceId, DeviceScan]:
+        paths = {device: path for device in devices if (path := self._registry.path_of(device))}
+        scans = await self._registry.scan_devices(paths.values(), probe=False)
+        return dict(zip(paths, scans, strict=True))
+
+    async def _clones_among(self, scans: dict[DeviceId, DeviceScan]) -> list[DeviceId]:
+        """Find the clones that have every commit so far, by asking the nodes that run the array."""
+        now_ms = boottime_ms()
+        proofs = self._proofs_ms.items()
+        self._proofs_ms = {key: ms for key, ms in proofs if now_ms - ms < _PROOF_VALID_MS}
+        new = {x: seen for x, seen in scans.items() if (x, seen.identity) not in self._proofs_ms}
+        answers = await asyncio.gather(*map(self._disks.ask_owners, new.values()))
+        clones = []
+        for (device, seen), answer in zip(new.items(), answers, strict=True):
+            if seen.path in answer.clones:
+                clones.append(device)
+            elif not answer.is_missing:
+                self._proofs_ms[device, seen.identity] = now_ms
+        return clones
+
+    async def _unreservable(self, devices: list[DeviceId]) -> list[MemberDefect]:
+        if (reservations := self._reservations) is None:
+            return []
+        found = []
+        for device in devices:
+            why = reservations.problems.get(device, "")
+            if self._registry.path_of(device) and not reservations.paths_of([device]):
+                why = "[fence] reservations does not list it"
+            found += [MemberDefect(device, Flaw.UNRESERVABLE, clipped(why))] if why else []
+            await asyncio.sleep(0)  # A thousand look-ups in a row would delay heartbeats.
+        return found
+
+
+def _defect(
+    state: ArrayState, member: Member, seen: DeviceScan | None, least: CommitVersion
+) -> MemberDefect | None:
+    if seen is None or (seen.device != member.device and not seen.problem):
+        return MemberDefect(member.device, Flaw.UNREACHABLE, "it is not among the disks there")
+    if why := seen.problem or why_unusable(seen, state, member):
+        return MemberDefect(member.device, Flaw.UNREACHABLE, clipped(why))
+    if member in state.in_sync and (seen.version or ZERO_VERSION) < least:
+        return MemberDefect(member.device, Flaw.OLD_COPY, seen.path)
+    return None

@@ -1,0 +1,64 @@
+"""A check that repeats in its own task, so that its hang delays no other check."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final, Generic, TypeVar
+
+from mdcluster.write_gate import boottime_ms
+
+log = logging.getLogger("mdcluster.daemon")
+
+PERIOD_MAX_MS: Final = 60_000
+_CPU_SHARE: Final = 0.005
+_Input = TypeVar("_Input")
+_Result = TypeVar("_Result")
+
+
+class PeriodicCheck(Generic[_Input, _Result]):
+    """Runs `check` when the value of `subject` changes, and `period_ms(result)` after the last
+    run. A costly check runs less often."""
+
+    def __init__(
+        self,
+        subject: Callable[[], _Input],
+        check: Callable[[_Input], Awaitable[_Result]],
+        period_ms: Callable[[_Result], int] = lambda _: PERIOD_MAX_MS,
+    ) -> None:
+        self._subject, self._check, self._period_ms = subject, check, period_ms
+        self.result: _Result | None = None
+        self.checked_ms = 0
+        self._checked_subject: _Input | None = None
+        self._due_ms = 0
+        self._running: asyncio.Task[None] | None = None
+        self._queued: asyncio.Task[None] | None = None
+
+    def start_if_due(self) -> None:
+        is_idle = not (self._running or self._queued)
+        if is_idle and (boottime_ms() >= self._due_ms or self._subject() != self._checked_subject):
+            self.start()
+
+    def start(self) -> asyncio.Task[None]:
+        """Return the task of a run that has not begun yet. Callers share it."""
+        self._queued = self._queued or asyncio.create_task(self._run())
+        return self._queued
+
+    def close(self) -> None:
+        for task in filter(None, (self._running, self._queued)):
+            task.cancel()
+
+    async def _run(self) -> None:
+        if self._running:
+            await asyncio.wait([self._running])
+        self._running, self._queued = self._queued, None
+        began_ms, began_s, period_ms = boottime_ms(), time.process_time(), PERIOD_MAX_MS
+        try:
+            self._checked_subject = subject = self._subject()
+            self.result, self.checked_ms = await self._check(subject), began_ms
+            affordable_ms = round(1000 * (time.process_time() - began_s) / _CPU_SHARE)
+            period_ms = min(max(self._period_ms(self.result), affordable_ms), PERIOD_MAX_MS)
+        except Exception:  # The result then expires, and the forecast becomes unknown.
+            log.exception("a check for the forecast has failed")
+        finally:
+            self._running, self._due_ms = None, boottime_ms() + period_ms

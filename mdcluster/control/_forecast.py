@@ -1,0 +1,80 @@
+"""Reply data of the `what_if` verb, and the forecast's part of the cluster's status.
+
+Fields with a fixed set of values are strings, so that a client accepts those of a later release.
+"""
+
+from collections.abc import Sequence
+from enum import StrEnum
+from typing import NamedTuple
+
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.core.model.cures import Cure
+
+
+class ForecastState(StrEnum):
+    AS_PROMISED = "as_promised"
+    UNKNOWN = "unknown"  # a node's facts are missing or too old
+    MAINTENANCE = "maintenance"  # worse than promised, but only by a drain or a suspension
+    AT_RISK = "at_risk"
+
+
+class ForecastStatus(NamedTuple):
+    state: str  # a `ForecastState`
+    stopped_by: tuple[str, ...] = ()  # the losses that would stop an array, promised or not
+    maintenance: tuple[WaitInfo, ...] = ()  # the shortfalls that do not lower health
+
+
+class OutcomeInfo(NamedTuple):
+    verdict: str  # continues, pauses, moves, unknown or stops
+    time_ms: int = 0
+    nodes: tuple[str, ...] = ()  # the successor, or the side of a cut that goes on
+    site: str = ""  # of that side
+    copies: int = 0  # the in-sync copies that are left
+    lost_copies: int = 0
+    is_worst_case: bool = False  # the election of another writer would end better
+    note: int = 0  # counts `WhatIfData.notes` from 1; 0 means none
+
+
+class LossRow(NamedTuple):
+    """Losses of one kind, each of which has these outcomes by itself."""
+
+    kind: str  # a `LossKind`
+    names: tuple[str, ...]  # of nodes, sites or disks; () also stands for all other disks
+    label: str
+    outcomes: tuple[OutcomeInfo | None, ...]  # by column; None if the arrays are not affected
+
+
+class Note(NamedTuple):
+    cause: str  # an `Obstacle`
+    reason: str
+    ends: str  # completes "this ends when ..."
+    cures: tuple[Cure, ...] = ()
+    breaks_promise: bool = False
+
+
+class WhatIfData(NamedTuple):
+    verdict: str  # survives, unknown or stops
+    columns: tuple[tuple[str, ...], ...]  # the names of the arrays that share all outcomes
+    rows: tuple[LossRow, ...]
+    notes: tuple[Note, ...] = ()
+    is_example: bool = False  # no array is in use, so the columns describe imaginary ones
+
+
+def first_few(names: Sequence[str], conjunction: str = "and", limit: int = 3) -> str:
+    """Join names, as in "a, b and c" or "a, b and 7 more"."""
+    shown = [*names[: limit - 1], f"{len(names) - limit + 1} more"] if len(names) > limit else names
+    return f" {conjunction} ".join(filter(None, (", ".join(shown[:-1]), *shown[-1:])))
+
+
+def summary(forecast: ForecastStatus) -> str:
+    if forecast.stopped_by:
+        remark = {
+            ForecastState.AT_RISK.value: "worse than the set-up promises",
+            ForecastState.MAINTENANCE.value: "during maintenance",
+        }.get(forecast.state, "as set up")
+        return f"an array would stop without {first_few(forecast.stopped_by, 'or')} ({remark})"
+    if forecast.state == ForecastState.UNKNOWN:
+        return "unknown"
+    if forecast.state == ForecastState.AS_PROMISED:
+        return "the arrays would survive any single loss"
+    return "a single loss would cost more copies than the set-up promises"

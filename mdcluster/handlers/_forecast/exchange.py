@@ -1,0 +1,138 @@
+"""Keeps a copy of each voter's facts on every node.
+
+A voter tells the others when its facts change, and they then fetch them. They also do so
+periodically, which makes up for a lost notice. The calls bypass the core, as nothing but reports
+and warnings depends on facts.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final, NamedTuple, Protocol
+
+from mdcluster._timers import sleep_aligned
+from mdcluster.control.json_records import from_json
+from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.rules._forecast.facts import FACTS_EXPIRE_MS, NodeFacts, Situation
+from mdcluster.core.view import NodeView
+from mdcluster.errors import MdclusterError
+from mdcluster.runtime.loop import Runtime
+from mdcluster.status._forecast.situations import FEATURE_LEVEL
+from mdcluster.write_gate import boottime_ms
+
+TICK_S: Final = 2.0
+_FETCH_INTERVAL_MS: Final = 50_000
+_CALL_TIMEOUT_S: Final = 2.0
+_WAIT_MAX_S: Final = 30
+_FETCH: Final = "forecast_facts"
+_CHANGED: Final = "forecast_facts_changed"
+
+
+class FactSource(Protocol):
+    def facts(self) -> NodeFacts | None:
+        """Return the latest results at once, or None until every check has one."""
+
+    def start_due_checks(self) -> None: ...
+
+    async def renew(self, wait_s: float) -> None:
+        """Repeat the checks, and wait at most this long for them."""
+
+    async def after_reload(self, situation: Situation) -> Situation:
+        """Return the situation with the configuration that this node's files now have."""
+
+
+class _Copy(NamedTuple):
+    facts: NodeFacts | None
+    incarnation: Incarnation | None
+    fetched_ms: int
+
+
+class FactExchange:
+    def __init__(self, runtime: Runtime, view: Callable[[], NodeView], source: FactSource) -> None:
+        self._runtime, self._view, self.source = runtime, view, source
+        self._copies: dict[NodeId, _Copy] = {}
+        self._announced: NodeFacts | None = None
+        runtime.remote_calls.methods |= {_FETCH: self._on_fetch, _CHANGED: self._on_changed}
+
+    def facts(self) -> dict[str, NodeFacts]:
+        """Return the unexpired facts by node name. Their ages are 0, so that they compare equal."""
+        view = self._view()
+        if view.cluster.level < FEATURE_LEVEL:
+            return {}
+        found = {
+            voter.name: self._own() if voter.node == view.me.node else self._copied(voter.node)
+            for voter in view.cluster.voters
+            if voter.node
+        }
+        return {name: facts for name, facts in found.items() if facts}
+
+    def _own(self) -> NodeFacts | None:
+        return _if_fresh(self.source.facts(), 0)
+
+    def _copied(self, node: NodeId) -> NodeFacts | None:
+        copy = self._copy_of(node)
+        return _if_fresh(copy.facts, boottime_ms() - copy.fetched_ms) if copy else None
+
+    def _copy_of(self, node: NodeId) -> _Copy | None:
+        copy = self._copies.get(node)
+        return copy if copy and copy.incarnation == self._runtime.incarnations.get(node) else None
+
+    async def run(self) -> None:
+        while True:
+            await sleep_aligned(TICK_S)
+            if self._is_checking:
+                self.source.start_due_checks()
+            await asyncio.gather(self._announce(), *map(self._fetch, self._due_voters()))
+
+    async def renew_own(self, wait_s: float) -> None:
+        if self._is_checking:
+            await self.source.renew(wait_s)
+            await self._announce()
+
+    async def renew_all(self, wait_s: int) -> None:
+        """Have all voters repeat their checks. One that takes longer gives its earlier results."""
+        own = [self.source.renew(wait_s)] if self._is_checking else []
+        await asyncio.gather(*own, *(self._fetch(node, wait_s) for node in self.other_voters()))
+
+    @property
+    def _is_checking(self) -> bool:
+        view = self._view()
+        return view.cluster.level >= FEATURE_LEVEL and view.cluster.voter(view.me.node) is not None
+
+    def other_voters(self) -> list[NodeId]:
+        view = self._view()
+        peers = view.up - view.suspects if view.cluster.level >= FEATURE_LEVEL else ()
+        return [node for node in peers if view.cluster.voter(node)]
+
+    def _due_voters(self) -> list[NodeId]:
+        since_ms = boottime_ms() - _FETCH_INTERVAL_MS
+        copies = {node: self._copy_of(node) for node in self.other_voters()}
+        return [node for node, copy in copies.items() if not copy or copy.fetched_ms < since_ms]
+
+    async def _announce(self) -> None:
+        if self._is_checking and (facts := self._own()) != self._announced:
+            self._announced, view = facts, self._view()
+            call = self._runtime.remote_calls.call
+            calls = (call(x, _CHANGED, "", _CALL_TIMEOUT_S) for x in view.up - view.suspects)
+            await asyncio.gather(*calls, return_exceptions=True)
+
+    async def _fetch(self, node: NodeId, wait_s: int = 0) -> None:
+        incarnation, calls = self._runtime.incarnations.get(node), self._runtime.remote_calls
+        with suppress(MdclusterError):
+            answer = await calls.call(node, _FETCH, str(wait_s), wait_s + _CALL_TIMEOUT_S)
+            facts = answer and from_json(NodeFacts, answer, "facts", strict=False)
+            self._copies[node] = _Copy(facts or None, incarnation, boottime_ms())
+
+    async def _on_fetch(self, _caller: NodeId, wait_s: str) -> NodeFacts | None:
+        if self._is_checking and wait_s.isdecimal() and float(wait_s):
+            await self.source.renew(min(float(wait_s), _WAIT_MAX_S))
+        return self.source.facts()
+
+    async def _on_changed(self, caller: NodeId, _argument: str) -> None:
+        if self._view().cluster.voter(caller):
+            await self._fetch(caller)
+
+
+def _if_fresh(facts: NodeFacts | None, kept_ms: int) -> NodeFacts | None:
+    return replace(facts, age_ms=0) if facts and facts.age_ms + kept_ms <= FACTS_EXPIRE_MS else None

@@ -1,0 +1,176 @@
+"""Compares the forecast before and after a command, to refuse the command or to warn of it.
+
+Only a move that would leave services running nowhere is refused. Without facts, nothing is.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from mdcluster.control._forecast import first_few
+from mdcluster.core.model import changes
+from mdcluster.core.model._failover import Group, Mode
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._failover import change_failover, group_of, is_candidate
+from mdcluster.core.rules._forecast.facts import Situation
+from mdcluster.core.rules._forecast.forecast import planned_move
+from mdcluster.core.rules._forecast.outcomes import Loss, LossKind, Obstacle, Outcome, Verdict
+from mdcluster.core.rules.arrays import apply_change
+from mdcluster.errors import MdclusterError
+from mdcluster.handlers._forecast.monitor import ForecastMonitor
+from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.requests.change_request import Changes
+from mdcluster.requests.errors import RequestError
+from mdcluster.status._forecast import risks, situations
+
+_RENEWAL_WAIT_S: Final = 10
+_DISK_TIMEOUT_S: Final = 5.0
+_DISK_METHOD: Final = "forecast_disk"
+_STRANDING: Final = (Obstacle.UNUSABLE_COPY, Obstacle.UNFIT)
+"""With any other obstacle, the writer does not stop the services at all."""
+_MEMBER_LOSSES: Final = (changes.FailMember, changes.SplitMember, changes.SetRaidDisks)
+
+
+class Lookout:
+    def __init__(self, node: NodeAccess, monitor: ForecastMonitor) -> None:
+        self._node, self.monitor = node, monitor
+        node.runtime.remote_calls.methods[_DISK_METHOD] = self._can_read
+
+    async def review(self, requests: Changes, *, force: bool) -> list[str]:
+        """Return the warnings about these changes, or raise RequestError."""
+        cluster = self._node.view_without_waits().cluster
+        if not cluster.failovers or cluster.level < situations.FEATURE_LEVEL:
+            return []
+        asked = [request.change for request in requests]
+        found = []
+        for change in asked:
+            if isinstance(change, changes.FailoverChange):
+                found += await self._review_failover(change, force)
+            elif isinstance(change, changes.AddMember):
+                found += await self._review_new_disk(change, cluster)
+        return [*found, *self._review_members(asked, cluster)]
+
+    async def review_reload(self) -> list[str]:
+        if (before := self.monitor.situation()) is None:
+            return []
+        try:
+            after = await self.monitor.exchange.source.after_reload(before)
+        except MdclusterError:  # The reload reports an invalid file.
+            return []
+        found = risks.worsenings(before, after, self.monitor.words(after))
+        return [*_lost_candidates(before, after), *found]
+
+    async def _review_failover(self, change: changes.FailoverChange, force: bool) -> list[str]:
+        now = self.monitor.situation()
+        if now and any(_leaving_groups(now, _changed(now, change))):
+            await self.monitor.exchange.renew_all(_RENEWAL_WAIT_S)
+        if (before := self.monitor.situation()) is None:
+            return []
+        after, found, told = _changed(before, change), [], []
+        for group in list(_leaving_groups(before, after)):
+            outcome = planned_move(after, group, group.target)
+            found += self._judge_move(after, group, outcome, force)
+            told += (
+                [outcome.cause] if outcome.cause and outcome.cause.obstacle in _STRANDING else []
+            )
+            if outcome.verdict is Verdict.MOVES:
+                after = situations.with_owner(after, group, outcome.nodes[0])
+            elif outcome.verdict is Verdict.UNKNOWN:
+                return found
+        return [*found, *risks.worsenings(before, after, self.monitor.words(after), told)]
+
+    def _judge_move(
+        self, situation: Situation, group: Group, outcome: Outcome, force: bool
+    ) -> list[str]:
+        if outcome.cause is None or outcome.cause.obstacle not in _STRANDING:
+            return []
+        words = self.monitor.words(situation)
+        (finding,) = words.findings([(Loss(LossKind.HOST), group.key, outcome)]).values()
+        (reason, ends), name = words.explain(finding), words.array(group.key)
+        if outcome.survives:
+            return [f"the move of {name} to {outcome.nodes[0]} costs a copy: {reason}"]
+        cause = f"{name} could not start on {group.target or 'another node'}: {reason}"
+        if force:
+            return [cause]
+        hint = Hint("nothing was changed; this ends when ", ends, "; --force tries anyway")
+        raise RequestError(Reason(Code.NEEDS_FORCE, cause, hint))
+
+    def _review_members(self, asked: list[changes.Change], cluster: ClusterState) -> list[str]:
+        losses = [x for x in asked if isinstance(x, _MEMBER_LOSSES) and group_of(cluster, x.array)]
+        if not losses or (before := self.monitor.situation()) is None:
+            return []
+        arrays = dict(before.arrays)
+        for change in losses:
+            state = apply_change(arrays.get(change.array), change, others=(), force=True)
+            if isinstance(state, ArrayState):
+                arrays[state.uuid] = state
+        after = replace(before, arrays=arrays)
+        return risks.worsenings(before, after, self.monitor.words(after))
+
+    async def _review_new_disk(self, change: changes.AddMember, cluster: ClusterState) -> list[str]:
+        """The writer makes only the owner look for the disk. Until the disk has a superblock, the
+        other candidates can only look for its path."""
+        if (group := group_of(cluster, change.array)) is None:
+            return []
+        path, calls = change.member.path, self._node.runtime.remote_calls
+        owner = group.ownership.owner.node if group.ownership else None
+
+        async def lacks_disk(node: NodeId | None, name: str) -> bool:
+            if node and node != owner and name in (group.config.nodes or (name,)):
+                with suppress(MdclusterError):
+                    return not await calls.call(node, _DISK_METHOD, path, _DISK_TIMEOUT_S)
+            return False
+
+        answers = await asyncio.gather(*(lacks_disk(x.node, x.name) for x in cluster.voters))
+        nodes = [voter.name for voter, lacks in zip(cluster.voters, answers, strict=True) if lacks]
+        text = (
+            f"{path} cannot be read on {first_few(nodes)}; unless the disk has another name "
+            "there, a takeover would lose this copy"
+        )
+        return [text] if nodes else []
+
+    async def _can_read(self, caller: NodeId, path: str) -> bool:
+        if self._node.view_without_waits().cluster.voter(caller) is None:
+            raise MdclusterError("only a voter may ask for a disk")
+        return not (await self._node.registry.scan_device(path, probe=False)).problem
+
+
+def _changed(situation: Situation, change: changes.FailoverChange) -> Situation:
+    """A change that the writer will refuse changes nothing."""
+    cluster = change_failover(situation.cluster, change, situation.arrays)
+    if not isinstance(cluster, ClusterState):
+        return situation
+    ended = (x for x in cluster.failovers if x.mode in (Mode.STOPPED, Mode.REMOVED))
+    stopped = {array for group in ended for array in group.arrays if group.ownership}
+    arrays = {uuid: state for uuid, state in situation.arrays.items() if uuid not in stopped}
+    return replace(situation, cluster=cluster, arrays=arrays)
+
+
+def _leaving_groups(before: Situation, after: Situation) -> Iterator[Group]:
+    """Yield the groups that the change sends away from their owners."""
+    for group in after.cluster.failovers:
+        owner, old = situations.owner_of(after, group), group_of(before.cluster, group.key)
+        if not (owner and old) or group.mode is not Mode.AUTOMATIC:
+            continue
+        may_stay = is_candidate(after.cluster, group, owner)
+        was_leaving = old == group and not is_candidate(before.cluster, old, owner)
+        if (group.target not in ("", owner) and group != old) or not (may_stay or was_leaving):
+            yield group
+
+
+def _lost_candidates(before: Situation, after: Situation) -> Iterator[str]:
+    gone = {one.name for one in before.specs} - {one.name for one in after.specs}
+    for group in before.cluster.failovers:
+        if names := [name for name in group.config.nodes if name in gone]:
+            array = before.arrays[group.key].name if group.key in before.arrays else group.key
+            yield Hint(
+                f"the failover of {array} loses its candidate {first_few(names)}; to let every "
+                "voter take it, run ",
+                mdcadm("--failover", array, "--candidates="),
+            )

@@ -1,0 +1,138 @@
+"""The forecast of a running daemon: the `what_if` verb, and its part in health reports.
+
+A shortfall lowers only the cluster's health, never an array's: the array works, and programs that
+test it must not react. It does so only once it has lasted, because facts lag behind a change.
+"""
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from mdcluster._timers import sleep_aligned
+from mdcluster.control._forecast import ForecastState, ForecastStatus
+from mdcluster.control.arrays import Health, WaitInfo
+from mdcluster.control.server import ReplySink
+from mdcluster.control.status import ClusterStatus
+from mdcluster.control.verbs import WhatIfArgs
+from mdcluster.core.config import NodeConfig
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._forecast.facts import Situation
+from mdcluster.core.rules._forecast.forecast import forecast, losses
+from mdcluster.core.rules._forecast.outcomes import LossKind
+from mdcluster.core.timing import Timing
+from mdcluster.handlers._forecast.exchange import FactExchange
+from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.requests.errors import RequestError
+from mdcluster.status._forecast import risks, situations, table
+from mdcluster.status._forecast.words import Words
+from mdcluster.status.health import PROBLEMS_MAX
+from mdcluster.write_gate import boottime_ms
+
+GRACE_MS: Final = 10_000
+_INTERVAL_S: Final = 4.0
+_RENEWAL_WAIT_S: Final = 3
+_CHEAP_S: Final = 0.01
+"""A forecast that takes less time is repeated after every change, so reports are never behind."""
+_CPU_SHARE: Final = 0.005
+_PAUSE_MAX_MS: Final = 20_000
+
+
+class ForecastMonitor:
+    """`settings` returns the core's configuration and the timings in force."""
+
+    def __init__(
+        self,
+        node: NodeAccess,
+        exchange: FactExchange,
+        settings: Callable[[], tuple[NodeConfig, Timing]],
+    ) -> None:
+        self._node, self.exchange, self._settings = node, exchange, settings
+        self._assessed: Situation | None = None
+        self._risks: risks.Risks | None = None
+        self._next_assessment_ms = 0
+        self._problems_since_ms: dict[tuple[str, ...], int] = {}
+
+    def situation(self) -> Situation | None:
+        view = self._node.view_without_waits()
+        return situations.situation_of(view, *self._settings(), self.exchange.facts())
+
+    def words(self, situation: Situation) -> Words:
+        registry = self._node.registry
+        return Words(
+            situation, self._node.view_without_waits(), registry.former_paths | registry.paths
+        )
+
+    async def what_if(self, args: WhatIfArgs, sink: ReplySink) -> None:
+        if sink.caller is not None:  # A read-only user must not cause I/O on all nodes.
+            await self.exchange.renew_all(_RENEWAL_WAIT_S)
+        if (situation := self.situation()) is None:
+            cause = "there is no forecast without a writer"
+            raise RequestError(Reason(Code.UNAVAILABLE, cause, "see mdcadm --why"))
+        array = self._node.array(args.array) if args.array else None
+        if array and not _is_in_use(array):
+            raise RequestError(Reason(Code.CONFLICT, f"{array.name} does not run on any node"))
+        is_example = not any(map(_is_in_use, situation.arrays.values()))
+        situation = situations.with_examples(situation) if is_example else situation
+        wanted = [loss for loss in losses(situation) if args.name in ("", loss.name)]
+        if not wanted:
+            raise RequestError(_unknown_name(args.name, situation))
+        rows = forecast(situation, wanted)
+        if array:
+            uuid = array.uuid
+            rows = {loss: {uuid: row[uuid]} for loss, row in rows.items() if uuid in row}
+        data = table.what_if(situation, rows, self.words(situation))
+        sink.done("", data._replace(is_example=is_example))
+
+    async def run(self) -> None:
+        while True:
+            await sleep_aligned(_INTERVAL_S)
+            self.problems()
+
+    def problems(self) -> tuple[WaitInfo, ...]:
+        """Return the shortfalls that lower health."""
+        now_ms, found = boottime_ms(), self._current_risks()
+        waits = found.problems if found else ()
+        # A problem keeps its age while the disks that it names change.
+        since_ms = {x.by[:1]: self._problems_since_ms.get(x.by[:1], now_ms) for x in waits}
+        self._problems_since_ms = since_ms
+        return tuple(wait for wait in waits if now_ms - since_ms[wait.by[:1]] >= GRACE_MS)
+
+    def add_to(self, status: ClusterStatus) -> ClusterStatus:
+        problems, found = self.problems(), self._risks
+        if found is None:
+            return status
+        state = ForecastState.UNKNOWN if found.is_unknown else ForecastState.AS_PROMISED
+        state = ForecastState.MAINTENANCE if found.maintenance else state
+        state = ForecastState.AT_RISK if found.problems else state
+        health = Health.DEGRADED if problems and status.health is Health.HEALTHY else status.health
+        return status._replace(
+            health=health,
+            problems=(*status.problems, *problems)[:PROBLEMS_MAX],
+            forecast=ForecastStatus(state, found.stopped_by, found.maintenance),
+        )
+
+    def _current_risks(self) -> risks.Risks | None:
+        if boottime_ms() < self._next_assessment_ms:
+            return self._risks
+        if (situation := self.situation()) != self._assessed:
+            began_s, self._assessed = time.thread_time(), situation
+            self._risks = risks.assess(situation, self.words(situation)) if situation else None
+            if (cost_s := time.thread_time() - began_s) > _CHEAP_S:
+                pause_ms = min(round(1000 * (cost_s - _CHEAP_S) / _CPU_SHARE), _PAUSE_MAX_MS)
+                self._next_assessment_ms = boottime_ms() + pause_ms
+        return self._risks
+
+
+def _is_in_use(state: ArrayState) -> bool:
+    return bool(state.running) and not state.sync_only
+
+
+def _unknown_name(name: str, situation: Situation) -> Reason:
+    if situation.cluster.voter_named(name):
+        return Reason(Code.CONFLICT, f"{name} is down already", "leave the name out")
+    names = sorted(
+        {loss.name for loss in losses(situation) if loss.kind is not LossKind.DISK} - {""}
+    )
+    cause = f"{name[:80]} is neither a voter nor a site"
+    return Reason(Code.NOT_FOUND, cause, f"choose from {', '.join(names)}")

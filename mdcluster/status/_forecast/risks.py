@@ -1,0 +1,83 @@
+"""The forecast's shortfalls as health problems, and a comparison of two forecasts."""
+
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.core.model.cures import cures_of
+from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules._forecast.facts import Situation
+from mdcluster.core.rules._forecast.forecast import forecast
+from mdcluster.core.rules._forecast.outcomes import (
+    Cause,
+    Loss,
+    LossKind,
+    Obstacle,
+    Outcome,
+    Shortfall,
+    Verdict,
+)
+from mdcluster.core.rules._forecast.promise import shortfalls
+from mdcluster.status._forecast.words import Words
+
+_DEVICES_NAMED_MAX: Final = 16
+_NONE, _NEEDLESS_COPY, _STOP = range(3)
+
+
+class Risks(NamedTuple):
+    stopped_by: tuple[str, ...]
+    is_unknown: bool
+    problems: tuple[WaitInfo, ...]
+    maintenance: tuple[WaitInfo, ...]
+
+
+def assess(situation: Situation, words: Words) -> Risks | None:
+    """Return None if no array is in use. Missing facts are no problem, as upgrades cause them."""
+    table = forecast(situation)
+    verdicts = {loss: {one.verdict for one in row.values()} for loss, row in table.items()}
+    if not any(verdicts.values()):
+        return None
+    found = [x for x in shortfalls(situation, table) if x.outcome.verdict is not Verdict.UNKNOWN]
+    return Risks(
+        tuple(words.losses(loss for loss in table if Verdict.STOPS in verdicts[loss])),
+        any(Verdict.UNKNOWN in one for one in verdicts.values()),
+        tuple(_waits((x for x in found if not x.is_maintenance), WaitCause.FORECAST, words)),
+        tuple(_waits((x for x in found if x.is_maintenance), WaitCause.MAINTENANCE, words)),
+    )
+
+
+def _waits(found: Iterable[Shortfall], cause: WaitCause, words: Words) -> Iterator[WaitInfo]:
+    for finding in words.findings((x.loss, x.array, x.outcome) for x in found).values():
+        reason, ends = words.explain(finding)
+        by = (*finding.cause.nodes, *[*finding.devices][:_DEVICES_NAMED_MAX])
+        text = f"{words.consequence(finding)}: {reason}"
+        yield WaitInfo(CLUSTER_KEY, text, 0, cause.value, by, ends, cures_of(ends))
+
+
+def worsenings(
+    before: Situation, after: Situation, words: Words, told: Iterable[Cause] = ()
+) -> list[str]:
+    """Describe what a kind of loss would do to an array only `after`. Single losses are not
+    compared, because a move merely shifts a risk from one host to another. The causes in
+    `told` are left out."""
+    if before == after:
+        return []
+    harm: dict[tuple[ArrayId, LossKind], int] = {}
+    for loss, array, outcome in _results(before):
+        harm[array, loss.kind] = max(harm.get((array, loss.kind), 0), _harm(outcome))
+    worse = (x for x in _results(after) if _harm(x[2]) > harm.get((x[1], x[0].kind), _STOP))
+    known = {*map(words.key, told)}
+    findings = (one for key, one in words.findings(worse).items() if key not in known)
+    return [f"afterwards, {words.consequence(x)}: {words.explain(x)[0]}" for x in findings]
+
+
+def _harm(outcome: Outcome) -> int:
+    """A lack of redundancy does not count, because the dry run and health report that."""
+    if outcome.cause is None or outcome.cause.obstacle in (Obstacle.NO_COPY, Obstacle.OLD_FACTS):
+        return _NONE
+    return _STOP if outcome.verdict is Verdict.STOPS else _NEEDLESS_COPY
+
+
+def _results(situation: Situation) -> Iterator[tuple[Loss, ArrayId, Outcome]]:
+    return ((loss, *item) for loss, row in forecast(situation).items() for item in row.items())

@@ -1,0 +1,119 @@
+"""The `Situation` that a node sees, and the situations that commands would bring about."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+from mdcluster.core.config import NodeConfig
+from mdcluster.core.events import NodeSpec
+from mdcluster.core.model import _failover as model
+from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
+from mdcluster.core.rules._forecast.facts import NodeFacts, Situation
+from mdcluster.core.rules.cluster.witness_votes import target_votes
+from mdcluster.core.timing import Timing
+from mdcluster.core.view import NodeView
+from mdcluster.status import views
+
+FEATURE_LEVEL: Final = 8
+"""Below this level, nodes neither collect nor exchange facts."""
+
+
+def situation_of(
+    view: NodeView, config: NodeConfig, timing: Timing, facts: Mapping[str, NodeFacts]
+) -> Situation | None:
+    """Return None without a writer, since this node's state may then be out of date."""
+    writer = view.me.node if view.role == views.WRITER_ROLE else view.writer
+    names = {voter.node: voter.name for voter in view.cluster.voters if voter.node}
+    if writer not in names:
+        return None
+    alive = views.connected_nodes(view) - view.suspects | {writer}
+    return Situation(
+        cluster=view.cluster,
+        arrays={state.uuid: state for state in views.array_states(view)},
+        specs=config.node_specs,
+        timing=timing,
+        writer=names[writer],
+        alive=frozenset(name for node, name in names.items() if node in alive),
+        facts=facts,
+        path_retry_ms=config.path_retry_ms,
+        degraded_wait_ms=config.degraded_wait_ms,
+        arrays_outlive_daemon=config.arrays_outlive_daemon,
+    )
+
+
+def owner_of(situation: Situation, group: model.Group) -> str:
+    voter = situation.cluster.voter(group.ownership.owner.node) if group.ownership else None
+    return voter.name if voter else ""
+
+
+def with_owner(situation: Situation, group: model.Group, name: str) -> Situation:
+    """Return the situation once the group runs on that voter."""
+    cluster, voter = situation.cluster, situation.cluster.voter_named(name)
+    assert voter and voter.node
+    owner = Incarnation(voter.node, "")
+    ownership = model.Ownership(owner, (1,) * len(group.arrays), model.Stage.RUNNING)
+    groups = {one.key: one for one in cluster.failovers}
+    groups[group.key] = replace(group, ownership=ownership, target="")
+    moved = {x: replace(situation.arrays[x], running=(owner,)) for x in group.arrays}
+    cluster = replace(cluster, failovers=tuple(groups.values()))
+    return replace(situation, cluster=cluster, arrays={**situation.arrays, **moved})
+
+
+def with_nodes(situation: Situation, specs: tuple[NodeSpec, ...]) -> Situation:
+    """Return the situation once the voters that `specs` lacks are removed. If `specs` also has a
+    new name, a node may only have been renamed, so all voters stay."""
+    cluster, listed = situation.cluster, {one.name for one in specs if not one.spectator}
+    if not listed < {voter.name for voter in cluster.voters} or situation.writer not in listed:
+        return replace(situation, specs=specs)
+    voters, witness = tuple(x for x in cluster.voters if x.name in listed), cluster.witness
+    if witness:
+        witness = replace(witness, votes=target_votes(len(voters), witness.last_man_standing))
+    cluster = replace(cluster, voters=voters, witness=witness)
+    arrays = {
+        uuid: replace(state, running=tuple(x for x in state.running if cluster.voter(x.node)))
+        for uuid, state in situation.arrays.items()
+    }
+    alive = situation.alive & listed
+    return replace(situation, cluster=cluster, arrays=arrays, specs=specs, alive=alive)
+
+
+def with_examples(situation: Situation) -> Situation:
+    """Replace the arrays by a shared mirror and a failover, each with a copy at two sites."""
+    sites = sorted({spec.site for spec in situation.specs} - {""})
+    voters = (voter for voter in situation.cluster.voters if voter.name in situation.alive)
+    everyone = tuple(Incarnation(voter.node, "") for voter in voters if voter.node)
+    shared = _mirror("a shared mirror", sites, everyone)
+    moving = replace(_mirror("a failover", sites, ()), exclusive=True)
+    group = model.Group(model.FailoverConfig(model.Services((model.Volume(moving.uuid),))))
+    arrays = {shared.uuid: shared, moving.uuid: moving}
+    cluster = replace(situation.cluster, failovers=())
+    return with_owner(replace(situation, cluster=cluster, arrays=arrays), group, situation.writer)
+
+
+def _mirror(name: str, sites: list[str], running: tuple[Incarnation, ...]) -> ArrayState:
+    members = tuple(
+        Member(DeviceId(f"{role} of {name}"), role, role, MemberState.IN_SYNC, 0, 0, site=site)
+        for role, site in enumerate((sites or [""])[:2] * 2)
+        if role < 2
+    )
+    return ArrayState(
+        uuid=ArrayId(name),
+        name=name,
+        level=1,
+        layout=0,
+        chunk_sectors=0,
+        raid_disks=len(members),
+        size_sectors=0,
+        bitmap_chunk_sectors=0,
+        members=members,
+        resync_sectors=None,
+        sync=None,
+        last_sync_serial=0,
+        slots=(),
+        running=running,
+        active=True,
+        created_s=0,
+        updated_s=0,
+        next_dev_number=len(members),
+    )

@@ -1,0 +1,176 @@
+"""The names of losses, and the cause and cure of each bad outcome."""
+
+from collections.abc import Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from mdcluster.control._forecast import first_few
+from mdcluster.core.model.cures import Hint, mdcadm, steps_to_raise_level
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules._forecast.facts import Flaw, Situation
+from mdcluster.core.rules._forecast.outcomes import (
+    Cause,
+    Loss,
+    LossKind,
+    Obstacle,
+    Outcome,
+    Verdict,
+)
+from mdcluster.core.view import NodeView
+from mdcluster.status._forecast.situations import FEATURE_LEVEL
+
+_LOSS_LABELS: Final = {
+    LossKind.HOST: "host {}",
+    LossKind.DISK: "disk {}",
+    LossKind.SITE: "site {}",
+    LossKind.SITE_DISKS: "disks of {}",
+    LossKind.WITNESS: "the witness",
+    LossKind.HOST_LINK: "network of {}",
+    LossKind.SITE_LINK: "link to {}",
+}
+_FLAW_TEXTS: Final = {
+    Flaw.UNREACHABLE: ("{node} cannot read {disks}", "you map {it} to {node}, or repair the path"),
+    Flaw.TWIN: ("{node} sees a clone beside {disks}", "you unmap or import the clone"),
+    Flaw.OLD_COPY: ("{node} sees a clone in place of {disks}", "you map the same LUNs to {node}"),
+    Flaw.UNRESERVABLE: ("{node} cannot reserve {disks}", "that is fixed; see mdcadm --doctor"),
+}
+
+
+@dataclass(slots=True)
+class Finding:
+    """One cause, with all the losses, arrays and disks that it concerns."""
+
+    cause: Cause
+    stops: bool
+    losses: dict[Loss, None] = field(default_factory=dict)
+    arrays: dict[ArrayId, None] = field(default_factory=dict)
+    devices: dict[DeviceId, None] = field(default_factory=dict)
+
+
+class Words:
+    """`paths` has the members' paths on this node."""
+
+    def __init__(self, situation: Situation, view: NodeView, paths: Mapping[DeviceId, str]) -> None:
+        self._situation, self._view, self._paths = situation, view, paths
+        self._defects = {
+            (name, defect.device): defect
+            for name, facts in situation.facts.items()
+            for defect in facts.members
+        }
+
+    def array(self, uuid: ArrayId) -> str:
+        return self._situation.arrays[uuid].name
+
+    def disk(self, device: str) -> str:
+        return self._paths.get(DeviceId(device), device)
+
+    def loss(self, kind: LossKind, names: Sequence[str]) -> str:
+        shown = [*map(self.disk, names)] if kind is LossKind.DISK else names
+        return _LOSS_LABELS[kind].format(first_few(shown, "or", 2 if kind is LossKind.DISK else 3))
+
+    def losses(self, losses: Iterable[Loss]) -> list[str]:
+        by_kind: dict[LossKind, list[str]] = {}
+        for loss in losses:
+            by_kind.setdefault(loss.kind, []).append(loss.name)
+        return [self.loss(kind, names) for kind, names in by_kind.items()]
+
+    def key(self, cause: Cause) -> Hashable:
+        """Return a value that is equal for causes that one sentence explains."""
+        if cause.obstacle in (Obstacle.NO_FAILOVER, Obstacle.OLD_FACTS) or _is_lack_of_method(
+            cause
+        ):
+            return cause.obstacle
+        if cause.obstacle is Obstacle.UNUSABLE_COPY:
+            defect = self._defects.get((cause.nodes[0], cause.devices[0]))
+            return cause.obstacle, cause.nodes, defect and defect.flaw
+        return cause.obstacle, cause.nodes, "" if cause.devices else cause.detail
+
+    def findings(self, results: Iterable[tuple[Loss, ArrayId, Outcome]]) -> dict[Hashable, Finding]:
+        """Group the outcomes by the `key` of their cause. A stop hides the lesser outcomes."""
+        found: dict[Hashable, Finding] = {}
+        for loss, array, outcome in results:
+            if (cause := outcome.cause) is None:
+                continue
+            finding, stops = found.get(key := self.key(cause)), outcome.verdict is Verdict.STOPS
+            if finding is None or (stops and not finding.stops):
+                finding = found[key] = Finding(cause, stops)
+            finding.devices |= dict.fromkeys(cause.devices)
+            if finding.stops and not stops:
+                continue
+            if cause.obstacle is Obstacle.OLD_FACTS:
+                nodes = tuple(sorted({*finding.cause.nodes, *cause.nodes}))
+                finding.cause = replace(cause, nodes=nodes)
+            finding.losses[loss] = finding.arrays[array] = None
+        return found
+
+    def consequence(self, finding: Finding) -> str:
+        """Return a clause such as "without host a, data would stop"."""
+        arrays = first_few([*map(self.array, finding.arrays)])
+        fate = "stop" if finding.stops else "lose a copy needlessly"
+        return f"without {first_few(self.losses(finding.losses), 'or')}, {arrays} would {fate}"
+
+    def explain(self, finding: Finding) -> tuple[str, str]:
+        """Return the reason, and the text that completes "this ends when ..."."""
+        cause = finding.cause
+        if cause.obstacle is Obstacle.UNUSABLE_COPY:
+            return self._unusable_copy(cause.nodes[0], [*finding.devices])
+        if cause.obstacle is Obstacle.OLD_FACTS:
+            return self._old_facts(cause.nodes)
+        if cause.obstacle is Obstacle.NO_FENCE:
+            return self._no_fence(cause, [*finding.devices])
+        return _explain(cause, self.array(next(iter(finding.arrays))))
+
+    def _unusable_copy(self, node: str, devices: list[DeviceId]) -> tuple[str, str]:
+        defect = self._defects.get((node, devices[0]))
+        reason, ends = _FLAW_TEXTS[defect.flaw if defect else Flaw.UNREACHABLE]
+        disks, it = first_few([*map(self.disk, devices)]), "it" if len(devices) == 1 else "them"
+        detail = f" ({defect.detail})" if defect and defect.detail else ""
+        return reason.format(node=node, disks=disks) + detail, ends.format(node=node, it=it)
+
+    def _old_facts(self, nodes: tuple[str, ...]) -> tuple[str, str]:
+        view = self._view
+        if view.cluster.level < FEATURE_LEVEL:
+            steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
+            ends = f"you {steps}" if steps else "the writer has raised the level"
+            return f"nodes check themselves only from feature level {FEATURE_LEVEL} on", ends
+        reason = f"the checks of {first_few(nodes)} have no recent result"
+        return reason, "those checks finish; if this lasts, see mdcadm --doctor"
+
+    def _no_fence(self, cause: Cause, devices: list[DeviceId]) -> tuple[str, str]:
+        if _is_lack_of_method(cause):
+            return "no configured fencing method would work", "you set up another in [fence]"
+        where = f" on {first_few([*map(self.disk, devices)])}" if devices else ""
+        detail = f": {cause.detail}" if cause.detail else ""
+        reason = f"{cause.nodes[0]} could not fence {cause.nodes[-1]}{where}{detail}"
+        return reason, "that is fixed; see mdcadm --doctor"
+
+
+def _is_lack_of_method(cause: Cause) -> bool:
+    return cause.obstacle is Obstacle.NO_FENCE and not (cause.detail or cause.devices)
+
+
+def _explain(cause: Cause, array: str) -> tuple[str, str]:
+    nodes, fixed = first_few(cause.nodes), "that is fixed"
+    widen = Hint("you make every voter a candidate: ", mdcadm("--failover", array, "--candidates="))
+    undrain = Hint("you run ", mdcadm("--undrain", *cause.nodes[:1]))
+    resume = Hint("you run ", mdcadm("--failover-resume", array))
+    texts = {
+        Obstacle.NO_QUORUM: ("no quorum would be left", "you add a witness or a voter elsewhere"),
+        Obstacle.NO_WITNESS: (f"{nodes} would need the witness: {cause.detail}", fixed),
+        Obstacle.NO_COPY: (
+            "no copy of some data would be left",
+            "that data has a mirror elsewhere",
+        ),
+        Obstacle.NO_FAILOVER: (
+            "nothing would start the array on another node",
+            "another node runs it, or you set up --failover",
+        ),
+        Obstacle.NO_CANDIDATE: ("the failover has no candidate that would be left", widen),
+        Obstacle.NOT_A_VOTER: (f"the candidate {nodes} was renamed or removed", widen),
+        Obstacle.UNFIT: (f"{nodes} could not run the services: {cause.detail}", fixed),
+        Obstacle.DRAINED: (f"{nodes} {'are' if cause.nodes[1:] else 'is'} drained", undrain),
+        Obstacle.SUSPENDED: ("the failover is suspended", resume),
+    }
+    if nodes and cause.obstacle in (Obstacle.NO_QUORUM, Obstacle.NO_CANDIDATE):
+        return f"{texts[cause.obstacle][0]}, with {nodes} down", f"you bring {nodes} back"
+    return texts[cause.obstacle]

@@ -1,0 +1,142 @@
+"""The forecast with real daemons: their facts, the health that follows, and commands' warnings."""
+
+import json
+import shutil
+
+import pytest
+
+from mdcluster.control.arrays import Health
+from tests.cluster.commands import create, mdcadm, refusal
+from tests.cluster.harness import Cluster
+from tests.cluster.standbys import Standbys
+
+pytestmark = pytest.mark.cluster
+
+
+def test_a_standby_reports_each_hidden_defect_and_a_move_heeds_it(tmp_path):
+    def verdict_and_reason():
+        outcome, reason = cluster.loss_of("a", node="c")
+        return outcome["verdict"], reason
+
+    def assert_stays(why):
+        assert verdict_and_reason()[0] == "stops" and why in verdict_and_reason()[1]
+        for words in (["--drain", "a"], ["--failover-move", "r", "b", "--dry-run"]):
+            assert why in refusal(cluster, "a", *words)
+        assert cluster.running() == "a" and not any(x.drained for x in cluster["a"].status().nodes)
+
+    with Standbys(tmp_path) as cluster:
+        assert "moves to b in" in cluster.start_failover("--candidates=a,b")
+        assert verdict_and_reason() == ("moves", "")
+
+        shutil.copy(tmp_path / "x", tmp_path / "snapshot")
+        cluster.map("snapshot", "b")
+        assert_stays("b sees a clone beside")
+        cluster.lun("b", "x").unlink()
+        assert_stays("b sees a clone in place of")
+
+        cluster.lun("b", "snapshot").unlink()
+        outcome, reason = cluster.loss_of("a")
+        assert (outcome["verdict"], outcome["copies"]) == ("moves", 1) and "b cannot read" in reason
+        assert "to b costs a copy" in mdcadm(cluster, "a", "--drain", "a", "--dry-run").stdout
+        assert "r would stop: b cannot" in mdcadm(cluster, "a", "r", "-f", "1", "--dry-run").stdout
+        cluster.lun("b", "y").unlink()
+        assert_stays("b cannot read")
+
+        cluster.map("x", "b")
+        cluster.map("y", "b")
+        (tmp_path / "service-b").chmod(0o644)
+        assert_stays("service-b is not an executable file")
+        forced = mdcadm(cluster, "a", "--drain", "a", "--force", "--dry-run")
+        assert forced.returncode == 0 and "r could not start on another node" in forced.stdout
+
+        (tmp_path / "service-b").chmod(0o755)
+        assert "warning" not in cluster.command("--failover-move", "r", "b")
+        assert cluster.running() == "b"
+
+
+def test_maintenance_and_other_changes_are_warned_of(tmp_path):
+    with Standbys(tmp_path) as cluster:
+        cluster.start_failover("--candidates=a,b")
+        warning = "without host a, r would stop: b is drained"
+        assert warning in mdcadm(cluster, "a", "--drain", "b", "--dry-run").stdout
+        assert warning in cluster.command("--drain", "b")
+        doctor = mdcadm(cluster, "a", "--doctor")
+        assert doctor.returncode == 1 and warning in doctor.stdout
+        assert "\nForecast: an array would stop without host a" in doctor.stdout
+        status = cluster["a"].status()
+        assert status.forecast.state == "maintenance"
+        assert not [wait for wait in status.problems if wait.cause == "forecast"]
+        assert "warning" not in cluster.command("--undrain", "b")
+
+        disk = cluster.image("z", 8)
+        assert (
+            "cannot be read" not in mdcadm(cluster, "a", "r", "-a", str(disk), "--dry-run").stdout
+        )
+
+        assert cluster["b"].stop() == 0
+        cluster.writer()
+        cluster.clusterips.write_text(cluster.clusterips.read_text().replace(" b\n", " beta\n"))
+        assert "r loses its candidate b" in mdcadm(cluster, "a", "--reload", "--dry-run").stdout
+        assert "r loses its candidate b" in cluster.command("--reload")
+
+
+@pytest.mark.extended
+def test_lost_luns_lower_health_and_raise_an_alert_without_a_command(tmp_path):
+    def healths():
+        return {daemon.status().health for daemon in cluster.live_daemons}
+
+    with Standbys(tmp_path) as cluster:
+        cluster.start_failover("--candidates=a,b")
+        for name in "xy":
+            cluster.lun("b", name).unlink()
+        cluster.until(lambda: healths() == {Health.DEGRADED}, "all nodes report the risk")
+        assert mdcadm(cluster, "a", "--detail", "--test", "r").returncode == 0
+        assert "you map them to b" in mdcadm(cluster, "c", "--why").stdout
+        words = "--monitor", "--scan", "--oneshot", "--json", "--config=/dev/null"
+        (alert,) = map(json.loads, mdcadm(cluster, "c", *words).stdout.splitlines())
+        assert alert["event"] == "Unhealthy" and "r would stop: b cannot read" in str(alert)
+
+        for name in "xy":
+            cluster.map(name, "b")
+        cluster.until(lambda: healths() == {Health.HEALTHY}, "the risk has ended")
+
+
+def test_a_fence_agent_that_is_broken_only_on_the_survivors(tmp_path):
+    with Standbys(tmp_path, agent=True) as cluster:
+        for node in "bc":
+            (tmp_path / f"agent-{node}-broken").touch()
+        cluster.start_failover()
+        cluster.command("--transfer", "b")
+        cluster.until(lambda: "unable to log in" in cluster.loss_of("a")[1], "b has tried it")
+        assert "b could not fence a" in cluster.loss_of("a")[1]
+        (tmp_path / "agent-b-broken").unlink()
+        cluster.until(lambda: cluster.loss_of("a")[0]["verdict"] == "moves", "b has tried again")
+
+
+def test_a_held_level_makes_the_forecast_unknown_but_leaves_health_alone(tmp_path):
+    with Standbys(tmp_path, "[policy]\nfeature_level_max = 7") as cluster:
+        cluster.start_failover()
+        outcome, reason = cluster.loss_of("a")
+        assert outcome["verdict"] == "unknown" and "feature level 8" in reason
+        status = cluster["a"].status()
+        assert status.forecast.state == "unknown"
+        assert not [wait for wait in status.problems if wait.cause == "forecast"]
+
+
+def test_examples_names_and_errors(tmp_path):
+    with Cluster(tmp_path) as cluster:
+        cluster.start_all()
+        cluster.until(lambda: "moves to" in mdcadm(cluster, "a", "--what-if").stdout, "level 8")
+        assert "these are examples" in mdcadm(cluster, "a", "--what-if").stdout
+        create(cluster, "a", "r", [cluster.image(x, 8) for x in "xy"], "--assume-clean")
+        ran = mdcadm(cluster, "a", "--what-if")
+        assert ran.returncode == 0 and "any one disk" in ran.stdout, ran
+        ran = mdcadm(cluster, "a", "--what-if", "d")
+        assert ran.returncode == 4 and "choose from a, b, c" in ran.stderr
+        assert mdcadm(cluster, "a", "--what-if", "a", "b").returncode == 2
+
+        assert cluster["c"].stop() == 0
+        cluster.writer()
+        ran = mdcadm(cluster, "a", "--what-if", "b")
+        assert ran.returncode == 1 and "no quorum would be left, with c down" in ran.stdout
+        assert "c is down already" in mdcadm(cluster, "a", "--what-if", "c").stderr

@@ -1,0 +1,159 @@
+"""The forecast's table, its health problems and alerts, and its background checks."""
+
+import asyncio
+from dataclasses import replace
+from types import SimpleNamespace
+
+from mdcluster.control._forecast import ForecastStatus
+from mdcluster.control.arrays import Health
+from mdcluster.core.events import NodeSpec
+from mdcluster.core.model.cluster import ClusterState, Voter, Witness
+from mdcluster.core.rules._forecast.facts import (
+    FenceMethod,
+    Flaw,
+    MemberDefect,
+    NodeFacts,
+    Provider,
+    Situation,
+)
+from mdcluster.core.rules._forecast.forecast import forecast
+from mdcluster.core.timing import Timing
+from mdcluster.daemon._failover.check import host_problems
+from mdcluster.daemon._failover.records import Hazard
+from mdcluster.daemon._forecast.periodic import PeriodicCheck
+from mdcluster.status._forecast import risks, situations, table
+from mdcluster.status._forecast.words import Words
+from mdcluster.tools.live._alerting.reminders import INTERVAL_MS, Reminders
+from mdcluster.tools.live.alerts import (
+    UNHEALTHY_ALERT_MS,
+    AlertDetector,
+    ClusterPoll,
+    MonitorOptions,
+)
+from mdcluster.tools.render._forecast import what_if_text
+from tests.support.failover_host import FakeHost
+from tests.support.failover_rig import SPEC, SYSTEMD
+from tests.unit.control.samples import STATUS
+
+SITES = {"alpha": "east", "beta": "west"}
+SOUND = NodeFacts(fencing=(FenceMethod(Provider.RESERVATION),))
+WEST_DISK = "1 of a failover"
+
+
+def two_sites(**facts):
+    """Return alpha and beta with a witness, a shared mirror, and a failover on alpha."""
+    voters, witness = tuple(Voter(x, x) for x in SITES), Witness("w", "disk", 1, False)
+    cluster = ClusterState("uuid", "prod", voters, level=8, witness=witness)
+    specs = tuple(NodeSpec(name, False, 100, site) for name, site in SITES.items())
+    facts = dict.fromkeys(SITES, SOUND) | facts
+    empty = Situation(
+        cluster, {}, specs, Timing(), "alpha", frozenset(SITES), facts, 5000, 3000, True
+    )
+    return situations.with_examples(empty)
+
+
+def without_west_disk():
+    return two_sites(beta=replace(SOUND, members=(MemberDefect(WEST_DISK, Flaw.UNREACHABLE),)))
+
+
+def words(situation):
+    view = SimpleNamespace(cluster=situation.cluster)
+    return Words(situation, view, {WEST_DISK: "/dev/mapper/west-1"})
+
+
+def what_if(situation):
+    return table.what_if(situation, forecast(situation), words(situation))
+
+
+def test_a_stop_has_a_note_with_its_cause_and_cure():
+    data = what_if(without_west_disk())
+    row = next(row for row in data.rows if row.label == "site east")
+    assert data.verdict == "stops" and data.columns == (("a failover",), ("a shared mirror",))
+    assert [one.verdict for one in row.outcomes] == ["stops", "pauses"]
+    note = data.notes[row.outcomes[0].note - 1]
+    assert (note.reason, note.breaks_promise) == ("beta cannot read /dev/mapper/west-1", True)
+    text = what_if_text(data)
+    assert f"STOPS ({row.outcomes[0].note})" in text and "you map it to beta" in text
+    assert "The times leave out the start of the services." in text
+
+
+def test_500_arrays_fit_a_screen():
+    situation = without_west_disk()
+    shared, arrays = situation.arrays["a shared mirror"], dict(situation.arrays)
+    for name in (f"vm{number}" for number in range(500)):
+        members = tuple(replace(m, device=f"{name}-{m.role}") for m in shared.members)
+        arrays[name] = replace(shared, uuid=name, name=name, members=members)
+    data = what_if(replace(situation, arrays=arrays))
+    assert sorted(map(len, data.columns)) == [1, 501]
+    lines = what_if_text(data, 120).splitlines()
+    assert len(lines) <= 24 and max(map(len, lines)) <= 120
+
+
+def test_only_defects_are_problems():
+    def assess(situation):
+        return risks.assess(situation, words(situation))
+
+    unfenced = assess(two_sites(alpha=NodeFacts(), beta=NodeFacts()))
+    assert unfenced.stopped_by and not unfenced.problems
+    unknown = assess(replace(two_sites(), facts={"alpha": SOUND}))
+    assert unknown.is_unknown and not unknown.problems
+    (problem,) = assess(without_west_disk()).problems
+    assert "a failover would stop: beta cannot read /dev/mapper/west-1" in problem.reason
+
+
+def test_a_removed_node_makes_the_forecast_worse_and_a_move_does_not():
+    before = two_sites()
+    moved = situations.with_owner(before, before.cluster.failovers[0], "beta")
+    assert risks.worsenings(before, moved, words(moved)) == []
+    alone = situations.with_nodes(before, before.specs[:1])
+    assert any("would stop" in text for text in risks.worsenings(before, alone, words(alone)))
+
+
+def test_a_risk_raises_an_alert_and_maintenance_a_daily_reminder():
+    situation, options = without_west_disk(), MonitorOptions(scan=True)
+    well = STATUS._replace(writer="a", nodes=(), waiting=(), problems=(), health=Health.HEALTHY)
+    problems = risks.assess(situation, words(situation)).problems
+    poll = ClusterPoll(well._replace(health=Health.DEGRADED, problems=problems), ())
+    detector = AlertDetector(options)
+    assert detector.on_poll(ClusterPoll(well, ()), 0) == detector.on_poll(poll, 0) == []
+    (alert,) = detector.on_poll(poll, UNHEALTHY_ALERT_MS)
+    assert alert.event == "Unhealthy" and "you map it to beta" in alert.extra
+
+    situation = two_sites()
+    drained = replace(situation, cluster=replace(situation.cluster, drained=("beta",)))
+    found = risks.assess(drained, words(drained))
+    summary = ForecastStatus("maintenance", found.stopped_by, found.maintenance)
+    poll, reminders = ClusterPoll(well._replace(forecast=summary), ()), Reminders(options)
+    assert not (
+        found.problems or AlertDetector(options).on_poll(poll, 0) or reminders.on_poll(poll, 0)
+    )
+    (reminder,) = reminders.on_poll(poll, INTERVAL_MS)
+    assert reminder.event == "Waiting" and "mdcadm --undrain beta" in reminder.extra
+
+
+async def test_a_check_runs_after_a_change_and_its_hang_delays_no_other():
+    subject, gate = ["old"], asyncio.Event()
+
+    async def hang(found):
+        await gate.wait()
+        return found
+
+    hanging = PeriodicCheck(lambda: subject[0], hang)
+    quick = PeriodicCheck(lambda: subject[0], lambda found: asyncio.sleep(0, found))
+    first = hanging.start()
+    await quick.start()
+    assert (hanging.result, quick.result) == (None, "old")
+    subject[0] = "new"
+    second = hanging.start()
+    assert second is not first and hanging.start() is second
+    gate.set()
+    await second
+    assert hanging.result == "new"
+
+
+async def test_a_start_at_boot_is_a_hazard_but_a_missing_unit_is_fatal(tmp_path):
+    fake = FakeHost(tmp_path)
+    fake.write("etc/fstab", "/dev/md/data /srv/data ext4 defaults 0 0\n")
+    fake.units["db.service"]["LoadState"] = "not-found"
+    found = await host_problems(fake.host, SYSTEMD, SPEC, [])
+    assert [isinstance(text, Hazard) for text in found] == [True, False]
