@@ -13,10 +13,11 @@ from uuid import UUID
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import AdoptArray
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges, union
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules._copies import survivors
+from mdcluster.core.rules._copies import importing, survivors
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.adoption import ADOPTED_BITMAP_SLOT
 from mdcluster.core.rules.geometry import array_size_sectors, copies_of, mirror_sets
@@ -77,7 +78,7 @@ class PlainMember:
 
 
 @dataclass(frozen=True, slots=True)
-class _RecoveringMember(PlainMember):
+class _ClusterMember(PlainMember):
     committed: ArrayState | None = None  # the last commit on the disk
 
 
@@ -117,17 +118,16 @@ def read_plain_member(path: str, force: bool) -> PlainMember:
     plain = PlainMember(path, identity, found.size_bytes, superblock, blocks, header, bool(extents))
     commit = last_commit(found) if superblock.has_guard_bit else None
     if commit and isinstance(commit.state, ArrayState) and commit.key == str(superblock.set_uuid):
-        if superblock.feature_map & FEATURE_RECOVERY:
-            plain = _RecoveringMember(
-                path, identity, found.size_bytes, superblock, blocks, header, committed=commit.state
-            )
+        plain = _ClusterMember(
+            path, identity, found.size_bytes, superblock, blocks, header, committed=commit.state
+        )
         return replace(plain, unreadable=commit.state.unreadable)
     return plain
 
 
 def _as_stand_in(one: PlainMember, given: Sequence[PlainMember]) -> PlainMember:
     """Count a half re-added member as in sync, if it is the best copy among those given."""
-    if not isinstance(one, _RecoveringMember) or one.committed is None:
+    if not isinstance(one, _ClusterMember) or one.committed is None:
         return one
     sb, present = one.superblock, {DeviceId(str(x.superblock.device_uuid)) for x in given}
     if str(sb.device_uuid) not in survivors.stand_ins(Copies(one.committed), present):
@@ -146,10 +146,13 @@ def stand_in_paths(change: AdoptArray, scans: Iterable[DeviceScan]) -> list[str]
     ]
 
 
-def plan_adoption(plains: Sequence[PlainMember], name: str | None) -> AdoptArray:
+def plan_adoption(
+    plains: Sequence[PlainMember], name: str | None, level: int = MAX_FEATURE_LEVEL
+) -> AdoptArray:
     """Return the change that adopts these members, or raise MembersError or MetadataError.
 
     `name` overrides the name in the superblocks. The members are sorted by device number.
+    `level` is the cluster's feature level.
     """
     if not plains:
         raise MembersError("no devices given to adopt")
@@ -162,6 +165,9 @@ def plan_adoption(plains: Sequence[PlainMember], name: str | None) -> AdoptArray
     ):
         raise MembersError(problem)
     state = _adopted_state(members, newest.superblock, name)
+    known = (x for x in members if isinstance(x, _ClusterMember))
+    if (last := max(known, key=lambda x: x.superblock.events, default=None)) and last.committed:
+        state = importing.with_disputes(state, last.committed, level)
     if problem := name_problem(state.name):
         raise MembersError(f"{problem}; give --name")
     paths, clustered = tuple(one.path for one in members), is_clustered(newest.superblock)

@@ -2,13 +2,15 @@
 
 A new array's first resync copies from its first member, and takes a bad sector from any other. A
 device without the current data therefore starts as a spare, takes its role at once, and is
-recovered from a current member. This module does no I/O.
+recovered from a current member. So does an outvoted or distrusted one. This module does no I/O.
 """
 
 from collections.abc import Sequence
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.rules._copies.reads import distrusted
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.hints import destroy_hint
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.metadata.scan import EVENT_MARGIN
@@ -35,11 +37,12 @@ def roles_to_recover(
     sets = [[role for role in order if role in present] for order in orders]
     overwritten = {role for role in current if present[role].ids_if_overwritten}
     damaged = {role for role in overwritten if not present[role].device_id_if_superblock_torn}
-    current -= {
-        role
-        for role in damaged
-        if all(current.intersection(roles) - damaged for roles in sets if role in roles)
-    }
+    for worse in damaged, {role for role in current if _is_distrusted(present[role], old)}:
+        current -= {
+            role
+            for role in worse
+            if all(current.intersection(roles) - worse for roles in sets if role in roles)
+        }
     stale = own.keys() - current
     uncovered = [roles for roles in sets if roles and current.isdisjoint(roles)]
     recover = set(stale)
@@ -70,6 +73,13 @@ def _was_member(seen: DeviceScan, name: str, old: ArrayState | None) -> bool:
     if old is not None:
         return seen.member_ids[0] == old.uuid
     return seen.superblock is not None and seen.superblock.set_name.rpartition(":")[2] == name
+
+
+def _is_distrusted(seen: DeviceScan, old: ArrayState | None) -> bool:
+    state = old or (seen.last_commit.state if seen.last_commit else None)
+    if not isinstance(state, ArrayState):
+        return False
+    return seen.member_ids in {(state.uuid, device) for device in distrusted(Copies(state))}
 
 
 def _is_current(seen: DeviceScan, members: Sequence[DeviceScan], old: ArrayState | None) -> bool:

@@ -1,6 +1,7 @@
 """Checks that say where copies differ, and repairs that keep the right one, with real daemons."""
 
 import json
+import shutil
 
 import pytest
 
@@ -109,3 +110,28 @@ def test_reads_and_the_resync_keep_to_the_trusted_member_after_a_crash(admin):
     cluster.until(lambda: cluster.detail("r").last_check, "the repair is complete")
     assert not any(b"oops" in leg.read_bytes() for leg in legs)
     assert saved(admin)[8191].startswith(b"oops")
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("count", [2, pytest.param(3, marks=pytest.mark.soak)])
+def test_a_new_cluster_adopts_the_trust_and_the_votes_of_a_lost_one(admin, count):
+    cluster, legs = admin.cluster, admin.legs[:count]
+    create(admin, "-l1", f"-n{count}", *legs)
+    damage(legs[0], 4 * MIB - 512)
+    if count == 2:
+        admin("b", "--sync-speed=16K")
+        admin("b", "--action=repair", f"--trust={legs[1]}", "r")
+    else:
+        scrub(admin, "--action=check")
+    admin("b", "--stop", "r")
+    for daemon in cluster.daemons.values():
+        daemon.kill()
+        shutil.rmtree(daemon.state_dir)
+    assert b"oops" in legs[0].read_bytes()
+    cluster.start_all()
+    admin("a", "--adopt", "--force", *legs)
+    cluster.until_running("r", "abc")
+    cluster.until_in_sync("r")
+    assert not any(b"oops" in leg.read_bytes() for leg in legs)
+    assert saved(admin)[8191].startswith(b"oops")
+    assert "stays trusted" not in admin("a", "--why", code=None)

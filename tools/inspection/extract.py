@@ -9,6 +9,7 @@ from typing import Final
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules._copies import survivors
+from mdcluster.core.rules._copies.reads import distrusted
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.geometry import survives_without, visible_array_sectors
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
@@ -101,8 +102,10 @@ def _best_copies(
 
 
 def _read_array(state: ArrayState, paths: Mapping[str, str]) -> Iterator[tuple[int, bytes]]:
-    """Yield (byte offset, data) from the first available copy, as md reads during a resync."""
+    """Yield (byte offset, data) from the first available copy that is not distrusted."""
     geometry, end = geometry_of(state), visible_array_sectors(state)
+    wrong = distrusted(Copies(state))
+    avoided = {member.role for member in state.in_sync if member.device in wrong}
     with ExitStack() as stack:
         sources = {
             m.role: (stack.enter_context(DeviceReader(paths[m.device])), m.data_offset_sectors)
@@ -111,7 +114,8 @@ def _read_array(state: ArrayState, paths: Mapping[str, str]) -> Iterator[tuple[i
         }
         for lo in range(0, end, COPY_STEP_SECTORS):
             for piece in geometry.pieces(lo, min(lo + COPY_STEP_SECTORS, end)):
-                copy = next(copy for copy in piece.copies if copy.role in sources)
+                available = (copy for copy in piece.copies if copy.role in sources)
+                copy = min(available, key=lambda copy: copy.role in avoided)
                 reader, start = sources[copy.role]
                 at_bytes = (start + copy.offset_sectors) * SECTOR
                 yield (

@@ -4,7 +4,7 @@ The rules match the daemon's. For a cluster array, the newest commit on any memb
 members are in sync, regardless of the superblocks. A member that lacks that commit is refused as
 outdated (`members/area.py`, `core/leader/commit/round_planner.py`). For a plain array, the event
 counts decide, as in mdadm and `--adopt` (`metadata/scan.py`). While a resync is unfinished, only
-the first copy of each block is read.
+its source is read: the first copy of each block, unless that is distrusted.
 """
 
 from collections.abc import Iterable, Iterator
@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from mdcluster.core.model.array import Member, MemberState
+from mdcluster.core.rules._copies.reads import sync_sources
 from mdcluster.core.rules.geometry import ordered_mirror_sets
 from mdcluster.metadata import errors
 from mdcluster.metadata import superblock as sb
@@ -96,8 +97,8 @@ def _source_roles_by_commit(newest: commits.RingCommit) -> frozenset[int] | None
     assert state is not None
     if state.resync_sectors is None and not any(slot.dirty for slot in state.slots):
         return None
-    roles = frozenset(member.role for member in state.in_sync)
-    return _first_role_per_mirror_set(state.level, state.layout, state.raid_disks, roles)
+    sources = sync_sources(state)
+    return frozenset(member.role for member in state.in_sync if member.device in sources)
 
 
 def _first_role_per_mirror_set(

@@ -7,6 +7,7 @@ from functools import partial
 
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.changes import AdoptArray, NewMember
+from mdcluster.core.model.features import FIRST_FEATURE_LEVEL
 from mdcluster.core.model.ids import (
     ArrayId,
     DeviceId,
@@ -71,7 +72,9 @@ class Claims:
         for error in found:
             if isinstance(error, BaseException):
                 raise error
-        change = plan_adoption([one for one in found if isinstance(one, PlainMember)], name)
+        plains = [one for one in found if isinstance(one, PlainMember)]
+        level = self._disks.cluster().level if self._disks.cluster_uuid() else FIRST_FEATURE_LEVEL
+        change = plan_adoption(plains, name, level)
         if force and (
             problem := check_for_newer_member(change, await self._disks.registry.scan(paths))
         ):

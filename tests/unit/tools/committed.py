@@ -87,12 +87,12 @@ class CommittedArray:
 
 
 def create_committed_array(
-    folder: Path, members: int = 2, level: int = 1, *, clean: bool = True
+    folder: Path, members: int = 2, level: int = 1, *, clean: bool = True, **shape: int
 ) -> CommittedArray:
     """Create an array and add three commits. `clean` means that no initial resync is needed."""
     host = Host(folder)
     paths = [image(folder, f"m{number}.img") for number in range(members)]
-    change = create_request(*paths, level=level, clean=clean)
+    change = create_request(*paths, level=level, clean=clean, **shape)
     made = CommittedArray(paths, host, asyncio.run(host.create(change)), CommitVersion(1, 2))
     for _ in range(3):
         made.commit()

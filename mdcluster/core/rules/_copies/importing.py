@@ -3,15 +3,19 @@
 Each snapshot is judged by the last commit on it, since the original array has moved on. Equal
 commits prove equal data only if the array was stopped and clean. Otherwise as few snapshots as
 possible supply the data, and the others are recovered from them, so that no read mixes two moments.
+
+The members of a lost cluster's array (`--adopt --force`) are judged by their last commit too.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
+from mdcluster.core.model._syncs import TRUST_FEATURE_LEVEL, LastingTrust
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules._copies.records import Content, Copies, Copy
+from mdcluster.core.rules._copies.records import Content, Copies, Copy, trusted_number
 from mdcluster.core.rules.geometry import mirror_sets, ordered_mirror_sets
 
 
@@ -51,6 +55,21 @@ def plan_import(images: Sequence[Image]) -> ImportPlan | Reason:
             del by_role[role]
     sources = tuple(by_role.values())
     return ImportPlan(sources, are_equal, tuple(_risks(sources, whole)))
+
+
+def with_disputes(adopted: ArrayState, last: ArrayState, level: int) -> ArrayState:
+    """Add the damage and the trust of the last commit, or the adoption's resync would copy the
+    first member blindly. That resync makes the copies equal, so the trust ends with it."""
+    if level < TRUST_FEATURE_LEVEL:
+        return adopted  # A writer of an earlier release would compute another state.
+    trusted = (m for m in adopted.in_sync if m.number == trusted_number(last))
+    trusts = (LastingTrust(m.number, adopted.size_sectors, is_withdrawn=True) for m in trusted)
+    return replace(
+        adopted,
+        mismatches=last.mismatches,
+        mismatched_sectors=last.mismatched_sectors if last.mismatches else 0,
+        lasting_trust=next(trusts, None),
+    )
 
 
 def _rank(image: Image) -> tuple[bool, bool, int]:

@@ -21,7 +21,7 @@ def follow(
 ) -> ArrayState:
     """Return `after`, whose request is already up to date, with the trust that outlasts it."""
     trust = None
-    if before and level >= TRUST_FEATURE_LEVEL and not (after.released or _of_request(after)):
+    if level >= TRUST_FEATURE_LEVEL and not (after.released or _of_request(after)):
         trust = _next_trust(before, after, change)
     if trust and trust.is_withdrawn and not _may_have_torn_writes(after):
         trust = None
@@ -43,8 +43,10 @@ def _of_request(state: ArrayState) -> LastingTrust | None:
     return LastingTrust(scrub.trusted_number, scrub.original_size_sectors or state.size_sectors)
 
 
-def _next_trust(before: ArrayState, after: ArrayState, change: ArrayChange) -> LastingTrust | None:
-    if isinstance(change, AdoptArray):  # Only the kept half of a fork knows its members.
+def _next_trust(
+    before: ArrayState | None, after: ArrayState, change: ArrayChange
+) -> LastingTrust | None:
+    if before is None or isinstance(change, AdoptArray):  # Only the adopted disks know themselves.
         kept = after.lasting_trust
         return kept if kept and any(m.number == kept.number for m in after.in_sync) else None
     if (trust := after.lasting_trust or _of_request(before)) is None:
