@@ -54,6 +54,9 @@ class SectorSync:
     ) -> SectorPlan:
         """Return the writes, after saving what they destroy. This blocks, or raises DriverError.
         Members may also hold poison in the `poisoned` ranges, which are not listed yet."""
+        for member, old in targets:
+            if old is not None and any(_pages_equal(old, sources[0][1])):
+                self._scrub.former_members.add(member.device)
         read = [data for _, data in (*sources, *targets) if data is not None]
         doubtful = ranges.union(self._listed, poisoned, *map(failed_ranges, read))
         if ranges.overlaps(doubtful, *self._span) or any(x != read[0] for _, x in sources):
@@ -68,7 +71,7 @@ class SectorSync:
     def _disputed_losses(self, member: Member, old: bytes | None, new: bytes) -> Iterator[Loss]:
         """Yield one loss for each disputed range, since every saved file counts towards a limit."""
         is_known, first = self._rules.holds_old_data(member), self._span[0]
-        if old is None or old == new or (not is_known and _is_foreign(old, new)):
+        if old is None or old == new or self._is_foreign(member, old, new):
             return
         for lo, hi in ranges.intersection(self._rules.worth_saving(member), (self._span,)):
             starts = range((lo - first) * SECTOR, (hi - first) * SECTOR, SECTOR)
@@ -148,9 +151,8 @@ class SectorSync:
     def _target_losses(
         self, member: Member, old: _Column, new: _Column, written: Ranges
     ) -> Iterator[Loss]:
-        """A former member can return under a new identity, so only its data can tell."""
         is_known = self._rules.holds_old_data(member)
-        if not is_known and _is_foreign(*map(_zero_filled, (old, new))):
+        if self._is_foreign(member, _zero_filled(old), _zero_filled(new)):
             return
         old = [
             data if ranges.overlaps(written, n, n + 1) else None
@@ -158,6 +160,14 @@ class SectorSync:
         ]
         losses = self._losses(member, old, new, self._rules.worth_saving(member))
         yield from (loss for loss in losses if is_known or not _is_zero(loss.data))
+
+    def _is_foreign(self, member: Member, old: bytes, new: bytes) -> bool:
+        """A former member can return under a new identity, so only its data can tell. Damage can
+        fill a whole range, so equal data in an earlier range counts too."""
+        if self._rules.holds_old_data(member) or member.device in self._scrub.former_members:
+            return False
+        equal = list(_pages_equal(old, new))
+        return len(equal) >= FOREIGN_PAGES_MIN and not any(equal)
 
 
 def _zero_filled(column: _Column) -> bytes:
@@ -168,7 +178,7 @@ def _is_zero(data: bytes) -> bool:
     return data == bytes(len(data))
 
 
-def _is_foreign(old: bytes, new: bytes) -> bool:
+def _pages_equal(old: bytes, new: bytes) -> Iterator[bool]:
+    """Compare the first sector of each page that both copies use."""
     firsts = (slice(at, at + SECTOR) for at in range(0, len(new), PAGE_SECTORS * SECTOR))
-    equal = [old[x] == new[x] for x in firsts if not (_is_zero(old[x]) or _is_zero(new[x]))]
-    return len(equal) >= FOREIGN_PAGES_MIN and not any(equal)
+    return (old[x] == new[x] for x in firsts if not (_is_zero(old[x]) or _is_zero(new[x])))

@@ -26,6 +26,7 @@ class Scrub:
         self.maps = maps or MapPolicy()
         self.policy = policy or RepairPolicy()
         self.save_loss: SaveOverwritten = save or (lambda *_: None)
+        self.former_members: set[DeviceId] = set()  # targets that have shown the array's data
         self._copies = copies
         self._rules: dict[SyncKind, SyncRules] = {}  # Each caches what it has worked out.
         self._found: tuple[Mismatch, ...] = ()

@@ -9,6 +9,8 @@ from mdcluster.core.model.changes import ForgetSnapshot, ReAddMember, SetSnapsho
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules._copies.survivors import split_warning
 from mdcluster.core.view import NodeView
 from mdcluster.devnames import array_name_of
 from mdcluster.requests.change_request import ChangeRequest, DeviceScans
@@ -28,7 +30,9 @@ def split(
     if args.device:
         member = find_member(state, args.device, paths, scans.get(args.device))
     uuid, name = ArrayId(str(uuid4())), array_name_of(args.name)
-    return ChangeRequest(SplitMember(state.uuid, member.device, uuid, name, now_s), args.force)
+    change = SplitMember(state.uuid, member.device, uuid, name, now_s)
+    path = paths.get(member.device, member.device)
+    return ChangeRequest(change, args.force, warning=split_warning(Copies(state), member, path))
 
 
 def named_snapshot(args: Args, view: NodeView) -> tuple[ArrayState, Snapshot] | None:

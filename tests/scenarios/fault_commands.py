@@ -207,6 +207,11 @@ class FaultCommands:
         """`differ r0 3 7` makes the members differ in these 1 MiB chunks without setting bits."""
         self.world.differing.setdefault(ArrayId(array), set()).update(map(int, chunks))
 
+    def do_damage(self, array, device, first, last):
+        """`damage r0 d1 3 7` damages a sector of this member in each of the chunks 3 to 7."""
+        self.world.outvoted[ArrayId(array)] = device
+        self.do_differ(array, *range(int(first), int(last) + 1))
+
     def do_open(self, name: str, array: str) -> None:
         self._live(name).busy_arrays.add(ArrayId(array))
 

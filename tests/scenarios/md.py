@@ -338,6 +338,9 @@ class Md(HostBase):
         mismatched = len(found) * SECTORS_PER_MIB
         spans = ((c * SECTORS_PER_MIB, (c + 1) * SECTORS_PER_MIB) for c in sorted(found))
         listed = tuple(Mismatch(*span) for span in spans if kind is SyncKind.CHECK)
+        if damaged := state.member(self.world.outvoted.get(array)):
+            groups = tuple(m.number for m in state.in_sync if m != damaged), (damaged.number,)
+            listed = tuple(Mismatch(x.lo_sectors, x.lo_sectors + 1, groups) for x in listed)
         results = mismatched, self.write_count, lost, listed
         return ev.SyncReached(array, effect.serial, hi, planned, copied, after, "", *results)
 

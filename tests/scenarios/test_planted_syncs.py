@@ -8,7 +8,7 @@ from mdcluster.core.leader.sync import runner
 from mdcluster.core.leader.sync.job import SyncJob
 from mdcluster.core.local import _refresh_requests
 from mdcluster.core.rules import geometry
-from mdcluster.core.rules.sync import _scrubs, _trust
+from mdcluster.core.rules.sync import _scrubs, _trust, mismatches
 from tests.scenarios.planted import assert_caught
 
 _CONTENDER = SyncJob.contender.fget
@@ -34,6 +34,12 @@ BUGS = {
         "_may_have_torn_writes",
         lambda _: False,
         "trust-outlasts-repair",
+    ),
+    "a repair drops the votes that it has passed": (
+        mismatches,
+        "_moved_votes",
+        lambda *_: [],
+        "votes-outlast-repair",
     ),
     "a majority survives a resync": (
         _scrubs,

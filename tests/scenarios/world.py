@@ -103,6 +103,7 @@ class World:
         self.bits: dict[tuple[ArrayId, int], set[int]] = {}  # dirty chunks, by array and slot
         self.timing = short_timing()
         self.unreadable = {}
+        self.outvoted: dict[ArrayId, str] = {}  # the member that has all those differences
         self.differing: dict[ArrayId, set[int]] = {}  # chunks that differ without a bitmap bit
         self.crash_may_lose_bits = False  # True if a crash may lose bitmap bits
         self.confirmed_dead: set[Incarnation] = set()

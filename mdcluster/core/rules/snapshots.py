@@ -14,6 +14,7 @@ from mdcluster.core.model.cures import NODE, Hint, run_first
 from mdcluster.core.model.ids import NODES_MAX, ArrayId
 from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.rules._copies.records import trusted_number
 from mdcluster.core.rules.creation import name_conflict
 from mdcluster.core.rules.geometry import needs_sync, vacant_roles
 from mdcluster.core.rules.hints import (
@@ -40,6 +41,10 @@ def new_snapshot(
     if state.scrub and state.scrub.is_open and state.scrub.trusts(member.number):
         cause = f"{context}: an unfinished repair needs the data of {change.device}"
         return Reason(Code.BUSY, cause, wait_for_sync_hint(state))
+    if member.number == trusted_number(state):
+        cause = f"{context}: {change.device} is trusted, and the other members may be damaged"
+        repair = run_first("--action=repair", f"--trust={change.device}", state.name)
+        return Reason(Code.CONFLICT, cause, repair)
     if state.raid_disks == 2 and not force:
         cause = f"{context}: it would have no redundancy until the rejoin is complete"
         hint = Hint("add a third mirror with ", add_mirror_command(state), ", or use --force")

@@ -1,12 +1,16 @@
 """Trust and listed damage last until every member that can hold the damage is repaired."""
 
+from uuid import uuid4
+
 import pytest
 
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import Mismatch, SyncKind
 from mdcluster.core.rules._copies.reads import sync_sources
 from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules._copies.survivors import split_warning
 from mdcluster.core.rules.arrays import apply_change
+from mdcluster.core.rules.sync import mismatches
 from mdcluster.md.scrub import Scrub
 from mdcluster.status import _unfinished
 from tests.unit.members import kit
@@ -21,6 +25,8 @@ IDLE, RESUME = changes.CancelScrub(ARRAY), changes.ResumeScrub(ARRAY)
 ADD = changes.AddMember(ARRAY, kit.new_member("new", 3, -1))
 FAIL_FIRST = changes.FailMember(ARRAY, device(0), "")
 RE_ADD_FIRST = changes.ReAddMember(ARRAY, device(0), "")
+FAIL_SECOND = changes.FailMember(ARRAY, device(1), "")
+RE_ADD_SECOND = changes.ReAddMember(ARRAY, device(1), "")
 TIE, FIRST_OUTVOTED = Mismatch(0, 8, ((0,), (1,))), Mismatch(0, 8, ((1, 2), (0,)))
 
 
@@ -106,3 +112,80 @@ def test_space_that_is_added_during_a_repair_is_not_disputed(replaced):
     small = changes.SetSize(ARRAY, 4096), changes.CompleteResize(ARRAY)
     state = after(*small, TRUST, *INTERRUPT, *replaced, changes.SetSize(ARRAY, 8192))
     assert Copies(state).unrepaired == ((0, 4096),)
+
+
+def at(position_sectors):
+    return lambda state: changes.Checkpoint(ARRAY, state.sync.serial, position_sectors)
+
+
+def crash(state):
+    return changes.EndIncarnation(ARRAY, state.running[-1], lost_bits=True)
+
+
+def resynced(state):
+    dead = tuple(slot.incarnation for slot in state.slots if slot.dirty)
+    return changes.EndSync(ARRAY, state.sync.serial, dead)
+
+
+RESYNC = changes.BeginSync(ARRAY, SyncKind.BITMAP), resynced
+CRASH_REPAIR = changes.BeginSync(ARRAY, SyncKind.REPAIR, background=True)
+FULL_LIST = end(FIRST_OUTVOTED, Mismatch(1024, 4096))
+
+
+@pytest.mark.parametrize(
+    ("steps", "source"),
+    [
+        ((checkpoint,), 1),
+        ((checkpoint, at(3072), crash), 1),
+        ((checkpoint, crash, *RESYNC, CRASH_REPAIR, checkpoint, at(4096)), 1),
+        ((checkpoint, at(4096)), 0),
+        ((checkpoint, end()), 0),
+    ],
+)
+def test_a_member_stays_outvoted_until_the_rest_of_a_full_list_is_repaired(steps, source):
+    state = after(CHECK, FULL_LIST, REPAIR, *steps, count=3)
+    assert sync_sources(state) == {device(source)}
+    assert bool(state.mismatches) == bool(source)
+
+
+@pytest.mark.parametrize("steps", [(TRUST, checkpoint, IDLE), (CHECK, checkpoint)])
+def test_no_other_sync_drops_the_last_vote_before_the_rest_of_a_full_list(steps):
+    assert sync_sources(after(CHECK, FULL_LIST, *steps, count=3)) == {device(1)}
+
+
+def test_a_repair_of_two_members_keeps_the_vote_of_a_lost_third_when_it_continues():
+    lost = changes.FailMember(ARRAY, device(2), "", rewritten=True)
+    state = after(CHECK, FULL_LIST, lost, REPAIR, checkpoint, *INTERRUPT, RESUME, count=3)
+    rules = Scrub(mismatches.repair_policy(state), copies=Copies(state)).rules(SyncKind.REPAIR)
+    assert (
+        rules.choose(3000, list(zip(state.in_sync, (b"damage", b"data"), strict=True))) == b"data"
+    )
+
+
+@pytest.mark.parametrize(("found", "count", "start"), [(TIE, 2, 2048), (FIRST_OUTVOTED, 3, 0)])
+def test_the_repair_after_a_crash_unlists_only_damage_that_it_has_passed(found, count, start):
+    begun = crash, *RESYNC, CRASH_REPAIR, checkpoint, CHECK, end(found), CRASH_REPAIR
+    assert after(*begun, count=count).sync.position_sectors == start
+    assert after(*begun, at(3072), end(), count=count).mismatches == (found,) * bool(start)
+
+
+def test_the_repair_after_a_crash_unlists_a_tie_that_it_has_passed():
+    steps = CHECK, end(TIE), crash, *RESYNC, CRASH_REPAIR, checkpoint, end()
+    assert after(*steps).mismatches == ()
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [(CHECK, end(TIE)), (FAIL_SECOND, RE_ADD_SECOND, RECOVER, end())],
+    ids=["check", "left"],
+)
+def test_a_member_that_stays_trusted_is_not_split_off(steps):
+    split = changes.SplitMember(ARRAY, device(1), str(uuid4()), "backup", 1)
+    refused = apply_change(after(TRUST, *INTERRUPT, *steps), split, others=(), force=True)
+    assert f"--trust={device(1)}" in refused.why
+
+
+@pytest.mark.parametrize("number", [0, 2])
+def test_the_split_of_an_outvoted_member_has_a_warning(number):
+    state = after(CHECK, end(FIRST_OUTVOTED), count=3)
+    assert bool(split_warning(Copies(state), state.member(device(number)), "d")) == (number == 0)

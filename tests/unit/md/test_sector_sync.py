@@ -211,6 +211,43 @@ def test_a_new_members_data_is_saved_only_if_it_is_the_arrays(old, saved):
     assert (after[1], found) == ("m" + "a" * 199, saved)
 
 
+@pytest.mark.parametrize(("earlier", "saved"), [("a", 1), ("f", 0)])
+def test_damage_that_fills_a_range_does_not_make_a_trusted_disk_foreign(earlier, saved):
+    """The trusted member 7 was removed, and its disk may have been added anew."""
+    state = mirror(2, last=NEW, scrub=unfinished_repair(7, phase=ScrubPhase.TRUSTED_LEFT))
+    losses = []
+    scrub = Scrub(None, lambda *loss: losses.append(loss), Copies(state))
+    for copies in ("a" * 128, earlier * 128), ("x" * 128, "a" * 128):
+        copies_after(scrub, state, SyncKind.RECOVER, copies)
+    assert losses == [(device(1), 0, b"a" * 128 * 512)] * saved
+
+
+@pytest.mark.parametrize("kind", [SyncKind.BITMAP, SyncKind.RECOVER])
+def test_a_raid10_copies_no_outvoted_member_where_a_full_list_names_nobody(kind):
+    listed = Mismatch(0, 1, FIRST_OUTVOTED), Mismatch(8, 1 << 30)
+    state = replace(array(10, 3), layout=0x103, mismatches=listed, mismatched_sectors=1 << 30)
+    rules = Scrub(copies=Copies(state)).rules(kind)
+    assert min(state.in_sync, key=rules.rank).number == 1
+    assert not rules.permit_copy_of_first((128, 256))
+
+
+def test_trust_in_a_raid10s_neighbour_does_not_make_an_outvoted_member_the_source():
+    listed = (Mismatch(0, 1, FIRST_OUTVOTED),)
+    state = replace(array(10, 4), layout=0x103, mismatches=listed, scrub=unfinished_repair(3))
+    rules = Scrub(copies=Copies(state)).rules(SyncKind.BITMAP)
+    assert min(state.members[:3], key=rules.rank).number == 1
+
+
+def test_a_spare_gets_no_outvoted_members_data_where_a_full_list_names_nobody():
+    listed = Mismatch(0, 1, ((1, 7), (0,))), Mismatch(1, 2)
+    state = replace(mirror(3, last=NEW), mismatches=listed)
+    assert sync(state, SyncKind.RECOVER, "xx", "aa", "\0\0")[0][2] == "aa"
+
+
+def test_a_check_fills_a_bad_sector_from_the_majority():
+    assert sync(mirror(4), SyncKind.CHECK, "?", "x", "a", "a")[0] == list("axaa")
+
+
 def test_scattered_old_sectors_of_one_range_are_saved_as_one_file():
     state = replace(mirror(2, last=RETURNING), mismatches=(Mismatch(0, 5),))
     assert sync(state, SyncKind.RECOVER, "nnnnnn", "nonono") == (["n" * 6] * 2, {1: "ono"})

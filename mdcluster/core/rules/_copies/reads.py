@@ -22,10 +22,13 @@ def passed_over(copies: Copies) -> frozenset[DeviceId]:
     """Return the members that pinned reads and syncs take last, whatever their role.
 
     Both must use the same member, or a resync could undo a dead node's write that was read. md's
-    raid10 can pin reads only to its first copy, so only the administrator's trust overrules that.
+    raid10 can pin reads only to its first copy. That gives way only to the administrator's trust,
+    and to a full list of mismatches, which cannot say where an outvoted member is damaged.
     """
+    state = copies.state
     has_trust = any(one.is_trusted for one in copies)
-    return distrusted(copies) if copies.state.level == 1 or has_trust else frozenset()
+    is_list_full = any(not one.groups for one in state.mismatches)
+    return distrusted(copies) if state.level == 1 or has_trust or is_list_full else frozenset()
 
 
 def sync_sources(state: ArrayState) -> frozenset[DeviceId]:

@@ -10,7 +10,7 @@
 
 from collections.abc import Collection, Container
 
-from mdcluster.core.model.array import MemberState
+from mdcluster.core.model.array import Member, MemberState
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
@@ -80,6 +80,16 @@ def release_warning(copies: Copies) -> str:
     return (
         f"{copies.state.name} has unrepaired damage, which plain md may read and copy; assemble it "
         f"without raid device {', '.join(map(str, roles))}, or adopt and repair it"
+    )
+
+
+def split_warning(copies: Copies, member: Member, path: str) -> str:
+    """Warn that a backup from this member would have damage. A refusal would break scripts."""
+    if member.device not in distrusted(copies):
+        return ""
+    return (
+        f"{path} is outvoted or distrusted, so the snapshot may have damaged data; for a backup, "
+        f"rejoin it and repair {copies.state.name} first"
     )
 
 

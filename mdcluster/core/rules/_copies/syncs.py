@@ -58,9 +58,11 @@ class SyncRules:
     def _passed_over(self) -> frozenset[DeviceId]:
         return passed_over(self.copies) if self.copies else frozenset()
 
-    def rank(self, source: Member) -> tuple[bool, bool]:
+    def rank(self, source: Member) -> tuple[bool, bool, bool]:
         """Return the key that sorts the best source first. Equal sources stay in md's order."""
-        return not self._is_trusted(source), source.device in self._passed_over
+        is_last = source.device in self._passed_over
+        # In a raid10, trust in a neighbour can pass over all the copies of a chunk.
+        return not self._is_trusted(source), is_last, is_last and self._has_lost_a_vote(source)
 
     def _is_trusted(self, member: Member) -> bool:
         copy = self.copies.get(member.device) if self.copies else None
@@ -142,7 +144,9 @@ class SyncRules:
         # A trusted member's raid10 neighbour is no worse than its own other mirror.
         if self._passed_over and not (self.policy.trusted and self.policy.by_majority):
             sources = sorted(sources, key=lambda one: self.rank(one[0]))
-        return self._best(sector, sources, by_majority=self.policy.by_majority)
+        # A check only fills bad sectors, and must not add a copy to a minority.
+        by_majority = self.policy.by_majority or self.kind is SyncKind.CHECK
+        return self._best(sector, sources, by_majority=by_majority)
 
     def choose_for_target(
         self, sector: int, sources: Versions, target: Member, old: bytes | None
@@ -150,11 +154,13 @@ class SyncRules:
         """Return the data for a recovering member, which has `old` there.
 
         In a tie it keeps its own side, or that of the member it replaces, so that the recovery
-        gives no side a majority. An old version that no source shares may be outdated.
+        gives no side a majority. An old version that no source shares may be outdated. A source
+        that is outvoted elsewhere loses the tie, since a full list does not name all its damage.
         """
         if self.equalizes or not ranges.overlaps(self._voted, sector, sector + 1):
             return self.choose(sector, sources)
         ordered = sorted(sources, key=lambda one: (one[0].role != target.role, one[1] != old))
+        ordered.sort(key=lambda one: one[1] != old and self._has_lost_a_vote(one[0]))
         return self._best(sector, ordered, by_majority=True)
 
     def _best(self, sector: int, sources: Versions, *, by_majority: bool) -> bytes | None:
@@ -167,6 +173,10 @@ class SyncRules:
         best = trusted or sound or every
         # Among equally common versions, `max` returns the first.
         return max(best, key=lambda x: (best.count(x), every.count(x))) if by_majority else best[0]
+
+    def _has_lost_a_vote(self, member: Member) -> bool:
+        copy = self.copies.get(member.device) if self.copies else None
+        return copy is not None and bool(copy.outvoted)
 
     def _is_outvoted(self, member: Member, sector: int) -> bool:
         copy = self.copies.get(member.device) if self.copies else None

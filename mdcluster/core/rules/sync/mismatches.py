@@ -3,14 +3,17 @@
 An entry stays until a check or repair has passed it with all the members concerned. The list is
 bounded but always covers every difference: once it is full, its last entry grows,
 and no longer says which members agree.
+
+A *vote* is an entry in which a majority agrees. Votes also stand for the damage in that last entry.
+So if a sync passes the last vote against a member first, that vote moves to the entry's end.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
 from mdcluster.core.model import ranges
-from mdcluster.core.model.array import ArrayState, Mismatch, RepairPolicy, SyncKind
+from mdcluster.core.model.array import ActiveSync, ArrayState, Mismatch, RepairPolicy, SyncKind
 from mdcluster.core.rules import geometry
 
 MISMATCHES_FEATURE_LEVEL: Final = 6
@@ -43,17 +46,54 @@ def advance(state: ArrayState, position_sectors: int, found: Iterable[Mismatch])
     sync = state.sync
     if sync is None or sync.span or sync.kind not in (SyncKind.CHECK, SyncKind.REPAIR):
         return state
-    if sync.background and position_sectors < geometry.sync_end_sectors(state):
-        return state  # The list decides which member is read, until the copies are equal again.
     ahead = _within(state.mismatches, _passed_sectors(state, position_sectors), _ALL_SECTORS)
     if sync.kind is SyncKind.REPAIR:
-        # An entry behind the repair was kept for an absent member, which may have returned since.
-        behind_sectors = 0 if sync.background else _passed_sectors(state, sync.position_sectors)
-        found = _within(state.mismatches, 0, behind_sectors)
+        found = _kept_behind_repair(state, sync, position_sectors)
     else:
         found = [_with_former_votes(state, one) for one in found]
-    listed = dict.fromkeys((*found, *ahead, *_of_absent_members(state)))
-    return replace(state, mismatches=merged(listed))
+        state = _rewind_crash_repair(state, _deciding(found))
+    listed = list(dict.fromkeys((*found, *ahead, *_of_absent_members(state))))
+    return replace(state, mismatches=merged((*listed, *_moved_votes(state, listed, ahead))))
+
+
+def _votes(entries: Iterable[Mismatch]) -> list[Mismatch]:
+    return [x for x in entries if any(len(group) < len(x.groups[0]) for group in x.groups)]
+
+
+def _deciding(entries: Sequence[Mismatch]) -> list[Mismatch]:
+    """Return the entries that decide which member is read and copied (`_copies/reads.py`)."""
+    votes = _votes(entries)
+    return [*votes, *(one for one in entries if not one.groups)] if votes else []
+
+
+def _moved_votes(
+    state: ArrayState, listed: Sequence[Mismatch], ahead: Sequence[Mismatch]
+) -> list[Mismatch]:
+    end = max((one.hi_sectors for one in ahead if not one.groups), default=0)
+    passed = {one.groups for one in _votes(state.mismatches)} - {one.groups for one in listed}
+    return [Mismatch(end - 1, end, groups) for groups in sorted(passed)] if end else []
+
+
+def _kept_behind_repair(
+    state: ArrayState, sync: ActiveSync, position_sectors: int
+) -> tuple[Mismatch, ...]:
+    """An entry that was behind the repair already is unrepaired: a check has found it since, or it
+    was kept for an absent member. The repair after a crash also keeps the deciding entries until
+    its end, because reads must stay with one member until the copies are equal again."""
+    deciding = _deciding(state.mismatches) if sync.background else []
+    others = (one for one in state.mismatches if one not in deciding)
+    unrepaired = _within(others, 0, _passed_sectors(state, sync.position_sectors))
+    if position_sectors >= geometry.sync_end_sectors(state):
+        return unrepaired
+    return *unrepaired, *_within(deciding, 0, _passed_sectors(state, position_sectors))
+
+
+def _rewind_crash_repair(state: ArrayState, deciding: Sequence[Mismatch]) -> ArrayState:
+    """The repair after a crash unlists these entries at its end, so it has to pass them."""
+    if state.repair_sectors is None or not deciding:
+        return state
+    first = min(geometry.sync_positions_of(state, (x.lo_sectors, x.hi_sectors)) for x in deciding)
+    return replace(state, repair_sectors=min(state.repair_sectors, first[0]))
 
 
 def _with_former_votes(state: ArrayState, found: Mismatch) -> Mismatch:
