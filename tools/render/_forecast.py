@@ -9,7 +9,7 @@ from mdcluster.tools.output import one_line
 
 _CORNER: Final = "if this is lost"
 _GAP: Final = "   "
-_WIDTH_IN_A_PIPE: Final = 100
+_WIDTH_IN_A_PIPE: Final = 120
 
 
 def what_if_text(data: WhatIfData, width: int = 0) -> str:
