@@ -7,8 +7,10 @@ program itself sees a second service. Guests share no files, so there the walk s
 import time
 
 from mdcluster.control.verbs import Verb
+from mdcluster.status._forecast.situations import FEATURE_LEVEL as FORECAST_LEVEL
 from tests.walk import faults
 from tests.walk.admin import DONE
+from tests.walk.forecasts import Forecast
 from tests.walk.report import Violation
 from tests.walk.settle import has_leases
 
@@ -37,10 +39,14 @@ class Episode:
         rng, topology = self._rng, self._nodes.topology
         self._insist(Verb.FAILOVER)
         use(owner := self._until("one node serves", self._sole_owner))
-        if len(topology.voters) + topology.witness > 2:
+        has_spare_vote = len(topology.voters) + topology.witness > 2
+        status = self._until("a status", lambda: self._admin.status(owner))
+        if status.feature_level >= FORECAST_LEVEL and rng.random() < 0.7:
+            self._kill_as_forecast(owner, has_spare_vote)
+        elif has_spare_vote:
             rng.choice((self._nodes.kill, self._nodes.terminate))(owner)
             self._until("a survivor serves", lambda: self._sole_owner() not in ("", owner))
-            self._end_faults()
+        self._end_faults()
         for verb in rng.sample(STEPS, len(STEPS)):
             self._step(verb)
         for node in topology.voters:
@@ -50,6 +56,16 @@ class Episode:
         use(self._until("in the end one node serves", self._sole_owner))
         self._until("the failover is removed", self._removed)
         self._require_none("the removal")
+
+    def _kill_as_forecast(self, owner, has_spare_vote):
+        standbys = [node for node in self._nodes.topology.voters if node != owner]
+        drained = [node for node in standbys if self._rng.random() < 0.3]
+        for node in drained:
+            self._insist(Verb.DRAIN, node=node)
+        forecast = Forecast(self._walk, self._array, owner, self._until)
+        if self._sole_owner() == owner:
+            self._nodes.kill(owner)
+            forecast.compare(self._serving, can_survive=has_spare_vote and drained != standbys)
 
     def _step(self, verb):
         rng, command = self._rng, self._send(verb)

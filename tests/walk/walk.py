@@ -183,7 +183,7 @@ class Walk(ExitStack):
         if rng.random() < 0.04:
             image = rng.choice(array.images)
             lines = (f"-D {array.name}", "--mdstat", "--why", "--cluster --test", "-Ds --json")
-            line = rng.choice((*lines, "--doctor", f"-X {image}", f"-E {image}"))
+            line = rng.choice((*lines, "--doctor", "--what-if", f"-X {image}", f"-E {image}"))
             self.admin.mdcadm(node, *line.split())
 
     def _run_move(self, array, move, rng, with_fault):
