@@ -4,6 +4,7 @@ Each test prints the client's longest wait, which includes PostgreSQL's own stop
 Run `TestWatchdog` under QEMU, because User-Mode Linux logs a warning whenever softdog resets it.
 """
 
+import json
 import time
 from contextlib import contextmanager
 
@@ -52,6 +53,23 @@ def committing(hosts, fault):
     print(f"TAKEOVER {hosts.fencing}, {fault}: {client.longest_pause_s():.1f} s")
     hosts.until_healthy()
     client.verify()
+
+
+def forecast_without(hosts, owner):
+    """Return the outcome for the array, once the facts are known. Any note is printed."""
+
+    def ask():
+        command = f"mdcadm --what-if {owner.name} --json"
+        document = json.loads(hosts.other(owner).run(command, check=False).out or "{}")
+        print(*(note["reason"] for note in document.get("notes", ())), sep="\n")
+        return [row["outcomes"][0] for row in document.get("rows", ()) if row["kind"] == "host"]
+
+    hosts.until(lambda: any(one["verdict"] != "unknown" for one in ask()), "a forecast", LIMIT_S)
+    return ask()[0]
+
+
+def is_owner(hosts, guest):
+    return hosts.status(guest.name).failovers[0].owner == guest.name
 
 
 class TestDailyWork:
@@ -133,7 +151,13 @@ class HostLosses:
         owner, other = hosts.roles()
         hosts.make_writer(owner)
         with committing(hosts, "power cut") as client:
+            forecast = forecast_without(hosts, owner)
+            assert (forecast["verdict"], forecast["nodes"]) == ("moves", [other.name]), forecast
+            began_s = time.monotonic()
             owner.power_cut()
+            hosts.until(lambda: is_owner(hosts, other), "the successor begins to start", LIMIT_S)
+            took_s = time.monotonic() - began_s
+            print(f"FORECAST {hosts.fencing}: {forecast['time_ms']} ms, real: {took_s:.1f} s")
             client.until_served(by=other)
 
     def test_loss_of_the_owners_site(self, hosts):
