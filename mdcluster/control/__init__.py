@@ -11,21 +11,25 @@ __all__ = [
     "Code", "ConnectionLostError", "ContinueWithoutArgs", "ControlError", "CreateArgs", "Cure",
     "DaemonSilentError", "Diagnostics", "DiagnosticsArgs", "DryRunData", "EraseArgs", "EventLine",
     "EventsArgs", "ExclusiveArgs", "FailoverArgs", "FailoverInfo", "FailoverMoveArgs",
-    "FailureInfo", "Finding", "GrowArgs", "Health", "HistoryArgs", "HistoryData", "HistoryEntry",
-    "LayerInfo", "LinkInfo", "ManageArgs", "ManageResult", "MappedInfo", "MdstatArray",
-    "MdstatData", "MemberArgs", "MemberCounters", "MemberInfo", "MemberIoData", "MemberPaths",
-    "MemberStateName", "MemberStep", "MismatchInfo", "MonitorsArgs", "NoArgs", "NoDaemonError",
-    "NodeArgs", "NodeCounters", "NodeInfo", "NodePlan", "NodeRole", "PowerStatus", "ProtocolError",
-    "QuorumInfo", "RefusalCount", "RefusedError", "RejoinArgs", "ReleaseArgs", "ReloadArgs",
-    "ReplaceArgs", "Reply", "ReplyState", "ResolveForkArgs", "Scope", "SectorRange",
-    "ServiceFailure", "Setting", "Severity", "ShutdownArgs", "SiteInfo", "SnapshotInfo",
-    "SplitArgs", "StartResult", "StopArgs", "StorageTestArgs", "SyncActionName", "SyncBudgetArgs",
-    "SyncBudgetInfo", "SyncInfo", "SyncKindName", "SyncSpeedArgs", "SyncState", "Topic",
-    "UnfinishedInfo", "UnfinishedState", "Verb", "VolumeInfo", "WaitInfo", "WaitResult", "WhyData",
+    "FailureInfo", "Finding", "ForecastStatus", "GrowArgs", "Health", "HistoryArgs", "HistoryData",
+    "HistoryEntry", "LayerInfo", "LinkInfo", "LossRow", "ManageArgs", "ManageResult", "MappedInfo",
+    "MdstatArray", "MdstatData", "MemberArgs", "MemberCounters", "MemberInfo", "MemberIoData",
+    "MemberPaths", "MemberStateName", "MemberStep", "MismatchInfo", "MonitorsArgs", "NoArgs",
+    "NoDaemonError", "NodeArgs", "NodeCounters", "NodeInfo", "NodePlan", "NodeRole", "Note",
+    "OutcomeInfo", "PowerStatus", "ProtocolError", "QuorumInfo", "RefusalCount", "RefusedError",
+    "RejoinArgs", "ReleaseArgs", "ReloadArgs", "ReplaceArgs", "Reply", "ReplyState",
+    "ResolveForkArgs", "Scope", "SectorRange", "ServiceFailure", "Setting", "Severity",
+    "ShutdownArgs", "SiteInfo", "SnapshotInfo", "SplitArgs", "StartResult", "StopArgs",
+    "StorageTestArgs", "SyncActionName", "SyncBudgetArgs", "SyncBudgetInfo", "SyncInfo",
+    "SyncKindName", "SyncSpeedArgs", "SyncState", "Topic", "UnfinishedInfo", "UnfinishedState",
+    "Verb", "VolumeInfo", "WaitInfo", "WaitResult", "WhatIfArgs", "WhatIfData", "WhyData",
     "WitnessInfo", "socket_path",
 ]  # fmt: skip
 
-_MODULES = "client errors verbs protocol arrays status dry_run history checkup member_io _failover"
+_MODULES = (
+    "client errors verbs protocol arrays status dry_run history checkup member_io _failover "
+    "_forecast"
+)
 
 if TYPE_CHECKING:
     from mdcluster.control._failover import (
@@ -35,6 +39,7 @@ if TYPE_CHECKING:
         ServiceFailure,
         VolumeInfo,
     )
+    from mdcluster.control._forecast import ForecastStatus, LossRow, Note, OutcomeInfo, WhatIfData
     from mdcluster.control.arrays import *
     from mdcluster.control.checkup import (
         Checkup,

@@ -72,7 +72,7 @@ class SyncBudgetInfo(NamedTuple):
     parallel: bool = False  # True if arrays that share a disk sync at the same time
 
 
-@tuple_length(24)
+@tuple_length(25)
 class ClusterStatus(NamedTuple):
     """The cluster as this node sees it. `writer` is '' while no writer is known."""
 
