@@ -46,9 +46,11 @@ class FactFinder:
         self._live, self._node, self._effects, self._link = live, core.node, effects, agent_link
         self._registry, self._view = core.disks.registry, ViewCache(core.node, core.runtime)
         versions = core.node.stable_state.version_on_members
-        check = MemberCheck(core.disks, versions, effects.reservations)
+        self._member_check = check = MemberCheck(core.disks, versions, effects.reservations)
         self._members = PeriodicCheck(
-            self._member_ids, lambda _: check.defects(self._arrays()), lambda _: _SHORT_PERIOD_MS
+            self._member_ids,
+            lambda _: check.defects(self._arrays(), self._moving_arrays()),
+            lambda _: _SHORT_PERIOD_MS,
         )
         self._methods = PeriodicCheck(self._settings, self._fence_methods)
         self._starts = PeriodicCheck(
@@ -67,6 +69,7 @@ class FactFinder:
             check.close()
 
     async def renew(self, wait_s: float) -> None:
+        self._member_check.forget_proofs(self._moving_arrays())
         runs = [check.start() for check in self._checks]
         runs.append(power := asyncio.create_task(self._await_power_states()))
         try:
@@ -116,10 +119,12 @@ class FactFinder:
 
     # --- members ---------------------------------------------------------------------------
 
+    def _moving_arrays(self) -> list[ArrayId]:
+        return [x for group in self._node.stable_state.cluster.failovers for x in group.arrays]
+
     def _arrays(self) -> list[ArrayState]:
         """Return the arrays that this node may have to start, or on which it may have to fence."""
-        stable_state = self._node.stable_state
-        moving = (array for group in stable_state.cluster.failovers for array in group.arrays)
+        stable_state, moving = self._node.stable_state, self._moving_arrays()
         arrays = map(ArrayId, stable_state.entries) if self._effects.reservations else moving
         return [state for state in map(stable_state.array, arrays) if state and state.running]
 

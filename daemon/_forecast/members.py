@@ -4,11 +4,13 @@ It reads only the known paths of members, unless a disk has come or gone or a de
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
+from mdcluster.blockdev import read_attribute, sysfs_dir
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId
+from mdcluster.core.rules._copies.twins import Answer
 from mdcluster.core.rules._failover import clipped
 from mdcluster.core.rules._forecast.facts import Flaw, MemberDefect
 from mdcluster.core.rules.old_copies import min_current_version
@@ -20,6 +22,10 @@ from mdcluster.write_gate import boottime_ms
 
 _PROOF_VALID_MS: Final = 600_000
 """How long a disk counts as the member once its owner has marked it. Each mark is a write."""
+_FAILOVER_PROOF_VALID_MS: Final = 50_000
+"""A clone can get the member's device number, and a takeover asks for a new mark in any case."""
+_PARALLEL_MARKS: Final = 4
+"""The rest of the calls that `Membership` allows stays free for the starts of arrays."""
 
 
 class MemberCheck:
@@ -31,9 +37,19 @@ class MemberCheck:
     ) -> None:
         self._disks, self._registry = disks, disks.registry
         self._version_on_members, self._reservations = version_on_members, reservations
-        self._proofs_ms: dict[tuple[DeviceId, object], int] = {}  # by device and disk identity
+        self._proofs_ms: dict[tuple[ArrayId | None, DeviceId, object], int] = {}  # by disk identity
+        self._marks = asyncio.Semaphore(_PARALLEL_MARKS)
 
-    async def defects(self, arrays: Iterable[ArrayState]) -> tuple[MemberDefect, ...]:
+    def forget_proofs(self, arrays: Collection[ArrayId], age_ms: int = 0) -> None:
+        """Have the next check ask again for those of the arrays' marks that have this age."""
+        since_ms, proofs = boottime_ms() - age_ms, self._proofs_ms.items()
+        self._proofs_ms = {key: ms for key, ms in proofs if key[0] not in arrays or ms > since_ms}
+
+    async def defects(
+        self, arrays: Iterable[ArrayState], moving: Collection[ArrayId]
+    ) -> tuple[MemberDefect, ...]:
+        """`moving` has the arrays of the failovers."""
+        self.forget_proofs(moving, _FAILOVER_PROOF_VALID_MS)
         members = {m.device: (state, m) for state in arrays for m in state.writable}
         if not members:
             return ()
@@ -46,11 +62,17 @@ class MemberCheck:
         await self._registry.scan_if_disks_changed()
         scans = await self._read(unopened)
         lost = {x for x in unopened if x not in scans or scans[x].device != x}
-        if doubtful := lost | (self._registry.twins.keys() & members.keys()):
+        if doubtful := lost | (members.keys() & {*self._registry.twins, *self._registry.absent}):
             await self._registry.scan(only=doubtful)
             scans |= await self._read(doubtful & unopened)
         found = [_defect(*members[x], scans.get(x), least[x]) for x in sorted(unopened)]
         defects = {one.device: one for one in found if one}
+        for device in (unopened & self._registry.absent) - defects.keys():
+            why = "another device, such as a logical volume, uses it there; see lsblk"
+            defects[device] = MemberDefect(device, Flaw.UNREACHABLE, why)
+        others = {x: seen.path for x, seen in scans.items() if x not in defects}
+        for device in await asyncio.to_thread(_read_only, others):
+            defects[device] = MemberDefect(device, Flaw.READ_ONLY, "see blockdev --getro")
         for device in self._registry.twins.keys() & members.keys():
             paths = " and ".join(self._registry.twins[device])
             defects[device] = MemberDefect(device, Flaw.TWIN, clipped(f"{paths} have one UUID"))
@@ -70,15 +92,20 @@ class MemberCheck:
         now_ms = boottime_ms()
         proofs = self._proofs_ms.items()
         self._proofs_ms = {key: ms for key, ms in proofs if now_ms - ms < _PROOF_VALID_MS}
-        new = {x: seen for x, seen in scans.items() if (x, seen.identity) not in self._proofs_ms}
-        answers = await asyncio.gather(*map(self._disks.ask_owners, new.values()))
+        keys = {device: (seen.array, device, seen.identity) for device, seen in scans.items()}
+        new = {x: seen for x, seen in scans.items() if keys[x] not in self._proofs_ms}
+        answers = await asyncio.gather(*map(self._ask_owners, new.values()))
         clones = []
         for (device, seen), answer in zip(new.items(), answers, strict=True):
             if seen.path in answer.clones:
                 clones.append(device)
             elif not answer.is_missing:
-                self._proofs_ms[device, seen.identity] = now_ms
+                self._proofs_ms[keys[device]] = now_ms
         return clones
+
+    async def _ask_owners(self, seen: DeviceScan) -> Answer:
+        async with self._marks:
+            return await self._disks.ask_owners(seen)
 
     async def _unreservable(self, devices: list[DeviceId]) -> list[MemberDefect]:
         if (reservations := self._reservations) is None:
@@ -91,6 +118,11 @@ class MemberCheck:
             found += [MemberDefect(device, Flaw.UNRESERVABLE, clipped(why))] if why else []
             await asyncio.sleep(0)  # A thousand look-ups in a row would delay heartbeats.
         return found
+
+
+def _read_only(paths: dict[DeviceId, str]) -> list[DeviceId]:
+    folders = ((device, sysfs_dir(path)) for device, path in paths.items())
+    return [device for device, folder in folders if folder and read_attribute(folder, "ro") == "1"]
 
 
 def _defect(

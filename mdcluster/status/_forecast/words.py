@@ -32,6 +32,7 @@ _FLAW_TEXTS: Final = {
     Flaw.UNREACHABLE: ("{node} cannot read {disks}", "you map {it} to {node}, or repair the path"),
     Flaw.TWIN: ("{node} sees a clone beside {disks}", "you unmap or import the clone"),
     Flaw.OLD_COPY: ("{node} sees a clone in place of {disks}", "you map the same LUNs to {node}"),
+    Flaw.READ_ONLY: ("{node} cannot write to {disks}", "you map {it} to {node} as writable"),
     Flaw.UNRESERVABLE: ("{node} cannot reserve {disks}", "that is fixed; see mdcadm --doctor"),
 }
 

@@ -112,6 +112,7 @@ def test_a_move_names_the_copy_that_it_costs():
     [
         (lacking(A, B), Obstacle.UNUSABLE_COPY),
         (lacking(A, flaw=Flaw.TWIN), Obstacle.UNUSABLE_COPY),
+        (lacking(A, flaw=Flaw.READ_ONLY), Obstacle.UNUSABLE_COPY),
         (lacking(A, flaw=Flaw.OLD_COPY), Obstacle.UNUSABLE_COPY),
         (replace(SOUND, agent_problem="it does not run"), Obstacle.UNFIT),
         (replace(SOUND, failing=(model.Unfitness(ARRAY, "no such unit"),)), Obstacle.UNFIT),

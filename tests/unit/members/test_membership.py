@@ -12,9 +12,12 @@ from mdcluster.core.model.changes import DeviceClaim, FailMember, RemoveMember, 
 from mdcluster.core.rules._copies.erasing import at_path_only
 from mdcluster.core.rules._copies.twins import Clone, Original
 from mdcluster.core.rules._copies.verdicts import OnlyClone, Unreachable
+from mdcluster.core.rules._forecast.facts import Flaw
+from mdcluster.daemon._forecast import members as member_check
 from mdcluster.errors import MdclusterError
 from mdcluster.members._disks import membership
 from mdcluster.members._marks import shows_mark, write_mark
+from mdcluster.members.discovery import device_scan
 from mdcluster.members.discovery.device_scan import scan_device
 from mdcluster.members.slots import area_layout
 from tests.unit.members import kit
@@ -219,3 +222,52 @@ async def test_an_owner_whose_storage_hangs_is_not_awaited_for_each_member(pair,
     waits_ms[:] = [3_600_000]
     await pair.writer.members.probe(pair.state, kit.device(1))
     assert len(waits_ms) == 2
+
+
+def background_check(pair):
+    """Return the forecast's check on the writer, and a function that returns the flaws found."""
+
+    async def flaws():
+        return [one.flaw for one in await check.defects([pair.state], [ARRAY])]
+
+    version = pair.owner.entries[ARRAY].version
+    check = member_check.MemberCheck(pair.writer.members, lambda _: version, None)
+    pair.clone.unlink()
+    return check, flaws
+
+
+@pytest.mark.parametrize("is_asked", [False, True])
+async def test_the_forecast_finds_a_clone_with_the_members_device_number(
+    pair, monkeypatch, is_asked
+):
+    check, flaws = background_check(pair)
+    pair.restore_path()
+    assert await flaws() == []
+    # The owner's marks now go to another disk, as after the LUN was mapped to a snapshot.
+    monkeypatch.setattr(membership, "shows_mark", lambda path, _: path != str(pair.member))
+    assert await flaws() == []
+    if is_asked:
+        check.forget_proofs([ARRAY])
+    else:
+        later_ms = member_check.boottime_ms() + 60_000
+        monkeypatch.setattr(member_check, "boottime_ms", lambda: later_ms)
+    assert await flaws() == [Flaw.OLD_COPY]
+
+
+async def test_the_forecast_finds_a_readable_member_that_a_start_could_not_use(pair, monkeypatch):
+    _, flaws = background_check(pair)
+    pair.restore_path()
+    assert await flaws() == []
+    with monkeypatch.context() as patch:
+        (pair.dev.parent / "ro").write_text("1\n")
+        patch.setattr(member_check, "sysfs_dir", {str(pair.member): pair.dev.parent}.get)
+        assert await flaws() == [Flaw.READ_ONLY]
+
+    def without_member(*args):  # Device mapper has taken the disk.
+        return tuple(x for x in device_scan.candidate_paths(*args) if x != str(pair.member))
+
+    with monkeypatch.context() as patch:
+        patch.setattr("mdcluster.members.discovery.registry.candidate_paths", without_member)
+        assert (await pair.writer.members.prepare([DeviceClaim(DEVICE, "", b"")])).missing
+        assert await flaws() == [Flaw.UNREACHABLE]
+    assert await flaws() == []

@@ -45,8 +45,9 @@ def start_refusal(
 ) -> Cause | None:
     """Return why the node could not start the array, not even degraded. `peers` are connected."""
     devices = devices_left(state, gone)
-    if twins := index.defects(node, devices, Flaw.TWIN):
-        return _cause(node, twins)
+    for flaw in (Flaw.TWIN, Flaw.READ_ONLY):
+        if fatal := index.defects(node, devices, flaw):
+            return _cause(node, fatal)
     if clones := index.defects(node, devices, Flaw.OLD_COPY):
         seen = {Incarnation(index.ids[x], ""): _view(index, x, devices) for x in peers}
         if Incarnation(index.ids[node], "") in misplaced_nodes(seen, _CURRENT):

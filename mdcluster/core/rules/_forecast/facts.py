@@ -20,6 +20,7 @@ class Flaw(StrEnum):
     UNREACHABLE = "unreachable"
     TWIN = "twin"  # a second disk has the member's identity, so the node cannot start the array
     OLD_COPY = "old_copy"  # the node sees a clone in place of the member
+    READ_ONLY = "read_only"  # the node finds the member, so its start fails instead of omitting it
     UNRESERVABLE = "unreservable"  # the node can use the member, but cannot preempt a key on it
 
 
