@@ -9,6 +9,7 @@ turn, so that each power switch gets about one query per `TURN_MS` from the whol
 
 import asyncio
 import logging
+import random
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 
@@ -26,8 +27,10 @@ RECHECK_OFF_MS = 30_000
 RETRY_FAILED_MS = 600_000
 """Failures are retried rarely, because failed logins can lock a power switch's account."""
 TURN_MS = 90_000
-_FIRST_RETRY_MS = 5_000
-"""The first failure may only be due to another node's session on the power switch."""
+_RECHECK_MIN_MS = 5_000
+_EARLY_RETRIES_MS = (8_000, 16_000, 120_000)
+"""The first failures may only be due to another node's session on the power switch, or to its
+restart. Each wait is shortened by up to half, so that nodes which started together fall apart."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +40,8 @@ class _StatusResult:
     term: int
     proven_wrong: bool = False  # The agent reported a connected node as off twice.
     summary: str = ""
-    is_repeated: bool = False  # The query before had the same result.
+    repeats: int = 0  # how many queries before this one had the same result
+    retry_ms: int = RETRY_FAILED_MS
 
 
 class AgentMonitor:
@@ -86,7 +90,7 @@ class AgentMonitor:
 
     async def recheck_failures(self) -> None:
         """Have `run` repeat the failed queries, and wait until each node has a result."""
-        since_ms = self._clock_ms() - _FIRST_RETRY_MS
+        since_ms = self._clock_ms() - _RECHECK_MIN_MS
         failed = {x for x, one in self.results.items() if one.code != STATUS_ON}
         self._due |= {name for name in failed if self.results[name].at_ms <= since_ms}
         while self.is_untried or self._due.intersection(self._connected_nodes()):  # noqa: ASYNC110
@@ -96,8 +100,7 @@ class AgentMonitor:
         age_ms = self._clock_ms() - last.at_ms
         if last.code == STATUS_OFF and not last.proven_wrong:
             return age_ms >= RECHECK_OFF_MS or last.term != self._term()
-        retry_ms = RETRY_FAILED_MS if last.is_repeated else _FIRST_RETRY_MS
-        return last.code != STATUS_ON and age_ms >= retry_ms
+        return last.code != STATUS_ON and age_ms >= last.retry_ms
 
     async def _check_node(self, name: str, last: _StatusResult | None) -> None:
         status = await self._query_status(name)
@@ -112,11 +115,11 @@ class AgentMonitor:
         if status.code != STATUS_ON and last is not None:
             twice = last.code == status.code == STATUS_OFF
             wrong = last.proven_wrong or (twice and now_ms - last.at_ms >= RECHECK_OFF_MS)
-        is_repeated = last is not None and last.code == status.code
+        repeats = last.repeats + 1 if last and last.code == status.code else 0
         self.results[name] = _StatusResult(
-            status.code, now_ms, self._term(), wrong, status.summary, is_repeated
+            status.code, now_ms, self._term(), wrong, status.summary, repeats, _retry_ms(repeats)
         )
-        if last and not is_repeated and status.code not in (STATUS_ON, STATUS_OFF):
+        if last and not repeats and status.code not in (STATUS_ON, STATUS_OFF):
             # The agent itself may be broken.
             self._due |= {x for x, one in self.results.items() if one.code == STATUS_ON}
 
@@ -133,3 +136,9 @@ class AgentMonitor:
 
     def forget(self, name: str) -> None:
         self.results.pop(name, None)
+
+
+def _retry_ms(repeats: int) -> int:
+    if repeats >= len(_EARLY_RETRIES_MS):
+        return RETRY_FAILED_MS
+    return round(_EARLY_RETRIES_MS[repeats] * random.uniform(0.5, 1))

@@ -179,7 +179,21 @@ async def test_a_fence_device_that_is_down_is_asked_rarely_and_logged_once(caplo
     for _ in range(3600):
         clock.now_ms += 1000
         await watching.check()
-    assert (len(runs), caplog.text.count("no route")) == (7, 1)
+    assert (len(runs), caplog.text.count("no route")) == (9, 1)
+
+
+async def test_a_restart_of_a_fence_device_is_not_held_against_it_for_long():
+    clock = Clock()
+    back_ms = clock.now_ms + 60_000
+
+    async def status(_name):
+        return program.RunResult(int(clock.now_ms < back_ms), "")
+
+    watching = monitor.AgentMonitor(status, lambda: {"c"}, term=lambda: 1, clock_ms=clock)
+    for _ in range(150):
+        clock.now_ms += 1000
+        await watching.check()
+    assert watching.results["c"].code == monitor.STATUS_ON
 
 
 async def test_working_devices_are_asked_in_turn_and_all_at_once_after_a_failure():
