@@ -1,6 +1,5 @@
 """The check that this host can run a group, and that nothing else starts its parts."""
 
-import asyncio
 import os
 import re
 from collections.abc import AsyncIterator, Iterator, Sequence
@@ -17,9 +16,11 @@ from mdcluster.daemon._failover.layer_check import layer_problems
 from mdcluster.daemon._failover.names import mount_unit_name, spec_problems
 from mdcluster.daemon._failover.part import PartError
 from mdcluster.daemon._failover.records import MAPPER, Hazard, HostSetup, Spec, Volume
+from mdcluster.workers import IoTimeoutError
 
 _STARTERS: Final = ("WantedBy", "RequiredBy", "BoundBy", "UpheldBy", "TriggeredBy")
 _BOOT_TARGETS: Final = {"default.target", "multi-user.target", "graphical.target", "basic.target"}
+_FILES_DEADLINE_MS: Final = 20_000
 
 
 async def host_problems(
@@ -28,16 +29,22 @@ async def host_problems(
     """Return each problem with its next step. `running` has the groups that run on this host."""
     if found := [*spec_problems(spec, setup)]:
         return found
+
+    async def in_thread(problems: Iterator[str]) -> list[str]:
+        return await host.check_threads.run(spec.name, _FILES_DEADLINE_MS, lambda: [*problems])
+
     try:
-        found += await asyncio.to_thread(lambda: [*_file_problems(host, setup, spec)])
+        found += await in_thread(_file_problems(host, setup, spec))
         if spec.address and not setup.is_embedded:
-            found += await asyncio.to_thread(lambda: [*_address_problems(host, spec, running)])
+            found += await in_thread(_address_problems(host, spec, running))
         is_running = any(one.name == spec.name for one in running)
         found += [text async for text in layer_problems(host, setup, spec, is_running=is_running)]
         if setup.has_systemd:
             found += [text async for text in _systemd_problems(host, setup, spec)]
     except (systemd.SystemdError, OSError) as error:
         found.append(f"the check has failed: {error}; try again")
+    except IoTimeoutError:
+        found.append("the check hangs on a mount point or program; see the kernel log")
     return found
 
 

@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from mdcluster._mounts import mounts_of
@@ -11,6 +11,7 @@ from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.network import Network
 from mdcluster.daemon._failover.records import MAPPER, HostSetup, Mailbox, Spec
 from mdcluster.devnames import kernel_names
+from mdcluster.workers import Workers
 
 
 def array_device(root: Path, array: str) -> str:
@@ -31,6 +32,8 @@ class Host:
     kill: Callable[[int, int], None]
     now_ms: Callable[[], int]
     reset_later: Callable[[], None]
+    # Checks repeat, so those that hang would use up asyncio's few threads, which a stop needs.
+    check_threads: Workers = field(default_factory=Workers)
 
     def lease_left_ms(self) -> int:
         return self.mailbox.lease_ms() - self.now_ms()

@@ -1,6 +1,7 @@
 """The forecast's table, its health problems and alerts, and its background checks."""
 
 import asyncio
+import threading
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -18,6 +19,7 @@ from mdcluster.core.rules._forecast.facts import (
 )
 from mdcluster.core.rules._forecast.forecast import forecast
 from mdcluster.core.timing import Timing
+from mdcluster.daemon._failover import check
 from mdcluster.daemon._failover.check import host_problems
 from mdcluster.daemon._failover.records import Hazard
 from mdcluster.daemon._forecast.periodic import PeriodicCheck
@@ -157,3 +159,21 @@ async def test_a_start_at_boot_is_a_hazard_but_a_missing_unit_is_fatal(tmp_path)
     fake.units["db.service"]["LoadState"] = "not-found"
     found = await host_problems(fake.host, SYSTEMD, SPEC, [])
     assert [isinstance(text, Hazard) for text in found] == [True, False]
+
+
+async def test_repeated_checks_of_a_hanging_mount_point_take_one_thread(tmp_path, monkeypatch):
+    fake, gate, calls = FakeHost(tmp_path), threading.Event(), []
+
+    def hang(*_):
+        calls.append(gate)
+        gate.wait()
+        yield from ()
+
+    monkeypatch.setattr(check, "_file_problems", hang)
+    monkeypatch.setattr(check, "_FILES_DEADLINE_MS", 1)
+    for _ in range(40):
+        (problem,) = await host_problems(fake.host, SYSTEMD, SPEC, [])
+        assert "hangs" in problem
+    gate.set()
+    await fake.host.check_threads.wait_idle()
+    assert len(calls) == 1
