@@ -48,6 +48,12 @@ def test_a_standby_reports_each_hidden_defect_and_a_move_heeds_it(tmp_path):
         assert_stays("service-b is not an executable file")
         forced = mdcadm(cluster, "a", "--drain", "a", "--force", "--dry-run")
         assert forced.returncode == 0 and "r could not start on another node" in forced.stdout
+        cluster.command("--failover-suspend", "r")
+        mdcadm(cluster, "a", "--drain", "a")
+        resumed = mdcadm(cluster, "a", "--failover-resume", "r", "--dry-run")
+        assert resumed.returncode == 0 and "r could not start on another" in resumed.stdout, resumed
+        cluster.command("--undrain", "a")
+        cluster.command("--failover-resume", "r")
 
         (tmp_path / "service-b").chmod(0o755)
         assert "warning" not in cluster.command("--failover-move", "r", "b")

@@ -23,6 +23,7 @@ from mdcluster.daemon._failover import check
 from mdcluster.daemon._failover.check import host_problems
 from mdcluster.daemon._failover.records import Hazard
 from mdcluster.daemon._forecast.periodic import PeriodicCheck
+from mdcluster.handlers._forecast import monitor
 from mdcluster.status._forecast import risks, situations, table
 from mdcluster.status._forecast.words import Words
 from mdcluster.tools.live._alerting.reminders import INTERVAL_MS, Reminders
@@ -79,16 +80,38 @@ def test_a_stop_has_a_note_with_its_cause_and_cure():
     assert "The times leave out the start of the services." in text
 
 
-def test_500_arrays_fit_a_screen():
+def with_500_arrays():
     situation = without_west_disk()
     shared, arrays = situation.arrays["a shared mirror"], dict(situation.arrays)
     for name in (f"vm{number}" for number in range(500)):
         members = tuple(replace(m, device=f"{name}-{m.role}") for m in shared.members)
         arrays[name] = replace(shared, uuid=name, name=name, members=members)
-    data = what_if(replace(situation, arrays=arrays))
+    return replace(situation, arrays=arrays)
+
+
+def test_500_arrays_fit_a_screen():
+    data = what_if(with_500_arrays())
     assert sorted(map(len, data.columns)) == [1, 501]
     lines = what_if_text(data, 120).splitlines()
     assert len(lines) <= 24 and max(map(len, lines)) <= 120
+
+
+async def test_500_arrays_are_assessed_outside_the_event_loop(monkeypatch):
+    situation, threads, done = with_500_arrays(), [], threading.Event()
+
+    def assess(*_):
+        threads.append(threading.current_thread())
+        done.set()
+
+    watching = monitor.ForecastMonitor(None, None, None)
+    watching.situation, watching.words = lambda: situation, words
+    monkeypatch.setattr(monitor, "sleep_aligned", lambda _: asyncio.sleep(0))
+    monkeypatch.setattr(risks, "assess", assess)
+    assert watching.problems() == () and not threads
+    running = asyncio.create_task(watching.run())
+    await asyncio.to_thread(done.wait)
+    running.cancel()
+    assert threading.current_thread() not in threads
 
 
 def test_only_defects_are_problems():

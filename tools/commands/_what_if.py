@@ -3,7 +3,8 @@
 from typing import Final
 
 from mdcluster.control._forecast import WhatIfData
-from mdcluster.control.client import Client, RefusedError
+from mdcluster.control.client import Client
+from mdcluster.control.errors import ControlError
 from mdcluster.control.verbs import Verb, WhatIfArgs
 from mdcluster.tools._layout import terminal_width
 from mdcluster.tools.cli.command import Command
@@ -27,6 +28,6 @@ def show_after_change(client: Client, output: Output, array: str) -> None:
     """Print one array's forecast on stderr, as scripts may read the change's standard output."""
     try:
         data = client.query(Verb.WHAT_IF, WhatIfArgs(array=array), WhatIfData)
-    except RefusedError:  # The daemon is older, or the array does not run.
+    except ControlError:  # The daemon is older or has ended, or the array does not run.
         return
     output.err.write(f"\n{what_if_text(data, terminal_width(output.err))}")

@@ -4,7 +4,7 @@ Only a move that would leave services running nowhere is refused. Without facts,
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -20,10 +20,17 @@ from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules._failover import change_failover, group_of, is_candidate
 from mdcluster.core.rules._forecast.facts import Situation
 from mdcluster.core.rules._forecast.forecast import planned_move
-from mdcluster.core.rules._forecast.outcomes import Loss, LossKind, Obstacle, Outcome, Verdict
+from mdcluster.core.rules._forecast.outcomes import (
+    Cause,
+    Loss,
+    LossKind,
+    Obstacle,
+    Outcome,
+    Verdict,
+)
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.errors import MdclusterError
-from mdcluster.handlers._forecast.monitor import ForecastMonitor
+from mdcluster.handlers._forecast.monitor import ForecastMonitor, compute
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.requests.change_request import Changes
 from mdcluster.requests.errors import RequestError
@@ -51,10 +58,11 @@ class Lookout:
         found = []
         for change in asked:
             if isinstance(change, changes.FailoverChange):
-                found += await self._review_failover(change, force)
+                is_resume = isinstance(change, changes.SetFailoverMode)  # It has no --force.
+                found += await self._review_failover(change, force or is_resume)
             elif isinstance(change, changes.AddMember):
                 found += await self._review_new_disk(change, cluster)
-        return [*found, *self._review_members(asked, cluster)]
+        return [*found, *await self._review_members(asked, cluster)]
 
     async def review_reload(self) -> list[str]:
         if (before := self.monitor.situation()) is None:
@@ -63,8 +71,13 @@ class Lookout:
             after = await self.monitor.exchange.source.after_reload(before)
         except MdclusterError:  # The reload reports an invalid file.
             return []
-        found = risks.worsenings(before, after, self.monitor.words(after))
-        return [*_lost_candidates(before, after), *found]
+        return [*_lost_candidates(before, after), *await self._worsenings(before, after)]
+
+    async def _worsenings(
+        self, before: Situation, after: Situation, told: Sequence[Cause] = ()
+    ) -> list[str]:
+        words = self.monitor.words(after)
+        return await compute(before, lambda: risks.worsenings(before, after, words, told))
 
     async def _review_failover(self, change: changes.FailoverChange, force: bool) -> list[str]:
         now = self.monitor.situation()
@@ -83,7 +96,7 @@ class Lookout:
                 after = situations.with_owner(after, group, outcome.nodes[0])
             elif outcome.verdict is Verdict.UNKNOWN:
                 return found
-        return [*found, *risks.worsenings(before, after, self.monitor.words(after), told)]
+        return [*found, *await self._worsenings(before, after, told)]
 
     def _judge_move(
         self, situation: Situation, group: Group, outcome: Outcome, force: bool
@@ -101,7 +114,9 @@ class Lookout:
         hint = Hint("nothing was changed; this ends when ", ends, "; --force tries anyway")
         raise RequestError(Reason(Code.NEEDS_FORCE, cause, hint))
 
-    def _review_members(self, asked: list[changes.Change], cluster: ClusterState) -> list[str]:
+    async def _review_members(
+        self, asked: list[changes.Change], cluster: ClusterState
+    ) -> list[str]:
         losses = [x for x in asked if isinstance(x, _MEMBER_LOSSES) and group_of(cluster, x.array)]
         if not losses or (before := self.monitor.situation()) is None:
             return []
@@ -111,7 +126,7 @@ class Lookout:
             if isinstance(state, ArrayState):
                 arrays[state.uuid] = state
         after = replace(before, arrays=arrays)
-        return risks.worsenings(before, after, self.monitor.words(after))
+        return await self._worsenings(before, after)
 
     async def _review_new_disk(self, change: changes.AddMember, cluster: ClusterState) -> list[str]:
         """The writer makes only the owner look for the disk. Until the disk has a superblock, the

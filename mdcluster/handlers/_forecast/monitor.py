@@ -4,12 +4,14 @@ A shortfall lowers only the cluster's health, never an array's: the array works,
 test it must not react. It does so only once it has lasted, because facts lag behind a change.
 """
 
+import asyncio
 import time
 from collections.abc import Callable
-from typing import Final
+from functools import partial
+from typing import Final, TypeVar
 
 from mdcluster._timers import sleep_aligned
-from mdcluster.control._forecast import ForecastState, ForecastStatus
+from mdcluster.control._forecast import ForecastState, ForecastStatus, WhatIfData
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import ClusterStatus
@@ -19,7 +21,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules._forecast.facts import Situation
 from mdcluster.core.rules._forecast.forecast import forecast, losses
-from mdcluster.core.rules._forecast.outcomes import LossKind
+from mdcluster.core.rules._forecast.outcomes import Loss, LossKind
 from mdcluster.core.timing import Timing
 from mdcluster.handlers._forecast.exchange import FactExchange
 from mdcluster.handlers.node_access import NodeAccess
@@ -36,6 +38,14 @@ _CHEAP_S: Final = 0.01
 """A forecast that takes less time is repeated after every change, so reports are never behind."""
 _CPU_SHARE: Final = 0.005
 _PAUSE_MAX_MS: Final = 20_000
+_SMALL_SIZE: Final = 300
+_Result = TypeVar("_Result")
+
+
+async def compute(situation: Situation, work: Callable[[], _Result]) -> _Result:
+    """Run work on a large situation in a thread. When hundreds of members fail, a forecast would
+    otherwise stall the event loop for longer than a lease lasts."""
+    return work() if _is_small(situation) else await asyncio.to_thread(work)
 
 
 class ForecastMonitor:
@@ -77,16 +87,17 @@ class ForecastMonitor:
         wanted = [loss for loss in losses(situation) if args.name in ("", loss.name)]
         if not wanted:
             raise RequestError(_unknown_name(args.name, situation))
-        rows = forecast(situation, wanted)
-        if array:
-            uuid = array.uuid
-            rows = {loss: {uuid: row[uuid]} for loss, row in rows.items() if uuid in row}
-        data = table.what_if(situation, rows, self.words(situation))
+        tabulate = partial(_table, situation, wanted, array, self.words(situation))
+        data = await compute(situation, tabulate)
         sink.done("", data._replace(is_example=is_example))
 
     async def run(self) -> None:
         while True:
             await sleep_aligned(_INTERVAL_S)
+            situation = self.situation()
+            if situation and self._is_assessment_due(situation):
+                assess = partial(_assess, situation, self.words(situation))
+                self._keep(situation, *await compute(situation, assess))
             self.problems()
 
     def problems(self) -> tuple[WaitInfo, ...]:
@@ -113,15 +124,43 @@ class ForecastMonitor:
         )
 
     def _current_risks(self) -> risks.Risks | None:
+        """A large situation is left to `run`."""
         if boottime_ms() < self._next_assessment_ms:
             return self._risks
-        if (situation := self.situation()) != self._assessed:
-            began_s, self._assessed = time.thread_time(), situation
-            self._risks = risks.assess(situation, self.words(situation)) if situation else None
-            if (cost_s := time.thread_time() - began_s) > _CHEAP_S:
-                pause_ms = min(round(1000 * (cost_s - _CHEAP_S) / _CPU_SHARE), _PAUSE_MAX_MS)
-                self._next_assessment_ms = boottime_ms() + pause_ms
+        if (situation := self.situation()) is None:
+            self._keep(None, None, 0)
+        elif _is_small(situation) and self._is_assessment_due(situation):
+            self._keep(situation, *_assess(situation, self.words(situation)))
         return self._risks
+
+    def _is_assessment_due(self, situation: Situation) -> bool:
+        return boottime_ms() >= self._next_assessment_ms and situation != self._assessed
+
+    def _keep(self, situation: Situation | None, found: risks.Risks | None, cost_s: float) -> None:
+        self._assessed, self._risks = situation, found
+        pause_ms = min(round(1000 * (cost_s - _CHEAP_S) / _CPU_SHARE), _PAUSE_MAX_MS)
+        self._next_assessment_ms = boottime_ms() + pause_ms
+
+
+def _is_small(situation: Situation) -> bool:
+    """The cost grows with the arrays, the losses and the possible writers."""
+    return len(situation.arrays) * len(situation.alive) ** 2 <= _SMALL_SIZE
+
+
+def _assess(situation: Situation, words: Words) -> tuple[risks.Risks | None, float]:
+    """Also return the CPU time that it took."""
+    began_s = time.thread_time()
+    return risks.assess(situation, words), time.thread_time() - began_s
+
+
+def _table(
+    situation: Situation, wanted: list[Loss], array: ArrayState | None, words: Words
+) -> WhatIfData:
+    rows = forecast(situation, wanted)
+    if array:
+        uuid = array.uuid
+        rows = {loss: {uuid: row[uuid]} for loss, row in rows.items() if uuid in row}
+    return table.what_if(situation, rows, words)
 
 
 def _is_in_use(state: ArrayState) -> bool:
