@@ -28,6 +28,7 @@ The driver copies in user space (`userspace_copy.py`) where md would go wrong:
   driver therefore copies the last sectors itself, and calls `take_in` only after the commit.
 * md aborts a check or repair at a block that has a bad sector on every copy (sync_request_write).
   A raid10 skips that block in silence, even in a resync, so the driver repeats the window.
+* A raid10 cannot pin reads while md syncs it, and would read a distrusted member.
 * md allocates all of a thin member (`_thin_copy.py`).
 * md only counts differences, so a check rereads each window that has any.
 * md can neither choose among disputed copies nor save one. Even its check overwrites a

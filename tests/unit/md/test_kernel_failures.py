@@ -18,6 +18,7 @@ import pytest
 from mdcluster.core.model.array import MemberState, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.md.driver import DriverError, HungError, MemberStatus
 from mdcluster.md.kernel import array_watcher as kernel_watch
 from mdcluster.md.kernel._driver.calls import Threads
@@ -40,6 +41,7 @@ from mdcluster.md.kernel.parts import suspended_ranges as kernel_holds
 from mdcluster.md.kernel.parts import userspace_copy as kernel_copy
 from mdcluster.md.kernel.parts.local_slot import LocalBitmapSlot
 from mdcluster.md.kernel.sync import KernelSync
+from mdcluster.md.scrub import Scrub
 from mdcluster.workers import IoTimeoutError
 from tests.unit.md.driver_suite import (
     ARRAY,
@@ -51,6 +53,7 @@ from tests.unit.md.driver_suite import (
     array,
     device,
     member,
+    unfinished_repair,
     wait_until,
 )
 
@@ -385,6 +388,24 @@ def test_a_disk_added_by_mdadm_is_removed_before_a_sync(md: FakeMd, tmp_path: Pa
     assert words == ["faulty", "remove"]
     assert md.written.index(("dev-3/state", "remove")) < md.written.index(("sync_action", "check"))
     assert not any(value == "remove" for name, value in md.written if name != "dev-3/state")
+
+
+@pytest.mark.parametrize(("scrub", "resync_start"), [(None, "none"), (unfinished_repair(0), "0")])
+def test_a_raid10_with_a_distrusted_member_stays_pinned_in_a_recovery(
+    md, tmp_path, scrub, resync_start
+):
+    state = replace(array(10, 4), resync_sectors=None, scrub=scrub)
+    state = state.with_member(member(3, MemberState.RECOVERING))
+    for number, flags in enumerate(("in_sync", "in_sync", "in_sync", "spare")):
+        md.set_member(number, flags)
+        md.set_attribute(f"dev-{number}/slot", str(number))
+    md.set_attribute("dev-3/recovery_start", "0")
+    md.set_attribute("sync_completed", "0 / 8")
+    found = md.kernel_array(tmp_path, state=state)
+    found.table.members[device(3)].committed_in_sync = False
+    found.reads.apply()
+    KernelSync(found, SyncKind.RECOVER, 0, lambda: None, Scrub(copies=Copies(state))).start()
+    assert found.md.dir.read("resync_start") == resync_start
 
 
 def test_an_aborted_recovery_forces_a_full_sync(md: FakeMd, tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState, RepairPo
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.rules._copies.permits import Permit
-from mdcluster.core.rules._copies.reads import passed_over
+from mdcluster.core.rules._copies.reads import distrusted, passed_over
 from mdcluster.core.rules._copies.records import Content, Copies
 from mdcluster.core.rules.geometry import mirror_sets, range_to_suspend, resync_sources
 
@@ -127,7 +127,10 @@ class SyncRules:
         return None if self.is_disputed(span) else Permit(span)
 
     def permit_copy_of_first(self, span: Range) -> Permit | None:
-        """Permit md's own sync, which knows no other source than the first member."""
+        """Permit md's own sync, which knows no other source than the first member. A raid10 cannot
+        pin reads during that sync, so its applications would read a distrusted member."""
+        if self.copies and self.copies.state.level == 10 and distrusted(self.copies):
+            return None
         firsts = resync_sources(self.copies.state) if self.copies else frozenset()
         is_wrong = self.kind is not SyncKind.CHECK and firsts & self._passed_over
         return None if is_wrong else self.permit_copy(span)
