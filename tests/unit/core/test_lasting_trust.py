@@ -84,6 +84,13 @@ def test_a_member_that_has_missed_the_repair_is_no_source(steps):
     assert Copies(state).unrepaired == ((0, state.size_sectors),)
 
 
+def test_a_tie_stays_listed_until_a_member_that_the_check_has_missed_is_compared():
+    steps = changes.FailMember(ARRAY, device(2), ""), CHECK, end(TIE), REPAIR, end()
+    assert after(*steps, count=3).mismatches == (TIE,)
+    back = changes.ReAddMember(ARRAY, device(2), ""), RECOVER, end()
+    assert after(*steps, *back, CHECK, end(), count=3).mismatches == ()
+
+
 def test_a_repair_does_not_unlist_damage_that_has_returned_behind_it():
     begun = CHECK, end(FIRST_OUTVOTED), FAIL_FIRST, TRUST, checkpoint
     steps = *begun, RE_ADD_FIRST, RECOVER, end(), RESUME, end()

@@ -121,6 +121,8 @@ def _of_absent_members(state: ArrayState) -> list[Mismatch]:
     """Return the entries that a member would bring back, since a re-add skips clean chunks."""
     absent = {m.number for m in (*state.members, *state.removed) if m.bitmap_covered}
     entries = state.mismatches if absent else ()
+    if state.level == 1 or geometry.copies_of(state.layout) > 2:
+        return list(entries)  # A member that the check has missed may be on either side.
     return [one for one in entries if not one.groups or any(map(absent.intersection, one.groups))]
 
 
