@@ -5,12 +5,18 @@ import tomllib
 
 import pytest
 
-from tests.vm.cluster import iscsi
+from tests.vm.cluster import database, iscsi
 from tests.vm.cluster.installed import FileLoad, InstalledCluster, installed_lab_args
 from tests.vm.cluster.packaged import install, shell_with_package
 from tests.vm.cluster.recipes import code_blocks, shell
+from tests.vm.lab.accelerator import uses_uml
 
-LAB = installed_lab_args(48) | {"nodes": 3}
+# User-Mode Linux must leave /dev/watchdog to softdog, and allow the daemon's real-time priority.
+UML_OPTIONS = " initcall_blacklist=harddog_miscdev_init softdog.nowayout=0 cgroup_disable=cpu"
+LAB = installed_lab_args(48) | {
+    "nodes": 3,
+    "append": database.LAB["append"] + UML_OPTIONS if uses_uml() else "",
+}
 pytestmark = pytest.mark.kernel("6.12")
 
 KILL_AT = """
