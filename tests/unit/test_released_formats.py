@@ -40,6 +40,7 @@ LEVELS = {
     "aeb0b32d": 6,
     "level-7": 7,
     "a8d0b702": 7,
+    "level-8": 8,
 }
 
 
@@ -75,7 +76,7 @@ def test_everything_that_a_release_stored_opens(release, tmp_path):
     assert read_takeover_file(tmp_path / "notes") == TakeoverFile("array", 24, False, members)
 
 
-@pytest.mark.parametrize("level", [3, 4, 5, 6, 7])
+@pytest.mark.parametrize("level", [3, 4, 5, 6, 7, 8])
 def test_a_journal_keeps_its_format_until_the_level_rises(tmp_path, level):
     unpack("bb6213a", tmp_path)
     store = Store.open(tmp_path / "state", fresh=False)

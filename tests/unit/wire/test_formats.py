@@ -19,6 +19,7 @@ PROTOCOLS = {
     5: "1231650cb9d6",
     6: "cba01ab35471",
     7: "fcacf8d5ac44",
+    8: "b94a0e64cf39",
 }
 JOURNALS = {
     2: "8eea1d36b1cd",
@@ -27,6 +28,7 @@ JOURNALS = {
     5: "41b299308590",
     6: "e6652686531f",
     7: "4ff5e2c809ff",
+    8: "2a94152ae97b",
 }
 """The fingerprint of the classes at each feature level. A released level must never change."""
 
