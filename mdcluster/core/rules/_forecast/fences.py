@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules import _fence_waits as waits
 from mdcluster.core.rules._failover import takeover_delay_ms
@@ -151,8 +151,16 @@ class Fences:
         if away <= failing_members(index, term.side, state):
             return max(start_ms, retry_ms or 0)  # A survivor reports the failure first.
         sites = index.sites[node], index.sites[term.writer]
-        return start_ms + max(
-            waits.deferral_wait_ms(timing, retry_ms, state.member(one), *sites) for one in away
+        members = [one for one in state.members if one.device in away]
+        # The writer does not run the array. With the deferral pending, it cannot tell whether the
+        # node still uses a member that failed earlier, and so times that member's outage next.
+        lost_sites = {one.site for one in members if one.device in term.side.lost} - {""}
+        faulty = [
+            x for x in state.members if x.state is MemberState.FAULTY and x.site in lost_sites
+        ]
+        return start_ms + sum(
+            max(waits.deferral_wait_ms(timing, retry_ms, one, *sites) for one in batch)
+            for batch in filter(None, (members, faulty))
         )
 
 
