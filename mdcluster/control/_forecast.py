@@ -66,13 +66,21 @@ def first_few(names: Sequence[str], conjunction: str = "and", limit: int = 3) ->
     return f" {conjunction} ".join(filter(None, (", ".join(shown[:-1]), *shown[-1:])))
 
 
+def any_of(losses: Sequence[str]) -> str:
+    """Join labels that may be lists themselves, as in "host a or b, or site east"."""
+    text = first_few(losses, "or")
+    if len(losses) < 2 or not any(" or " in one for one in losses):
+        return text
+    return ", or ".join([*losses[:2], f"{len(losses) - 2} more"] if losses[3:] else losses)
+
+
 def summary(forecast: ForecastStatus) -> str:
     if forecast.stopped_by:
         remark = {
             ForecastState.AT_RISK.value: "worse than the set-up promises",
             ForecastState.MAINTENANCE.value: "during maintenance",
-        }.get(forecast.state, "as set up")
-        return f"an array would stop without {first_few(forecast.stopped_by, 'or')} ({remark})"
+        }.get(forecast.state, "no hidden defect")
+        return f"an array would stop without {any_of(forecast.stopped_by)} ({remark})"
     if forecast.state == ForecastState.UNKNOWN:
         return "unknown"
     if forecast.state == ForecastState.AS_PROMISED:

@@ -5,7 +5,7 @@ import threading
 from dataclasses import replace
 from types import SimpleNamespace
 
-from mdcluster.control._forecast import ForecastStatus
+from mdcluster.control._forecast import ForecastStatus, summary
 from mdcluster.control.arrays import Health
 from mdcluster.core.events import NodeSpec
 from mdcluster.core.model.cluster import ClusterState, Voter, Witness
@@ -114,6 +114,25 @@ async def test_500_arrays_are_assessed_outside_the_event_loop(monkeypatch):
     assert threading.current_thread() not in threads
 
 
+def test_the_examples_keep_their_disks_and_services_out_of_a_third_site():
+    given = two_sites()
+    given = replace(
+        given,
+        cluster=replace(given.cluster, voters=(*given.cluster.voters, Voter("gamma", "gamma"))),
+        specs=(*given.specs, NodeSpec("gamma", False, 100, "third")),
+        alive=given.alive | {"gamma"},
+        writer="gamma",
+    )
+    shown = situations.with_examples(given)
+    assert {m.site for one in shown.arrays.values() for m in one.members} == {"east", "west"}
+    assert situations.owner_of(shown, shown.cluster.failovers[0]) == "alpha"
+
+
+def test_the_summary_keeps_the_kinds_of_losses_apart():
+    status = ForecastStatus("as_promised", ("link to east or west", "network of alpha"))
+    assert "without link to east or west, or network of alpha (no hidden" in summary(status)
+
+
 def test_only_defects_are_problems():
     def assess(situation):
         return risks.assess(situation, words(situation))
@@ -147,8 +166,8 @@ def test_a_risk_raises_an_alert_and_maintenance_a_daily_reminder():
     situation = two_sites()
     drained = replace(situation, cluster=replace(situation.cluster, drained=("beta",)))
     found = risks.assess(drained, words(drained))
-    summary = ForecastStatus("maintenance", found.stopped_by, found.maintenance)
-    poll, reminders = ClusterPoll(well._replace(forecast=summary), ()), Reminders(options)
+    state = ForecastStatus("maintenance", found.stopped_by, found.maintenance)
+    poll, reminders = ClusterPoll(well._replace(forecast=state), ()), Reminders(options)
     assert not (
         found.problems or AlertDetector(options).on_poll(poll, 0) or reminders.on_poll(poll, 0)
     )

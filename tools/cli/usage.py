@@ -32,6 +32,7 @@ _COMMON_VERBS: Final = {
     "detail": "{} ARRAY",
     "watch": "{}",
     "why": "{}",
+    "what-if": "{}",
     "doctor": "{}",
     "fail": "ARRAY {} DEVICE",
     "remove": "ARRAY {} DEVICE",

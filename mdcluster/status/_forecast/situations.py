@@ -79,8 +79,11 @@ def with_nodes(situation: Situation, specs: tuple[NodeSpec, ...]) -> Situation:
 
 
 def with_examples(situation: Situation) -> Situation:
-    """Replace the arrays by a shared mirror and a failover, each with a copy at two sites."""
-    sites = sorted({spec.site for spec in situation.specs} - {""})
+    """Replace the arrays by a shared mirror and a failover, each with a copy at the first two
+    sites of clusterips. A further site usually only breaks ties."""
+    sites = [*dict.fromkeys(spec.site for spec in situation.specs if spec.site)][:2]
+    hosts = (spec.name for spec in situation.specs if spec.site in sites and not spec.spectator)
+    owner = next((name for name in hosts if name in situation.alive), situation.writer)
     voters = (voter for voter in situation.cluster.voters if voter.name in situation.alive)
     everyone = tuple(Incarnation(voter.node, "") for voter in voters if voter.node)
     shared = _mirror("a shared mirror", sites, everyone)
@@ -88,13 +91,13 @@ def with_examples(situation: Situation) -> Situation:
     group = model.Group(model.FailoverConfig(model.Services((model.Volume(moving.uuid),))))
     arrays = {shared.uuid: shared, moving.uuid: moving}
     cluster = replace(situation.cluster, failovers=())
-    return with_owner(replace(situation, cluster=cluster, arrays=arrays), group, situation.writer)
+    return with_owner(replace(situation, cluster=cluster, arrays=arrays), group, owner)
 
 
 def _mirror(name: str, sites: list[str], running: tuple[Incarnation, ...]) -> ArrayState:
     members = tuple(
         Member(DeviceId(f"{role} of {name}"), role, role, MemberState.IN_SYNC, 0, 0, site=site)
-        for role, site in enumerate((sites or [""])[:2] * 2)
+        for role, site in enumerate((sites or [""]) * 2)
         if role < 2
     )
     return ArrayState(

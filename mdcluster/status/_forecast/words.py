@@ -4,7 +4,7 @@ from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from mdcluster.control._forecast import first_few
+from mdcluster.control._forecast import any_of, first_few
 from mdcluster.core.model.cures import Hint, mdcadm, steps_to_raise_level
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules._forecast.facts import Flaw, Situation
@@ -108,7 +108,7 @@ class Words:
         """Return a clause such as "without host a, data would stop"."""
         arrays = first_few([*map(self.array, finding.arrays)])
         fate = "stop" if finding.stops else "lose a copy needlessly"
-        return f"without {first_few(self.losses(finding.losses), 'or')}, {arrays} would {fate}"
+        return f"without {any_of(self.losses(finding.losses))}, {arrays} would {fate}"
 
     def explain(self, finding: Finding) -> tuple[str, str]:
         """Return the reason, and the text that completes "this ends when ..."."""
