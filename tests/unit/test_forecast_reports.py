@@ -5,9 +5,12 @@ import threading
 from dataclasses import replace
 from types import SimpleNamespace
 
+import pytest
+
 from mdcluster.control._forecast import ForecastStatus, summary
 from mdcluster.control.arrays import Health
 from mdcluster.core.events import NodeSpec
+from mdcluster.core.model.changes import SetDrained
 from mdcluster.core.model.cluster import ClusterState, Voter, Witness
 from mdcluster.core.rules._forecast.facts import (
     FenceMethod,
@@ -24,6 +27,8 @@ from mdcluster.daemon._failover.check import host_problems
 from mdcluster.daemon._failover.records import Hazard
 from mdcluster.daemon._forecast.periodic import PeriodicCheck
 from mdcluster.handlers._forecast import monitor
+from mdcluster.handlers._forecast.lookout import Lookout
+from mdcluster.requests.errors import RequestError
 from mdcluster.status._forecast import risks, situations, table
 from mdcluster.status._forecast.words import Words
 from mdcluster.tools.live._alerting.reminders import INTERVAL_MS, Reminders
@@ -131,6 +136,24 @@ def test_the_examples_keep_their_disks_and_services_out_of_a_third_site():
 def test_the_summary_keeps_the_kinds_of_losses_apart():
     status = ForecastStatus("as_promised", ("link to east or west", "network of alpha"))
     assert "without link to east or west, or network of alpha (no hidden" in summary(status)
+
+
+async def test_a_drain_during_an_election_is_reviewed_after_it():
+    given, seen = two_sites(beta=replace(SOUND, agent_problem="no agent")), [None]
+
+    async def elect():
+        seen.append(given)
+
+    node = SimpleNamespace(
+        runtime=SimpleNamespace(remote_calls=SimpleNamespace(methods={})),
+        view_without_waits=lambda: given,
+        next_event=elect,
+    )
+    exchange = SimpleNamespace(renew_all=lambda _: asyncio.sleep(0))
+    watching = SimpleNamespace(situation=lambda: seen[-1], words=words, exchange=exchange)
+    drain = SimpleNamespace(change=SetDrained("alpha", True))
+    with pytest.raises(RequestError, match="could not start on another node"):
+        await Lookout(node, watching).review([drain], force=False)
 
 
 def test_only_defects_are_problems():

@@ -37,6 +37,7 @@ from mdcluster.requests.errors import RequestError
 from mdcluster.status._forecast import risks, situations
 
 _RENEWAL_WAIT_S: Final = 10
+_ELECTION_WAIT_S: Final = 5.0
 _DISK_TIMEOUT_S: Final = 5.0
 _DISK_METHOD: Final = "forecast_disk"
 _STRANDING: Final = (Obstacle.UNUSABLE_COPY, Obstacle.UNFIT)
@@ -80,9 +81,13 @@ class Lookout:
         return await compute(before, lambda: risks.worsenings(before, after, words, told))
 
     async def _review_failover(self, change: changes.FailoverChange, force: bool) -> list[str]:
+        is_drain = isinstance(change, changes.SetDrained) and change.on
+        if is_drain or isinstance(change, changes.MoveFailover):
+            await self._await_writer()
         now = self.monitor.situation()
         if now and any(_leaving_groups(now, _changed(now, change))):
             await self.monitor.exchange.renew_all(_RENEWAL_WAIT_S)
+            await self._await_writer()
         if (before := self.monitor.situation()) is None:
             return []
         after, found, told = _changed(before, change), [], []
@@ -97,6 +102,13 @@ class Lookout:
             elif outcome.verdict is Verdict.UNKNOWN:
                 return found
         return [*found, *await self._worsenings(before, after, told)]
+
+    async def _await_writer(self) -> None:
+        """A move that is asked for during an election would otherwise pass without a review."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_ELECTION_WAIT_S):
+                while self.monitor.situation() is None:
+                    await self._node.next_event()
 
     def _judge_move(
         self, situation: Situation, group: Group, outcome: Outcome, force: bool
