@@ -1,7 +1,7 @@
 """`mdcadm --fence-drill`: a node stops answering on request, and the cluster must fence it.
 
-The node only drops the core's messages, as a broken network would. So the drill takes the same
-path as a real failure, and needs no rule of its own.
+The node only drops the core's messages, as a broken network would, and its bids on the witness. So
+the drill takes the same path as a real failure, and needs no rule of its own.
 """
 
 import asyncio

@@ -137,7 +137,7 @@ class Runtime:
             effects.AllowFeeding: lambda effect: self._watchdog.allow(effect.until_ms),
             effects.ExtendWatchdog: lambda effect: self._watchdog.extend(effect.timeout_ms),
             effects.Notify: lambda effect: observe.notify(effect.kind, dict(effect.facts)),
-            effects.AccessWitness: lambda e: self.access_witness(e),  # noqa: PLW0108 - set later
+            effects.AccessWitness: self._access_witness,
             effects.ClientReply: self._answer_client,
             effects.Apply: self._apply,
             effects.ShutdownComplete: self._on_stopped,
@@ -184,6 +184,12 @@ class Runtime:
 
     def _is_silent(self) -> bool:
         return bool(self._silent_until_ms) and self._clock_ms() < self._silent_until_ms
+
+    def _access_witness(self, effect: effects.AccessWitness) -> None:
+        if effect.record and effect.record.bid and self._is_silent():
+            # The writer would yield to the bid, and the drill would fence the wrong node.
+            effect = replace(effect, record=None)
+        self.access_witness(effect)
 
     def broken(self, error: BaseException) -> None:
         self.gate.close()

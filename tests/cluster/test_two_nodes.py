@@ -9,6 +9,7 @@ from mdcluster.members.survivor import write_continue_without_mark
 from mdcluster.runtime.store import Store
 from mdcluster.tools import mdcinspect
 from tests.cluster import commands
+from tests.cluster.fence_agent import AGENT
 from tests.cluster.images import assert_identical
 from tests.cluster.traced import assert_one_open_write_gate
 from tests.cluster.two_nodes import QuorumDisk, TwoNodeCluster, mdcadm
@@ -170,19 +171,39 @@ def test_continue_without_a_witness(tmp_path):
         cluster.rejoin(b)
 
 
-def test_the_idle_writer_yields_to_the_node_that_serves(tmp_path, witness):
+@contextmanager
+def idle_writer_and_owner(base, settings):
+    """Yield a cluster in which a is the writer, and b runs a failover."""
     services = "[failover]\nstart_program = '/bin/true'\nstop_program = '/bin/true'\n"
-    settings = f"{witness.settings}{services}[timing]\nfence_delay_ms = 60000\n"
-    with TwoNodeCluster(tmp_path, 2, settings=settings) as cluster:
+    with TwoNodeCluster(base, 2, settings=services + settings) as cluster:
         cluster.start_all()
         cluster.until_witness()
         legs = [cluster.image(leg, 8) for leg in "xy"]
         commands.create(cluster, "b", "r", legs, "--assume-clean", "--exclusive")
         for words in (("--failover", "r", "--prefer=b"), ("--transfer", "a")):
             commands.assert_succeeded(commands.mdcadm(cluster, "b", *words))
+        yield cluster
+        assert_one_open_write_gate(cluster.daemons.values())
+
+
+def test_the_idle_writer_yields_to_the_node_that_serves(tmp_path, witness):
+    settings = f"{witness.settings}[timing]\nfence_delay_ms = 60000\n"
+    with idle_writer_and_owner(tmp_path, settings) as cluster:
         for daemon in cluster.live_daemons:
             (daemon.faults / "cut").touch()
         cluster.until(lambda: cluster["b"].status().writer == "b", "the owner is the writer")
         (group,) = cluster["b"].status().failovers
         assert (group.state, group.owner) == ("running", "b")
-        assert_one_open_write_gate(cluster.daemons.values())
+
+
+def test_the_owner_does_not_win_against_its_own_drill(tmp_path):
+    (agent := tmp_path / "fence_process").write_text(AGENT)
+    agent.chmod(0o755)
+    fencing = f"[fence]\norder = ['agent']\n[fence.agent]\ncommand = '{agent}'\nsettle_ms = 0\n"
+    fencing += "".join(f"nodes.{name}.plug = '{tmp_path}/{name}.pid'\n" for name in "ab")
+    with idle_writer_and_owner(tmp_path, QuorumDisk(tmp_path / "q").settings + fencing) as cluster:
+        for daemon in cluster.live_daemons:
+            (tmp_path / f"{daemon.name}.pid").write_text(str(daemon.pid))
+        commands.assert_succeeded(commands.mdcadm(cluster, "a", "--fence-drill", "b"))
+        assert cluster["b"].wait_exit() == -9
+        cluster.until(lambda: cluster["a"].status().failovers[0].owner == "a", "a takes over")

@@ -1,4 +1,7 @@
-"""The README's commands, run with the Debian package and sshd, up to a mounted, fenced array."""
+"""The README's commands, run with the Debian package and sshd, up to a mounted, fenced array.
+
+User-Mode Linux logs a warning whenever softdog resets it, which fails the first test at its end.
+"""
 
 import shlex
 import tomllib
