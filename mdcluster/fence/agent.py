@@ -159,7 +159,7 @@ class AgentFence:
             return refusal
         if not os.access(command, os.X_OK):
             return f"{command} is not an executable program"
-        if not last or last.code == STATUS_ON:
+        if not (last and self._agent.verify) or last.code == STATUS_ON:
             return ""
         if last.code == STATUS_OFF:
             return f"{command.name} reports it as off while it runs"

@@ -5,6 +5,7 @@ test it must not react. It does so only once it has lasted, because facts lag be
 """
 
 import asyncio
+import logging
 import time
 from collections.abc import Callable
 from functools import partial
@@ -30,6 +31,8 @@ from mdcluster.status._forecast import risks, situations, table
 from mdcluster.status._forecast.words import Words
 from mdcluster.status.health import PROBLEMS_MAX
 from mdcluster.write_gate import boottime_ms
+
+log = logging.getLogger(__name__)
 
 GRACE_MS: Final = 10_000
 _INTERVAL_S: Final = 4.0
@@ -150,7 +153,12 @@ def _is_small(situation: Situation) -> bool:
 def _assess(situation: Situation, words: Words) -> tuple[risks.Risks | None, float]:
     """Also return the CPU time that it took."""
     began_s = time.thread_time()
-    return risks.assess(situation, words), time.thread_time() - began_s
+    try:
+        found = risks.assess(situation, words)
+    except Exception:  # A bug here must not take the status reports with it.
+        log.exception("the forecast has failed")
+        found = risks.Risks(stopped_by=(), is_unknown=True, problems=(), maintenance=())
+    return found, time.thread_time() - began_s
 
 
 def _table(
