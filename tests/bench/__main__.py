@@ -10,7 +10,17 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.bench import daemons, data, embedded, many_arrays, scale, split, two_nodes, writer
+from tests.bench import (
+    daemons,
+    data,
+    embedded,
+    forecast,
+    many_arrays,
+    scale,
+    split,
+    two_nodes,
+    writer,
+)
 from tests.bench.figures import Figure, progress, show
 
 KILLS = 50
@@ -27,6 +37,7 @@ PARTS: dict[str, Part] = {
     "arrays": lambda base, options: many_arrays.three_nodes(base, options.arrays),
     "arrays-disk": lambda base, options: many_arrays.with_disk(base, options.arrays),
     "arrays-etcd": lambda base, options: many_arrays.with_etcd(base, options.arrays),
+    "forecast": lambda base, options: forecast.costs(base, options.arrays),
     "scale": lambda base, _: scale.by_arrays(base),
     "nodes": lambda base, _: scale.by_nodes(base),
     "client": lambda base, _: daemons.client(base),
@@ -70,7 +81,9 @@ def _parse() -> argparse.Namespace:
     parser.add_argument(
         "--part", action="append", choices=list(PARTS), help="only this; may repeat"
     )
-    parser.add_argument("--arrays", type=int, default=512, help="in arrays* (default: 512)")
+    parser.add_argument(
+        "--arrays", type=int, default=512, help="in arrays* and forecast (default: 512)"
+    )
     parser.add_argument("--dir", default=tempfile.gettempdir(), help="where the files are made")
     parser.add_argument("--json", action="store_true", help="one JSON document")
     options = parser.parse_args()
