@@ -63,6 +63,7 @@ def test_a_standby_reports_each_hidden_defect_and_a_move_heeds_it(tmp_path):
 def test_maintenance_and_other_changes_are_warned_of(tmp_path):
     with Standbys(tmp_path) as cluster:
         cluster.start_failover("--candidates=a,b")
+        cluster.until(lambda: cluster.loss_of("a")[0]["verdict"] == "moves", "b is fit")
         warning = "without host a, r would stop: b is drained"
         assert warning in mdcadm(cluster, "a", "--drain", "b", "--dry-run").stdout
         assert warning in cluster.command("--drain", "b")

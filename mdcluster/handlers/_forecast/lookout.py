@@ -85,7 +85,7 @@ class Lookout:
         if is_drain or isinstance(change, changes.MoveFailover):
             await self._await_writer()
         now = self.monitor.situation()
-        if now and any(_leaving_groups(now, _changed(now, change))):
+        if now and (is_drain or any(_leaving_groups(now, _changed(now, change)))):
             await self.monitor.exchange.renew_all(_RENEWAL_WAIT_S)
             await self._await_writer()
         if (before := self.monitor.situation()) is None:
