@@ -36,6 +36,20 @@ def test_is_caught(name, monkeypatch):
     assert score(seed).errors == []
 
 
+FOUND = {
+    "a new writer waits for an absent agent again": 200705535,
+    "a failed handover pauses a shared array": 200706113,
+    "a failed handover delays a move": 200707287,
+    "either side may win a close tie": 200706202,
+    "the winner of a tie yields in its turn": 200707962,
+}
+
+
+@pytest.mark.parametrize("story", FOUND)
+def test_a_seed_that_once_failed(story):
+    assert score(FOUND[story]).errors == []
+
+
 @pytest.mark.parametrize(
     ("counts", "passes"),
     [

@@ -217,6 +217,12 @@ class Cluster:
         for host in self.world.hosts:
             timeout_ms = self.setup.timing.election_max_ms * (1 if host.name == favourite else 2)
             host.core.election._timeout_ms = lambda timeout_ms=timeout_ms: timeout_ms
+        if self.writer.name == favourite:
+            self.writer.core._tie_break.judge = lambda *_: None  # Every bid comes too late.
+
+    def age_the_term(self):
+        """A settled cluster's writer is past the time in which a new one keeps its role."""
+        self.writer.core.term.reconciler._next_transfer_ms = self.writer.clock_ms()
 
     def transfer_to(self, host):
         self.command(TransferWriter(host.node))

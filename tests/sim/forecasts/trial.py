@@ -47,7 +47,7 @@ class Trial:
 
 
 def run_trial(seed, replay_log=None, favourite=""):
-    """`favourite` names the node that is to campaign first after the loss."""
+    """`favourite` names the node that is to win an election or a tie after the loss."""
     rng = Random(f"forecast {seed}")
     cluster = Cluster(seed, random_setup(rng), replay_log)
     world, defects = cluster.world, Defects(cluster, rng)
@@ -59,6 +59,7 @@ def run_trial(seed, replay_log=None, favourite=""):
     cluster.applications.keep_writing()
     world.run_until(world.now_us + rng.randrange(700_000, 1_400_000))
     cluster.settle()
+    cluster.age_the_term()
     defects.end_idleness()
 
     table = forecasting.forecast(defects.situation())

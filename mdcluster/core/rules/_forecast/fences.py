@@ -126,7 +126,7 @@ class Fences:
             missing = index.defects(term.writer, left, Flaw.UNREACHABLE)
             away = term.side.lost.intersection(devices).union(one.device for one in missing)
             is_deferrable = not away or survives_without(state, *away)
-            deferred_ms = self._deferred_ms(node, state, away, start_ms)
+            deferred_ms = self._deferred_ms(node, state, away - term.side.given_up, start_ms)
             failed_ms.update(dict.fromkeys(away if is_deferrable else (), deferred_ms))
             if refusing := index.defects(term.writer, left, *_REFUSE_PREEMPTION):
                 failure = failure or self._failure(node, refusing[0].detail, refusing[0].device)

@@ -7,6 +7,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.witness import Bid
 from mdcluster.core.rules._failover import takeover_delay_ms
+from mdcluster.core.rules._fence_waits import silence_before_term_ms
 from mdcluster.core.rules._forecast import copies
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import Cause, Loss, LossKind, Obstacle
@@ -20,6 +21,10 @@ class Side:
 
     nodes: frozenset[str]
     lost: frozenset[DeviceId] = frozenset()
+    given_up: frozenset[DeviceId] = frozenset()  # lost only because another side has failed them
+
+    def without(self, failed: Set[DeviceId]) -> "Side":
+        return Side(self.nodes, self.lost.union(failed), frozenset(failed) - self.lost)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,22 +84,43 @@ def _after_tie(index: Index, term: Term, bidders: dict[str, Side], heard_ms: int
     situation, timing, cluster = index.situation, index.situation.timing, index.situation.cluster
     if not bidders or cluster.level < Bid.SINCE or not may_yield(cluster, len(term.side.nodes)):
         return [term]
-    failed = {x for one in index.in_use.values() for x in failing_members(index, term.side, one)}
+    failed = _all_failing(index, term.side)
     failed_ms = max(situation.path_retry_ms or 0, term.elected_ms)
     # The bid and the resignation pass the witness.
     first_ms = heard_ms + timing.election_min_ms - timing.heartbeat_ms
     last_ms = heard_ms + timing.election_max_ms + 2 * timing.heartbeat_ms
     terms = []
     if failed_ms + timing.heartbeat_ms >= first_ms and _yields(index, term, bidders, set()):
-        terms = [Term(side, name, last_ms) for name, side in bidders.items()]
+        winners = (Term(side, name, last_ms) for name, side in bidders.items())
+        terms = [one for winner in winners for one in _after_yield(index, winner, term)]
         if failed_ms > last_ms:
             return terms
     undecided_ms = term.elected_ms + takeover_delay_ms(timing)
     if failed_ms >= undecided_ms or not _yields(index, term, bidders, failed):
         return [*terms, term]
     elected_ms = max(last_ms, failed_ms + 2 * timing.heartbeat_ms)
-    terms += [Term(Side(x.nodes, x.lost | failed), name, elected_ms) for name, x in bidders.items()]
+    terms += [Term(x.without(failed), name, elected_ms) for name, x in bidders.items()]
     return [*terms, term] if elected_ms + timing.heartbeat_ms >= undecided_ms else terms
+
+
+def _after_yield(index: Index, winner: Term, former: Term) -> list[Term]:
+    """Return the terms that may follow the winner of a tie. The former writer bids in its turn, and
+    gets the role back if the members that fail on the winner's side reverse the standings."""
+    situation, timing = index.situation, index.situation.timing
+    failed = _all_failing(index, winner.side)
+    failed_ms = max(situation.path_retry_ms or 0, winner.elected_ms + timing.suspect_ms)
+    is_decided = failed_ms >= winner.elected_ms + takeover_delay_ms(timing)
+    is_tie = may_yield(situation.cluster, len(winner.side.nodes))
+    if is_decided or not (is_tie and _yields(index, winner, [former.writer], failed)):
+        return [winner]
+    back = Term(former.side.without(failed), former.writer, failed_ms + 2 * timing.heartbeat_ms)
+    # The winner stays once it has begun to fence, and it counts the silence before its term.
+    wait_ms = timing.fence_delay_ms - silence_before_term_ms(timing, winner.elected_ms)
+    return [back, winner] if back.elected_ms >= winner.elected_ms + wait_ms else [back]
+
+
+def _all_failing(index: Index, side: Side) -> set[DeviceId]:
+    return {x for state in index.in_use.values() for x in failing_members(index, side, state)}
 
 
 def failing_members(index: Index, side: Side, state: ArrayState) -> set[DeviceId]:

@@ -23,6 +23,7 @@ class Takeover:
     wait_ms: int  # from the release of the arrays until the node begins to start the services
     failed: frozenset[DeviceId]
     costs: tuple[Cause, ...]  # the members that fail only because a candidate cannot reach them
+    absent_ms: int  # the part of the wait that is spent on a candidate without its agent
 
 
 class Succession:
@@ -33,7 +34,7 @@ class Succession:
         self._group = group
         self._states = [index.situation.arrays[array] for array in group.arrays]
         self._side = side
-        self._failed = set(failed)
+        self._failed = {*failed, *side.given_up}
         self._wait_ms = 0
         self._costs: list[Cause] = []
 
@@ -53,7 +54,8 @@ class Succession:
             absent_ms = situation.timing.evict_ms if ready != eligible else 0
             self._wait_ms += max(policy.pause_ms(self._group, situation.timing), absent_ms)
             if not (unfit := unfitness(index, self._group, node)):
-                return Takeover(node, self._wait_ms, frozenset(self._failed), tuple(self._costs))
+                gone, costs = frozenset(self._failed), tuple(self._costs)
+                return Takeover(node, self._wait_ms, gone, costs, absent_ms)
             failed = policy.with_failure(self._group, node, unfit.detail)
             cause = model.Cause.SERVICE_FAILED
             self._group = replace(failed, cause=cause, former_owner=node, target="")
