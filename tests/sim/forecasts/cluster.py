@@ -4,7 +4,7 @@ from collections import defaultdict
 from dataclasses import replace
 
 from mdcluster.core.effects import AllowServices, ControlServices
-from mdcluster.core.events import Prepared
+from mdcluster.core.events import Prepared, SuperblocksWritten
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model.changes import SetExclusive, SetFailover, TransferWriter
 from mdcluster.core.model.ids import ZERO_VERSION
@@ -114,6 +114,16 @@ class _SeesTwins:
         return super()._verify_claim(claim)
 
 
+class _BlamesNoMember:
+    """As in the daemon, a superblock write that meets a closed write gate has no results."""
+
+    def _write_superblocks(self, effect):
+        if self.check_write_gate():
+            super()._write_superblocks(effect)
+        else:
+            self.done(effect, SuperblocksWritten(effect.entry.key, effect.entry.version, (), ()))
+
+
 class _BusyArray(GatedArray):
     """An array with I/O on all members. Under a single write, their outages would begin in turn."""
 
@@ -122,11 +132,11 @@ class _BusyArray(GatedArray):
         return held[leg]
 
 
-class _KernelShell(_SeesTwins, GatedShell):
+class _KernelShell(_SeesTwins, _BlamesNoMember, GatedShell):
     array_class = _BusyArray
 
 
-class _EmbeddedShell(_SeesTwins, ArrayShell):
+class _EmbeddedShell(_SeesTwins, _BlamesNoMember, ArrayShell):
     pass
 
 
@@ -217,8 +227,18 @@ class Cluster:
         for host in self.world.hosts:
             timeout_ms = self.setup.timing.election_max_ms * (1 if host.name == favourite else 2)
             host.core.election._timeout_ms = lambda timeout_ms=timeout_ms: timeout_ms
-        if self.writer.name == favourite:
-            self.writer.core._tie_break.judge = lambda *_: None  # Every bid comes too late.
+        self._rig_ties(favourite)
+
+    def _rig_ties(self, favourite):
+        """The writer finds the favourite's bid renewed at each access, and sees no other bid."""
+        tie_break, latest = self.writer.core._tie_break, {}
+        judge = tie_break.judge
+
+        def judge_favourite(renewed, detector):
+            latest.update((record.name, record) for record in renewed if record.name == favourite)
+            judge(list(latest.values()), detector)
+
+        tie_break.judge = judge_favourite
 
     def age_the_term(self):
         """A settled cluster's writer is past the time in which a new one keeps its role."""
