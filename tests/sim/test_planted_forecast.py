@@ -42,6 +42,7 @@ FOUND = {
     "a failed handover delays a move": 200707287,
     "either side may win a close tie": 200706202,
     "the winner of a tie yields in its turn": 200707962,
+    "an owner without a copy takes the quorum with it": 200708804,
     "a handover closes the gate on a superblock write": 387,
 }
 

@@ -158,6 +158,7 @@ class _Future:
         self._term = term
         self._fences = Fences(index, loss, term)
         self._stranded = _stranded_owners(index, term.side)
+        self._loses_quorum = not quorum.outlasts(index, loss, term.side, self._stranded.keys())
         self._may_lose_writer = has_unelectable_node(index, term.side)
 
     @cached_property
@@ -178,6 +179,8 @@ class _Future:
         lost = devices & side.lost
         if lost and not all(copies.has_copy(state, lost) for state in states):
             return Cause(Obstacle.NO_COPY)
+        if self._loses_quorum:
+            return next(iter(self._stranded.values()))
         users = {index.name_of(one) for state in states for one in state.running}
         staying, silent = sorted(users & side.nodes), sorted(users - side.nodes)
         if not staying:

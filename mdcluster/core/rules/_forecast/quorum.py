@@ -138,6 +138,17 @@ def has_quorum(index: Index, side: Side, with_witness: bool) -> bool:
     return is_quorum(cluster, [*(index.ids[name] for name in side.nodes), *witness], index.names)
 
 
+def outlasts(index: Index, loss: Loss, side: Side, stranded: Set[str]) -> bool:
+    """Return whether the side keeps its quorum when the owners that reach no copy fall silent in
+    order to be fenced. Neither of two voters without a witness does so (`local/_services.py`)."""
+    cluster = index.situation.cluster
+    if not stranded or not (len(cluster.voters) > 2 or cluster.witness):
+        return True
+    rest = Side(side.nodes.difference(stranded))
+    problems = (index.facts[name].witness_problem for name in rest.nodes)
+    return has_quorum(index, rest, loss.kind is not LossKind.WITNESS and not all(problems))
+
+
 def _why_no_quorum(index: Index, lacking_witness: list[Side]) -> Cause:
     if nodes := sorted(name for side in lacking_witness for name in side.nodes):
         return Cause(Obstacle.NO_WITNESS, tuple(nodes), (), index.facts[nodes[0]].witness_problem)
