@@ -211,8 +211,10 @@ class MixedFailover(Failover):
 
 @pytest.mark.extended
 def test_a_failover_of_the_last_release_moves_throughout_an_upgrade(tmp_path):
-    def upgrade(node):
+    def upgrade(node, owner):
         assert cluster[node].stop() == 0
+        # A preferred node that is back before the next election would get the failover again.
+        cluster.until(lambda: cluster.running() == owner, f"it runs on {owner}")
         cluster[node].python = CURRENT_PYTHON
         cluster[node].start()
         cluster.writer()
@@ -229,14 +231,13 @@ def test_a_failover_of_the_last_release_moves_throughout_an_upgrade(tmp_path):
             daemon.python = old
         cluster.start_all()
         cluster.command("--failover", "r", "--prefer=a,b,c")
-        upgrade("a")
-        cluster.until_runs_on("b")
+        upgrade("a", owner="b")
         for writer in "ca":
             cluster.command("--transfer", writer)
             for node in "ab":
                 move(node)
         for node in "bc":
-            upgrade(node)
+            upgrade(node, owner="a")
         cluster.until(lambda: cluster["c"].status().feature_level > 7, "the level rises")
         cluster.until_runs_on("a")
         move("c")
