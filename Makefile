@@ -68,7 +68,8 @@ test-extended: $(READY) ## what CI runs after `make test` (VM=vm: all guests)
 .PHONY: extended-simulated extended-real
 ALONE := env -u MAKEFLAGS $(MAKE) --no-print-directory JOBS=$(JOBS)
 extended-simulated:
-	nice -n 19 $(ALONE) sim planted forecasts SEEDS=200
+	nice -n 19 $(ALONE) sim planted SEEDS=200
+	nice -n 19 $(ALONE) forecasts SEEDS=400
 
 extended-real:
 	$(ALONE) extended-tools uml-tools
