@@ -94,6 +94,9 @@ def test_lost_luns_lower_health_and_raise_an_alert_without_a_command(tmp_path):
 
     with Standbys(tmp_path) as cluster:
         cluster.start_failover("--candidates=a,b")
+        # A writer reads all members, so it would report their loss without a forecast.
+        if cluster.writer().name == "b":
+            cluster.command("--transfer", "c")
         for name in "xy":
             cluster.lun("b", name).unlink()
         cluster.until(lambda: healths() == {Health.DEGRADED}, "all nodes report the risk")
