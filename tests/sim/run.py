@@ -176,16 +176,15 @@ def main(argv: list[str] | None = None) -> int:
         return 0
     if args.replay is not None:
         return replay(args.replay, everything=args.everything)
-    print(f"seeds {args.first} to {args.first + args.seeds - 1}", flush=True)
     step = SEED_MODULUS if args.witness else site_worlds.SEED_MODULUS if args.sites else 1
     seeds = (step * n for n in itertools.count(args.first))
     if args.sites:
         seeds = (seed for seed in seeds if seed % SEED_MODULUS and seed % hiccups.SEED_MODULUS)
     if args.failover:
         seeds = filter(has_failovers, seeds)
-    return run_batch(
-        list(itertools.islice(seeds, args.seeds)), args.jobs, floors=not args.no_floors
-    )
+    chosen = list(itertools.islice(seeds, args.seeds))
+    print(f"seeds {chosen[0]} to {chosen[-1]}", flush=True)
+    return run_batch(chosen, args.jobs, floors=not args.no_floors)
 
 
 def replay(seed: int, *, everything: bool) -> int:
