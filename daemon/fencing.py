@@ -21,6 +21,7 @@ from mdcluster.core.model.changes import DeviceClaim
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.node import Node
 from mdcluster.daemon.timings import with_live_timing
+from mdcluster.fence._clones import require_member
 from mdcluster.fence._path_admission import holding_keyless_paths, registering_new_paths
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.agent_metadata import AgentMetadata
@@ -35,6 +36,7 @@ from mdcluster.md._interface import Driver
 from mdcluster.members.discovery.device_scan import identity_of
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.errors import MembersError
+from mdcluster.members.members import MemberDisks
 from mdcluster.runtime import observe
 from mdcluster.runtime.effects.reservations import POLL_S, MemberReservations
 
@@ -113,6 +115,7 @@ async def start_fencing(
     registry: DeviceRegistry,
     feed: Callable[[Event], None],
     addresses: Callable[[str], Iterable[Address]] = lambda _: (),
+    disks: MemberDisks | None = None,
 ) -> tuple[ReloadableFenceChain, MemberReservations | None]:
     """Start the fencing tasks, which end with `owned`. Call this before connecting to peers."""
     observer = _FenceObserver(feed)
@@ -151,6 +154,7 @@ async def start_fencing(
             is_host_up=lambda name: host_answers(addresses(name)),
             abort=settings.fence.preempt_abort,
             has_rebooted=lambda incarnation: node.liveness.is_replaced(incarnation),  # noqa: PLW0108
+            require_member=partial(require_member, registrations, disks) if disks else None,
         )
         # Register reservation keys for inherited arrays. Other arrays register when they start.
         if driver.in_use:

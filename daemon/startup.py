@@ -185,7 +185,7 @@ async def start_effect_handlers(
     spectator, saved = live.config.own_node.spectator, SectorBackups(live.settings.paths.state_dir)
     settings = with_live_timing(live.settings, node)
     fencing, reservations = await start_fencing(
-        owned, settings, node, driver, disks.registry, runtime.feed, live.addresses
+        owned, settings, node, driver, disks.registry, runtime.feed, live.addresses, disks
     )
     arrays = LocalArrays(
         runtime.me,

@@ -308,6 +308,9 @@ class Registrations:
         lun.update_map_cache_mode()
         _touch(marker if write_marker else None)
 
+    async def status(self, path: str) -> ReservationStatus:
+        return await self._run_on_lun(path, self._status)
+
     async def reserve(self, path: str) -> None:
         await self.register(path)
         if not await self._run_on_lun(path, self._reserve):
@@ -331,7 +334,7 @@ class Registrations:
     async def keep_reserved(self, path: str, users: Collection[NodeId]) -> None:
         """Keep the device reserved. Create a missing reservation only if all `users` have keys."""
         await self.register(path)
-        status = await self._run_on_lun(path, self._status)
+        status = await self.status(path)
         if status.reserved and path in self.reserved_since_ms:
             return
         self.reserved_since_ms.pop(path, None)
@@ -361,7 +364,7 @@ class Registrations:
         tries = _results_by_path(paths, lambda one: one.preempt(*keys, abort=abort))
         removed = await self._run_on_lun(path, lambda _: any(answer for _, answer in tries))
         await self.reserve(path)  # Raise if the preemption failed because this host lost its key.
-        if keys[1] in (await self._run_on_lun(path, self._status)).keys:
+        if keys[1] in (await self.status(path)).keys:
             raise ReservationError(f"{path}: the key of the node is still there")
         return removed
 

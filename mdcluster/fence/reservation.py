@@ -48,11 +48,16 @@ async def _assume_host_up(_name: str) -> bool:
     return True
 
 
+async def _assume_member(_device: DeviceId, _path: str) -> None:
+    pass
+
+
 class ReservationFence:
     """Fences a node by preempting its reservation key on the members.
 
     `is_host_up` says whether a node's kernel answers, and `has_rebooted` whether its next boot was
     seen. `abort` selects PREEMPT AND ABORT. If None, it is used on the devices where it is safe.
+    `require_member` raises MdclusterError if the path that was found may lead to a clone.
     """
 
     name = "reservation"
@@ -69,7 +74,9 @@ class ReservationFence:
         abort: bool | None = None,
         *,
         has_rebooted: Callable[[Incarnation], bool] = lambda _: False,
+        require_member: Callable[[DeviceId, str], Awaitable[None]] | None = None,
     ) -> None:
+        self._require_member = require_member or _assume_member
         self._has_rebooted = has_rebooted
         self.abort = abort
         self._is_host_up = is_host_up
@@ -156,6 +163,7 @@ class ReservationFence:
         path = ""
         try:
             path = await self._find_path(device)
+            await self._require_member(device, path)
             await self._registrations.reserve(path)
         except MdclusterError as error:
             unreachable = not path or await self._registrations.is_unreachable(path)
@@ -176,6 +184,7 @@ class ReservationFence:
     async def _preempt(self, request: Fence, device: DeviceId) -> Preemption:
         try:
             path = await self._find_path(device)
+            await self._require_member(device, path)
             abort = self._registrations.can_abort(path) if self.abort is None else self.abort
             preempt = partial(
                 self._registrations.preempt, path, request.incarnation, rebooted=self._has_rebooted

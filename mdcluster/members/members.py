@@ -155,6 +155,9 @@ class MemberDisks:
                     return await self._membership.ask(state, member, [seen])
         return Answer(is_missing=True)
 
+    async def expected_users(self, device: DeviceId, path: str) -> tuple[NodeId, ...]:
+        return await self._membership.expected_users(device, path)
+
     async def with_history(self, looks: Mapping[str, DeviceScan]) -> dict[str, DeviceScan]:
         return await self._disks.with_history(looks)
 

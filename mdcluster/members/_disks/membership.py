@@ -143,6 +143,39 @@ class Membership:
                 f"{views.REMAP_ADVICE}"
             )
 
+    async def expected_users(self, device: DeviceId, path: str) -> tuple[NodeId, ...]:
+        """Return the other nodes that must be using the disk if it is the member, for a fence.
+        Raise MembersError if it is not the member. No node is asked, since the victim may hang."""
+        disks = self._disks
+        known = ((x, x.member(device) or x.removed_member(device)) for x in disks.arrays())
+        state, member = next((one for one in known if one[1]), (None, None))
+        if state is None or member is None:
+            return ()
+        is_written, least = member in state.writable, member.version_at_failure
+        if is_written:  # This is noted before the read, so that a commit outdates no member.
+            least = min_current_version(state, member, disks.version_on_members(state.uuid))
+        seen = await disks.registry.scan_device(path, probe=False)
+        if seen.problem:
+            raise MembersError(seen.problem)
+        if seen.member_ids == (state.uuid, device):
+            if disks.registry.is_known_clone(seen) or await self._is_older(seen, least):
+                raise CloneError(
+                    f"{path} is a clone or an old copy of a member of {state.name}; "
+                    f"{views.REMAP_ADVICE}"
+                )
+        elif is_written and seen.member_ids and seen.device_id_in_nonce != device:
+            disks.registry.forget(device)
+            raise MembersError(f"{path} is no longer the member of {state.name}")
+        users = {*users_of(seen), *(one.node for one in state.running)} if is_written else set()
+        return tuple(users - {disks.me})
+
+    async def _is_older(self, seen: DeviceScan, least: CommitVersion) -> bool:
+        if _version(seen) >= least:
+            return False
+        # A deposed writer may have reverted the superblock, but not the commit rings.
+        last = (await self._disks.with_history({seen.path: seen}))[seen.path].last_commit
+        return last is None or last.version < least
+
     async def ask(
         self, state: ArrayState, member: Member, same: Sequence[DeviceScan]
     ) -> twins.Answer:

@@ -14,14 +14,17 @@ from mdcluster.core.events import Fenced
 from mdcluster.daemon import fencing
 from mdcluster.fence.pr_commands import Lun
 from mdcluster.fence.registrations import Registrations
+from mdcluster.members.errors import MembersError
 from mdcluster.runtime.effects.reservations import MemberReservations
 from tests.scenarios.runner import Runner
 from tests.support.fake_san import FakeLun, San
 
 
-@pytest.mark.parametrize(("reboots", "keys"), [(False, ["a", "a"]), (True, ["ab", "ab"])])
-async def test_a_host_that_reboots_during_an_attempt_keeps_its_keys(
-    tmp_path, monkeypatch, reboots, keys
+@pytest.mark.parametrize(
+    ("event", "keys"), [("", ["a", "a"]), ("reboot", ["ab", "ab"]), ("clone", ["ab", "ab"])]
+)
+async def test_a_reboot_during_an_attempt_or_a_clone_prevents_the_preemption(
+    tmp_path, monkeypatch, event, keys
 ):
     san, cluster = San(tmp_path), Runner(Path())
 
@@ -47,7 +50,7 @@ async def test_a_host_that_reboots_during_an_attempt_keeps_its_keys(
 
     async def find(device):
         lookups.append(device)
-        if reboots and len(lookups) == 1:
+        if event == "reboot" and len(lookups) == 1:
             start("b")
             await register(cluster.hosts["b"].incarnation)
         return str(tmp_path / device)
@@ -60,16 +63,19 @@ async def test_a_host_that_reboots_during_an_attempt_keeps_its_keys(
         f"[paths]\nrun_dir = '{tmp_path}/run'\n[driver]\nkind = 'kernel'\n"
         f"[fence]\nreservations = ['{tmp_path}/d?']\norder = ['reservation']\n"
     )
-    driver, registry = SimpleNamespace(in_use={}), SimpleNamespace(find=find)
+    driver, registry = SimpleNamespace(in_use={}), SimpleNamespace(find=find, disks_in_use=dict)
+    users = AsyncMock(side_effect=MembersError("a clone") if event == "clone" else None)
+    users.return_value = (old_boot.node,)
+    disks = SimpleNamespace(registry=registry, expected_users=users)
     async with AsyncExitStack() as owned:
         chain, _ = await fencing.start_fencing(
-            owned, settings, writer, driver, registry, lambda _: None
+            owned, settings, writer, driver, registry, lambda _: None, disks=disks
         )
         request = writer.term.detector.fence_request(old_boot)
         said = await chain.fence(replace(request, delay_ms=0))
     assert lookups, said
     assert san.registered() == keys
-    assert isinstance(said, Fenced) != reboots
+    assert isinstance(said, Fenced) != bool(event)
 
 
 @pytest.mark.parametrize(("size", "reserved"), [(0, True), (0, False), (4096, True)])

@@ -1,0 +1,148 @@
+"""A writer that does not run an array fences its owner by reservation, and may see only a clone."""
+
+import os
+import shutil
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from mdcluster.core.effects import NEVER, Fence
+from mdcluster.core.liveness.reservations import PreemptionTargets
+from mdcluster.core.model.changes import FailMember
+from mdcluster.core.model.ids import ZERO_VERSION
+from mdcluster.core.timing import Timing
+from mdcluster.fence._clones import require_member
+from mdcluster.fence.pr_commands import key_of
+from mdcluster.fence.provider import Confirmed, FenceObserver
+from mdcluster.fence.registrations import Registrations
+from mdcluster.fence.reservation import ReservationFence
+from mdcluster.runtime.effects.reservations import MemberReservations
+from tests.support.fake_san import Disk, FakeLun
+from tests.unit.members import kit
+from tests.unit.members.kit import ARRAY, Host
+
+DEVICE, OWNER = kit.device(0), kit.INCARNATIONS[1]
+
+
+class Site:
+    """The owner runs a mirror of a and b, and sees s, a snapshot of a. The writer sees no disk."""
+
+    async def set_up(self, folder):
+        self.luns, self.dev, self.on_members = folder / "luns", folder / "dev", ZERO_VERSION
+        self.luns.mkdir()
+        self.dev.mkdir()
+        self.disks = {name: Disk() for name in "abs"}
+        self.owner = Host(self.luns, 1)
+        create = kit.create_request(*(kit.image(self.luns, name) for name in "ab"), clean=True)
+        await self.owner.create(create)
+        self.state = kit.state_after(None, create, runners=(OWNER,))
+        self.owner.runs_array = True
+        await self.commit(3)
+        shutil.copy(self.luns / "a", self.luns / "s")
+        self.writer = Host(self.dev, version_on_members=lambda _: self.on_members)
+        self.writer.entries = self.owner.entries
+        self.keys = self.register_at_scans(self.writer, kit.INCARNATIONS[0], self.dev)
+        self.register_at_scans(self.owner, OWNER, self.luns)
+        await self.owner.members.present()
+        return self
+
+    def register_at_scans(self, host, me, folder):
+        keys = Registrations(
+            me,
+            [f"{folder}/?"],
+            Timing(),
+            folder.parent / me.node,
+            members_in_use=tuple,
+            knows_writer=lambda: True,
+            make_lun=lambda path: FakeLun(self.disks[Path(path).resolve().name], me.node, path),
+        )
+        MemberReservations(keys, host.members.registry)
+        return keys
+
+    async def commit(self, seq):
+        self.owner.set_entry(entry := kit.entry(self.state, seq))
+        await self.owner.members.write_superblocks(entry)
+        self.on_members = entry.version
+
+    def map(self, name):
+        (self.dev / name).symlink_to(self.luns / name)
+
+    async def is_fenced(self, targets=PreemptionTargets((DEVICE,))):  # noqa: B008
+        disks = self.writer.members
+        fence = ReservationFence(
+            self.keys,
+            lambda _: targets,
+            disks.registry.find,
+            Timing(),
+            FenceObserver(),
+            require_member=partial(require_member, self.keys, disks),
+        )
+        said = await fence.fence(Fence(OWNER, "n1", 0, NEVER))
+        for task in list(fence._background_preemptions):
+            await task
+        return isinstance(said, Confirmed) or bool(said.locked_out)
+
+    def copy_keys(self):
+        self.disks["s"].keys[OWNER.node], self.disks["s"].reserved = key_of(OWNER.node), True
+
+
+@pytest.fixture
+async def site(tmp_path):
+    return await Site().set_up(tmp_path)
+
+
+@pytest.mark.parametrize("name", ["a", "s"])
+async def test_only_the_disk_with_the_owners_key_fences_it(site, name):
+    site.map(name)
+    for _ in range(2):  # An attempt must leave nothing that convinces the next one.
+        assert await site.is_fenced() == (name == "a")
+    assert (OWNER.node in site.disks["a"].keys) == (name == "s")
+
+
+async def test_an_optional_preemption_reserves_no_clone(site):
+    site.map("s")
+    await site.is_fenced(PreemptionTargets(optional=(DEVICE,)))
+    assert not site.disks["s"].reserved
+
+
+async def test_a_former_lun_fences_nobody_although_it_is_reserved(site):
+    site.copy_keys()
+    await site.commit(4)
+    site.map("s")
+    assert not await site.is_fenced()
+
+
+async def test_a_known_clone_fences_nobody(site):
+    site.copy_keys()
+    site.map("s")
+    registry = site.writer.members.registry
+    registry.note_twins(DEVICE, [], await registry.scan())
+    assert not await site.is_fenced()
+
+
+async def test_another_disk_at_the_members_path_fences_nobody(site):
+    site.map("a")
+    await site.writer.members.present()
+    (site.dev / "a").unlink()
+    (site.dev / "a").symlink_to(site.luns / "b")
+    assert not await site.is_fenced()
+
+
+async def test_a_superblock_that_a_deposed_writer_has_reverted_does_not_stop_the_fence(site):
+    await site.commit(4)
+    with (site.luns / "a").open("r+b") as file:
+        os.pwrite(file.fileno(), (site.luns / "s").read_bytes()[4096:8192], 4096)
+    site.map("a")
+    assert (await site.writer.members.registry.scan())[0].version < site.on_members
+    assert await site.is_fenced()
+
+
+@pytest.mark.parametrize("case", ["attached", "failed", "neither"])
+async def test_a_member_that_has_forgotten_its_keys(site, case):
+    site.map("a")
+    site.disks["a"], site.writer.runs_array = Disk(), case == "attached"
+    if case == "failed":
+        site.state = kit.state_after(site.state, FailMember(ARRAY, DEVICE, ""))
+        await site.commit(4)
+    assert await site.is_fenced() == (case != "neither")
