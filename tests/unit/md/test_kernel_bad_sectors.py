@@ -87,6 +87,29 @@ def test_an_outvoted_mirror_may_differ(mirror, tmp_path, copies, listed, rewritt
     assert (members[0] not in verifier.diverged) == stays
 
 
+@pytest.mark.parametrize(
+    ("copies", "running", "is_logged", "stays"),
+    [
+        ("aab", "ab", True, True),  # No check has listed the third member's damage.
+        ("abb", "ab", True, False),  # The rewrite has undone a write.
+        ("aaa", "ab", False, False),  # It may have.
+        ("aab", "a", False, True),
+    ],
+)
+def test_a_trusted_member_fails_only_if_it_may_lack_a_write(
+    mirror, tmp_path, copies, running, is_logged, stays
+):
+    array, log = mirror[0]._array, mirror[2]
+    members = [member(tmp_path, n, x.encode() * SIZE * 512) for n, x in enumerate(copies)]
+    members[0].dir.errors, log[:] = 8, log * is_logged
+    array.table.in_sync_members[:], array.md.geometry = members, Geometry(1, 3, 0, SIZE)
+    entries, repair = tuple(m.entry for m in members), driver_suite.unfinished_repair(0)
+    array.md.state = state(running=running, raid_disks=3, members=entries, scrub=repair)
+    verifier = rewrites.Rewrites(array, Mock())
+    verifier.verify()
+    assert (members[0] not in verifier.diverged) == stays
+
+
 def test_a_rewrite_that_has_undone_a_write_fails_the_member(mirror, tmp_path):
     verifier, first, _, repairs = mirror
     member(tmp_path, 1, b"n" * SIZE * 512)

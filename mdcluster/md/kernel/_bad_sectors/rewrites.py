@@ -10,8 +10,9 @@ md counts the rewritten sectors in the member's `errors`, and names them in the 
 outlive the daemon, and the count is reset last. A rewrite that cannot be located counts as a
 difference.
 
-Where a check has found the copies to differ already, a distrusted mirror may differ. If the array
-was shared, some mirror that md has not rewritten must still be equal: it would have any lost write.
+Where a check has found the copies to differ, or a repair has yet to compare them, a distrusted
+mirror may differ. If the array was shared, some mirror that md has not rewritten must still be
+equal: it would have any lost write. If it was not, no write is lost, so a trusted member stays.
 """
 
 import logging
@@ -137,12 +138,18 @@ class Rewrites:
         located = self._located.get(name, 0) + logged.sectors
         may_hide_a_write = self._is_shared and not logged.is_located
         is_located = not may_hide_a_write and (located >= sectors or in_sync)
-        passes = is_located and not self._differs(member, logged.spans)
+        passes = self._is_beyond_doubt(member) or (
+            is_located and not self._differs(member, logged.spans)
+        )
         self._last_records[name] = logged.last_record
         self._located[name] = max(located - sectors, 0) if passes else 0
         if passes and logged.spans:
             self._note(member, logged)
         return passes
+
+    def _is_beyond_doubt(self, member: AttachedMember) -> bool:
+        copy = None if self._was_shared else Copies(self._committed).get(member.device)
+        return copy is not None and copy.is_trusted
 
     def _note(self, member: AttachedMember, logged: LoggedRewrites) -> None:
         text = "%s could not read %d sectors; md has rewritten them from a mirror"
@@ -181,8 +188,9 @@ class Rewrites:
 
     def _is_known_damage(self, piece: Piece, is_equal: dict[AttachedMember, bool]) -> bool:
         copies = Copies(self._committed)
+        disputed = ranges.union(copies.disputed, copies.unrepaired)
         return (
-            ranges.overlaps(copies.disputed, piece.lo_sectors, piece.hi_sectors)
+            ranges.overlaps(disputed, piece.lo_sectors, piece.hi_sectors)
             and {m.device for m in is_equal if not is_equal[m]} <= distrusted(copies)
             and (not self._was_shared or any(is_equal[m] and not m.dir.errors for m in is_equal))
         )
