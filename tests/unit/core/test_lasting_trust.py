@@ -160,6 +160,18 @@ def test_no_other_sync_drops_the_last_vote_before_the_rest_of_a_full_list(steps)
     assert sync_sources(after(CHECK, FULL_LIST, *steps, count=3)) == {device(1)}
 
 
+@pytest.mark.parametrize("steps", [(), (CHECK, checkpoint), (REPAIR, at(1024))])
+@pytest.mark.parametrize("one_by_one", [False, True])
+def test_a_vote_counts_behind_more_ties_than_the_list_holds(steps, one_by_one):
+    found = [Mismatch(n, n + 1, ((0,), (1,), (2,))) for n in range(0, 4000, 40)]
+    found[80] = Mismatch(3200, 3201, FIRST_OUTVOTED.groups)
+    listed = ()
+    for new in [[one] for one in found] if one_by_one else [found]:
+        listed = mismatches.merged([*listed, *new])
+    assert found[80] in listed and mismatches.merged(listed) == listed
+    assert sync_sources(after(CHECK, end(*listed), *steps, count=3)) == {device(1)}
+
+
 def test_a_repair_of_two_members_keeps_the_vote_of_a_lost_third_when_it_continues():
     lost = changes.FailMember(ARRAY, device(2), "", rewritten=True)
     state = after(CHECK, FULL_LIST, lost, REPAIR, checkpoint, *INTERRUPT, RESUME, count=3)

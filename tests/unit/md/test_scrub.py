@@ -17,8 +17,10 @@ from mdcluster.members.sector_backups import SectorBackups
 def test_the_list_is_bounded_and_covers_every_difference(windows, members):
     listed, every = (), []
     for sectors in windows:
-        groups = (tuple(range(1, members)), (0,))
-        listed = merged([*listed, *(Mismatch(n, n + 1, groups) for n in sectors)])
+        for n in sectors:
+            groups = (tuple(x for x in range(members) if x != n % members), (n % members,))
+            listed += (Mismatch(n, n + 1, groups),)
+        listed = merged(listed)
         every += [(n, n + 1) for n in sectors]
     assert len(listed) <= MISMATCHES_MAX
     assert sum(len(group) for one in listed for group in one.groups) <= MEMBER_NUMBERS_MAX

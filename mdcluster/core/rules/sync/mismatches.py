@@ -1,11 +1,12 @@
 """The list of sectors whose copies differ, and the choice of the copy that a repair keeps.
 
 An entry stays until a check or repair has passed it with all the members concerned. The list is
-bounded but always covers every difference: once it is full, its last entry grows,
+bounded but always covers every difference: once it is full, one entry spans all the rest,
 and no longer says which members agree.
 
-A *vote* is an entry in which a majority agrees. Votes also stand for the damage in that last entry.
-So if a sync passes the last vote against a member first, that vote moves to the entry's end.
+A *vote* is an entry in which a majority agrees. Votes also stand for the damage in that rest, so
+the first vote with each grouping stays listed even inside it. If a sync passes the last vote
+against a member before the rest, that vote moves to the rest's end.
 """
 
 from collections.abc import Iterable, Sequence
@@ -26,19 +27,36 @@ _ALL_SECTORS: Final = 1 << 64
 def merged(found: Iterable[Mismatch]) -> tuple[Mismatch, ...]:
     """Sort the mismatches, join neighbours in which the same members agree, and bound the list."""
     kept: list[Mismatch] = []
-    for one in sorted(found, key=lambda one: (one.lo_sectors, one.hi_sectors)):
+    for one in sorted(found, key=_span):
         last = kept[-1] if kept else None
         if last and last.groups == one.groups and one.lo_sectors <= last.hi_sectors:
             kept[-1] = replace(last, hi_sectors=max(last.hi_sectors, one.hi_sectors))
         else:
             kept.append(one)
-    numbers = 0
-    for index, one in enumerate(kept):
-        numbers += sum(map(len, one.groups))
-        if numbers > MEMBER_NUMBERS_MAX or (index == MISMATCHES_MAX - 1 < len(kept) - 1):
-            end = max(rest.hi_sectors for rest in kept[index:])
-            return (*kept[:index], Mismatch(one.lo_sectors, end))
-    return tuple(kept)
+    return tuple(kept) if _fits(kept) else _shortened(kept)
+
+
+def _span(one: Mismatch) -> tuple[int, int]:
+    return one.lo_sectors, one.hi_sectors
+
+
+def _fits(entries: Sequence[Mismatch]) -> bool:
+    numbers = (len(group) for one in entries for group in one.groups)
+    return len(entries) <= MISMATCHES_MAX and sum(numbers) <= MEMBER_NUMBERS_MAX
+
+
+def _shortened(entries: Sequence[Mismatch]) -> tuple[Mismatch, ...]:
+    """Replace as few of the last entries as possible by one range, and their new votes."""
+    firsts = {one.groups: one for one in reversed(_votes(entries))}
+    votes = sorted(firsts.values(), key=_span)[: MISMATCHES_MAX - 1]
+    while not _fits(votes):
+        votes.pop()
+    for count in reversed(range(min(len(entries), MISMATCHES_MAX))):
+        head, end = entries[:count], max(one.hi_sectors for one in entries[count:])
+        rest = Mismatch(entries[count].lo_sectors, end)
+        if _fits(listed := [*head, rest, *(one for one in votes if one not in head)]):
+            break
+    return tuple(sorted(listed, key=_span))
 
 
 def advance(state: ArrayState, position_sectors: int, found: Iterable[Mismatch]) -> ArrayState:
