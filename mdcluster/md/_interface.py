@@ -29,6 +29,7 @@ from mdcluster.core.model.array import ArrayState, Member, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.rules._copies.reads import Demotions
 from mdcluster.md.activity import ActivitySample
 from mdcluster.md.driver import ArrayStatus, DriverError, SourceCheck, SyncStep
 from mdcluster.md.io_counters import IoCounters
@@ -263,7 +264,7 @@ class Driver(Protocol):
     def avoid_reads(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         """Read from these members only as a last resort, starting with the next `pin_reads`."""
 
-    def pass_over(self, array: ArrayId, devices: frozenset[DeviceId]) -> None:
+    def pass_over(self, array: ArrayId, devices: Demotions) -> None:
         """Like `avoid_reads`, but for pinned reads. The kernel's raid10 can do neither."""
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:

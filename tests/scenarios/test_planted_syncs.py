@@ -7,7 +7,6 @@ from mdcluster.core.leader.reconciler import Reconciler
 from mdcluster.core.leader.sync import runner
 from mdcluster.core.leader.sync.job import SyncJob
 from mdcluster.core.local import _refresh_requests
-from mdcluster.core.rules import geometry
 from mdcluster.core.rules.sync import _scrubs, _trust, mismatches
 from tests.scenarios.planted import assert_caught
 
@@ -24,8 +23,8 @@ BUGS = {
     ),
     "trust ends before a crash is repaired": (
         _scrubs,
-        "sync_sources",
-        geometry.resync_sources,
+        "copies_from_first",
+        lambda _: True,
         "repair-continues-after-crash",
     ),
     "a check ends trust": (_trust, "_are_copies_equal", lambda *_: True, "trust-outlasts-repair"),

@@ -154,7 +154,7 @@ class MdArray:
         """Return the readable copies, with the source of syncs and of pinned reads first."""
         legs = [leg for leg in self.members_with_copy(block) if leg.in_sync]
         if self.passed_over:
-            legs.sort(key=lambda leg: leg.device in self.passed_over)
+            legs.sort(key=lambda leg: self.passed_over.get(leg.device, 0))
         return legs
 
     def last_copies(self, without: Collection[DeviceId] = ()) -> tuple[DeviceId, ...]:

@@ -898,7 +898,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(7) a repair changes",
     ),
     "resync_ignores_trust": PlantedBug(
-        ((reads, "passed_over", lambda copies: frozenset()),),
+        ((reads, "passed_over", lambda copies: {}),),
         scenes.config_factory(scrubbing.crash_in_a_trusting_repair, disks=2),
         "overrules the trust",
     ),

@@ -9,7 +9,7 @@ from typing import Final
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules._copies import survivors
-from mdcluster.core.rules._copies.reads import distrusted
+from mdcluster.core.rules._copies.reads import demotions
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.geometry import survives_without, visible_array_sectors
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
@@ -102,10 +102,10 @@ def _best_copies(
 
 
 def _read_array(state: ArrayState, paths: Mapping[str, str]) -> Iterator[tuple[int, bytes]]:
-    """Yield (byte offset, data) from the first available copy that is not distrusted."""
+    """Yield (byte offset, data) from the best available copy."""
     geometry, end = geometry_of(state), visible_array_sectors(state)
-    wrong = distrusted(Copies(state))
-    avoided = {member.role for member in state.in_sync if member.device in wrong}
+    later = demotions(Copies(state))
+    by_role = {member.role: later.get(member.device, 0) for member in state.in_sync}
     with ExitStack() as stack:
         sources = {
             m.role: (stack.enter_context(DeviceReader(paths[m.device])), m.data_offset_sectors)
@@ -115,7 +115,7 @@ def _read_array(state: ArrayState, paths: Mapping[str, str]) -> Iterator[tuple[i
         for lo in range(0, end, COPY_STEP_SECTORS):
             for piece in geometry.pieces(lo, min(lo + COPY_STEP_SECTORS, end)):
                 available = (copy for copy in piece.copies if copy.role in sources)
-                copy = min(available, key=lambda copy: copy.role in avoided)
+                copy = min(available, key=lambda copy: by_role[copy.role])
                 reader, start = sources[copy.role]
                 at_bytes = (start + copy.offset_sectors) * SECTOR
                 yield (

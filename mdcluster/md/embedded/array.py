@@ -26,6 +26,7 @@ from dataclasses import dataclass, replace
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.rules._copies.reads import Demotions
 from mdcluster.md.buffers import aligned_buffer, as_aligned, pooled_buffer
 from mdcluster.md.driver import UNREADABLE_SLOT_WARNING, DriverError
 from mdcluster.md.embedded.bad_sectors import BadSectors
@@ -87,7 +88,7 @@ class EmbeddedArray:
             slot.dirty for slot in state.slots
         )
         self.avoided_members: frozenset[DeviceId] = frozenset()  # members to read as a last resort
-        self.passed_over: frozenset[DeviceId] = frozenset()  # the same, even for pinned reads
+        self.passed_over: Demotions = {}  # the same, even for pinned reads
         self.resyncing = False
         self.read_lease_end_ms: int | None = None  # None except on a spectator
         self._has_torn_write = False
@@ -311,7 +312,7 @@ class EmbeddedArray:
         self._check_read_lease()
         while (found := self.choose_read_source(piece, tried)) is not None:
             member, copy = found
-            if damaged and member.entry.device in self.passed_over:
+            if damaged and self._demotion(member.entry.device) > min(map(self._demotion, tried)):
                 damaged += 1  # A distrusted copy may supply only the sectors that the others lack.
                 break
             # Allocate outside the `try`, so that lack of memory is not taken for a member error.
@@ -338,13 +339,16 @@ class EmbeddedArray:
             unit = self.align_bytes // SECTOR
             listed = self.bad_sectors.unreadable
             read = await self.bad_sectors.read_copies(piece, unit, IoPurpose.DATA)
-            read.sort(key=lambda one: one[0].entry.device in self.passed_over)
+            read.sort(key=lambda one: self._demotion(one[0].entry.device))
             copies = [data for *_, data in read]
             whole = salvage(piece.lo_sectors, copies, SyncKind.CHECK, unit, listed)
             self._check_read_lease()
             if copies and not whole.unreadable:
                 return memoryview(whole.data)
         raise OSError(errno.EIO, f"array {self.name}: no good member to read from")
+
+    def _demotion(self, device: DeviceId) -> int:
+        return self.passed_over.get(device, 0)
 
     def _check_read_lease(self) -> None:
         if self.read_lease_end_ms is not None and boottime_ms() >= self.read_lease_end_ms:
@@ -363,7 +367,8 @@ class EmbeddedArray:
         if not good:
             return None
         if self.passed_over and not first:
-            good = [one for one in good if one[0].entry.device not in self.passed_over] or good
+            best = min(self._demotion(member.entry.device) for member, _ in good)
+            good = [one for one in good if self._demotion(one[0].entry.device) == best]
         # Mirrors can differ during a write or after a partial one, so always read the same mirror.
         unequal = self._has_torn_write or self.writes.overlaps_in_flight(
             piece.lo_sectors, piece.hi_sectors

@@ -20,6 +20,7 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.rules._copies.reads import Demotions
 from mdcluster.formatting import plural
 from mdcluster.md._interface import BitsOnlyOnTargetsError, Listener
 from mdcluster.md._no_kernel import WithoutKernel
@@ -391,7 +392,7 @@ class EmbeddedDriver(WithoutKernel):
     def avoid_reads(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         self._get_array(array).array.avoided_members = frozenset(devices)
 
-    def pass_over(self, array: ArrayId, devices: frozenset[DeviceId]) -> None:
+    def pass_over(self, array: ArrayId, devices: Demotions) -> None:
         self._get_array(array).array.passed_over = devices
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None:

@@ -12,6 +12,7 @@ from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, Member, SyncKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.rules._copies.reads import Demotions
 from mdcluster.md import driver as md
 from mdcluster.md._interface import Listener
 from mdcluster.md.activity import ActivitySample
@@ -194,7 +195,7 @@ class KernelDriver:
     def avoid_reads(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         self._arrays[array].array.reads.avoided_members = frozenset(devices)
 
-    def pass_over(self, array: ArrayId, devices: frozenset[DeviceId]) -> None:
+    def pass_over(self, array: ArrayId, devices: Demotions) -> None:
         self._arrays[array].array.reads.passed_over = devices
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:

@@ -24,7 +24,7 @@ from mdcluster.core._backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.rules._copies.reads import passed_over
+from mdcluster.core.rules._copies.reads import Demotions, passed_over
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.errors import MdclusterError
@@ -58,7 +58,7 @@ class _ArrayRecord:
     suspended_sectors: tuple[int, int] | None = (0, 0)  # None suspends the whole array.
     reads_pinned: bool = True
     avoid_reads_from: tuple[DeviceId, ...] = ()
-    passed_over: frozenset[DeviceId] | None = None  # None until the driver has been told
+    passed_over: Demotions | None = None  # None until the driver has been told
     writes_unblocked: bool = False
     takeover_done: bool = True  # False until any sync left by an earlier daemon has been stopped
     clean: bool = True  # False once a stop has left a write unfinished

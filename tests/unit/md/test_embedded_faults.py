@@ -10,8 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model.array import Member, MemberState, SyncKind
+from mdcluster.core.model.array import Member, MemberState, Mismatch, SyncKind
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.rules._copies.reads import passed_over
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.md import buffers, member_io
 from mdcluster.md.driver import ArrayBusyError, DriverError, MemberLostError
 from mdcluster.md.embedded import array as embedded_array
@@ -28,6 +30,7 @@ from tests.unit.md.driver_suite import (
     array,
     device,
     member,
+    unfinished_repair,
     wait_until,
 )
 from tests.unit.md.embedded_lab import DEADLINE_S, EmbeddedLab, wait_until_frozen
@@ -826,8 +829,20 @@ async def test_a_distrusted_member_supplies_only_the_bad_sector_of_a_read(lab, l
     lab.put(device(0), 0, b"x" * 2 * BLOCK)
     lab.put(device(1), 0, b"g" * 2 * BLOCK)
     await lab.start(array(disks=2 + len(lost)))
-    lab.driver.pass_over(ARRAY, frozenset(map(device, (0, *lost))))
+    lab.driver.pass_over(ARRAY, dict.fromkeys(map(device, (0, *lost)), 1))
     for number in lost:
         lab.break_reads(device(number))
     lab.add_hook(device(1), first_sector_is_bad, Direction.READ)
     assert (await lab.read(0, 2 * BLOCK))[::BLOCK] == b"xg"
+
+
+@pytest.mark.parametrize("is_pinned", [False, True])
+async def test_an_outvoted_member_is_not_read_where_the_trusted_one_has_no_copy(lab, is_pinned):
+    listed = (Mismatch(0, 1, ((1, 2), (0,))),)
+    state = replace(array(10, 4), layout=0x103, mismatches=listed, scrub=unfinished_repair(3))
+    for number, data in enumerate((b"x", b"g", b"g")):
+        lab.put(device(number), 0, data * BLOCK)
+    await lab.start(state)
+    lab.driver.pass_over(ARRAY, passed_over(Copies(state)))
+    await lab.driver.pin_reads(ARRAY, is_pinned)
+    assert [(await lab.read(0, BLOCK))[:1] for _ in range(3)] == [b"g"] * 3

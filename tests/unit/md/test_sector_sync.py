@@ -11,7 +11,12 @@ from mdcluster.core.local.read_pinning import must_pin
 from mdcluster.core.model._syncs import ScrubPhase
 from mdcluster.core.model.array import ActiveSync, MemberState, Mismatch, RepairPolicy, SyncKind
 from mdcluster.core.model.changes import AdoptArray
-from mdcluster.core.rules._copies.reads import members_to_avoid, passed_over, sync_sources
+from mdcluster.core.rules._copies.reads import (
+    copies_from_first,
+    members_to_avoid,
+    passed_over,
+    sync_sources,
+)
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.sync import _scrubs, mismatches
 from mdcluster.md._sector_sync import SectorSync
@@ -168,13 +173,24 @@ def test_a_full_recovery_saves_a_trusted_members_data_however_much_it_differs():
 def test_reads_may_take_a_trusted_members_replacement_as_soon_as_it_is_in_sync(role, avoided):
     new = {**NEW, "role": role, "replacement": True}
     copies = Copies(replace(mirror(3, last=new, scrub=unfinished_repair(1)), raid_disks=2))
-    assert passed_over(copies) == set(members_to_avoid(copies, "")) == set(map(device, avoided))
+    assert {*passed_over(copies)} == {*members_to_avoid(copies, "")} == {*map(device, avoided)}
 
 
-def test_a_repair_keeps_the_first_copy_where_the_trusted_member_has_none():
-    state = replace(array(10, 5), sync=ActiveSync(1, SyncKind.REPAIR, 0, trusted=device(1)))
-    rules = Scrub(mismatches.repair_policy(state), copies=Copies(state)).rules(SyncKind.REPAIR)
+@pytest.mark.parametrize("kind", [SyncKind.REPAIR, SyncKind.BITMAP])
+@pytest.mark.parametrize("crash", [None, 0])
+def test_a_sync_keeps_the_first_copy_where_the_trusted_member_has_none(kind, crash):
+    """After a crash, the kernel's applications have read that copy."""
+    sync = ActiveSync(1, kind, 0, trusted=device(1) if kind is SyncKind.REPAIR else None)
+    state = replace(array(10, 5), sync=sync, scrub=unfinished_repair(1), repair_sectors=crash)
+    rules = Scrub(mismatches.repair_policy(state), copies=Copies(state)).rules(kind)
     assert rules.choose(128, [(member(2), b"first"), (member(3), b"second")]) == b"first"
+    assert sync_sources(state) == set(map(device, (1, 2, 3, 4)))
+
+
+def test_a_degraded_raid10_notices_a_trusted_second_copy_although_every_member_is_a_source():
+    state = replace(array(10, 5), scrub=unfinished_repair(1))
+    state = replace(state, members=state.members[:4])
+    assert len(sync_sources(state)) == 4 and not copies_from_first(state)
 
 
 @pytest.mark.parametrize("due", ["repair_sectors", "resync_sectors"])

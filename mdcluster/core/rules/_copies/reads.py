@@ -1,9 +1,14 @@
 """The members that applications and syncs read from."""
 
+from collections.abc import Mapping
+
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules._copies.records import Copies, Copy
 from mdcluster.core.rules.geometry import mirror_sets, ordered_mirror_sets
+
+Demotions = Mapping[DeviceId, int]
+"""Of the copies of some data, the one with the lowest number is the best. The default is 0."""
 
 
 def distrusted(copies: Copies) -> frozenset[DeviceId]:
@@ -13,13 +18,28 @@ def distrusted(copies: Copies) -> frozenset[DeviceId]:
         mirrors = [one for one in copies if one.member.role in roles]
         best = max((_rank(one) for one in mirrors if one.is_usable), default=(False, False))
         found.update(one.device for one in mirrors if _rank(one) < best)
-    # Reads must not fall back to a distrusted member as a trusted one's replacement takes over.
-    trusted_roles = {one.member.role for one in copies if one.is_trusted and one.is_usable}
-    return frozenset(found - {m.device for m in state.members if m.role in trusted_roles})
+    return frozenset(found - _in_trusted_roles(copies))
 
 
-def passed_over(copies: Copies) -> frozenset[DeviceId]:
-    """Return the members that pinned reads and syncs take last, whatever their role.
+def _in_trusted_roles(copies: Copies) -> set[DeviceId]:
+    """Reads must not fall back to a distrusted member as a trusted one's replacement takes over."""
+    roles = {one.member.role for one in copies if one.is_trusted and one.is_usable}
+    return {m.device for m in copies.state.members if m.role in roles}
+
+
+def demotions(copies: Copies) -> Demotions:
+    """Put the trusted member first, and outvoted ones last. In a raid10, the trusted member's
+    neighbours are no worse than their other mirrors, so all other members rank below it."""
+    if not (wrong := distrusted(copies)):
+        return {}
+    trusted = _in_trusted_roles(copies)
+    others = (one for one in copies if one.member.role >= 0 and one.device not in trusted)
+    steps = {x.device: bool(trusted) + (x.device in wrong and bool(x.outvoted)) for x in others}
+    return {device: count for device, count in steps.items() if count}
+
+
+def passed_over(copies: Copies) -> Demotions:
+    """Return the members that pinned reads and syncs take later than their role says.
 
     Both must use the same member, or a resync could undo a dead node's write that was read. md's
     raid10 can pin reads only to its first copy. That gives way only to the administrator's trust,
@@ -28,15 +48,23 @@ def passed_over(copies: Copies) -> frozenset[DeviceId]:
     state = copies.state
     has_trust = any(one.is_trusted for one in copies)
     is_list_full = any(not one.groups for one in state.mismatches)
-    return distrusted(copies) if state.level == 1 or has_trust or is_list_full else frozenset()
+    return demotions(copies) if state.level == 1 or has_trust or is_list_full else {}
 
 
 def sync_sources(state: ArrayState) -> frozenset[DeviceId]:
     """Return the members that a resync copies from."""
-    last = passed_over(Copies(state))
+    return frozenset(_sources(state, passed_over(Copies(state))))
+
+
+def copies_from_first(state: ArrayState) -> bool:
+    """Return whether a resync takes the first copy of all data, as md does."""
+    return _sources(state, passed_over(Copies(state))) == _sources(state, {})
+
+
+def _sources(state: ArrayState, later: Demotions) -> list[DeviceId]:
     orders = ordered_mirror_sets(state.level, state.layout, state.raid_disks)
     mirrors = ([m.device for x in roles for m in state.in_sync if m.role == x] for roles in orders)
-    return frozenset(min(devices, key=last.__contains__) for devices in mirrors if devices)
+    return [min(devices, key=lambda x: later.get(x, 0)) for devices in mirrors if devices]
 
 
 def _rank(copy: Copy) -> tuple[bool, bool]:

@@ -18,7 +18,7 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState, RepairPo
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.rules._copies.permits import Permit
-from mdcluster.core.rules._copies.reads import distrusted, passed_over
+from mdcluster.core.rules._copies.reads import Demotions, distrusted, passed_over
 from mdcluster.core.rules._copies.records import Content, Copies
 from mdcluster.core.rules.geometry import mirror_sets, range_to_suspend, resync_sources
 
@@ -55,14 +55,12 @@ class SyncRules:
         return self.kind not in (SyncKind.CHECK, SyncKind.RECOVER) and not self.is_for_bad_sectors
 
     @cached_property
-    def _passed_over(self) -> frozenset[DeviceId]:
-        return passed_over(self.copies) if self.copies else frozenset()
+    def _passed_over(self) -> Demotions:
+        return passed_over(self.copies) if self.copies else {}
 
-    def rank(self, source: Member) -> tuple[bool, bool, bool]:
+    def rank(self, source: Member) -> tuple[bool, int]:
         """Return the key that sorts the best source first. Equal sources stay in md's order."""
-        is_last = source.device in self._passed_over
-        # In a raid10, trust in a neighbour can pass over all the copies of a chunk.
-        return not self._is_trusted(source), is_last, is_last and self._has_lost_a_vote(source)
+        return not self._is_trusted(source), self._passed_over.get(source.device, 0)
 
     def _is_trusted(self, member: Member) -> bool:
         copy = self.copies.get(member.device) if self.copies else None
@@ -132,7 +130,7 @@ class SyncRules:
         if self.copies and self.copies.state.level == 10 and distrusted(self.copies):
             return None
         firsts = resync_sources(self.copies.state) if self.copies else frozenset()
-        is_wrong = self.kind is not SyncKind.CHECK and firsts & self._passed_over
+        is_wrong = self.kind is not SyncKind.CHECK and not firsts.isdisjoint(self._passed_over)
         return None if is_wrong else self.permit_copy(span)
 
     def permit_filling_blank_members(self) -> Permit | None:
@@ -144,8 +142,7 @@ class SyncRules:
 
     def choose(self, sector: int, sources: Versions) -> bytes | None:
         """Return the data that in-sync members get, or None if no source can supply the sector."""
-        # A trusted member's raid10 neighbour is no worse than its own other mirror.
-        if self._passed_over and not (self.policy.trusted and self.policy.by_majority):
+        if self._passed_over:
             sources = sorted(sources, key=lambda one: self.rank(one[0]))
         # A check only fills bad sectors, and must not add a copy to a minority.
         by_majority = self.policy.by_majority or self.kind is SyncKind.CHECK

@@ -33,7 +33,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules import geometry
-from mdcluster.core.rules._copies.reads import sync_sources
+from mdcluster.core.rules._copies.reads import copies_from_first
 from mdcluster.core.rules.sync.crash_repair import is_repairing
 
 
@@ -72,7 +72,7 @@ def may_resume(state: ArrayState) -> bool:
     if not (is_due(state) and is_steady and not running(state) and geometry.may_scrub(state)):
         return False
     # The repair after a crash must end before the trust does, or reads would move to another copy.
-    return state.repair_sectors is None or sync_sources(state) == geometry.resync_sources(state)
+    return state.repair_sectors is None or copies_from_first(state)
 
 
 def resume(state: ArrayState) -> ArrayState:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.rules._copies.reads import Demotions
 from mdcluster.md.kernel.device.array_device import ArrayDevice, kernel_version
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.parts.admission import WriteAdmission
@@ -26,7 +27,8 @@ class ReadPolicy:
     pinned: bool = True  # All reads go to one copy.
     avoided_members: frozenset[DeviceId] = frozenset()  # A raid1 reads these only as a last resort.
     blocked: bool = False  # A spectator's read lease has ended, so reads fail (`read_only.py`).
-    passed_over: frozenset[DeviceId] = frozenset()  # A raid1 avoids these even while pinned.
+    # A raid1 avoids these even while pinned.
+    passed_over: Demotions = field(default_factory=dict)
     # This raid10 cannot pin the reads below md's last sync position (`_sync_position.py`).
     has_old_sync_position: bool = field(default=False, init=False)
     _md_runs_sync: bool = field(default=False, init=False)
@@ -59,10 +61,10 @@ class ReadPolicy:
             members = self.table.members.values()
             good = [m for m in members if m.committed_in_sync and "in_sync" in m.dir.flags]
             first = min(
-                good, key=lambda m: (m.device in self.passed_over, m.entry.role), default=None
+                good, key=lambda m: (self.passed_over.get(m.device, 0), m.entry.role), default=None
             )
         all_write_mostly = self.uses_failfast
-        unwanted = self.avoided_members | self.passed_over
+        unwanted = self.avoided_members.union(self.passed_over)
         avoided = unwanted if self.md.state.level == 1 and not self.pinned else ()
         wanted = {
             member: all_write_mostly
