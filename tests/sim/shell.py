@@ -205,14 +205,10 @@ class ArrayShell(SyncSteps):
     def _write_superblocks(self, effect: WriteSuperblocks) -> None:
         entry = effect.entry
         state = entry.state
-        if not isinstance(state, ArrayState):
+        if not (isinstance(state, ArrayState) and self.check_write_gate()):
             self.done(effect, SuperblocksWritten(ArrayId(entry.key), entry.version, (), ()))
             return
         disks = [(m.device, self.world.disk_of(m.device)) for m in state.writable]
-        if not self.check_write_gate():
-            failed = tuple((device, WRITE_GATE_CLOSED) for device, _ in disks)
-            self.done(effect, SuperblocksWritten(state.uuid, entry.version, (), failed))
-            return
         for _, disk in disks:
             if disk is None or _is_old_copy(disk, effect):
                 continue

@@ -4,7 +4,7 @@ from collections import defaultdict
 from dataclasses import replace
 
 from mdcluster.core.effects import AllowServices, ControlServices
-from mdcluster.core.events import Prepared, SuperblocksWritten
+from mdcluster.core.events import Prepared
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model.changes import SetExclusive, SetFailover, TransferWriter
 from mdcluster.core.model.ids import ZERO_VERSION
@@ -114,16 +114,6 @@ class _SeesTwins:
         return super()._verify_claim(claim)
 
 
-class _BlamesNoMember:
-    """As in the daemon, a superblock write that meets a closed write gate has no results."""
-
-    def _write_superblocks(self, effect):
-        if self.check_write_gate():
-            super()._write_superblocks(effect)
-        else:
-            self.done(effect, SuperblocksWritten(effect.entry.key, effect.entry.version, (), ()))
-
-
 class _BusyArray(GatedArray):
     """An array with I/O on all members. Under a single write, their outages would begin in turn."""
 
@@ -132,11 +122,11 @@ class _BusyArray(GatedArray):
         return held[leg]
 
 
-class _KernelShell(_SeesTwins, _BlamesNoMember, GatedShell):
+class _KernelShell(_SeesTwins, GatedShell):
     array_class = _BusyArray
 
 
-class _EmbeddedShell(_SeesTwins, _BlamesNoMember, ArrayShell):
+class _EmbeddedShell(_SeesTwins, ArrayShell):
     pass
 
 
