@@ -172,7 +172,7 @@ class Node:
         self._services = LocalServices(
             env,
             self.stable_state,
-            (self.io_lease, self.replica, self.departures),
+            (self.io_lease, self.replica, self.departures, self.connections),
             self.known_writer,
         )
         self.watchdog_deadline = WatchdogDeadline(env, self.stable_state, self.replica)

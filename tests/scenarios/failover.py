@@ -21,8 +21,8 @@ class FailoverCommands:
                 self.do_propose(first, f"{verb}-{array}", verb, array, first)
                 self.do_until("done", f"{verb}-{array}")
         self._poll_agents({})
-        self.do_propose(first, "failover", "failover", *words)
-        self.do_until("done", "failover")
+        self.do_propose(first, f"failover-{arrays[0]}", "failover", *words)
+        self.do_until("done", f"failover-{arrays[0]}")
         del self.out[before:]
 
     def _poll_agents(self, told):

@@ -318,7 +318,7 @@ class Host(Md):
             )
             self._later(lambda: self.event(ev.LeaveRecordsRead(found)))
         elif isinstance(effect, fx.AccessWitness):
-            self._later(lambda: self.event(self.world.witness.access(effect)))
+            self._later(lambda: self.event(self.world.witness.access(self.name, effect)))
         elif isinstance(effect, fx.Fence):
             self._note(effect)
             self._later(lambda: self._fence(effect))

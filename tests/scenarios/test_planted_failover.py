@@ -29,7 +29,9 @@ BUGS = {
     "suspended_move_is_healthy": (policy, "left_alone", lambda group: group, "returns"),
     "a_move_makes_it_writable": (policy, "with_readonly", lambda group, _: group, "readonly"),
     "leftovers_are_ignored": (FailoverReconciler, "_leftover", lambda *_: None, "leftover"),
-    "each_writer_waits_anew": (policy, "is_taken_over", lambda *_: False, "absent-agent"),
+    "a_takeover_awaits_agents": (policy, "awaits_agents", lambda _: True, "absent-agent"),
+    "a_move_awaits_no_agent": (policy, "awaits_agents", lambda _: False, "absent-agent"),
+    "owner_takes_the_quorum": (policy, "may_fall_silent", lambda *_: True, "storage-quorum"),
     "moves_for_late_paths": (storage_watch, "_OUTAGE_RETRY_TIMES", 0, "storage"),
 }
 

@@ -48,6 +48,18 @@ BUGS = {
         lambda *_: False,
         "revoked-while-connected",
     ),
+    "hands_over_to_a_node_without_the_witness": (
+        FailureDetector,
+        "on_witness_report",
+        lambda *_: None,
+        "transfer-electable",
+    ),
+    "hands_over_to_a_node_that_cannot_vote": (
+        FailureDetector,
+        "storage_error_of",
+        lambda *_: "",
+        "transfer-electable",
+    ),
     "bids_at_level_7": (Bid, "SINCE", 7, "tie-level-7"),
 }
 

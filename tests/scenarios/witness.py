@@ -1,4 +1,4 @@
-"""Scenario commands for a witness that always works. The simulator has one that fails."""
+"""Scenario commands for a witness that works or is unreachable. The simulator has other faults."""
 
 from dataclasses import replace
 
@@ -9,8 +9,11 @@ from mdcluster.core.model.cluster import Witness
 class WitnessStorage:
     def __init__(self):
         self.records, self.snapshots = {}, {}
+        self.unreachable_from = ()
 
-    def access(self, effect):
+    def access(self, name, effect):
+        if name in self.unreachable_from:
+            return WitnessAccessed(effect.witness, "no answer", (), None)
         if record := effect.record:
             term = max(record.term, self.records.get(record.node, record).term)
             self.records[record.node] = replace(record, term=term)
@@ -34,6 +37,10 @@ class WitnessCommands:
         self.do_advance("1000")
         self.do_expect("writer", first)
         del self.out[before:]
+
+    def do_witness_fails(self, *names):
+        """`witness-fails a b`: only these nodes cannot reach the witness."""
+        self.world.witness.unreachable_from = names
 
     def do_carrier(self, state, *names):
         """`carrier off a b` tells these daemons about their links. It cuts no connection."""

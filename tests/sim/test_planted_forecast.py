@@ -38,8 +38,8 @@ def test_is_caught(name, monkeypatch):
 
 FOUND = {
     "a new writer waits for an absent agent again": 200705535,
-    "a failed handover pauses a shared array": 200706113,
-    "a failed handover delays a move": 200707287,
+    "a handover to an unelectable owner pauses a shared array": 200706113,
+    "a handover to an unelectable owner delays a move": 200707287,
     "either side may win a close tie": 200706202,
     "the winner of a tie yields in its turn": 200707962,
     "an owner without a copy takes the quorum with it": 200708804,

@@ -33,7 +33,13 @@ from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.env import Env
 from mdcluster.core.events import Fenced, FencePending, FenceStarted
 from mdcluster.core.liveness.connections import Connections
-from mdcluster.core.messages import Heartbeat, HeartbeatAck, NodeReport, ReportRequest
+from mdcluster.core.messages import (
+    Heartbeat,
+    HeartbeatAck,
+    NodeReport,
+    ReportRequest,
+    WitnessReport,
+)
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import Incarnation, NodeId
@@ -41,6 +47,7 @@ from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState, may_vote
 from mdcluster.core.rules._fence_waits import eviction_wait_ms, silence_before_term_ms
+from mdcluster.core.rules.cluster._votes import is_host_quorum
 
 FENCED_INCARNATIONS_MAX = 256
 WRITABLE_AGAIN_TEXT = "the state directory is writable again"
@@ -60,6 +67,7 @@ class PeerState:
         self.commits_digest = -1
         self.caught_up = False  # the node's current daemon had all commits at some time this term
         self.storage_error = ""
+        self.lacks_witness = False  # the node does not see the writer's heartbeats on the witness
         self.next_report_request_ms = 0
 
 
@@ -219,6 +227,10 @@ class FailureDetector:
         self._env.notify("node_reported", node=sender.node)
         self._hooks.on_first_report(sender)
 
+    def on_witness_report(self, sender: Incarnation, msg: WitnessReport) -> None:
+        if peer := self.peers.get(sender.node):
+            peer.lacks_witness = msg.verified is None
+
     def has_reported(self, incarnation: Incarnation) -> bool:
         return incarnation in self.reports or incarnation == self._env.me
 
@@ -239,17 +251,25 @@ class FailureDetector:
         return {x for x in incarnations if x not in self.fenced}
 
     def successor(self, cluster: ClusterState, among: set[NodeId] | None = None) -> NodeId | None:
-        """Return the other live voter with the highest priority, optionally from `among`."""
+        """Return the other electable voter with the highest priority, optionally from `among`."""
         others = [
             v
             for v in cluster.voters
             if v.node not in (None, self._env.me.node)
-            and self.alive(v.node)
+            and self._could_be_elected(cluster, v.node)
             and v.name not in self._env.config.revoked
             and (among is None or v.node in among)
         ]
         best = max(others, key=lambda v: (v.priority, v.name), default=None)
         return best.node if best else None
+
+    def _could_be_elected(self, cluster: ClusterState, node: NodeId) -> bool:
+        """Return whether a peer could win an election. A failed transfer suspends all writes."""
+        voting = {self._env.me.node}
+        voting.update(x for x in self.peers if self.alive(x) and not self.storage_error_of(x))
+        return node in voting and is_host_quorum(
+            cluster, voting, self._env.names, with_witness=not self.peers[node].lacks_witness
+        )
 
     def needs_serial_suspend(self, incarnation: Incarnation) -> bool:
         """Return whether that node's md may hang if several nodes suspend ranges simultaneously."""

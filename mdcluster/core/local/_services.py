@@ -15,6 +15,7 @@ from collections.abc import Callable
 from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.env import Env
 from mdcluster.core.events import ServicesObserved
+from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.io_lease import IoLease
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.replica import Replica
@@ -35,6 +36,7 @@ from mdcluster.core.model._failover import (
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules import _failover as rules
+from mdcluster.core.rules import _failover_policy as policy
 
 _URGENCY = {Action.RUN: 0, Action.STOP: 1, Action.ABORT: 2}
 
@@ -44,12 +46,12 @@ class LocalServices:
         self,
         env: Env,
         stable_state: StableState,
-        parts: tuple[IoLease, Replica, Departures],
+        parts: tuple[IoLease, Replica, Departures, Connections],
         known_writer: Callable[[], NodeId | None],
     ) -> None:
         self._env = env
         self._stable_state = stable_state
-        self._io_lease, self._replica, self._departures = parts
+        self._io_lease, self._replica, self._departures, self._connections = parts
         self._known_writer = known_writer
         self._readiness: Readiness | None = None  # None until the agent's state is known
         self._statuses: dict[ArrayId, ServiceStatus] = {}
@@ -149,7 +151,7 @@ class LocalServices:
 
     def _keep_movable(self, group: Group, array: ArrayId) -> None:
         """Let the group go elsewhere if md here cannot start or stop one of its arrays."""
-        departures, cluster = self._departures, self._stable_state.cluster
+        departures = self._departures
         if group.ownership is None:
             departures.on_assemble_requested(array)
         is_starting = group.ownership is None and self._replica.is_applying(array)
@@ -162,13 +164,17 @@ class LocalServices:
         is_listed = rules.join_epoch_of(self._stable_state.array(array), self._env.me)
         if stalled_ms < self._env.timing.apply_deadline_ms or not is_listed:
             return
-        if is_leaving and not self._is_fenced and (len(cluster.voters) > 2 or cluster.witness):
+        if is_leaving and not self._is_fenced and self._may_fall_silent():
             # Writes in flight are never failed: md would acknowledge one that reached one member.
             cause = f"{self._env.name} has lost the storage of a failover, with writes in flight"
             self._io_lease.give_up(f"{cause}; reboot it")
         elif array not in departures.left and (why := self._replica.apply_errors.get(array)):
             del self._stalled_since_ms[array]
             departures.leave(array, f"cannot start the array: {why}")
+
+    def _may_fall_silent(self) -> bool:
+        others = self._connections.up - self._connections.suspects - {self._env.me.node}
+        return policy.may_fall_silent(self._stable_state.cluster, others, self._env.names)
 
     def _may_start(self, group: Group, ownership: Ownership) -> bool:
         applied = map(self._replica.states.get, group.arrays)

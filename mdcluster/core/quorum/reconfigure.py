@@ -53,6 +53,8 @@ class WitnessSetup:
 
     def on_report(self, sender: Incarnation, msg: WitnessReport) -> None:
         self._reports[sender.node] = msg
+        if writer := self._term():
+            writer.detector.on_witness_report(sender, msg)
 
     def _own_report(self) -> WitnessReport | None:
         """Return which witness this node wants and sees; None if none is in use or configured."""

@@ -8,13 +8,16 @@ from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import Cause, Group, Mode, ServiceState, ServiceStatus
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.model.ids import Incarnation
-from mdcluster.core.rules._failover import clipped, is_candidate, join_epoch_of
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.rules._failover import clipped, is_candidate
+from mdcluster.core.rules.cluster._votes import is_host_quorum
 from mdcluster.core.timing import Timing
 
 FEATURE_LEVEL: Final = 8
 TRIES_MAX: Final = 32
 """With the default timings, the pauses between this many tries exceed a quarter of an hour."""
+
+_FAULTS: Final = (Cause.HOST_LOST, Cause.STORAGE_LOST, Cause.SERVICE_FAILED)
 
 # These times are multiples of `retry_max_ms`.
 _PAUSES: Final = (0, 0, 2, 8, 16)  # by the number of failures
@@ -47,11 +50,11 @@ def pause_ms(group: Group, timing: Timing) -> int:
     return timing.retry_max_ms * _PAUSES[min(group.failure_count, len(_PAUSES) - 1)]
 
 
-def is_taken_over(group: Group, states: list[ArrayState], nodes: Iterable[Incarnation]) -> bool:
-    """Return whether one of `nodes` has begun to take a lost owner's group. The resync then moves
-    the writer role, and the next writer must not wait for other candidates again."""
-    is_begun = any(join_epoch_of(state, node) for node in nodes for state in states)
-    return is_begun and group.cause is Cause.HOST_LOST and not group.target
+def awaits_agents(group: Group) -> bool:
+    """Return whether to wait a moment for a candidate that reports its agent as absent. The agent
+    may be starting, but a group that is down after a fault takes any node that is ready."""
+    is_down = group.ownership is None and not group.target
+    return not (is_down and group.cause in _FAULTS)
 
 
 def gives_up(group: Group, level: int) -> bool:
@@ -66,6 +69,16 @@ def released(group: Group, level: int) -> Group:
 
 
 # --- the owner's state -----------------------------------------------------------------------
+
+
+def may_fall_silent(
+    cluster: ClusterState, others: Iterable[NodeId], names: dict[NodeId, str]
+) -> bool:
+    """Return whether an owner without its storage may give up its vote in order to be fenced.
+
+    The witness counts, because the owner may have lost its own path to it with the storage.
+    """
+    return is_host_quorum(cluster, others, names, with_witness=True)
 
 
 def with_status(group: Group, status: ServiceStatus) -> Group:

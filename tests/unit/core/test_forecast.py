@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.core.events import NodeSpec
-from mdcluster.core.leader.reconciler import WRITER_TRANSFER_WAIT_MS
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
@@ -20,7 +19,6 @@ from mdcluster.core.rules._forecast.facts import (
     Situation,
 )
 from mdcluster.core.rules._forecast.forecast import forecast, planned_move
-from mdcluster.core.rules._forecast.handover import NEW_WRITER_STAYS_MS
 from mdcluster.core.rules._forecast.outcomes import Cause, Loss, LossKind, Obstacle, Verdict
 from mdcluster.core.rules._forecast.promise import shortfalls
 from mdcluster.core.timing import Timing
@@ -76,10 +74,6 @@ def test_no_survival_rests_on_old_facts(node, facts):
     assert after_owners_loss(given).cause == Cause(Obstacle.OLD_FACTS, (node,))
     surviving = [loss for loss, row in forecast(given).items() if row[ARRAY].survives]
     assert surviving == [Loss(LossKind.HOST, node)]
-
-
-def test_a_new_writer_keeps_its_role_for_as_long_as_the_forecast_assumes():
-    assert NEW_WRITER_STAYS_MS == WRITER_TRANSFER_WAIT_MS
 
 
 def test_facts_last_until_they_expire():

@@ -164,6 +164,8 @@ class FailoverReconciler:
         wanted = {name for name in names if rules.is_candidate(self._cluster, group, name)}
         if group.cause in (Cause.SHUTDOWN, Cause.HOST_LOST) and group.target != group.former_owner:
             wanted.discard(group.former_owner)
+        if not policy.awaits_agents(group):
+            wanted -= {self._env.name_of(sender.node) for sender, _ in self._reports.values()}
         is_early = self._age_ms(group) < self._env.timing.evict_ms
         return is_early and not wanted <= self._ready_nodes(group).keys()
 
@@ -244,7 +246,7 @@ class FailoverReconciler:
         placement, hosts = self._progress_of(group).placement, self._ready_hosts()
         names = policy.eligible_nodes(self._cluster, group, hosts, placement.refused)
         nodes, states = {name: hosts[name] for name in names}, self._states(group)
-        is_chosen = group.target in nodes or policy.is_taken_over(group, states, nodes.values())
+        is_chosen = group.target in nodes
         if not self._is_settled(group) or (not is_chosen and self._awaits_nodes(group)):
             return group
         if not nodes:

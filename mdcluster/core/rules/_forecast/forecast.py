@@ -13,7 +13,6 @@ The times leave out the start of the services, and the time in which a transport
 
 from collections.abc import Hashable, Iterable
 from dataclasses import replace
-from functools import cached_property
 
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model.array import ArrayState
@@ -22,7 +21,6 @@ from mdcluster.core.rules._failover import is_candidate
 from mdcluster.core.rules._forecast import copies, quorum
 from mdcluster.core.rules._forecast.facts import Situation
 from mdcluster.core.rules._forecast.fences import Fences, released_ms
-from mdcluster.core.rules._forecast.handover import Handover, Start, has_unelectable_node
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import (
     Cause,
@@ -159,19 +157,6 @@ class _Future:
         self._fences = Fences(index, loss, term)
         self._stranded = _stranded_owners(index, term.side)
         self._loses_quorum = not quorum.outlasts(index, loss, term.side, self._stranded.keys())
-        self._may_lose_writer = has_unelectable_node(index, term.side)
-
-    @cached_property
-    def _handover(self) -> Handover:
-        index, starts = self._index, []
-        for group in {group.key: group for group in index.groups.values()}.values():
-            states = [index.in_use[array] for array in group.arrays]
-            owner = index.name_of(states[0].running[0])
-            if owner not in self._term.side.nodes:
-                lost = {x.device for one in states for x in one.writable} & self._term.side.lost
-                if not isinstance(start := self._start(states, [owner], lost), Cause):
-                    starts.append(start)
-        return Handover(index, self._term, starts)
 
     def outcomes(self, states: list[ArrayState]) -> list[Outcome] | Cause:
         index, side = self._index, self._term.side
@@ -230,21 +215,11 @@ class _Future:
             if until_ms is None:
                 return fence.cause
             pause_ms = max(pause_ms, until_ms - since_ms)
-        return max(pause_ms, self._handover.pause_ms if self._may_lose_writer else 0)
+        return pause_ms
 
     def _take_over(
         self, states: list[ArrayState], owners: list[str], lost: set[DeviceId]
     ) -> list[Outcome] | Cause:
-        start = self._start(states, owners, lost)
-        if isinstance(start, Cause):
-            return start
-        is_exposed = self._may_lose_writer or start.takeover.absent_ms
-        start_ms = start.released_ms + (self._handover.delay_ms(start) if is_exposed else 0)
-        return [_moved(state, start.takeover, start_ms) for state in states]
-
-    def _start(
-        self, states: list[ArrayState], owners: list[str], lost: set[DeviceId]
-    ) -> Start | Cause:
         index, term = self._index, self._term
         group = index.groups.get(states[0].uuid)
         if group and group.mode is model.Mode.SUSPENDED:
@@ -263,7 +238,7 @@ class _Future:
             costs = (copies.unreachable(index, term.writer, state, lost) for state in states)
             takeover = replace(takeover, costs=(*filter(None, costs), *takeover.costs))
         start_ms = released_ms(index.situation.timing, term.elected_ms, fence.fenced_ms)
-        return Start(group.key, start_ms, takeover)
+        return [_moved(state, takeover, start_ms) for state in states]
 
 
 def _stranded_owners(index: Index, side: quorum.Side) -> dict[str, Cause]:

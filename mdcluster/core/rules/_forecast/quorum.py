@@ -7,12 +7,13 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.witness import Bid
 from mdcluster.core.rules._failover import takeover_delay_ms
+from mdcluster.core.rules._failover_policy import may_fall_silent
 from mdcluster.core.rules._fence_waits import silence_before_term_ms
 from mdcluster.core.rules._forecast import copies
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import Cause, Loss, LossKind, Obstacle
 from mdcluster.core.rules._standing import SiteRank, Standing, may_yield, site_ranks, standing
-from mdcluster.core.rules.cluster._votes import is_quorum
+from mdcluster.core.rules.cluster._votes import is_host_quorum
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,18 +134,18 @@ def failing_members(index: Index, side: Side, state: ArrayState) -> set[DeviceId
 
 
 def has_quorum(index: Index, side: Side, with_witness: bool) -> bool:
-    cluster = index.situation.cluster
-    witness = [cluster.witness.id] if cluster.witness and with_witness else []
-    return is_quorum(cluster, [*(index.ids[name] for name in side.nodes), *witness], index.names)
+    hosts = (index.ids[name] for name in side.nodes)
+    return is_host_quorum(index.situation.cluster, hosts, index.names, with_witness=with_witness)
 
 
 def outlasts(index: Index, loss: Loss, side: Side, stranded: Set[str]) -> bool:
     """Return whether the side keeps its quorum when the owners that reach no copy fall silent in
-    order to be fenced. Neither of two voters without a witness does so (`local/_services.py`)."""
-    cluster = index.situation.cluster
-    if not stranded or not (len(cluster.voters) > 2 or cluster.witness):
+    order to be fenced. Several of them may do so at once, each counting on the others' votes."""
+    cluster, hosts = index.situation.cluster, {index.ids[name] for name in side.nodes}
+    silent = [x for x in stranded if may_fall_silent(cluster, hosts - {index.ids[x]}, index.names)]
+    if not silent:
         return True
-    rest = Side(side.nodes.difference(stranded))
+    rest = Side(side.nodes.difference(silent))
     problems = (index.facts[name].witness_problem for name in rest.nodes)
     return has_quorum(index, rest, loss.kind is not LossKind.WITNESS and not all(problems))
 

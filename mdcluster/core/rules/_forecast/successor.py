@@ -23,7 +23,6 @@ class Takeover:
     wait_ms: int  # from the release of the arrays until the node begins to start the services
     failed: frozenset[DeviceId]
     costs: tuple[Cause, ...]  # the members that fail only because a candidate cannot reach them
-    absent_ms: int  # the part of the wait that is spent on a candidate without its agent
 
 
 class Succession:
@@ -31,7 +30,7 @@ class Succession:
 
     def __init__(self, index: Index, group: model.Group, side: Side, failed: Set[DeviceId]) -> None:
         self._index = index
-        self._group = group
+        self._group = replace(group, ownership=None)
         self._states = [index.situation.arrays[array] for array in group.arrays]
         self._side = side
         self._failed = {*failed, *side.given_up}
@@ -51,11 +50,11 @@ class Succession:
             if refusal := self._activate(node):
                 refusals[node] = refusal
                 continue
-            absent_ms = situation.timing.evict_ms if ready != eligible else 0
+            awaits_agent = ready != eligible and policy.awaits_agents(self._group)
+            absent_ms = situation.timing.evict_ms if awaits_agent else 0
             self._wait_ms += max(policy.pause_ms(self._group, situation.timing), absent_ms)
             if not (unfit := unfitness(index, self._group, node)):
-                gone, costs = frozenset(self._failed), tuple(self._costs)
-                return Takeover(node, self._wait_ms, gone, costs, absent_ms)
+                return Takeover(node, self._wait_ms, frozenset(self._failed), tuple(self._costs))
             failed = policy.with_failure(self._group, node, unfit.detail)
             cause = model.Cause.SERVICE_FAILED
             self._group = replace(failed, cause=cause, former_owner=node, target="")

@@ -23,6 +23,14 @@ def is_quorum(cluster: ClusterState, nodes: Iterable[NodeId], names: dict[NodeId
     return sum(1 for node in votes if node in present) >= majority(len(votes))
 
 
+def is_host_quorum(
+    cluster: ClusterState, hosts: Iterable[NodeId], names: dict[NodeId, str], *, with_witness: bool
+) -> bool:
+    """Return whether `hosts` have a quorum, with or without the votes of the cluster's witness."""
+    witness = [cluster.witness.id] if cluster.witness and with_witness else []
+    return is_quorum(cluster, [*hosts, *witness], names)
+
+
 def majority(votes: int) -> int:
     return votes // 2 + 1
 
