@@ -89,7 +89,9 @@ class ReloadableFenceChain(FenceChain):
                 self._agent.copy_state_from(old)
             node = self._node
             monitor = self._agent.monitor(
-                partial(_connected_names, node), lambda: node.stable_state.term
+                partial(_connected_names, node),
+                lambda: node.stable_state.term,
+                partial(_watched_names, node),
             )
             self._agent_monitor_task = asyncio.create_task(monitor)
         self.set_providers(chain)
@@ -191,6 +193,20 @@ async def _report_preemption(
 
 def _connected_names(node: Node) -> set[str]:
     return {node.env.name_of(peer) for peer in node.connections.up - node.connections.suspects}
+
+
+def _watched_names(node: Node) -> set[str]:
+    """Return the nodes whose power switches the forecast needs this node to query in every turn.
+
+    The writer would fence any other node. Any voter may have to fence the writer, but the forecast
+    takes the worst of them, so one is enough to show a broken switch.
+    """
+    peers, writer = _connected_names(node), node.known_writer()
+    if writer is None or writer == node.me.node:
+        return peers if writer else set()
+    name, voters = node.env.name_of(writer), (one.name for one in node.stable_state.cluster.voters)
+    followers = {node.env.name, *peers}.intersection(voters) - {name}
+    return {name} if min(followers, default="") == node.env.name else set()
 
 
 def _paths_in_use(driver: Driver, patterns: Iterable[str]) -> list[str]:

@@ -127,7 +127,10 @@ class AgentFence:
                 self._monitor.copy_results_from(monitor, same)
 
     async def monitor(
-        self, connected: Callable[[], Collection[str]], term: Callable[[], int]
+        self,
+        connected: Callable[[], Collection[str]],
+        term: Callable[[], int],
+        watched: Callable[[], Collection[str]] = tuple,
     ) -> None:
         """Until cancelled, verify that the fence agent reports the `connected` nodes as on."""
         metadata = await self.metadata() or AgentMetadata()
@@ -135,7 +138,11 @@ class AgentFence:
         if self._agent.verify and not metadata.why_unusable(self._agent):
             inherited = self._monitor
             self._monitor = AgentMonitor(
-                self.status, lambda: self._agent.nodes.keys() & connected(), term, self._clock_ms
+                self.status,
+                lambda: self._agent.nodes.keys() & connected(),
+                term,
+                self._clock_ms,
+                watched,
             )
             if inherited is not None:
                 self._monitor.copy_results_from(inherited, self._agent.nodes)

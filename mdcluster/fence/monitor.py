@@ -3,8 +3,9 @@
 An agent that reports a running node as off, for example because of a wrong plug, would confirm a
 fence without stopping the node. Such an agent is distrusted for that node until it reports "on".
 
-The results are also facts for the forecast. To keep them fresh, the nodes are queried again in
-turn, so that each power switch gets about one query per `TURN_MS` from the whole cluster.
+The results are also facts for the forecast. In each `TURN_MS`, a node queries all of its watched
+nodes again, or else the next one of the others. So each power switch gets about two queries per
+turn from the whole cluster, whatever its size.
 """
 
 import asyncio
@@ -26,7 +27,10 @@ RECHECK_OFF_MS = 30_000
 """The wait before a host reported as off is queried again. If really off, it has disconnected."""
 RETRY_FAILED_MS = 600_000
 """Failures are retried rarely, because failed logins can lock a power switch's account."""
-TURN_MS = 90_000
+TURN_MS = 75_000
+"""Health and `--monitor` add half a minute, and an alert is due within two minutes."""
+_NEW_TERM_MS = 30_000
+"""A new writer leaves the switches' sessions to the fence of its predecessor for this long."""
 _RECHECK_MIN_MS = 5_000
 _EARLY_RETRIES_MS = (8_000, 16_000, 120_000)
 """The first failures may only be due to another node's session on the power switch, or to its
@@ -53,11 +57,14 @@ class AgentMonitor:
         connected_nodes: Callable[[], Collection[str]],
         term: Callable[[], int],
         clock_ms: Callable[[], int],
+        watched_nodes: Callable[[], Collection[str]] = tuple,
     ) -> None:
         self._query_status = query_status
         self._connected_nodes = connected_nodes
         self._term = term
         self._clock_ms = clock_ms
+        self._watched_nodes = watched_nodes
+        self._term_since_ms: tuple[int | None, int] = None, 0
         self.results: dict[str, _StatusResult] = {}
         self._due: set[str] = set()
 
@@ -80,7 +87,13 @@ class AgentMonitor:
     def _next_in_turn(self, names: Collection[str]) -> list[str]:
         known = ((name, self.results.get(name)) for name in names)
         times_ms = {name: last.at_ms for name, last in known if last and last.code == STATUS_ON}
-        is_time = times_ms and self._clock_ms() - max(times_ms.values()) >= TURN_MS
+        now_ms, term = self._clock_ms(), self._term()
+        if term != self._term_since_ms[0]:
+            self._term_since_ms = term, now_ms
+        is_settled = now_ms - self._term_since_ms[1] >= _NEW_TERM_MS
+        if is_settled and (watched := times_ms.keys() & self._watched_nodes()):
+            return [name for name in watched if now_ms - times_ms[name] >= TURN_MS]
+        is_time = times_ms and now_ms - max(times_ms.values()) >= TURN_MS
         return [min(times_ms, key=times_ms.__getitem__)] if is_time else []
 
     @property

@@ -3,13 +3,17 @@
 import asyncio
 import os
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from mdcluster.config.fencing import AgentSettings
 from mdcluster.core.events import Fenced
+from mdcluster.core.model.cluster import Voter
 from mdcluster.core.timing import Timing
+from mdcluster.daemon import fencing
 from mdcluster.fence import checks, monitor, program
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.agent_metadata import read_metadata
@@ -215,3 +219,63 @@ async def test_working_devices_are_asked_in_turn_and_all_at_once_after_a_failure
     assert await runs_within(4 * monitor.TURN_MS // 1000) == "bcdb"
     codes[0] = 1
     assert await runs_within(monitor.TURN_MS // 1000 + 1) == "cdb"
+
+
+def node_of(names, me, writer):
+    """Return as much of a core as the choice of its power switches reads."""
+    return SimpleNamespace(
+        me=SimpleNamespace(node=me),
+        env=SimpleNamespace(name=me, name_of=str),
+        known_writer=lambda: writer,
+        connections=SimpleNamespace(up=set(names) - {me}, suspects=set()),
+        stable_state=SimpleNamespace(cluster=SimpleNamespace(voters=[Voter(x, x) for x in names])),
+    )
+
+
+@pytest.mark.parametrize("writer", "ad")
+@pytest.mark.parametrize("broken", "abcdefgh")
+async def test_the_forecast_learns_of_a_broken_switch_within_a_turn(broken, writer):
+    clock, names, runs, down, turn_s = Clock(), "abcdefgh", [], [], monitor.TURN_MS // 1000
+
+    async def status(name):
+        runs.append(name)
+        return program.RunResult(int(name in down), "")
+
+    async def run(seconds):
+        for _ in range(seconds):
+            clock.now_ms += 1000
+            for one in monitors.values():
+                await one.check()
+
+    def monitor_of(node):
+        watched = partial(fencing._watched_names, node)
+        return monitor.AgentMonitor(status, lambda: node.connections.up, int, clock, watched)
+
+    monitors = {name: monitor_of(node_of(names, name, writer)) for name in names}
+    await run(1)
+    runs.clear()
+    await run(7 * turn_s)
+    assert max(map(runs.count, names)) <= 2 * 7
+    down.append(broken)
+    await run(turn_s)
+    fencers = set(names) - {writer} if broken == writer else {writer}
+    assert any(monitors[name].results[broken].code for name in fencers)
+
+
+async def test_a_new_writer_leaves_the_switches_to_its_first_fence():
+    clock, runs, term, watched = Clock(), [], [1], []
+
+    async def status(name):
+        runs.append(name)
+        return program.RunResult(monitor.STATUS_ON, "")
+
+    watching = monitor.AgentMonitor(status, lambda: {*"bcd"}, lambda: term[0], clock, watched.copy)
+    for wait_ms in (0, monitor.TURN_MS):
+        clock.now_ms += wait_ms
+        await watching.check()
+    term[0], watched[:] = 2, "bcd"
+    await watching.check()
+    assert "".join(runs) == "bcdb"
+    clock.now_ms += monitor.TURN_MS // 2
+    await watching.check()
+    assert "".join(runs) == "bcdbcd"
