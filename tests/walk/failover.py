@@ -5,10 +5,13 @@ program itself sees a second service. Guests share no files, so there the walk s
 """
 
 import time
+from contextlib import ExitStack
+from pathlib import Path
 
+from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.verbs import Verb
 from mdcluster.status._forecast.situations import FEATURE_LEVEL as FORECAST_LEVEL
-from tests.walk import faults
+from tests.walk import faults, hidden_defects
 from tests.walk.admin import DONE
 from tests.walk.forecasts import Forecast
 from tests.walk.report import Violation
@@ -26,6 +29,8 @@ STEPS = (
 VERBS = {*STEPS, Verb.FAILOVER_REMOVE}
 FAULTS = ("kill", "restart", "freeze", "terminate")
 FAULT_S = 3.0
+FORECAST_SHARE = 0.7
+IN_SYNC = MemberStateName.IN_SYNC
 
 
 class Episode:
@@ -41,7 +46,7 @@ class Episode:
         use(owner := self._until("one node serves", self._sole_owner))
         has_spare_vote = len(topology.voters) + topology.witness > 2
         status = self._until("a status", lambda: self._admin.status(owner))
-        if status.feature_level >= FORECAST_LEVEL and rng.random() < 0.7:
+        if status.feature_level >= FORECAST_LEVEL and rng.random() < FORECAST_SHARE:
             self._kill_as_forecast(owner, has_spare_vote)
         elif has_spare_vote:
             rng.choice((self._nodes.kill, self._nodes.terminate))(owner)
@@ -57,15 +62,33 @@ class Episode:
         self._until("the failover is removed", self._removed)
         self._require_none("the removal")
 
+    def _draw_obstacles(self, standbys):
+        """Return the standbys to drain, and a hidden defect for at most one."""
+        rng, defects = self._rng, hidden_defects.possible(self._nodes)
+        drained = [node for node in standbys if rng.random() < 0.3]
+        is_defective = defects and rng.random() < 0.6
+        return drained, {rng.choice(standbys): rng.choice(defects)} if is_defective else {}
+
     def _kill_as_forecast(self, owner, has_spare_vote):
         standbys = [node for node in self._nodes.topology.voters if node != owner]
-        drained = [node for node in standbys if self._rng.random() < 0.3]
+        drained, defects = self._draw_obstacles(standbys)
         for node in drained:
             self._insist(Verb.DRAIN, node=node)
-        forecast = Forecast(self._walk, self._array, owner, self._until)
-        if self._sole_owner() == owner:
-            self._nodes.kill(owner)
-            forecast.compare(self._serving, can_survive=has_spare_vote and drained != standbys)
+        able = set(standbys).difference(drained) if has_spare_vote else set()
+        with ExitStack() as planted:
+            for node, defect in defects.items():
+                self._walk.report.log(f"{node} has a hidden defect: {defect.__name__}")
+                images = self._until("the members are known", self._images)
+                able -= planted.enter_context(defect(self._nodes, node, images))
+            forecast = Forecast(self._walk, self._array, owner, self._until, able)
+            if self._sole_owner() == owner:
+                self._nodes.kill(owner)
+                forecast.compare(self._serving)
+
+    def _images(self):
+        detail = self._admin.detail(self._array)
+        members = [x for x in detail.members if x.state is IN_SYNC] if detail else []
+        return all(x.path for x in members) and [Path(x.path) for x in members]
 
     def _step(self, verb):
         rng, command = self._rng, self._send(verb)

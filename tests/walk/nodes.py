@@ -53,6 +53,7 @@ class Nodes(Cluster):
 
     slowdown = 1  # the factor for the walks' short waits
     arrays_outlive_daemon = False
+    has_faulty_daemons = False
 
     def __init__(self, base, topology, report, settings=SETTINGS, default_timings=True):
         self.topology, self._report = topology, report
@@ -102,6 +103,7 @@ class Nodes(Cluster):
         """Run `copies/daemon.py`. `python` is the command that runs another release's code."""
         program = [*python, daemon.__file__] if python else [sys.executable, "-m", daemon.__name__]
         program += daemon.planted_arguments()
+        self.has_faulty_daemons = True
         for one in self.daemons.values():
             one.launch = lambda command: fork_server.start([*program, *command[3:]])
 

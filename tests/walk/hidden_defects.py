@@ -1,0 +1,54 @@
+"""Defects that keep standbys from taking a failover, although nothing has failed so far.
+
+Each is a context manager that takes the nodes, a standby and the images of the in-sync members.
+It yields the nodes that could no longer serve.
+"""
+
+import shutil
+from contextlib import contextmanager
+
+from tests.timings import TIMEOUT_S
+from tests.walk.report import Violation
+
+
+@contextmanager
+def lost_paths(nodes, standby, images):
+    marks = [nodes.lost_path_mark(standby, image) for image in images]
+    for mark in marks:
+        mark.touch()
+    yield {standby}
+    for mark in marks:
+        mark.unlink()
+
+
+@contextmanager
+def mapped_snapshot(nodes, _standby, images):
+    """All nodes share one folder of images, so all see the snapshot."""
+    staged = shutil.copyfile(images[0], nodes.base / "snapshot")
+    snapshot = staged.rename(images[0].with_name("snapshot"))
+    yield set(nodes.topology.voters)
+    snapshot.unlink()
+
+
+@contextmanager
+def no_start_program(nodes, standby, _images):
+    """An embedded daemon is its own agent, and has only this program to start a service with."""
+
+    def load(settings):
+        config.write_text(settings)
+        ran = nodes.run_tool(standby, ["mdcadm", "--reload"], TIMEOUT_S)
+        if ran.returncode:
+            raise Violation(f"{standby} does not reload: {ran.stderr}")
+
+    config = nodes[standby].config
+    before = config.read_text()
+    load(before.replace("start_program = '", "start_program = '/missing"))
+    yield {standby}
+    load(before)
+
+
+def possible(nodes):
+    """Guests have their own disks and settings, which these defects do not reach."""
+    if nodes.arrays_outlive_daemon:
+        return []
+    return [mapped_snapshot, no_start_program, *[lost_paths] * nodes.has_faulty_daemons]
