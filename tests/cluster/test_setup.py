@@ -1,6 +1,7 @@
 """mdcadm --setup, --add-node and --remove-node, with connections that break at each step."""
 
 import json
+import re
 import stat
 from contextlib import closing
 
@@ -143,14 +144,18 @@ def test_a_dead_node_is_removed_only_after_it_is_fenced(hosts):
 
 @pytest.mark.extended
 def test_from_one_node_to_two_and_back(hosts):
-    hosts.mdcadm("a", "--setup", hosts.spec("a", plug=False), "--yes")
+    said = hosts.mdcadm("a", "--setup", hosts.spec("a", plug=False), "--yes")
+    assert re.search(r"if this is lost .*a failover.*\nhost a +STOPS", said), said
     members = hosts.image("m1"), hosts.image("m2")
     hosts.mdcadm("a", "-C", "/dev/md/r", "--exclusive", "-R", "-l1", "-n2", *members)
     assert "no witness" in hosts.mdcadm("a", "--add-node", hosts.spec("b", plug=False), "--yes")
     for candidates, cure in (("a", "--candidates="), ("", "--drain a")):
         hosts.mdcadm("a", "--failover", "r", f"--candidates={candidates}")
         assert cure in hosts.mdcadm("a", "--remove-node", "a", "--yes", code=1)
+    warning, removal = "no other node could take over the failover of r", ("--remove-node", "b")
+    assert warning in hosts.mdcadm("a", *removal, "--dry-run")
     hosts.mdcadm("a", "--failover-remove", "r")
+    assert warning not in hosts.mdcadm("a", *removal, "--dry-run")
     hosts.mdcadm("a", "--activate", "r")
     hosts.mdcadm("a", "--remove-node", "a", "--yes")
     assert nodes(hosts, "b") == {"b"} and not (hosts.base / "a/pid").exists()

@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from mdcluster.control.arrays import Health
-from tests.cluster.commands import create, mdcadm, refusal
+from tests.cluster.commands import assert_succeeded, create, mdcadm, refusal
 from tests.cluster.harness import Cluster
 from tests.cluster.standbys import Standbys
 
@@ -88,6 +88,25 @@ def test_maintenance_and_other_changes_are_warned_of(tmp_path):
 
 
 @pytest.mark.extended
+@pytest.mark.parametrize("mirror", [True], indirect=True)
+def test_a_new_disk_that_a_candidate_cannot_read_is_warned_of(mirror):
+    rig, disk = mirror.rig, mirror.rig.disks[2]
+
+    def run(*words):
+        ran = mdcadm(rig.nodes, rig.writer(), *words)
+        return assert_succeeded(ran) + ran.stdout
+
+    rig.until("the level is 8", lambda: rig.admin.status("a").feature_level >= 8)
+    assert mirror.stop()
+    run("--failover", "r", "--prefer=a,b", "--unit=walk")
+    standby = next(x for x in "abc" if x not in (rig.writer(), *rig.detail().running))
+    rig.lose_path(standby, disk)
+    warning = f"{disk.path} cannot be read on {standby}; unless"
+    assert warning in run("r", "--add", str(disk.path), "--dry-run")
+    assert warning in run("r", "--add", str(disk.path))
+
+
+@pytest.mark.extended
 def test_lost_luns_lower_health_and_raise_an_alert_without_a_command(tmp_path):
     def healths():
         return {daemon.status().health for daemon in cluster.live_daemons}
@@ -144,6 +163,12 @@ def test_examples_names_and_errors(tmp_path):
         ran = mdcadm(cluster, "a", "--what-if", "d")
         assert ran.returncode == 4 and "choose from a, b, c" in ran.stderr
         assert mdcadm(cluster, "a", "--what-if", "a", "b").returncode == 2
+
+        assert "afterwards" not in assert_succeeded(mdcadm(cluster, "c", "--stop", "--local", "r"))
+        warning = "r would stop: nothing would start the array on another node"
+        assert warning in mdcadm(cluster, "a", "--exclusive", "r", "--dry-run").stdout
+        assert warning in assert_succeeded(mdcadm(cluster, "b", "--stop", "--local", "r"))
+        assert_succeeded(mdcadm(cluster, "b", "--assemble", "--local", "r"))
 
         assert cluster["c"].stop() == 0
         cluster.writer()

@@ -1,6 +1,7 @@
 """The forecast's table, its health problems and alerts, and its background checks."""
 
 import asyncio
+import re
 import threading
 from dataclasses import replace
 from types import SimpleNamespace
@@ -10,9 +11,17 @@ import pytest
 from mdcluster.control._forecast import ForecastStatus, summary
 from mdcluster.control.arrays import Health
 from mdcluster.core.events import NodeSpec
-from mdcluster.core.model.changes import SetDrained
+from mdcluster.core.model._failover import FailoverConfig, Group, Services, Volume
+from mdcluster.core.model.changes import (
+    SetDrained,
+    SetExclusive,
+    StartArray,
+    StopArray,
+    TransferWriter,
+)
 from mdcluster.core.model.cluster import ClusterState, Voter, Witness
 from mdcluster.core.rules._forecast.facts import (
+    FenceDefect,
     FenceMethod,
     Flaw,
     MemberDefect,
@@ -21,6 +30,7 @@ from mdcluster.core.rules._forecast.facts import (
     Situation,
 )
 from mdcluster.core.rules._forecast.forecast import forecast
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.timing import Timing
 from mdcluster.daemon._failover import check
 from mdcluster.daemon._failover.check import host_problems
@@ -28,6 +38,7 @@ from mdcluster.daemon._failover.records import Hazard
 from mdcluster.daemon._forecast.periodic import PeriodicCheck
 from mdcluster.handlers._forecast import monitor
 from mdcluster.handlers._forecast.lookout import Lookout
+from mdcluster.requests.change_request import ChangeRequest
 from mdcluster.requests.errors import RequestError
 from mdcluster.status._forecast import risks, situations, table
 from mdcluster.status._forecast.words import Words
@@ -42,6 +53,7 @@ from mdcluster.tools.render._forecast import what_if_text
 from tests.support.failover_host import FakeHost
 from tests.support.failover_rig import SPEC, SYSTEMD
 from tests.unit.control.samples import STATUS
+from tests.unit.core.samples import ARRAY, N1, N2, N3, A, running_array
 
 SITES = {"alpha": "east", "beta": "west"}
 SOUND = NodeFacts(fencing=(FenceMethod(Provider.RESERVATION),))
@@ -154,6 +166,75 @@ async def test_a_drain_during_an_election_is_reviewed_after_it():
     drain = SimpleNamespace(change=SetDrained("alpha", True))
     with pytest.raises(RequestError, match="could not start on another node"):
         await Lookout(node, watching).review([drain], force=False)
+
+
+def three_nodes(*running, exclusive=False, **facts):
+    """Return a, b and the writer c, with one array."""
+    voters = tuple(Voter(name, one.node) for name, one in zip("abc", (N1, N2, N3), strict=True))
+    state = running_array(N1, N2, N3)
+    for node in {N1, N2, N3}.difference(running):
+        state = apply_change(state, StopArray(ARRAY, node.node), others=())
+    return replace(
+        two_sites(),
+        cluster=ClusterState("uuid", "prod", voters, level=8),
+        arrays={ARRAY: replace(state, name="r", exclusive=exclusive)},
+        specs=tuple(NodeSpec(name, False, 100) for name in "abc"),
+        writer="c",
+        alive=frozenset("abc"),
+        facts=dict.fromkeys("abc", SOUND) | facts,
+    )
+
+
+async def warnings_of(situation, change):
+    node = SimpleNamespace(
+        runtime=SimpleNamespace(remote_calls=SimpleNamespace(methods={})),
+        view_without_waits=lambda: situation,
+    )
+    watching = SimpleNamespace(situation=lambda: situation, words=words)
+    return await Lookout(node, watching).review([ChangeRequest(change)], force=False)
+
+
+ACTIVATE_B = StartArray(ARRAY, node=N2.node, exclusive=True)
+LACKS_A = replace(SOUND, members=(MemberDefect(A, Flaw.UNREACHABLE),))
+
+
+@pytest.mark.parametrize(
+    ("situation", "change", "warning"),
+    [
+        (three_nodes(N1, N2), StopArray(ARRAY, N2.node), "host a.* r would stop: nothing would"),
+        (three_nodes(N1, N2), SetExclusive(ARRAY, True, N2.node), "host b.* r would stop: nothing"),
+        (three_nodes(exclusive=True, b=LACKS_A), ACTIVATE_B, "r would .*: b cannot read"),
+        (three_nodes(N1, N2, N3), StopArray(ARRAY, N2.node), ""),
+        (three_nodes(N1, N2), StopArray(ARRAY), ""),
+        (three_nodes(exclusive=True), ACTIVATE_B, ""),
+        (three_nodes(N1, N2, exclusive=True), StopArray(ARRAY, N1.node), ""),
+    ],
+)
+async def test_a_change_of_an_array_warns_only_if_the_forecast_gets_worse(
+    situation, change, warning
+):
+    found = "; ".join(await warnings_of(situation, change))
+    assert re.search(warning or "^$", found), found
+
+
+async def test_a_transfer_warns_if_the_next_writer_could_not_fence():
+    method = FenceMethod(Provider.RESERVATION, 0, (FenceDefect("", "no key"),))
+    broken = NodeFacts(fencing=(method,))
+    given = three_nodes(N1, exclusive=True, b=broken)
+    group = Group(FailoverConfig(Services((Volume(ARRAY),))))
+    given = situations.with_owner(given, group, "a")
+    (warning,) = await warnings_of(given, TransferWriter(N2.node))
+    assert "r would stop: b could not fence a: no key" in warning
+    assert await warnings_of(three_nodes(N1, N2), TransferWriter(N2.node)) == []
+
+
+async def test_a_change_of_one_of_500_arrays_forecasts_only_that_and_the_failovers(monkeypatch):
+    seen = []
+    monkeypatch.setattr(risks, "worsenings", lambda before, *_: seen.extend(before.arrays) or [])
+    given = with_500_arrays()
+    given = replace(given, arrays={**given.arrays, ARRAY: running_array(N1, N2)})
+    await warnings_of(given, StopArray(ARRAY, N1.node))
+    assert seen == ["a failover", ARRAY]
 
 
 def test_only_defects_are_problems():

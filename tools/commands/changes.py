@@ -26,9 +26,9 @@ from mdcluster.tools.output import Output, array_path, waiting_text
 if TYPE_CHECKING:
     from mdcluster.control.arrays import StartResult
 
-_WARNING_VERBS = (
-    *(Verb.ADOPT, Verb.ERASE, Verb.RELEASE, Verb.GROW),
-    *(Verb.ADD, Verb.ATTACH, Verb.FAIL, Verb.SPLIT),
+_VERBS_WITH_OWN_WARNING = (
+    *(Verb.FAILOVER, Verb.FAILOVER_MOVE, Verb.FAILOVER_SUSPEND, Verb.FAILOVER_RESUME),
+    *(Verb.FAILOVER_STOP, Verb.FAILOVER_REMOVE, Verb.DRAIN, Verb.UNDRAIN),
 )
 
 
@@ -112,8 +112,7 @@ class ChangeRunner:
                 self.output.print(dry_run.verbose_text(reply.data, ", ".join(actions)))
             return
         self.output.info(text)
-        may_warn = verb in _WARNING_VERBS
-        if reply.text not in text and (may_warn or self.command.verbosity > 0):
+        if reply.text not in text and verb not in _VERBS_WITH_OWN_WARNING:
             self.output.info(reply.text)
         if verb in (Verb.CREATE, Verb.ASSEMBLE, Verb.ADOPT) and reply.data is not None:
             started = _parse_start_result(reply, verb)

@@ -6,18 +6,16 @@ Only a move that would leave services running nowhere is refused. Without facts,
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final
 
 from mdcluster.control._forecast import first_few
 from mdcluster.core.model import changes
 from mdcluster.core.model._failover import Group, Mode
-from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules._failover import change_failover, group_of, is_candidate
+from mdcluster.core.rules._failover import group_of, is_candidate
 from mdcluster.core.rules._forecast.facts import Situation
 from mdcluster.core.rules._forecast.forecast import planned_move
 from mdcluster.core.rules._forecast.outcomes import (
@@ -28,11 +26,10 @@ from mdcluster.core.rules._forecast.outcomes import (
     Outcome,
     Verdict,
 )
-from mdcluster.core.rules.arrays import apply_change
 from mdcluster.errors import MdclusterError
-from mdcluster.handlers._forecast.monitor import ForecastMonitor, compute
+from mdcluster.handlers._forecast.monitor import ForecastMonitor, compute, is_small
 from mdcluster.handlers.node_access import NodeAccess
-from mdcluster.requests.change_request import Changes
+from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.errors import RequestError
 from mdcluster.status._forecast import risks, situations
 
@@ -42,7 +39,6 @@ _DISK_TIMEOUT_S: Final = 5.0
 _DISK_METHOD: Final = "forecast_disk"
 _STRANDING: Final = (Obstacle.UNUSABLE_COPY, Obstacle.UNFIT)
 """With any other obstacle, the writer does not stop the services at all."""
-_MEMBER_LOSSES: Final = (changes.FailMember, changes.SplitMember, changes.SetRaidDisks)
 
 
 class Lookout:
@@ -53,17 +49,17 @@ class Lookout:
     async def review(self, requests: Changes, *, force: bool) -> list[str]:
         """Return the warnings about these changes, or raise RequestError."""
         cluster = self._node.view_without_waits().cluster
-        if not cluster.failovers or cluster.level < situations.FEATURE_LEVEL:
+        if cluster.level < situations.FEATURE_LEVEL:
             return []
-        asked = [request.change for request in requests]
         found = []
-        for change in asked:
-            if isinstance(change, changes.FailoverChange):
+        for change in (request.change for request in requests):
+            if isinstance(change, changes.FailoverChange) and cluster.failovers:
                 is_resume = isinstance(change, changes.SetFailoverMode)  # It has no --force.
                 found += await self._review_failover(change, force or is_resume)
             elif isinstance(change, changes.AddMember):
                 found += await self._review_new_disk(change, cluster)
-        return [*found, *await self._review_members(asked, cluster)]
+        others = [one for one in requests if not isinstance(one.change, changes.FailoverChange)]
+        return [*found, *await self._review_others(others)]
 
     async def review_reload(self) -> list[str]:
         if (before := self.monitor.situation()) is None:
@@ -77,6 +73,8 @@ class Lookout:
     async def _worsenings(
         self, before: Situation, after: Situation, told: Sequence[Cause] = ()
     ) -> list[str]:
+        if before == after:
+            return []
         words = self.monitor.words(after)
         return await compute(before, lambda: risks.worsenings(before, after, words, told))
 
@@ -85,12 +83,12 @@ class Lookout:
         if is_drain or isinstance(change, changes.MoveFailover):
             await self._await_writer()
         now = self.monitor.situation()
-        if now and (is_drain or any(_leaving_groups(now, _changed(now, change)))):
+        if now and (is_drain or any(_leaving_groups(now, situations.with_change(now, change)))):
             await self.monitor.exchange.renew_all(_RENEWAL_WAIT_S)
             await self._await_writer()
         if (before := self.monitor.situation()) is None:
             return []
-        after, found, told = _changed(before, change), [], []
+        after, found, told = situations.with_change(before, change), [], []
         for group in list(_leaving_groups(before, after)):
             outcome = planned_move(after, group, group.target)
             found += self._judge_move(after, group, outcome, force)
@@ -126,18 +124,17 @@ class Lookout:
         hint = Hint("nothing was changed; this ends when ", ends, "; --force tries anyway")
         raise RequestError(Reason(Code.NEEDS_FORCE, cause, hint))
 
-    async def _review_members(
-        self, asked: list[changes.Change], cluster: ClusterState
-    ) -> list[str]:
-        losses = [x for x in asked if isinstance(x, _MEMBER_LOSSES) and group_of(cluster, x.array)]
-        if not losses or (before := self.monitor.situation()) is None:
+    async def _review_others(self, requests: list[ChangeRequest]) -> list[str]:
+        if not requests or (before := self.monitor.situation()) is None:
             return []
-        arrays = dict(before.arrays)
-        for change in losses:
-            state = apply_change(arrays.get(change.array), change, others=(), force=True)
-            if isinstance(state, ArrayState):
-                arrays[state.uuid] = state
-        after = replace(before, arrays=arrays)
+        asked = [request.change for request in requests]
+        arrays = [one.array for one in asked if isinstance(one, changes.ArrayChange)]
+        if arrays and not is_small(before):
+            # A script that changes each of hundreds of arrays must not forecast all every time.
+            before = situations.with_only(before, arrays)
+        after = before
+        for request in requests:
+            after = situations.with_change(after, request.change, force=request.force)
         return await self._worsenings(before, after)
 
     async def _review_new_disk(self, change: changes.AddMember, cluster: ClusterState) -> list[str]:
@@ -166,17 +163,6 @@ class Lookout:
         if self._node.view_without_waits().cluster.voter(caller) is None:
             raise MdclusterError("only a voter may ask for a disk")
         return not (await self._node.registry.scan_device(path, probe=False)).problem
-
-
-def _changed(situation: Situation, change: changes.FailoverChange) -> Situation:
-    """A change that the writer will refuse changes nothing."""
-    cluster = change_failover(situation.cluster, change, situation.arrays)
-    if not isinstance(cluster, ClusterState):
-        return situation
-    ended = (x for x in cluster.failovers if x.mode in (Mode.STOPPED, Mode.REMOVED))
-    stopped = {array for group in ended for array in group.arrays if group.ownership}
-    arrays = {uuid: state for uuid, state in situation.arrays.items() if uuid not in stopped}
-    return replace(situation, cluster=cluster, arrays=arrays)
 
 
 def _leaving_groups(before: Situation, after: Situation) -> Iterator[Group]:

@@ -48,7 +48,7 @@ _Result = TypeVar("_Result")
 async def compute(situation: Situation, work: Callable[[], _Result]) -> _Result:
     """Run work on a large situation in a thread. When hundreds of members fail, a forecast would
     otherwise stall the event loop for longer than a lease lasts."""
-    return work() if _is_small(situation) else await asyncio.to_thread(work)
+    return work() if is_small(situation) else await asyncio.to_thread(work)
 
 
 class ForecastMonitor:
@@ -132,7 +132,7 @@ class ForecastMonitor:
             return self._risks
         if (situation := self.situation()) is None:
             self._keep(None, None, 0)
-        elif _is_small(situation) and self._is_assessment_due(situation):
+        elif is_small(situation) and self._is_assessment_due(situation):
             self._keep(situation, *_assess(situation, self.words(situation)))
         return self._risks
 
@@ -145,7 +145,7 @@ class ForecastMonitor:
         self._next_assessment_ms = boottime_ms() + pause_ms
 
 
-def _is_small(situation: Situation) -> bool:
+def is_small(situation: Situation) -> bool:
     """The cost grows with the arrays, the losses and the possible writers."""
     return len(situation.arrays) * len(situation.alive) ** 2 <= _SMALL_SIZE
 

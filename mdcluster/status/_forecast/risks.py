@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from mdcluster.control.arrays import WaitInfo
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cures import cures_of
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
 from mdcluster.core.model.waits import WaitCause
@@ -18,7 +19,7 @@ from mdcluster.core.rules._forecast.outcomes import (
     Shortfall,
     Verdict,
 )
-from mdcluster.core.rules._forecast.promise import shortfalls
+from mdcluster.core.rules._forecast.promise import flawless, shortfalls
 from mdcluster.status._forecast.words import Words
 
 _DEVICES_NAMED_MAX: Final = 16
@@ -59,17 +60,31 @@ def worsenings(
     before: Situation, after: Situation, words: Words, told: Iterable[Cause] = ()
 ) -> list[str]:
     """Describe what a kind of loss would do to an array only `after`. Single losses are not
-    compared, because a move merely shifts a risk from one host to another. The causes in
-    `told` are left out."""
-    if before == after:
-        return []
+    compared, because a move merely shifts a risk from one host to another. An array that comes
+    into use is compared with its promise. The causes in `told` are left out."""
     harm: dict[tuple[ArrayId, LossKind], int] = {}
-    for loss, array, outcome in _results(before):
+    results = [*_results(before)]
+    table, in_use = forecast(after), {array for _, array, _ in results}
+    if any(not in_use.issuperset(row) for row in table.values()):
+        results += (one for one in _results(flawless(after)) if one[1] not in in_use)
+    for loss, array, outcome in results:
         harm[array, loss.kind] = max(harm.get((array, loss.kind), 0), _harm(outcome))
-    worse = (x for x in _results(after) if _harm(x[2]) > harm.get((x[1], x[0].kind), _STOP))
+    worse = (
+        (loss, array, outcome)
+        for loss, row in table.items()
+        for array, outcome in row.items()
+        if _harm(outcome) > harm.get((array, loss.kind), _STOP)
+        and not _ends_migration(before.arrays.get(array), outcome)
+    )
     known = {*map(words.key, told)}
     findings = (one for key, one in words.findings(worse).items() if key not in known)
     return [f"afterwards, {words.consequence(x)}: {words.explain(x)[0]}" for x in findings]
+
+
+def _ends_migration(before: ArrayState | None, outcome: Outcome) -> bool:
+    """An exclusive array depends on one node by design, so the end of a second is no news."""
+    has_one_node = outcome.cause is not None and outcome.cause.obstacle is Obstacle.NO_FAILOVER
+    return has_one_node and before is not None and before.exclusive
 
 
 def _harm(outcome: Outcome) -> int:

@@ -1,15 +1,19 @@
 """The `Situation` that a node sees, and the situations that commands would bring about."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Final
 
 from mdcluster.core.config import NodeConfig
 from mdcluster.core.events import NodeSpec
 from mdcluster.core.model import _failover as model
+from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
+from mdcluster.core.rules._failover import change_failover
 from mdcluster.core.rules._forecast.facts import NodeFacts, Situation
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.cluster.witness_votes import target_votes
 from mdcluster.core.timing import Timing
 from mdcluster.core.view import NodeView
@@ -45,6 +49,50 @@ def situation_of(
 def owner_of(situation: Situation, group: model.Group) -> str:
     voter = situation.cluster.voter(group.ownership.owner.node) if group.ownership else None
     return voter.name if voter else ""
+
+
+def with_change(situation: Situation, change: changes.Change, *, force: bool = False) -> Situation:
+    """Return the situation after a command's change. One that is refused changes nothing."""
+    if isinstance(change, changes.TransferWriter):
+        voter = situation.cluster.voter(change.target)
+        is_alive = voter and voter.name in situation.alive
+        return replace(situation, writer=voter.name) if voter and is_alive else situation
+    if isinstance(change, changes.FailoverChange):
+        return _with_failover_change(situation, change)
+    if isinstance(change, changes.ArrayChange) and change.array in situation.arrays:
+        return _with_array_change(situation, change, force)
+    return situation
+
+
+def _with_failover_change(situation: Situation, change: changes.FailoverChange) -> Situation:
+    cluster = change_failover(situation.cluster, change, situation.arrays)
+    if not isinstance(cluster, ClusterState):
+        return situation
+    ended = (x for x in cluster.failovers if x.mode in (model.Mode.STOPPED, model.Mode.REMOVED))
+    stopped = {array for group in ended for array in group.arrays if group.ownership}
+    arrays = {uuid: state for uuid, state in situation.arrays.items() if uuid not in stopped}
+    return replace(situation, cluster=cluster, arrays=arrays)
+
+
+def _with_array_change(situation: Situation, change: changes.ArrayChange, force: bool) -> Situation:
+    cluster, before = situation.cluster, situation.arrays[change.array]
+    joining: list[Incarnation] = []
+    if isinstance(change, changes.StartArray):
+        nodes = {x.node for x in cluster.voters if x.node and x.name in situation.alive}
+        nodes -= {one.node for one in before.running}
+        joining = [Incarnation(node, "") for node in sorted(nodes) if change.node in (None, node)]
+    after = apply_change(before, change, others=(), prepared=(*joining,), force=force)
+    if not isinstance(after, ArrayState):
+        return situation
+    # A sync that the change begins ends by itself.
+    after = after if before.sync else replace(after, sync=None)
+    return replace(situation, arrays={**situation.arrays, after.uuid: after})
+
+
+def with_only(situation: Situation, arrays: Collection[ArrayId]) -> Situation:
+    """Leave out all arrays but these and those of the failovers."""
+    kept = {*arrays, *(array for group in situation.cluster.failovers for array in group.arrays)}
+    return replace(situation, arrays={x: one for x, one in situation.arrays.items() if x in kept})
 
 
 def with_owner(situation: Situation, group: model.Group, name: str) -> Situation:

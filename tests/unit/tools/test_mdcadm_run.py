@@ -71,7 +71,7 @@ async def handle_wait(request: Request, sink: ReplySink) -> None:
 async def slow_stop(request: Request, sink: ReplySink) -> None:
     sink.waiting("node c to apply")
     sink.waiting("node c to apply")
-    sink.done("stopped on a, b, c")
+    sink.done()
 
 
 async def handle_manage(request: Request, sink: ReplySink) -> None:
