@@ -175,7 +175,7 @@ class Failovers:
         if volumes := [model.Volume(state.uuid) for state in states if state.exclusive]:
             chosen = self.rng.sample(volumes, self.rng.randint(1, len(volumes)))
             preferred = (self._any_host().name,) * self.rng.randrange(2)
-            services, reboots = model.Services(tuple(chosen)), self.rng.random() < 0.5
+            services, reboots = model.Services(tuple(chosen)), self.rng.random() < 0.75
             self._submit(SetFailover(model.FailoverConfig(services, (), preferred, reboots)))
 
     def move(self):
@@ -208,7 +208,9 @@ class Failovers:
         self._for_a_while("fails", True, False)
 
     def block_stops(self):
+        """Only a stop can be blocked, so a move follows."""
         self._for_a_while("cannot_stop", True, False)
+        self.move()
 
     def start_slowly(self):
         self._for_a_while("step", "checking the file system", "")
