@@ -63,10 +63,11 @@ class Process(qemu.Process):
         return ""  # The kernel's own errors are in the console log.
 
 
-def _xstate_library():
-    source = Path(__file__).with_name("uml_xstate.c")
+def library_of(name):
+    """Return the path of the library that is built from the C file `name` in this folder."""
+    source = Path(__file__).with_name(name)
     with locked_cache() as cache:
-        library = cache / f"uml-xstate-{sha256(source.read_bytes()).hexdigest()[:16]}.so"
+        library = cache / f"{source.stem}-{sha256(source.read_bytes()).hexdigest()[:16]}.so"
         if not library.exists():
             built = library.with_suffix(".new")
             subprocess.run(
@@ -78,7 +79,7 @@ def _xstate_library():
 
 def _command(machine, lines, card):
     return [
-        *("env", f"UML_PRELOAD={_xstate_library()}"),
+        *("env", f"UML_PRELOAD={library_of('uml_xstate.c')}"),
         *(*machine.launcher, *NO_REBOOT, str(machine.kernel), f"mem={machine.memory_mib}M"),
         *(f"initrd={machine.initramfs}", f"uml_dir={machine.folder}"),
         *("con=null", "ssl=null", "con0=null,fd:1"),

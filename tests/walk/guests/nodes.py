@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from mdcluster.core.timing import Timing
 from tests.vm.cluster.harness import FENCE_AGENT, TIMING
-from tests.vm.lab import GuestDeadError, Lab
+from tests.vm.lab import GuestDeadError, Lab, uml
 from tests.vm.lab.kernel_log import KernelLog
 from tests.walk import services
 from tests.walk.copies import daemon
@@ -43,6 +43,7 @@ class GuestNodes(Nodes):
         self.slowdown = 10 if self._is_emulated else 3
         self._guests = dict(zip(names, self.lab.guests, strict=True))
         self._python = python or [sys.executable, "-P"]
+        self._preload = ["env", f"LD_PRELOAD={uml.library_of('uml_vdso.c')}"] if is_uml else []
         self._san, self._devices = San(base / "san"), Devices(report, base.name)
         self._kernel_log = KernelLog(self.lab)
         self._last_fault_s, self._fences_seen, self._off_since_s = 0.0, 0, {}
@@ -68,7 +69,7 @@ class GuestNodes(Nodes):
     def _daemon(self, name, _port):
         hooks = self._prepare, self._is_kept_off
         host = Host(name, self.base / name, self._guests[name], self._report, *hooks)
-        host.command = [*self._python, daemon.__file__, *daemon.planted_arguments()]
+        host.command = [*self._preload, *self._python, daemon.__file__, *daemon.planted_arguments()]
         host.command += ["--name", name, "--log-format", "json", "--config", "/etc/mdcluster.toml"]
         return host
 
