@@ -28,7 +28,7 @@ SEED_MODULUS = 7
 """Seeds divisible by this number have failovers, unless another kind of run takes them first."""
 POLL_US = 20_000
 COMMANDS = ("configure", "move", "move", "drain", "set_mode")
-FAULTS = ("fail_units", "block_stops", "reboot_cleanly", "lose_agent", "lose_storage")
+FAULTS = ("fail_units", *["block_stops"] * 2, "reboot_cleanly", "lose_agent", "lose_storage")
 HINDRANCES = ("lose_carrier", "hold_open", "start_slowly", "make_readonly")
 MINIMUM_COUNTS = {f"failovers, {cause}": 0.02 for cause in model.Cause} | {"RebootHost": 0.01}
 MINIMUM_COUNTS["failovers, went back"] = 0.01
@@ -203,14 +203,16 @@ class Failovers:
         setattr(self.agents[host], name, value)
         for_us = self.rng.randrange(SECOND_US // 10, limit_us)
         self.world.after_us(for_us, setattr, self.agents[host], name, usual)
+        return host
 
     def fail_units(self):
         self._for_a_while("fails", True, False)
 
     def block_stops(self):
-        """Only a stop can be blocked, so a move follows."""
-        self._for_a_while("cannot_stop", True, False)
-        self.move()
+        """Only a stop can be blocked, so the host is asked to give up its services."""
+        host, group = self._for_a_while("cannot_stop", True, False), self.rng.choice(self.groups)
+        target = self.rng.choice([x for x in self.world.hosts if x is not host] or [host])
+        self._submit(MoveFailover(group.key, target.name))
 
     def start_slowly(self):
         self._for_a_while("step", "checking the file system", "")
