@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from mdcluster.core import events, messages
 from mdcluster.core.env import Env, TimerKey
+from mdcluster.core.leader._failover.placement import TIMER as FAILOVER_TIMER
 from mdcluster.core.leader._failover.reconciler import FailoverReconciler
 from mdcluster.core.leader.commit import _superblock_pacer
 from mdcluster.core.leader.commit.commits import SUPERBLOCK_TIMER, Commits
@@ -160,6 +161,7 @@ class WriterTerm:
             _superblock_pacer.TIMER: lambda _: commits.start_paced_writes(),
             ROUND_TIMER: lambda k: rounds.on_timer(int(k[1])),
             "resync": syncs.on_timer,
+            FAILOVER_TIMER: lambda _: self._reconcile_failovers(),
             "patrol": self.on_refresh_timer,
             "handover": self.on_transfer_timer,
         }
@@ -195,6 +197,7 @@ class WriterTerm:
         self.rounds.close()
         self.detector.close()
         self._env.timers.cancel(("patrol",))
+        self._env.timers.cancel((FAILOVER_TIMER,))
 
     def on_ready(self) -> None:
         self.commits.on_gate_opened()
@@ -262,7 +265,11 @@ class WriterTerm:
             self.commits.on_gate_opened()
 
     def _on_service_report(self, sender: Incarnation, msg: messages.ServiceReport) -> None:
-        if self._failovers.on_report(sender, msg) and self._election.ready:
+        if self._failovers.on_report(sender, msg):
+            self._reconcile_failovers()
+
+    def _reconcile_failovers(self) -> None:
+        if self._election.ready:
             self._failovers.reconcile(CLUSTER_KEY)
 
     def check_behind(self, node: NodeId) -> None:
@@ -323,7 +330,9 @@ class WriterTerm:
 
     def seek_write_path(self, state: ArrayState, version: CommitVersion) -> bool:
         """Return whether the commit must wait while a node is sought that can write superblocks."""
-        others = self.detector.candidates().intersection(state.running) - {self._env.me}
+        running = self.detector.candidates().intersection(state.running)
+        cluster = self._stable_state.cluster
+        others = {one for one in running if self.detector.successor(cluster, {one.node})}
         return self.write_path_finder.find_better_writer(
             state, version, others, self.commits.on_gate_opened
         )

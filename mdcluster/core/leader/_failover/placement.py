@@ -21,7 +21,15 @@ from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.rules._failover import best_node, is_readonly, join_epoch_of
 
+TIMER: Final = "failover"
 _RETRY_MAX_MS: Final = 8000
+
+
+def wake_in(env: Env, delay_ms: int) -> None:
+    """Reconcile the groups before the next heartbeat, because their clients are waiting."""
+    due_ms = env.timers.at_ms((TIMER,))
+    if due_ms is None or env.now_ms + delay_ms < due_ms:
+        env.set_timer_in((TIMER,), delay_ms)
 
 
 class Placement:
@@ -117,6 +125,7 @@ class Placement:
             self._resume_ms = self._env.now_ms + timing.retry_min_ms
             return
         self._last_change = None
+        wake_in(self._env, timing.retry_min_ms)
         if state == ReplyState.DONE:
             self._problems.pop(name, None)
             if isinstance(change, StartArray) and name == self._node:

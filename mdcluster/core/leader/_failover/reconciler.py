@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from mdcluster.core.env import Env
-from mdcluster.core.leader._failover.placement import Placement
+from mdcluster.core.leader._failover.placement import Placement, wake_in
 from mdcluster.core.leader._failover.storage_watch import StorageWatch, Survey
 from mdcluster.core.leader.commit._shared import pending_proposals
 from mdcluster.core.leader.commit.commits import Commits
@@ -106,6 +106,8 @@ class FailoverReconciler:
             after = policy.at_level(self._next(group), self._cluster.level) if is_due else group
             if after != group:
                 self._commits.propose_internal(AdvanceFailover(group, after))
+            elif key in group.arrays and not group.ownership:
+                wake_in(self._env, self._env.timing.retry_min_ms)  # That commit is still pending.
         self._is_reconciling = False
 
     @property
@@ -235,7 +237,9 @@ class FailoverReconciler:
         if progress.takeover_ms is None:
             delay_ms = self._env.timing.on_any_clock(rules.takeover_delay_ms(self._env.timing))
             progress.takeover_ms = self._detector.last_request_ms(owner) + delay_ms
-        return self._env.now_ms >= progress.takeover_ms
+        if (left_ms := progress.takeover_ms - self._env.now_ms) > 0:
+            wake_in(self._env, left_ms)
+        return left_ms <= 0
 
     def _place(self, group: Group) -> Group:
         for array in group.arrays:
