@@ -3,8 +3,8 @@
 A path error closes the member's error gate, which then holds all its I/O below md: writes stay in
 flight, and reads do not return. Only a running daemon probes, retries, reports and releases I/O.
 
-Without an I/O lease, all error gates are closed. A reservation conflict passes through to md. Syncs
-bypass the error gates. Other errors that pass through, and `no_path = "fail"`, are not modelled.
+Without an I/O lease, all error gates are closed. A reservation conflict passes through to md.
+A sync's copies bypass the gates. Other errors that pass, and `no_path = "fail"`, are not modelled.
 """
 
 from collections import defaultdict
@@ -70,6 +70,13 @@ class GatedArray(MdArray):
 
     def _set_write_bit(self, write):
         return []  # `write_to_member` writes the bit instead, through the error gates
+
+    def set_sync_bits(self, mask, *, merges):
+        """md writes these bits itself, so they wait at an error gate and fail no member."""
+        away = (leg for leg in self.members if not (leg.faulty or self._has_path(leg)))
+        if self.bitmap and any(map(self._gate_holds_request, away)):
+            return "md did not write the requested bitmap bits"
+        return super().set_sync_bits(mask, merges=merges)
 
     def write_to_member(self, incarnation, write, leg):
         """Write the data once the bitmap bit is on every member that has not been released."""

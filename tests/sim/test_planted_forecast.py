@@ -44,6 +44,10 @@ FOUND = {
     "the winner of a tie yields in its turn": 200707962,
     "an owner without a copy takes the quorum with it": 200708804,
     "a handover closes the gate on a superblock write": 387,
+    "each step of a placement waits for a heartbeat": 200710549,
+    "a sync's bits wait at a closed error gate": 200710690,
+    "a writer without disks hands over to an unelectable node": 200710694,
+    "a handover for a sync repeats the wait for a missing member": 200720075,
 }
 
 

@@ -9,6 +9,7 @@
 from collections.abc import Container
 
 from mdcluster.core.env import Env
+from mdcluster.core.leader._failover.reconciler import FailoverReconciler
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.pipeline import Pipeline, Stage
 from mdcluster.core.leader.joins import Joins
@@ -50,7 +51,10 @@ class Reconciler:
         joins: Joins,
         syncs: SyncRunner,
         memory: WriterMemory,
+        *,
+        failovers: FailoverReconciler | None = None,
     ) -> None:
+        self._failovers = failovers
         self._env = env
         self._stable_state = stable_state
         self._detector = detector
@@ -263,7 +267,7 @@ class Reconciler:
             stuck_here=stuck,
         )
         target = self._detector.successor(self._stable_state.cluster, able)
-        if target is None:
+        if target is None or (self._failovers and self._failovers.is_placing):
             return
         if marks := [mark for s in states if s.uuid in stuck and (mark := self._stuck_mark(s))]:
             self._next_writer_search_ms = now_ms + self._env.timing.heartbeat_ms

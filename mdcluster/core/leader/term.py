@@ -120,8 +120,10 @@ class WriterTerm:
         self.voters = VoterReconciler(*base)
         self.syncs = SyncRunner(*base, replica, suspensions)
         self.joins = Joins(env, detector, commits, self.syncs)
-        self.reconciler = Reconciler(*base, replica, self.joins, self.syncs, memory)
-        self._failovers = FailoverReconciler(*base, rounds)
+        self._failovers = failovers = FailoverReconciler(*base, rounds)
+        self.reconciler = Reconciler(
+            *base, replica, self.joins, self.syncs, memory, failovers=failovers
+        )
         self._waits = WriterWaits(*base, rounds, self.reconciler, self.joins, self.syncs)
         self.handlers = self._handlers()
 

@@ -42,6 +42,8 @@ from mdcluster.core.rules import _failover_policy as policy
 
 FAILURES_EXPIRE_MS: Final = 300_000
 """A group that has run for this long has its failures forgotten."""
+PLACEMENT_PATIENCE_MS: Final = 120_000
+"""A placement delays a transfer of the writer role for at most this long."""
 
 
 @dataclass(slots=True)
@@ -109,6 +111,18 @@ class FailoverReconciler:
             elif key in group.arrays and not group.ownership:
                 wake_in(self._env, self._env.timing.retry_min_ms)  # That commit is still pending.
         self._is_reconciling = False
+
+    @property
+    def is_placing(self) -> bool:
+        """Whether a group is about to get an owner. A new writer would begin those waits again."""
+        return any(
+            0
+            <= self._age_ms(group) - policy.pause_ms(group, self._env.timing)
+            < PLACEMENT_PATIENCE_MS
+            and self._ready_nodes(group).keys() - self._progress_of(group).placement.refused
+            for group in self._cluster.failovers
+            if group.mode is Mode.AUTOMATIC and not group.ownership
+        )
 
     @property
     def _cluster(self) -> ClusterState:
