@@ -31,6 +31,7 @@ BUGS = {
     "leftovers_are_ignored": (FailoverReconciler, "_leftover", lambda *_: None, "leftover"),
     "a_takeover_awaits_agents": (policy, "awaits_agents", lambda _: True, "absent-agent"),
     "a_move_awaits_no_agent": (policy, "awaits_agents", lambda _: False, "absent-agent"),
+    "hands_over_in_a_placement": (FailoverReconciler, "is_placing", False, "placement"),
     "owner_takes_the_quorum": (policy, "may_fall_silent", lambda *_: True, "storage-quorum"),
     "moves_for_late_paths": (storage_watch, "_OUTAGE_RETRY_TIMES", 0, "storage"),
 }

@@ -54,6 +54,12 @@ BUGS = {
         lambda *_: None,
         "transfer-electable",
     ),
+    "seeks_a_write_path_on_any_node": (
+        FailureDetector,
+        "_could_be_elected",
+        always,
+        "transfer-electable-failure",
+    ),
     "hands_over_to_a_node_that_cannot_vote": (
         FailureDetector,
         "storage_error_of",
