@@ -7,6 +7,7 @@ from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.witness import Bid
 from mdcluster.core.quorum import _tie_break
 from mdcluster.core.quorum._tie_break import TieBreak
+from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.witness import WitnessVoter
 from tests.scenarios.planted import assert_caught
 
@@ -53,6 +54,12 @@ BUGS = {
         "on_witness_report",
         lambda *_: None,
         "transfer-electable",
+    ),
+    "needless_witness_vote_counts": (
+        Election,
+        "_drop_needless_witness_vote",
+        lambda _: None,
+        "witness-needless-vote",
     ),
     "seeks_a_write_path_on_any_node": (
         FailureDetector,

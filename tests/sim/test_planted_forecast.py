@@ -48,6 +48,7 @@ FOUND = {
     "a sync's bits wait at a closed error gate": 200710690,
     "a writer without disks hands over to an unelectable node": 200710694,
     "a handover for a sync repeats the wait for a missing member": 200720075,
+    "a writer that is cut off leaves a failure on a witness without a vote": 200730573,
 }
 
 

@@ -392,9 +392,18 @@ class Election:
             self._partly_received_votes[sender.node] = vote
             return
         self._votes[sender.node] = vote
-        newest = self._newest_entries()
-        if self._has_won(newest):
-            self._become_writer(newest)
+        if self._has_won(self._newest_entries()):
+            self._drop_needless_witness_vote()
+            self._become_writer(self._newest_entries())
+
+    def _drop_needless_witness_vote(self) -> None:
+        """Win as if the witness had not answered, if the hosts' votes suffice. A writer that is cut
+        off still stores its proposals there, such as the failure of the other site's members."""
+        witness = self._stable_state.cluster.witness
+        if witness and witness.id in self._votes:
+            vote = self._votes.pop(witness.id)
+            if not self._has_won(self._newest_entries()):
+                self._votes[witness.id] = vote
 
     def _newest_entries(self) -> dict[str, Entry]:
         newest: dict[str, Entry] = {}
