@@ -49,6 +49,8 @@ FOUND = {
     "a writer without disks hands over to an unelectable node": 200710694,
     "a handover for a sync repeats the wait for a missing member": 200720075,
     "a writer that is cut off leaves a failure on a witness without a vote": 200730573,
+    "a raid10's first writes miss the lost disk": 200733879,
+    "a handover restarts the watchdog's wait": 200734443,
 }
 
 

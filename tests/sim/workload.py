@@ -130,9 +130,12 @@ class Workload:
             self._read(array, world.rng.randrange(array.visible_blocks))
             self._write(host, array)
 
-    def _write(self, host: Host, array: MdArray) -> None:
+    def _random_block(self, host: Host, array: MdArray) -> int:
         count = len(self.world.hosts)
-        block = self.world.rng.randrange(array.visible_blocks) // count * count + host.index
+        return self.world.rng.randrange(array.visible_blocks) // count * count + host.index
+
+    def _write(self, host: Host, array: MdArray) -> None:
+        block = self._random_block(host, array)
         if block >= array.visible_blocks or (array.uuid, block) in self.outstanding:
             return
         self.outstanding[array.uuid, block] = host.index

@@ -40,6 +40,15 @@ class _Applications(Workload):
                 if array.visible_blocks and (array.uuid, host.index) not in busy:
                     self._write(host, array)
 
+    def _random_block(self, host, array):
+        """After a disk's loss, prefer a clean chunk. Its bit goes to all members, whereas the
+        data of this host's blocks may miss that disk in a raid10."""
+        block = super()._random_block(host, array)
+        if all(leg.faulty or leg.disk.is_writable_by(host.index) for leg in array.members):
+            return block
+        blocks = range(host.index, array.visible_blocks, len(self.world.hosts))
+        return next((one for one in blocks if not array.own_bits() >> one & 1), block)
+
     def keep_writing(self):
         self.world.after_us(WRITE_INTERVAL_US, self.keep_writing)
         self.write_everywhere()

@@ -10,7 +10,7 @@ from mdcluster.core.rules._failover import takeover_delay_ms
 from mdcluster.core.rules._forecast.facts import FenceMethod, Flaw, Provider
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import Cause, Loss, LossKind, Obstacle
-from mdcluster.core.rules._forecast.quorum import Term, failing_members
+from mdcluster.core.rules._forecast.quorum import Term, failing_members, term_after_handover
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.timing import Timing
 
@@ -73,10 +73,17 @@ class Fences:
 
     def of(self, node: str) -> FenceResult:
         if node not in self._results:
-            self._results[node] = self._try_all(node)
+            self._results[node] = self._with_handover(node, self.in_this_term(node))
         return self._results[node]
 
-    def _try_all(self, node: str) -> FenceResult:
+    def _with_handover(self, node: str, first: FenceResult) -> FenceResult:
+        """A new writer begins every unfinished fence again."""
+        term = term_after_handover(self._index, self._term)
+        if term and first.fenced_ms is not None and first.fenced_ms > term.elected_ms:
+            return Fences(self._index, self._loss, term).in_this_term(node)
+        return first
+
+    def in_this_term(self, node: str) -> FenceResult:
         index, writer = self._index, self._term.writer
         if node not in index.alive:
             return self._failure(node, f"{node} is down, and has not been fenced so far")

@@ -10,6 +10,7 @@ from mdcluster.core.rules._failover import takeover_delay_ms
 from mdcluster.core.rules._failover_policy import may_fall_silent
 from mdcluster.core.rules._fence_waits import silence_before_term_ms
 from mdcluster.core.rules._forecast import copies
+from mdcluster.core.rules._forecast.facts import Flaw
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import Cause, Loss, LossKind, Obstacle
 from mdcluster.core.rules._standing import SiteRank, Standing, may_yield, site_ranks, standing
@@ -118,6 +119,24 @@ def _after_yield(index: Index, winner: Term, former: Term) -> list[Term]:
     # The winner stays once it has begun to fence, and it counts the silence before its term.
     wait_ms = timing.fence_delay_ms - silence_before_term_ms(timing, winner.elected_ms)
     return [back, winner] if back.elected_ms >= winner.elected_ms + wait_ms else [back]
+
+
+def term_after_handover(index: Index, term: Term) -> Term | None:
+    """Return the next term, if a member fails and only another node can record that on disk."""
+    side, failed_ms = term.side, max(index.situation.path_retry_ms or 0, term.elected_ms)
+    for state in index.in_use.values() if index.defective else ():
+        left = [one.device for one in state.in_sync if one.device not in side.lost]
+        if not 0 < len(left) < len(state.in_sync):
+            continue
+        users = sorted(side.nodes.intersection(map(index.name_of, state.running)))
+        able = [
+            name
+            for name in (term.writer, *users)
+            if len(index.defects(name, left, Flaw.UNREACHABLE)) < len(left)
+        ]
+        if able and term.writer not in able:
+            return Term(side, able[0], failed_ms)
+    return None
 
 
 def _all_failing(index: Index, side: Side) -> set[DeviceId]:
