@@ -37,7 +37,8 @@ def roles_to_recover(
     sets = [[role for role in order if role in present] for order in orders]
     overwritten = {role for role in current if present[role].ids_if_overwritten}
     damaged = {role for role in overwritten if not present[role].device_id_if_superblock_torn}
-    for worse in damaged, {role for role in current if _is_distrusted(present[role], old)}:
+    doubted = {role for role in current if _is_distrusted(present[role], old)}
+    for worse in damaged, doubted:
         current -= {
             role
             for role in worse
@@ -63,7 +64,18 @@ def roles_to_recover(
                 destroy_hint(name),
             )
             raise RequestError(text)
+        if source in doubted and (better := [role for role in targets if role not in doubted]):
+            raise RequestError(_distrust_refusal(name, present[source], present[better[0]]))
     return recover
+
+
+def _distrust_refusal(name: str, source: DeviceScan, target: DeviceScan) -> Hint:
+    """A raid10 cannot recover a distrusted member that also has data which no better one has."""
+    return Hint(
+        f"cannot create {name}: the earlier array preferred {target.path} to {source.path}, whose "
+        "data would be copied over it; repair that array first, or add --assume-clean; ",
+        destroy_hint(name),
+    )
 
 
 def _was_member(seen: DeviceScan, name: str, old: ArrayState | None) -> bool:

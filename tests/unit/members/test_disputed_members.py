@@ -10,6 +10,7 @@ from mdcluster.core.model.array import Mismatch, SyncKind
 from mdcluster.core.rules._copies.reads import sync_sources
 from mdcluster.members.adoption import plan_adoption, read_plain_member
 from mdcluster.members.discovery.device_scan import scan_device
+from mdcluster.requests.errors import RequestError
 from mdcluster.requests.stale import roles_to_recover
 from mdcluster.tools.mdcinspect import main
 from tests.unit.members.kit import ARRAY, INCARNATIONS, device, entry, state_after
@@ -47,6 +48,13 @@ def test_a_new_array_recovers_the_damaged_member(array, is_known):
     recovered = roles_to_recover(name, scans, [(0, 1, 2)], old, assume_clean=False)
     assert recovered & {0, 1} == {0}
     assert not roles_to_recover(name, [scans[0], None], [(0, 1)], old, assume_clean=False)
+
+
+def test_a_new_raid10_is_refused_if_the_damaged_member_must_be_its_source(array):
+    scans, orders = [*map(scan_device, array.paths[:2]), None], [(0, 1), (2, 0), (1, 2)]
+    with pytest.raises(RequestError, match=f"preferred {array.paths[1]} to {array.paths[0]}"):
+        roles_to_recover(array.state.name, scans, orders, array.state, assume_clean=False)
+    assert not roles_to_recover(array.state.name, scans, orders, array.state, assume_clean=True)
 
 
 @pytest.mark.parametrize(("count", "data"), [(3, b"data"), (1, b"oops")])
