@@ -169,7 +169,7 @@ def _fate(cluster, before, lost_us):
     disks = {member.role: world.disk_of(member.device) for member in state.in_sync}
     roles = {x for x in disks if all(disks[x].is_writable_by(host.index) for host in hosts)}
     copies = min(len(roles.intersection(group)) for group in layout_of(state).mirror_groups)
-    names = tuple(host.name for host in hosts)
+    names = tuple(sorted(host.name for host in hosts))
     return Fate(names, time_us // 1000, copies, has_moved) if copies else Fate()
 
 
