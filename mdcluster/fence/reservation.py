@@ -19,6 +19,7 @@ from mdcluster.errors import MdclusterError
 from mdcluster.fence.pr_commands import ReservationError
 from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed, reason_to_postpone
 from mdcluster.fence.registrations import Registrations
+from mdcluster.members._disks.membership import LostMemberError
 from mdcluster.write_gate import boottime_ms
 
 DEVICE_TIMEOUTS_PER_FENCE = 16
@@ -165,6 +166,9 @@ class ReservationFence:
             path = await self._find_path(device)
             await self._require_member(device, path)
             await self._registrations.reserve(path)
+        except LostMemberError as error:
+            # The member may have failed for this very flaw, so only a deferral ends the wait.
+            return Preemption(locked_out=False, problem=str(error), unreachable=True)
         except MdclusterError as error:
             unreachable = not path or await self._registrations.is_unreachable(path)
             return Preemption(locked_out=False, problem=str(error), unreachable=unreachable)

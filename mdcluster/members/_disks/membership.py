@@ -40,6 +40,10 @@ class CloneError(MembersError):
     """The disk passes for a member, but the array's data goes to another disk."""
 
 
+class LostMemberError(MembersError):
+    """The disk in place of a failed member cannot be read, or is a clone or an old copy."""
+
+
 class _NoMark(Enum):
     NOBODY = auto()  # The nodes are disconnected, or of an older release.
     NOT_NOW = auto()  # A node is slow, or cannot write to the member.
@@ -156,10 +160,10 @@ class Membership:
             least = min_current_version(state, member, disks.version_on_members(state.uuid))
         seen = await disks.registry.scan_device(path, probe=False)
         if seen.problem:
-            raise MembersError(seen.problem)
+            raise (MembersError if is_written else LostMemberError)(seen.problem)
         if seen.member_ids == (state.uuid, device):
             if disks.registry.is_known_clone(seen) or await self._is_older(seen, least):
-                raise CloneError(
+                raise (CloneError if is_written else LostMemberError)(
                     f"{path} is a clone or an old copy of a member of {state.name}; "
                     f"{views.REMAP_ADVICE}"
                 )

@@ -11,12 +11,15 @@ from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.liveness.reservations import PreemptionTargets
 from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.ids import ZERO_VERSION
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.timing import Timing
 from mdcluster.fence._clones import require_member
 from mdcluster.fence.pr_commands import key_of
 from mdcluster.fence.provider import Confirmed, FenceObserver
 from mdcluster.fence.registrations import Registrations
 from mdcluster.fence.reservation import ReservationFence
+from mdcluster.members.discovery import registry
+from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.runtime.effects.reservations import MemberReservations
 from tests.support.fake_san import Disk, FakeLun
 from tests.unit.members import kit
@@ -69,6 +72,10 @@ class Site:
         (self.dev / name).symlink_to(self.luns / name)
 
     async def is_fenced(self, targets=PreemptionTargets((DEVICE,))):  # noqa: B008
+        said = await self.fence(targets)
+        return isinstance(said, Confirmed) or bool(said.locked_out)
+
+    async def fence(self, targets=PreemptionTargets((DEVICE,))):  # noqa: B008
         disks = self.writer.members
         fence = ReservationFence(
             self.keys,
@@ -81,7 +88,7 @@ class Site:
         said = await fence.fence(Fence(OWNER, "n1", 0, NEVER))
         for task in list(fence._background_preemptions):
             await task
-        return isinstance(said, Confirmed) or bool(said.locked_out)
+        return said
 
     def copy_keys(self):
         self.disks["s"].keys[OWNER.node], self.disks["s"].reserved = key_of(OWNER.node), True
@@ -116,8 +123,8 @@ async def test_a_former_lun_fences_nobody_although_it_is_reserved(site):
 async def test_a_known_clone_fences_nobody(site):
     site.copy_keys()
     site.map("s")
-    registry = site.writer.members.registry
-    registry.note_twins(DEVICE, [], await registry.scan())
+    known = site.writer.members.registry
+    known.note_twins(DEVICE, [], await known.scan())
     assert not await site.is_fenced()
 
 
@@ -146,3 +153,24 @@ async def test_a_member_that_has_forgotten_its_keys(site, case):
         site.state = kit.state_after(site.state, FailMember(ARRAY, DEVICE, ""))
         await site.commit(4)
     assert await site.is_fenced() == (case != "neither")
+
+
+@pytest.mark.parametrize("has_failed", [True, False])
+@pytest.mark.parametrize("flaw", ["rolled back", "bad superblock sector"])
+async def test_the_fence_on_a_failed_member_that_cannot_be_verified_may_be_deferred(
+    site, monkeypatch, flaw, has_failed
+):
+    """A new writer must fence on every failed member, including those that failed long ago."""
+    await site.commit(4)
+    if has_failed:
+        failure = FailMember(ARRAY, DEVICE, "")
+        site.state = apply_change(site.state, failure, others=(), on_members=site.on_members)
+        await site.commit(5)
+    site.map("a")
+    await site.writer.members.present()
+    if flaw == "rolled back":
+        shutil.copy(site.luns / "s", site.luns / "a")
+    else:
+        monkeypatch.setattr(registry, "scan_device", lambda x, **_: DeviceScan(x, problem="EIO"))
+    said = await site.fence()
+    assert (said.unreachable, said.locked_out) == ((DEVICE,) if has_failed else (), ())
