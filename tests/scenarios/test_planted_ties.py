@@ -67,6 +67,14 @@ BUGS = {
         always,
         "transfer-electable-failure",
     ),
+    "a_failure_does_not_wait_for_an_unelectable_node": (
+        WriterTerm,
+        "seek_write_path",
+        lambda term, state, version, seek=WriterTerm.seek_write_path, **_: seek(
+            term, state, version
+        ),
+        "transfer-electable-request",
+    ),
     "hands_over_to_a_node_that_cannot_vote": (
         FailureDetector,
         "storage_error_of",

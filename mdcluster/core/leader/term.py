@@ -330,14 +330,19 @@ class WriterTerm:
 
     # --- proposals and commits -------------------------------------------------------------
 
-    def seek_write_path(self, state: ArrayState, version: CommitVersion) -> bool:
-        """Return whether the commit must wait while a node is sought that can write superblocks."""
-        running = self.detector.candidates().intersection(state.running)
-        cluster = self._stable_state.cluster
-        others = {one for one in running if self.detector.successor(cluster, {one.node})}
+    def seek_write_path(
+        self, state: ArrayState, version: CommitVersion, *, for_failure: bool = False
+    ) -> bool:
+        """Return whether the commit must wait while a node is sought that can write superblocks.
+        The record of a failure also waits for such a node that cannot be elected yet."""
+        running = self.detector.candidates().intersection(state.running) - {self._env.me}
+        others = {one for one in running if for_failure or self._is_electable(one.node)}
         return self.write_path_finder.find_better_writer(
-            state, version, others, self.commits.on_gate_opened
+            state, version, others, self.commits.on_gate_opened, self._is_electable
         )
+
+    def _is_electable(self, node: NodeId) -> bool:
+        return self.detector.successor(self._stable_state.cluster, {node}) is not None
 
     def is_harmless(self, state: ArrayState, incarnation: Incarnation) -> bool:  # cannot write
         return self.deferred_fences.is_unable_to_write(state, incarnation)

@@ -3,7 +3,8 @@
 Until a surviving member's superblock shows the failure, the failed member looks current, and would
 be used if the cluster were rebuilt from the disks. So nodes get the commit only after that write,
 and the role moves to a node that can reach a survivor. If no node can, the commit waits only until
-the next request arrives, which may need to fail the blocked writes or stop the array.
+the next request arrives, which may need to fail the blocked writes or stop the array. A node that
+reaches a survivor but cannot be elected would acknowledge writes, so no request ends that wait.
 """
 
 from collections.abc import Callable, Collection
@@ -53,6 +54,7 @@ class WritePathFinder:
         version: CommitVersion,
         others: set[Incarnation],
         retry: Callable[[], None],
+        is_electable: Callable[[NodeId], bool] = lambda _: True,
     ) -> bool:
         """Seek a node that can write superblocks. Return whether the commit has to wait."""
         array, me = state.uuid, self._env.me
@@ -63,7 +65,9 @@ class WritePathFinder:
             self._arrays_being_probed.discard(array)
             able = sorted(x for x, reply in round_.replies.items() if not reply.problem)
             if able and me not in able:
-                self._transfer_writer(able[0].node)
+                # Without a successor, the commit's timer repeats the write and this search.
+                if successor := next((x.node for x in able if is_electable(x.node)), None):
+                    self._transfer_writer(successor)
             else:
                 self._failed_searches[array] = version
                 retry()

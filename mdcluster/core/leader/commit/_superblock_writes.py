@@ -171,7 +171,7 @@ class SuperblockWrites(Part):
             state, ev.written, self.stable_state.version_on_members(state.uuid)
         )
         if unrecorded and (
-            self.hooks.seek_write_path(state, ev.version)
+            self.hooks.seek_write_path(state, ev.version, for_failure=True)
             or must_await_member_path(pipeline, state, ev)
         ):
             others = " or ".join(member.device for member in state.in_sync)
