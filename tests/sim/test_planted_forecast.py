@@ -50,6 +50,8 @@ FOUND = {
     "a handover for a sync repeats the wait for a missing member": 200720075,
     "a writer that is cut off leaves a failure on a witness without a vote": 200730573,
     "a raid10's first writes miss the lost disk": 200733879,
+    "a host's blocks lie on one pair of a raid10": 200744306,
+    "a node has left the array and returned": 200741431,
     "a handover restarts the watchdog's wait": 200734443,
 }
 

@@ -41,13 +41,13 @@ class _Applications(Workload):
                     self._write(host, array)
 
     def _random_block(self, host, array):
-        """After a disk's loss, prefer a clean chunk. Its bit goes to all members, whereas the
-        data of this host's blocks may miss that disk in a raid10."""
-        block = super()._random_block(host, array)
-        if all(leg.faulty or leg.disk.is_writable_by(host.index) for leg in array.members):
-            return block
-        blocks = range(host.index, array.visible_blocks, len(self.world.hosts))
-        return next((one for one in blocks if not array.own_bits() >> one & 1), block)
+        """Give each host pairs of blocks, so that it reaches all disks of a raid10. Prefer a lost
+        disk, since writes to the other disks need not wait."""
+        count = len(self.world.hosts)
+        blocks = [one for one in range(array.visible_blocks) if one // 2 % count == host.index]
+        lost = [x for x in array.members if not (x.faulty or x.disk.is_writable_by(host.index))]
+        waiting = [one for one in blocks if any(x in lost for x in array.members_with_copy(one))]
+        return (waiting or blocks)[super()._random_block(host, array) % len(waiting or blocks)]
 
     def keep_writing(self):
         self.world.after_us(WRITE_INTERVAL_US, self.keep_writing)
