@@ -42,6 +42,7 @@ def arguments():
         add(f"--{option}", nargs="+", choices=names, default=list(names), metavar="NAME")
     add("--every-layout", action="store_true", help="run each pair on all layouts, not on one")
     add("--sample", type=int, metavar="N", help="run only N of the pairs")
+    add("--skip", type=int, default=0, metavar="N", help="leave out the first N pairs")
     add("--triples", type=int, default=0, metavar="N", help="also run N random triples")
     add("--case", nargs="+", type=plan.Case.parse, metavar="STATE+EVENT@LAYOUT")
     add("--results", type=Path, metavar="FILE", help="add verdicts here; skip what has passed")
@@ -68,7 +69,8 @@ def choose_cases(given):
     chosen = given.states, given.events, given.layouts
     pairs = list(plan.pairs(given.seed, driver, *chosen, every_layout=given.every_layout))
     random.Random(given.seed).shuffle(pairs)
-    return [*pairs[: given.sample], *plan.triples(given.seed, driver, pairs, given.triples)]
+    part = pairs[given.skip :][: given.sample]
+    return [*part, *plan.triples(given.seed, driver, pairs, given.triples)]
 
 
 def options_of(given):
