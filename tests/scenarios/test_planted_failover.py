@@ -5,6 +5,7 @@ import pytest
 from mdcluster.core.env import Env
 from mdcluster.core.leader._failover import storage_watch
 from mdcluster.core.leader._failover.reconciler import FailoverReconciler
+from mdcluster.core.leader.commit._superblock_writes import SuperblockWrites
 from mdcluster.core.local._services import LocalServices
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_policy as policy
@@ -32,6 +33,7 @@ BUGS = {
     "a_takeover_awaits_agents": (policy, "awaits_agents", lambda _: True, "absent-agent"),
     "a_move_awaits_no_agent": (policy, "awaits_agents", lambda _: False, "absent-agent"),
     "hands_over_in_a_placement": (FailoverReconciler, "is_placing", False, "placement"),
+    "awaits_a_fenced_owner": (SuperblockWrites, "_has_live_user", lambda *_: True, "unrecorded"),
     "owner_takes_the_quorum": (policy, "may_fall_silent", lambda *_: True, "storage-quorum"),
     "moves_for_late_paths": (storage_watch, "_OUTAGE_RETRY_TIMES", 0, "storage"),
 }

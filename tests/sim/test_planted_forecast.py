@@ -53,6 +53,7 @@ FOUND = {
     "a host's blocks lie on one pair of a raid10": 200744306,
     "a node has left the array and returned": 200741431,
     "a handover restarts the watchdog's wait": 200734443,
+    "the record of a failure waits for a fenced owner": 200750569,
 }
 
 

@@ -172,7 +172,7 @@ class SuperblockWrites(Part):
         )
         if unrecorded and (
             self.hooks.seek_write_path(state, ev.version, for_failure=True)
-            or must_await_member_path(pipeline, state, ev)
+            or (must_await_member_path(pipeline, state, ev) and self._has_live_user(state))
         ):
             others = " or ".join(member.device for member in state.in_sync)
             return f"a member's failure cannot be recorded on {others}"
@@ -185,6 +185,10 @@ class SuperblockWrites(Part):
         self._deputies.pop(state.uuid, None)
         self._previous_runners.pop(state.uuid, None)
         return ""
+
+    def _has_live_user(self, state: ArrayState) -> bool:
+        """A fenced node acknowledges no write. Waiting for it would only prevent a takeover."""
+        return any(one not in self.detector.fenced for one in state.running)
 
     def _seeks_runner(self, state: ArrayState, ev: SuperblocksWritten) -> bool:
         """Seek a writer whose commit outdates the clones. Return whether the commit waits."""
