@@ -111,6 +111,12 @@ def test_lost_luns_lower_health_and_raise_an_alert_without_a_command(tmp_path):
     def healths():
         return {daemon.status().health for daemon in cluster.live_daemons}
 
+    def all_report_the_risk():
+        statuses = (daemon.status() for daemon in cluster.live_daemons)
+        return all(
+            x.health == Health.DEGRADED and "would stop" in str(x.problems) for x in statuses
+        )
+
     with Standbys(tmp_path) as cluster:
         cluster.start_failover("--candidates=a,b")
         # A writer reads all members, so it would report their loss without a forecast.
@@ -118,7 +124,7 @@ def test_lost_luns_lower_health_and_raise_an_alert_without_a_command(tmp_path):
             cluster.command("--transfer", "c")
         for name in "xy":
             cluster.lun("b", name).unlink()
-        cluster.until(lambda: healths() == {Health.DEGRADED}, "all nodes report the risk")
+        cluster.until(all_report_the_risk, "all nodes report the risk")
         assert mdcadm(cluster, "a", "--detail", "--test", "r").returncode == 0
         assert "you map them to b" in mdcadm(cluster, "c", "--why").stdout
         words = "--monitor", "--scan", "--oneshot", "--json", "--config=/dev/null"
