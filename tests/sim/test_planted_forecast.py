@@ -54,6 +54,7 @@ FOUND = {
     "a node has left the array and returned": 200741431,
     "a handover restarts the watchdog's wait": 200734443,
     "the record of a failure waits for a fenced owner": 200750569,
+    "only a node that cannot be elected could record a failure": 200753926,
 }
 
 

@@ -188,6 +188,8 @@ class _Future:
                 gone, cause = gone.union(cost.devices), cause or cost
                 if not copies.has_copy(state, gone):
                     return _stop(cost)
+        if gone and (stall := quorum.unrecorded_failure(self._index, self._term, state, gone)):
+            return _stop(stall)
         pause_ms = self._pause_ms(state, staying, silent, gone)
         if isinstance(pause_ms, Cause):
             return _stop(pause_ms)

@@ -139,6 +139,19 @@ def term_after_handover(index: Index, term: Term) -> Term | None:
     return None
 
 
+def unrecorded_failure(
+    index: Index, term: Term, state: ArrayState, gone: Set[DeviceId]
+) -> Cause | None:
+    """Return why the failure of `gone` would reach no superblock, so that writes wait for good:
+    the writer reaches no other member, and no node that runs the array could take its role."""
+    lacking = copies.unreachable(index, term.writer, state, gone)
+    if not lacking or any(m.device not in {*gone, *lacking.devices} for m in state.in_sync):
+        return None
+    users = term.side.nodes.intersection(map(index.name_of, state.running))
+    electable = (has_quorum(index, term.side, not index.facts[x].witness_problem) for x in users)
+    return None if any(electable) else lacking
+
+
 def _all_failing(index: Index, side: Side) -> set[DeviceId]:
     return {x for state in index.in_use.values() for x in failing_members(index, side, state)}
 
