@@ -114,15 +114,16 @@ class FailoverReconciler:
 
     @property
     def is_placing(self) -> bool:
-        """Whether a group is about to get an owner. A new writer would begin those waits again."""
-        return any(
-            0
-            <= self._age_ms(group) - policy.pause_ms(group, self._env.timing)
-            < PLACEMENT_PATIENCE_MS
-            and self._ready_nodes(group).keys() - self._progress_of(group).placement.refused
-            for group in self._cluster.failovers
-            if group.mode is Mode.AUTOMATIC and not group.ownership
-        )
+        """Whether a group is about to get an owner. The writer keeps its role meanwhile, because
+        its successor would wait for missing members again."""
+        return any(map(self._is_being_placed, self._cluster.failovers))
+
+    def _is_being_placed(self, group: Group) -> bool:
+        if group.mode is not Mode.AUTOMATIC or group.ownership:
+            return False
+        trying_ms = self._age_ms(group) - policy.pause_ms(group, self._env.timing)
+        untried = self._ready_nodes(group).keys() - self._progress_of(group).placement.refused
+        return 0 <= trying_ms < PLACEMENT_PATIENCE_MS and bool(untried)
 
     @property
     def _cluster(self) -> ClusterState:
