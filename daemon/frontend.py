@@ -30,6 +30,7 @@ from mdcluster.handlers._forecast.exchange import FactExchange, FactSource
 from mdcluster.handlers._forecast.lookout import Lookout
 from mdcluster.handlers._forecast.monitor import ForecastMonitor
 from mdcluster.handlers._member_failures import MemberFailures
+from mdcluster.handlers._nvme_monitor import NvmeMonitor
 from mdcluster.handlers.dispatcher import Dispatcher, Reloader
 from mdcluster.handlers.fence_drill import FenceDrill
 from mdcluster.handlers.fork_monitor import ForkMonitor
@@ -78,6 +79,7 @@ class Frontend:
             network,
         )
         self._streams: tuple[observe.EventStream, ...] = ()  # `observe` holds only weak references.
+        self._nvme = NvmeMonitor(core.disks.registry, core.disks.arrays)
 
     async def start(self, owned: AsyncExitStack, service: ServiceControl) -> MdstatCopy:
         """Start accepting input: connections from other nodes, and requests from `mdcadm`."""
@@ -90,7 +92,10 @@ class Frontend:
         access = NodeAccess(runtime, node.view, view, driver, disks.registry, scope)
 
         def disk_waits(name: str) -> tuple[WaitInfo, ...]:
-            return (*journal.waiting(name), *space.waiting(name), *clone_waits(disks, name))
+            return (
+                *(*journal.waiting(name), *space.waiting(name)),
+                *(*clone_waits(disks, name), *self._nvme.waiting(name)),
+            )
 
         states, changed_s = NodeStates(), _change_times_s(_all_entries(history))
         failures = MemberFailures(runtime.remote_calls, view, _all_entries(history))
@@ -171,7 +176,7 @@ class Frontend:
         shared = report_shared_disks(disks, runtime.feed)
         carrier = report_carrier([host for host, _ in peers.mesh.addresses], runtime.feed)
         jobs = forks.run(), space.run(), sampler.rescan(), monitor.run(), sites, shared, carrier
-        for job in (*jobs, log_clones(disks, name)):
+        for job in (*jobs, log_clones(disks, name), self._nvme.run()):
             owned.callback(asyncio.create_task(job).cancel)
         return mdstat
 

@@ -4,6 +4,8 @@ import os
 import stat
 from pathlib import Path
 
+from mdcluster import _nvme
+
 SYS = Path("/sys")
 ERROR_GATE_PREFIX = "mdcluster-gate-"
 DiskIdentity = tuple[int, int]
@@ -58,14 +60,21 @@ def disks_below(device: Path) -> list[Path]:
 
 
 def path_states(path: str) -> dict[str, bool]:
-    """Return whether each path to a device is up. A path is a SCSI disk or an NVMe controller."""
+    """Return whether each path to a device is up. A path is a SCSI disk or an NVMe controller.
+
+    An inaccessible NVMe path is left out while another is up, since it is then a standby.
+    """
     device = sysfs_dir(path)
-    found = {}
+    found, inaccessible = {}, {}
     for disk in disks_below(device) if device else ():
         for one in sorted(disk.glob("device/nvme*/state")) or [disk / "device/state"]:
             name = disk.name if one.parent.name == "device" else one.parent.name
-            found[name] = read_attribute(one.parent, "state") in ("", "running", "live")
-    return found or {path: True}
+            state = read_attribute(one.parent, "state")
+            if state == "live" and not _nvme.is_accessible(one.parent, disk):
+                inaccessible[name] = False
+            else:
+                found[name] = state in ("", "running", "live")
+    return found if any(found.values()) else (found | inaccessible or {path: True})
 
 
 def wwid(path: str) -> str:

@@ -269,7 +269,7 @@ def _nvme_controllers(path: str) -> list[PathResult]:
     return [
         PathResult(name, PathState.UNTESTED, "live; Linux chooses the NVMe path")
         if up
-        else PathResult(name, PathState.FAILED, "not live")
+        else PathResult(name, PathState.FAILED, "not live, or inaccessible")
         for name, up in states.items()
         if len(states) > 1
     ]

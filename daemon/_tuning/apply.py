@@ -24,7 +24,7 @@ def apply_fixes(fixes: Sequence[tuple[str, Fix]], root: Path) -> None:
         for command in {fix.reload for _, fix in fixes if fix.reload}:
             system.run_checked(*command)
         for member, fix in fixes:
-            if fix.attribute is None or _set_and_verify(fix.attribute, fix.value):
+            if fix.attribute is None or _set_and_verify(fix.attribute, fix):
                 unused.discard(fix.file)
             else:
                 refused.append(f"{member or 'the kernel'} refuses {fix.attribute.name}={fix.value}")
@@ -38,10 +38,13 @@ def apply_fixes(fixes: Sequence[tuple[str, Fix]], root: Path) -> None:
         )
 
 
-def _set_and_verify(attribute: Path, value: str) -> bool:
+def _set_and_verify(attribute: Path, fix: Fix) -> bool:
     """Read the value back, because some disks accept a change of mode and ignore it."""
     try:
-        attribute.write_text(f"{value}\n")
+        attribute.write_text(f"{fix.value}\n")
     except OSError:
         return False
-    return read_attribute(attribute.parent, attribute.name) == value
+    return read_attribute(attribute.parent, attribute.name) in (
+        fix.value,
+        fix.shown_as or fix.value,
+    )

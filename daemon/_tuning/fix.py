@@ -19,6 +19,7 @@ class Fix(NamedTuple):
     reload: tuple[str, ...] = ()  # the command that loads the file
     attribute: Path | None = None  # in /sys or /proc
     value: str = ""
+    shown_as: str = ""  # how the attribute shows `value`, if it does so differently
 
 
 class Stall(NamedTuple):
@@ -27,6 +28,13 @@ class Stall(NamedTuple):
     setting: str
     wait_s: float  # may be infinite
     fix: Fix | None  # None if the disk has no ID by which a rule could find it
+
+
+class Deletion(NamedTuple):
+    """An NVMe controller that Linux deletes, with its disks, if its box stays away."""
+
+    after_s: int
+    fixes: tuple[Fix, ...]  # empty if the box has no name by which a rule could find it
 
 
 def file_stem(remedy: Remedy, subject: str) -> str:

@@ -15,7 +15,7 @@ from mdcluster.config.settings import PolicySettings, Settings
 from mdcluster.control.checkup import Finding, Topic, warnings
 from mdcluster.core.rules._forecast.facts import FenceMethod, Provider
 from mdcluster.core.rules._forecast.fences import confirmed_ms, released_ms
-from mdcluster.daemon._tuning.stalls import long_stalls
+from mdcluster.daemon._tuning.stalls import long_stalls, nvme_deletions
 from mdcluster.daemon.checks import host
 from mdcluster.daemon.checks.host import FIX, known_members
 from mdcluster.daemon.provision import system
@@ -35,7 +35,7 @@ _SELECTS_NO_MACHINE = re.compile(
 def advice(settings: Settings, members: Sequence[str] | None = None) -> Iterator[Finding]:
     """Yield all advice on this host. Without `members`, examine the remembered ones."""
     members = known_members(settings) if members is None else members
-    yield from warnings(Topic.TIMEOUTS, *_stalls(members))
+    yield from warnings(Topic.TIMEOUTS, *_stalls(members), *_deletions(members))
     yield from warnings(Topic.FENCING, *_virtual_watchdog(settings))
     yield from manual_advice(settings, members)
 
@@ -66,6 +66,18 @@ def _stalls(members: Sequence[str]) -> Iterator[str]:
         yield (
             f"{setting} lets I/O to {_listed(names)} wait {wait}, so a dead storage box can stall "
             f"the array; {f'run {FIX}' if has_fix else 'lower that timeout'}"
+        )
+
+
+def _deletions(members: Sequence[str]) -> Iterator[str]:
+    groups = defaultdict(set)
+    for member, deletion in nvme_deletions(members):
+        groups[deletion.after_s, bool(deletion.fixes)].add(member)
+    for (after_s, has_fix), names in groups.items():
+        yield (
+            f"NVMe's ctrl_loss_tmo lets Linux delete {_listed(names)} after {after_s} s without a "
+            "connection, so a storage box that was away for longer does not return by itself; "
+            f"{f'run {FIX}' if has_fix else 'set it to -1, and set fast_io_fail_tmo'}"
         )
 
 

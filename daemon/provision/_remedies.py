@@ -8,7 +8,7 @@ from mdcluster.control._remedies import Offer, Offers
 from mdcluster.daemon._tuning.apply import apply_fixes
 from mdcluster.daemon._tuning.fix import Fix
 from mdcluster.daemon._tuning.kernel import cache_fixes, gate_fixes
-from mdcluster.daemon._tuning.stalls import long_stalls
+from mdcluster.daemon._tuning.stalls import long_stalls, nvme_deletions
 from mdcluster.daemon.checks import host
 from mdcluster.daemon.checks._advice import manual_advice
 from mdcluster.daemon.checks.host import known_members, likely_members, with_unsafe_cache
@@ -42,6 +42,7 @@ def _disks(settings: Settings, wwids: Collection[str]) -> list[str]:
 
 def _fixes(settings: Settings, members: list[str]) -> Iterator[tuple[str, Fix]]:
     yield from ((member, stall.fix) for member, stall in long_stalls(members) if stall.fix)
+    yield from ((member, fix) for member, one in nvme_deletions(members) for fix in one.fixes)
     if settings.driver.kind != "kernel":
         return
     yield from (("", fix) for fix in gate_fixes(host.ROOT))

@@ -38,6 +38,7 @@ TESTED_ELSEWHERE = {
     "abandoned": "cluster/test_unfinished_checks.py::test_interrupted_work_is_reported",
     # These cases occur only with the kernel driver.
     "path": "vm/test_sites.py::test_an_outage_fails_no_member",
+    "nvme": "vm/test_nvme_box.py::test_the_printed_cures_bring_a_box_back",
     "ungated": "vm/test_upgrade.py::test_running_arrays_get_error_gates_without_a_resync",
     "catching_up": "vm/test_proofs.py::test_daemon_killed_and_restarted",
     "leaving": "vm/test_policy_leave.py::test_node_that_cannot_write_a_member_leaves",

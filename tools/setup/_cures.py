@@ -16,7 +16,8 @@ _TEXTS = {
     Remedy.CACHE: "switch off the volatile write caches, so that a power cut corrupts no file "
     "system; writes may become slower",
     Remedy.TRANSPORT: f"fail I/O to a lost target after {TRANSPORT_TIMEOUT_S} s, so that the "
-    "mirror takes over; this also applies to the target's other disks, even a root disk",
+    "mirror takes over, and let NVMe reconnect for ever; this also applies to the target's other "
+    "disks, even a root disk",
     Remedy.PATH_TIMEOUT: f"set multipath's fast_io_fail_tmo to {MULTIPATH_TIMEOUT_S} s, so that "
     "the mirror takes over from a dead box; this applies to all maps of the host",
     Remedy.QUEUEING: "set no_path_retry to fail for the listed multipath maps, so that the mirror "

@@ -21,6 +21,7 @@ class WaitCause(StrEnum):
     FENCING = "fencing"  # a node is silent, and not known to be dead
     MEMBER = "member"  # a node cannot use a member
     PATH = "path"  # a member's I/O is failing on this node, and its error gate retries it
+    NVME = "nvme"  # a member's NVMe disk is inaccessible on all paths, or has been deleted
     IO_ERROR = "io_error"  # a member with the last copy of some data has refused requests lately
     REQUESTS = "requests"  # requests of applications have lately failed or stalled on a node
     SLOW = "slow"  # a member answers much more slowly than it used to, and than its mirrors

@@ -12,6 +12,7 @@ from mdcluster import blockdev
 from mdcluster.config.settings import parse_settings
 from mdcluster.control.json_records import to_json
 from mdcluster.control.provision import CommandResult, ConfigFile, HostSurvey
+from mdcluster.daemon._tuning import apply
 from mdcluster.daemon.checks import _advice
 from mdcluster.daemon.checks import host as host_checks
 from mdcluster.daemon.provision import _remedies, system
@@ -97,7 +98,7 @@ def fix(*words):
         ({ISCSI: "5"}, ""),
         ({f"{FC}/fast_io_fail_tmo": "off", f"{FC}/dev_loss_tmo": "60"}, "for 60 s"),
         ({f"{FC}/fast_io_fail_tmo": "off", f"{FC}/dev_loss_tmo": "30"}, ""),
-        ({f"{NVME}/fast_io_fail_tmo": "off", f"{NVME}/ctrl_loss_tmo": "600"}, "for 600 s"),
+        ({f"{NVME}/fast_io_fail_tmo": "off", f"{NVME}/ctrl_loss_tmo": "off"}, "for ever"),
         ({f"{NVME}/fast_io_fail_tmo": "5", f"{NVME}/ctrl_loss_tmo": "off"}, ""),
     ],
 )
@@ -106,6 +107,30 @@ def test_a_long_transport_timeout_is_found_and_cured(host, files, wait):
     assert (wait in host.advice()) if wait else not host.advice()
     assert fix("--yes") == 0
     assert not host.advice() and len(host.written()) == bool(wait)
+
+
+@pytest.mark.parametrize(
+    ("fail_fast", "loss", "stalls", "cured"),
+    [
+        ("off", "600", True, "15"),
+        ("off", "30", False, "15"),  # The cure must not leave the I/O waiting for ever.
+        ("20", "600", False, "15"),  # The daemon takes its own timeout back when it exits.
+        ("2", "600", False, "2"),
+    ],
+)
+def test_nvme_is_made_to_reconnect_for_ever(host, monkeypatch, fail_fast, loss, stalls, cured):
+    def as_linux_shows_it(device, name):
+        return blockdev.read_attribute(device, name).replace("-1", "off")
+
+    monkeypatch.setattr(apply, "read_attribute", as_linux_shows_it)
+    names = f"{NVME}/fast_io_fail_tmo", f"{NVME}/ctrl_loss_tmo"
+    host.put({names[0]: fail_fast, names[1]: loss, f"{NVME}/subsysnqn": "nqn.box"})
+    assert f"/disk after {loss} s without a connection" in host.advice()
+    assert ("wait for 600 s" in host.advice()) == stalls
+    assert fix("--yes") == 0 and host.values(*names) == [cured, "-1"] and not host.advice()
+    rules = host.written()["90-mdcluster-transport-nqn.box-reconnect.rules"]
+    assert 'ATTR{subsysnqn}=="nqn.box", ATTR{ctrl_loss_tmo}="-1"' in rules
+    assert 'ATTR{fast_io_fail_tmo}=="off", ATTR{fast_io_fail_tmo}="15"' in rules
 
 
 def device(vendor, option):

@@ -17,6 +17,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
+from mdcluster import _nvme
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel import _helper, _syscalls
 
@@ -309,7 +310,10 @@ def _has_no_path(block: Path) -> bool:
             return read_attribute(directory / "device/state") in _UNREACHABLE_STATES
         with suppress(SysfsError):  # For multipath NVMe, `device` is the subsystem.
             if (directory / "device/subsysnqn").exists():
-                return "live" not in map(read_attribute, directory.glob("device/nvme*/state"))
+                return not any(
+                    read_attribute(state) == "live" and _nvme.is_accessible(state.parent, directory)
+                    for state in directory.glob("device/nvme*/state")
+                )
     return False
 
 
