@@ -1,11 +1,13 @@
 """The VM benchmark's calculations: guest clock offsets, medians, saved rounds and tables."""
 
+import json
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.bench.figures import Figure
-from tests.vm.bench import chunks, compare, gate, idle, machine, resync, takeover
+from tests.vm.bench import chunks, compare, gate, idle, machine, planned_move, resync, takeover
 from tests.vm.bench.__main__ import FAMILIES, selected_comparisons, selected_families
 from tests.vm.bench.clocks import Sample, clock_of
 from tests.vm.bench.rounds import (
@@ -149,6 +151,26 @@ def test_a_resync_is_timed_across_its_interruptions():
     assert resync.copy_span_s(LOG) == (1009.0, 1014.5)
     with pytest.raises(AssertionError, match="no complete resync"):
         resync.copy_span_s(LOG.replace("done", "interrupted"))
+
+
+def test_a_move_is_timed_by_the_senders_clocks():
+    entries = (
+        (planned_move.CLOCK_MARK, 10, "MONOTONIC", 8),
+        ("md/raid1:md_data: active with 2 out of 2 mirrors", 13, "MONOTONIC", 10),
+        ("Mounted srv-data.mount - mdcluster: array data.", 16, "REALTIME", 1015),
+    )
+    lines = [
+        json.dumps(
+            {"MESSAGE": text, f"_SOURCE_{clock}_TIMESTAMP": f"{sent_s}000000"}
+            | {"__MONOTONIC_TIMESTAMP": f"{at_s}000000", "__REALTIME_TIMESTAMP": f"10{at_s}000000"}
+        )
+        for text, at_s, clock, sent_s in entries
+    ]
+    timeline = [(at_s, "node1", text) for at_s, text in planned_move.journal_events(lines)]
+    rows = planned_move.table([planned_move.durations_s(timeline, 0.5)])
+    assert [row.value for row in rows] == [12, 15, 3, 0.5, 2.5]
+    log = "KERNEL - the kernel uevent\nKERNEL[1.5] add md_data\nUDEV  [2.0] add md_data\n"
+    assert planned_move.logged_events(log) == [(1.5, "KERNEL add md_data"), (2, "UDEV add md_data")]
 
 
 def test_a_takeover_is_compared_with_its_timeouts_and_suspended_range() -> None:

@@ -28,6 +28,7 @@ from tests.vm.bench import (
     idle,
     layers,
     machine,
+    planned_move,
     sites,
     takeover,
 )
@@ -63,6 +64,7 @@ FAMILIES = {
         for how in sites.TARGETS_S
     },
     "services": Family(failover.measure, failover.table),
+    "planned-move": Family(planned_move.measure, planned_move.table),
     **{
         f"layers-{how}": Family(partial(layers.measure, how), partial(layers.table, how))
         for how in layers.DISK_KINDS

@@ -1,0 +1,31 @@
+"""Run mdcluster's failover agent, and append the start and the end of each command to a file.
+
+The argument is that file. Its lines have the form of those of `udevadm monitor`.
+"""
+
+import sys
+import time
+
+from mdcluster import _launch
+from mdcluster.daemon._failover.commands import Commands
+
+
+def record_commands(log):
+    run = Commands._run
+
+    async def recorded(self, argv, *rest):
+        words = " ".join(" ".join(argv).split())[:70]
+        log.write(f"AGENT [{time.monotonic():.6f}] runs {words}\n")
+        try:
+            return await run(self, argv, *rest)
+        finally:
+            log.write(f"AGENT [{time.monotonic():.6f}] ran {words}\n")
+
+    Commands._run = recorded
+
+
+if __name__ == "__main__":
+    with open(sys.argv[1], "a", buffering=1) as file:
+        record_commands(file)
+        sys.argv[1:] = ["--run-failover"]
+        sys.exit(_launch.mdclusterd())
