@@ -3,7 +3,7 @@
 import pytest
 
 from mdcluster.core.env import Env
-from mdcluster.core.leader._failover import storage_watch
+from mdcluster.core.leader._failover import reconciler, storage_watch
 from mdcluster.core.leader._failover.reconciler import FailoverReconciler
 from mdcluster.core.leader.commit._superblock_writes import SuperblockWrites
 from mdcluster.core.local._services import LocalServices
@@ -18,6 +18,7 @@ BUGS = {
     "failed_start_is_awaited": (LocalServices, "_keep_movable", lambda *_: None, "stuck"),
     "restart_pauses": (rules, "service_lease_extra_ms", lambda *_: 0, "restart"),
     "commands_take_the_array": (rules, "command_refusal", lambda *_: None, "moves"),
+    "a_move_awaits_a_heartbeat": (reconciler, "wake_in", lambda *_: None, "moves"),
     "sites_are_ignored": (Env, "sites", {}, "sites"),
     "failures_have_no_end": (policy, "TRIES_MAX", 99, "gives-up"),
     "tries_have_no_pauses": (policy, "pause_ms", lambda *_: 0, "gives-up"),

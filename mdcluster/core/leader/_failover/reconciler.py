@@ -11,6 +11,7 @@
 """
 
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
 from mdcluster.core.env import Env
@@ -357,7 +358,8 @@ class FailoverReconciler:
 
     def _survey(self, move: _PlannedMove, group: Group, nodes: set[Incarnation]) -> None:
         if move.survey is None and nodes and self._env.now_ms >= move.next_survey_ms:
-            move.survey = Survey(self._rounds, self._states(group), nodes)
+            wake = partial(wake_in, self._env, 0)
+            move.survey = Survey(self._rounds, self._states(group), nodes, wake)
         elif move.survey and move.survey.is_complete and not move.survey.nodes_with_copy & nodes:
             move.survey, move.has_failed = None, True
             move.next_survey_ms = self._env.now_ms + self._env.timing.retry_max_ms

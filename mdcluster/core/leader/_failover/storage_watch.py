@@ -3,6 +3,7 @@
 The owner's error gates hold its I/O without a limit, so no member fails and no unit notices.
 """
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -19,9 +20,15 @@ _OUTAGE_RETRY_TIMES: Final = 3
 class Survey:
     """One probe of every in-sync member on each of `nodes`, which must not be empty."""
 
-    def __init__(self, rounds: Rounds, states: list[ArrayState], nodes: set[Incarnation]) -> None:
+    def __init__(
+        self,
+        rounds: Rounds,
+        states: list[ArrayState],
+        nodes: set[Incarnation],
+        on_complete: Callable[[], None] = lambda: None,
+    ) -> None:
         arrays = {member.device: state.uuid for state in states for member in state.in_sync}
-        self._states = states
+        self._states, self._on_complete = states, on_complete
         self._pending = set(arrays)
         self._missing = {node: set(arrays) for node in nodes}
         for device, array in arrays.items():
@@ -32,6 +39,8 @@ class Survey:
         for node, reply in round_.replies.items():
             if not reply.problem:
                 self._missing[node].remove(device)
+        if self.is_complete:
+            self._on_complete()
 
     @property
     def is_complete(self) -> bool:
