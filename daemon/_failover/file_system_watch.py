@@ -34,10 +34,13 @@ class FileSystemWatch:
         self._next_probe_ms = 0
         self._errno = 0
 
+    def postpone(self) -> None:
+        self._next_probe_ms = self._host.now_ms() + PROBE_INTERVAL_MS
+
     async def check(self, *, is_writable: bool) -> None:
         """Raise `PartError` if the file system has failed. A probe that waits is no failure."""
         if (not self._task or self._task.done()) and self._host.now_ms() >= self._next_probe_ms:
-            self._next_probe_ms = self._host.now_ms() + PROBE_INTERVAL_MS
+            self.postpone()
             self._task = asyncio.create_task(self._probe(is_writable))
             await asyncio.wait([self._task], timeout=PROBE_WAIT_S)
         if self._errno in (errno.EROFS, errno.EIO):

@@ -12,7 +12,7 @@ from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.names import mount_unit_name
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.records import Volume
-from mdcluster.daemon._failover.units import start_units, stop_units
+from mdcluster.daemon._failover.units import stop_units
 from mdcluster.daemon._failover.users import unmount_in_other_namespaces
 
 _FSCK_FATAL_BITS: Final = 2 | 4
@@ -51,6 +51,7 @@ class Mount(Part):
             self.step = ""
         if not self.is_mounted:
             raise PartError(f"cannot mount {self._point}: {done.summary}")
+        self._watch.postpone()  # The mount has just shown that the file system works.
 
     async def _check(self) -> None:
         """A pause does not end fsck, since the array holds its I/O meanwhile."""
@@ -100,7 +101,7 @@ class Mount(Part):
 
 class UnitMount(Mount):
     async def _mount(self) -> Outcome:
-        return await start_units(self._commands, mount_unit_name(self._point))
+        return await self._commands.run("systemctl", "start", "--", mount_unit_name(self._point))
 
     async def _unmount(self) -> None:
         await stop_units(self._commands, mount_unit_name(self._point))

@@ -129,6 +129,7 @@ class UnitFiles:
         for array, point, options in spec.volumes:
             if point and not setup.is_embedded:
                 lines = [f"Description=mdcluster: array {array}", permit, f"After={DAEMON_UNIT}"]
+                lines += ["StartLimitIntervalSec=0"]  # The writer limits the tries.
                 # By default a local mount comes before the daemon, which would make a cycle.
                 lines += ["DefaultDependencies=no", "Conflicts=umount.target"]
                 lines += ["Before=umount.target", "[Mount]"]

@@ -5,7 +5,7 @@ from typing import Final
 from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover import systemd
 from mdcluster.daemon._failover.cgroups import Cgroups
-from mdcluster.daemon._failover.commands import Commands, Outcome
+from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.records import Progress
@@ -78,11 +78,6 @@ class Units(Part):
 
     def kill(self) -> None:
         self._cgroups.kill()
-
-
-async def start_units(commands: Commands, *units: str) -> Outcome:
-    await commands.run("systemctl", "reset-failed", "--", *units)
-    return await commands.run("systemctl", "start", "--", *units)
 
 
 async def stop_units(commands: Commands, *units: str) -> None:

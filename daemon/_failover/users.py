@@ -61,16 +61,19 @@ class OtherUsers(Part):
 
     async def names(self) -> list[str]:
         """Describe the users that the stop of the services would leave behind."""
-        users, own = await asyncio.to_thread(self._processes), await self._own_units()
-        users = [one for one in users if one.units.isdisjoint({AGENT_UNIT, *own})]
+        listed = self._spec.units if self._setup.has_systemd else ()
+        # Every move waits for this answer, so systemd is asked only about what has been found.
+        if users := _outside(await asyncio.to_thread(self._processes), {AGENT_UNIT, *listed}):
+            users = _outside(users, await self._own_units())
         services = await self._possible_services(users)
         found = [f"{_label(one)} uses {self._spec.name}" for one in users if one not in services]
         if not self._setup.start_program:
             # The services themselves may have mounted a volume that has no mount point.
             managed = (x for x, one in self._arrays.items() if one.mount_point or self._spec.layers)
             stack = _stack(self._host, managed)
-            dependents = await self._dependent_units()
-            points = [x for x in self._other_mounts(stack) if mount_unit_name(x) not in dependents]
+            if points := self._other_mounts(stack):
+                dependents = await self._dependent_units()
+                points = [x for x in points if mount_unit_name(x) not in dependents]
             found += [f"the mount on {point} uses {self._spec.name}" for point in points]
             found += [f"{loop} uses {self._spec.name}" for loop in stack.loop_devices]
             visible = stack.visible_mount_points(self._host.root / "proc/self")
@@ -212,6 +215,10 @@ def _stack(host: Host, devices: Iterable[str]) -> Stack:
 
 def _guard_host(host: Host) -> guard.Host:
     return guard.Host(host.root, host.kill, guard.output_of, time.monotonic, time.sleep)
+
+
+def _outside(users: list[Process], units: set[str]) -> list[Process]:
+    return [one for one in users if one.units.isdisjoint(units)]
 
 
 def _is_guest(process: Process) -> bool:

@@ -26,13 +26,13 @@ async def rig(tmp_path_factory, monkeypatch):
 
 async def test_a_group_starts_in_order_stops_in_reverse_and_leaves_nothing(rig):
     assert await rig.up() == [
-        *("daemon-reload", "fsck /dev/md_data"),
-        *("reset-failed srv-data.mount", "start srv-data.mount", "add address"),
+        *("daemon-reload", "fsck /dev/md_data", "start srv-data.mount", "add address"),
         *("reset-failed db.service", "start db.service"),
     ]
     assert rig.announced == (2, ip_interface(SPEC.address))
     units, permit = rig.root / "run/systemd/system", rig.host.permit(SPEC)
     assert "Options=x-a=5%%\nWhat=/dev/md_data\n" in (units / "srv-data.mount").read_text()
+    assert "StartLimitIntervalSec=0" in (units / "srv-data.mount").read_text().split("[Mount]")[0]
     assert (units / "db.service.d/mdcluster-failover.conf").read_text().splitlines()[2:] == [
         *(f"AssertPathExists={permit}", "AssertPathIsMountPoint=/srv/data"),
         *("After=mdclusterd.service", "After=srv-data.mount"),

@@ -76,6 +76,16 @@ async def test_a_file_system_that_has_shut_down_is_a_failure(rig):
     assert "has shut down" in progress(rig).detail
 
 
+@pytest.mark.parametrize(("table", "state"), [("", "up"), (MOUNT_LINE, "failed")])
+async def test_only_an_adopted_mount_is_probed_during_the_start(rig, table, state):
+    rig.write("proc/self/mountinfo", table)
+    rig.errnos["getxattr"] = errno.EIO
+    rig.order(Action.RUN)
+    await rig.reaches(state)
+    rig.now_ms += 5000
+    await rig.reaches("failed")
+
+
 @pytest.mark.parametrize(
     ("kind", "options", "state"),
     [("btrfs", "", "failed"), ("xfs", "ro", "up"), ("erofs", "", "up")],
@@ -263,6 +273,13 @@ async def test_other_users_are_named_but_not_the_services(rig):
     rig.write("proc/self/mountinfo", MOUNT_LINE + "31 1 9:512 /x /mnt rw - ext4 /dev/md_data rw\n")
     assert await other_users(rig) == ["bash (pid 21) uses data", "the mount on /mnt uses data"]
     assert rig.steps == []
+
+
+async def test_systemd_is_not_asked_if_only_the_units_use_the_mount(rig, monkeypatch):
+    await rig.up()
+    rig.add_process(10, "server", "/srv/data", "db.service")
+    monkeypatch.delattr(users, "systemd")
+    assert await other_users(rig) == []
 
 
 @pytest.mark.parametrize("is_covered", [False, True])

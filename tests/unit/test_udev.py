@@ -7,6 +7,8 @@ import subprocess
 from pathlib import Path
 from uuid import UUID
 
+import pytest
+
 from mdcluster.members.nonce_format import NONCE_BYTES, NONCE_OFFSET_BYTES, Nonce, encode_nonce
 from mdcluster.metadata import superblock as sb
 from tests.plain_images import plain_array
@@ -66,6 +68,20 @@ def test_arrays_are_called_by_their_name() -> None:
         "0",
         "0p1",
     ]
+
+
+def test_an_array_does_not_take_the_link_of_another(tmp_path):
+    (rule,) = rules_with("SYMLINK")
+    rule = rule.replace("/dev/", f"{tmp_path}/")
+    (tmp_path / "md").mkdir()
+    for name in ("md_own", "md_taken", "md127"):
+        (tmp_path / name).touch()
+    for name, target in (("own", "md_own"), ("stale", "md126"), ("taken", "md127")):
+        (tmp_path / "md" / name).symlink_to(f"../{target}")
+    assert program_result(rule, percent_k="md_own") == "own"
+    assert program_result(rule, percent_k="md_stale") == "stale"
+    with pytest.raises(subprocess.CalledProcessError):
+        program_result(rule, percent_k="md_taken")
 
 
 def test_the_rules_sort_between_those_of_mdadm() -> None:
