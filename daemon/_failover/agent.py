@@ -22,7 +22,6 @@ from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.records import (
     FATAL_KEY,
     USERS_KEY,
-    Hazard,
     HostSetup,
     Progress,
     Report,
@@ -226,8 +225,8 @@ class Agent:
             return {USERS_KEY: await runs[0].other_users() if runs else []}
         spec = from_json(Spec, request, "check", strict=False)
         running = [run.progress.job.spec for run in self._live_runs]
-        found = await host_problems(self._host, self._host.mailbox.plan().setup, spec, running)
-        return [text for text in found if not (FATAL_KEY in request and isinstance(text, Hazard))]
+        setup, only_fatal = self._host.mailbox.plan().setup, FATAL_KEY in request
+        return await host_problems(self._host, setup, spec, running, only_fatal=only_fatal)
 
     async def _follow_daemon(self, reader: asyncio.StreamReader, to: asyncio.StreamWriter) -> None:
         self._daemons.add(to)

@@ -24,7 +24,7 @@ _FILES_DEADLINE_MS: Final = 20_000
 
 
 async def host_problems(
-    host: Host, setup: HostSetup, spec: Spec, running: Sequence[Spec]
+    host: Host, setup: HostSetup, spec: Spec, running: Sequence[Spec], *, only_fatal: bool = False
 ) -> list[str]:
     """Return each problem with its next step. `running` has the groups that run on this host."""
     if found := [*spec_problems(spec, setup)]:
@@ -39,13 +39,15 @@ async def host_problems(
             found += await in_thread(_address_problems(host, spec, running))
         is_running = any(one.name == spec.name for one in running)
         found += [text async for text in layer_problems(host, setup, spec, is_running=is_running)]
+        if setup.has_systemd and not only_fatal:  # Every move would wait for this slow search.
+            found += [text async for text in _boot_hazards(host, setup, spec)]
         if setup.has_systemd:
             found += [text async for text in _systemd_problems(host, setup, spec)]
     except (systemd.SystemdError, OSError) as error:
         found.append(f"the check has failed: {error}; try again")
     except IoTimeoutError:
         found.append("the check hangs on a mount point or program; see the kernel log")
-    return found
+    return [text for text in found if not (only_fatal and isinstance(text, Hazard))]
 
 
 def _file_problems(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
@@ -112,7 +114,7 @@ def _address_problems(host: Host, spec: Spec, running: Sequence[Spec]) -> Iterat
         yield str(error)
 
 
-async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterator[str]:
+async def _boot_hazards(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterator[str]:
     commands, units = host.commands_of("agent"), spec.units if setup.runs_units else ()
     for unit in (*(f"mdcluster-activate@{array}.service" for array in spec.arrays), *units):
         if starter := await _boot_starter(commands, unit):
@@ -121,6 +123,10 @@ async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIt
             if starter != unit and starter.endswith(".mount"):
                 cure = "remove that mount from /etc/fstab, and run systemctl daemon-reload"
             yield Hazard(f"{unit} starts at boot{how}; {cure}")
+
+
+async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterator[str]:
+    commands, units = host.commands_of("agent"), spec.units if setup.runs_units else ()
     if not units:
         return
     if unified_hierarchy(host) is None:

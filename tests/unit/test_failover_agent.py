@@ -59,6 +59,15 @@ async def test_down_is_final_also_for_an_epoch_that_never_ran(rig):
     assert "start db.service" in await rig.reaches("up", 2)
 
 
+async def test_the_check_before_a_move_asks_systemd_once(tmp_path):
+    fake = FakeHost(tmp_path)
+    fake.write("etc/fstab", "/dev/md/data /srv/data ext4 defaults\n")
+    fake.units["db.service"] |= {"LoadState": "masked", "UnitFileState": "enabled"}
+    (problem,) = await host_problems(fake.host, SYSTEMD, SPEC, (), only_fatal=True)
+    assert ("masked" in problem, fake.shows) == (True, 1)
+    assert len(await host_problems(fake.host, SYSTEMD, SPEC, ())) == 3
+
+
 async def test_a_mount_of_the_array_is_adopted(rig):
     rig.write("proc/self/mountinfo", MOUNT_LINE)
     assert (await rig.up())[:2] == ["daemon-reload", "add address"]
