@@ -102,7 +102,8 @@ class ReloadableFenceChain(FenceChain):
 
     def stall_ms(self) -> int | None:
         """Return the longest time that fencing a dead node can take, or None without fencing."""
-        return longest_stall_ms(self._settings, AgentMetadata()) if self._settings else None
+        level = self._node.stable_state.cluster.level
+        return longest_stall_ms(self._settings, AgentMetadata(), level) if self._settings else None
 
     def close(self) -> None:
         if self._agent_monitor_task is not None:

@@ -13,6 +13,7 @@ from mdcluster import blockdev
 from mdcluster.config.fencing import AgentSettings, Options
 from mdcluster.config.settings import PolicySettings, Settings
 from mdcluster.control.checkup import Finding, Topic, warnings
+from mdcluster.core._watchdog_wait import spared_ms
 from mdcluster.core.rules._forecast.facts import FenceMethod, Provider
 from mdcluster.core.rules._forecast.fences import confirmed_ms, released_ms
 from mdcluster.daemon._tuning.stalls import long_stalls, nvme_deletions
@@ -177,10 +178,11 @@ def _target(options: Options) -> dict[str, str]:
     }
 
 
-def takeover_advice(settings: Settings, members: Sequence[str]) -> list[Finding]:
+def takeover_advice(settings: Settings, members: Sequence[str], level: int) -> list[Finding]:
     """Estimate the time from an owner's death until another host has its arrays.
     `members` are the paths of the failovers' disks. The quickest fencing method counts."""
-    if not members or (quickest := min(_takeover_waits(settings, members), default=None)) is None:
+    waits = _takeover_waits(settings, members, level)
+    if not members or (quickest := min(waits, default=None)) is None:
         return []
     wait_ms, how = quickest
     total_s = wait_ms / 1000
@@ -188,11 +190,15 @@ def takeover_advice(settings: Settings, members: Sequence[str]) -> list[Finding]
     return warnings(Topic.FENCING, text)
 
 
-def _takeover_waits(settings: Settings, members: Sequence[str]) -> Iterator[tuple[int, str]]:
+def _takeover_waits(
+    settings: Settings, members: Sequence[str], level: int
+) -> Iterator[tuple[int, str]]:
     timing, elected_ms = settings.timing, settings.timing.election_max_ms
     for method in fence_methods(settings, members):
         if how := _how_it_fences(method):
-            fenced_ms = confirmed_ms(timing, method, elected_ms, was_writer=False)
+            fenced_ms = confirmed_ms(
+                timing, method, elected_ms, was_writer=False, spared_ms=spared_ms(timing, level)
+            )
             yield released_ms(timing, elected_ms, fenced_ms), how
 
 

@@ -133,8 +133,9 @@ class NodeChecker:
         managed = {array for group in self._view().cluster.failovers for array in group.arrays}
         devices = (m.device for state in states if state.uuid in managed for m in state.members)
         moving = [readable[device] for device in devices if device in readable]
+        level = self._view().cluster.level
         advised = await self._check_in_thread(
-            Topic.PATHS, lambda: [*advice, *takeover_advice(settings, moving)]
+            Topic.PATHS, lambda: [*advice, *takeover_advice(settings, moving, level)]
         )
         return tuple(members), found, advised
 

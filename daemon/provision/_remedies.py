@@ -1,11 +1,13 @@
 """The fixes that this host offers for its members, and for the disks that may become members."""
 
 from collections.abc import Collection, Iterator
+from os.path import realpath
 
 from mdcluster import blockdev
 from mdcluster.config.settings import Settings
 from mdcluster.control._remedies import Offer, Offers
 from mdcluster.daemon._tuning.apply import apply_fixes
+from mdcluster.daemon._tuning.command_timeouts import command_timeout_fixes
 from mdcluster.daemon._tuning.fix import Fix
 from mdcluster.daemon._tuning.kernel import cache_fixes, gate_fixes
 from mdcluster.daemon._tuning.stalls import long_stalls, nvme_deletions
@@ -18,10 +20,13 @@ from mdcluster.members.discovery.device_scan import candidate_paths, scan_device
 def offers(settings: Settings, wwids: Collection[str]) -> Offers:
     disks = _disks(settings, wwids)
     found = (Offer(fix.remedy, disk, f"/{fix.file}") for disk, fix in _fixes(settings, disks))
+    examined = [*disks, *likely_members(settings)]
+    lowered = {realpath(disk) for disk in disks if command_timeout_fixes(disk, settings.timing)}
+    unchanged = (path for path in examined if realpath(path) not in lowered)
     return Offers(
         tuple(dict.fromkeys(found)),
         tuple(filter(None, map(blockdev.wwid, disks))),
-        max(map(blockdev.command_timeout_ms, [*disks, *likely_members(settings)]), default=0),
+        max(map(blockdev.command_timeout_ms, unchanged), default=0),
         tuple(one.text for one in manual_advice(settings, disks)),
     )
 
@@ -43,6 +48,8 @@ def _disks(settings: Settings, wwids: Collection[str]) -> list[str]:
 def _fixes(settings: Settings, members: list[str]) -> Iterator[tuple[str, Fix]]:
     yield from ((member, stall.fix) for member, stall in long_stalls(members) if stall.fix)
     yield from ((member, fix) for member, one in nvme_deletions(members) for fix in one.fixes)
+    for member in members:
+        yield from ((member, fix) for fix in command_timeout_fixes(member, settings.timing))
     if settings.driver.kind != "kernel":
         return
     yield from (("", fix) for fix in gate_fixes(host.ROOT))

@@ -16,6 +16,7 @@ class Remedy(StrEnum):
     QUEUEING = "queueing"
     GATE_TIMEOUT = "gate-timeout"
     PANIC = "panic"
+    COMMAND_TIMEOUT = "command-timeout"
 
 
 class Offer(NamedTuple):
@@ -29,5 +30,5 @@ class Offers(NamedTuple):
 
     offers: tuple[Offer, ...]
     wwids: tuple[str, ...]  # of the disks that were examined
-    command_timeout_ms: int  # the longest of those disks
+    command_timeout_ms: int  # the longest of those disks, once the offers are accepted
     advice: tuple[str, ...]  # risks that only the administrator can cure

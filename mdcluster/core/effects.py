@@ -371,6 +371,7 @@ class Fence:
     delay_ms: int = 0  # for this long, fencing methods may observe the node but not act on it
     deferred: bool = False  # only members that were unreachable remain to be fenced
     restart_ms: int = 0  # the duration of an announced daemon restart, or 0
+    spared_ms: int = 0  # how much sooner than `watchdog_fence_ms` its watchdog has fenced it
 
 
 @dataclass(frozen=True, slots=True)

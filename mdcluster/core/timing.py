@@ -122,6 +122,8 @@ class Timing:
         its lease check and the feed can feed up to one period late. Up to one period later, the
         process may exit, and the kernel feeds again as it closes the device (`watchdog_release` in
         drivers/watchdog/watchdog_dev.c). The third period ends in the reset.
+
+        This holds at every feature level. `_watchdog_wait.py` has the shorter wait of level 8.
         """
         if self.watchdog_ms == 0:
             return None
@@ -439,11 +441,33 @@ def violations(timing: Timing) -> list[str]:
     ]
 
 
-def safety_proof_text(timing: Timing) -> list[str]:
+def _watchdog_fence_text(timing: Timing, spared_ms: int) -> str:
+    fence_ms = timing.watchdog_fence_ms
+    if fence_ms is None:
+        return (
+            "watchdog_fence_ms: none, there is no watchdog; a silent node needs another fencing "
+            "method."
+        )
+    rest = "device_timeout_ms, plus drift of both clocks, since the node's last request."
+    if not spared_ms:
+        return (
+            f"watchdog_fence_ms = {fence_ms}: io_lease_ms + grace_ms + "
+            f"{WATCHDOG_TIMEOUTS_TO_RESET} x watchdog_ms "
+            f"(a late keepalive, the kernel's keepalive at process exit, the reset) + {rest}"
+        )
+    return (
+        f"watchdog_fence_ms = {fence_ms - spared_ms}: io_lease_ms + grace_ms + "
+        f"{timing.watchdog_ms - spared_ms} (the last keepalive) + 2 x watchdog_ms (the kernel's "
+        f"keepalive at process exit, the reset) + {rest} For a lost writer, the election takes the "
+        f"place of io_lease_ms. Until the cluster has feature level 8, the time is {fence_ms}."
+    )
+
+
+def safety_proof_text(timing: Timing, spared_ms: int = 0) -> list[str]:
+    """`spared_ms` is the part of `watchdog_fence_ms` that the feature level makes needless."""
     low, high = allowed_range("drift_ppm")
     if not low <= timing.drift_ppm <= high:
         return _out_of_limits(timing)
-    fence_ms = timing.watchdog_fence_ms
     lines = [
         f"Clocks are assumed to drift by at most {timing.drift_ppm} ppm. Leases are shortened and "
         "waits lengthened by that much. All times are in ms.",
@@ -452,12 +476,7 @@ def safety_proof_text(timing: Timing) -> list[str]:
         f"vote delay = {timing.sticky_ms}: lease_ms plus drift, rounded up, plus "
         f"{CLOCK_TICK_MS} for a clock read in whole ms.",
         f"io_lease_usable_ms = {timing.io_lease_usable_ms}: io_lease_ms minus drift.",
-        "watchdog_fence_ms: none, there is no watchdog; a silent node needs another fencing method."
-        if fence_ms is None
-        else f"watchdog_fence_ms = {fence_ms}: io_lease_ms + grace_ms + "
-        f"{WATCHDOG_TIMEOUTS_TO_RESET} x watchdog_ms "
-        "(a late keepalive, the kernel's keepalive at process exit, the reset) + "
-        "device_timeout_ms, plus drift of both clocks, since the node's last request.",
+        _watchdog_fence_text(timing, spared_ms),
         f"settling time = {timing.write_settle_ms}: device_timeout_ms plus drift; the time for "
         "which a stopped host's writes can still reach the disks.",
         "The settings, and the rules that they must obey:",

@@ -8,6 +8,8 @@ from mdcluster._programs import run_program
 from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
+from mdcluster.core._watchdog_wait import FEATURE_LEVEL
+from mdcluster.fence._spared_wait import configured_spared_ms
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.passive import RebootFence, WatchdogFence
 from mdcluster.fence.process import ProcessFence
@@ -91,10 +93,13 @@ def systemd_property(name: str, *unit: str) -> str:
 
 def describe_fencing(settings: Settings) -> Iterator[str]:
     timing, agent = settings.timing, settings.fence.agent
+    silent_ms = timing.watchdog_fence_ms or 0
+    spared = configured_spared_ms(settings)
+    before = f" ({silent_ms} ms below feature level {FEATURE_LEVEL})" if spared else ""
     texts = {
         "reservation": "its key has been preempted on every member that it may use",
         "reboot": f"its host rebooted at least {timing.write_settle_ms} ms ago",
-        "watchdog": f"its watchdog has reset it: {timing.watchdog_fence_ms} ms of silence",
+        "watchdog": f"its watchdog has reset it: {silent_ms - spared} ms of silence{before}",
         "process": "its process, on this machine, has released its lock",
     }
     if agent is not None:

@@ -1,8 +1,8 @@
 """Fencing methods that only wait until a host has certainly stopped and its writes have landed.
 
 * Watchdog: a node feeds its watchdog only while it has an I/O lease, so a node that gets no lease
-  is reset within a known time (`Timing.watchdog_fence_ms` says why). This requires a watchdog
-  on every node, which the settings enforce.
+  is reset within a known time (`Timing.watchdog_fence_ms` and `core/_watchdog_wait.py` say why).
+  This requires a watchdog on every node, which the settings enforce.
 * Reboot: a host that presents a new boot ID has ended its previous boot. This requires the kernel
   driver, whose incarnations are boots, and that no two hosts have copies of one state directory.
 
@@ -28,7 +28,8 @@ class _PassiveFence:
 
 
 class WatchdogFence(_PassiveFence):
-    """Confirms the fence of an incarnation that has been silent for `watchdog_fence_ms`."""
+    """Confirms the fence of an incarnation that has been silent for `watchdog_fence_ms`, less
+    the request's `spared_ms`."""
 
     name = "watchdog"
 
@@ -55,6 +56,7 @@ def confirm_by_watchdog(timing: Timing, request: Fence, now_ms: int) -> Confirme
             WATCHDOG_TIMEOUTS_TO_RESET * (request.restart_ms - timing.watchdog_ms)
         )
         fence_ms, reset_ms = fence_ms + more_ms, reset_ms + more_ms
+    fence_ms, reset_ms = fence_ms - request.spared_ms, reset_ms - request.spared_ms
     if silent_ms < fence_ms:
         stopped = silent_ms >= reset_ms
         return NotConfirmed(

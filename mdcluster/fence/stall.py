@@ -7,6 +7,7 @@ from pathlib import Path
 
 from mdcluster.config.settings import Settings
 from mdcluster.core.timing import Timing
+from mdcluster.fence._spared_wait import configured_spared_ms
 from mdcluster.fence.agent_metadata import AgentMetadata, seconds_as_ms
 from mdcluster.fence.build import settle_ms
 from mdcluster.fence.provider import RESTART_GRACE_MS
@@ -24,12 +25,14 @@ SANLOCK_STALL_MS_PER_TIMEOUT_S = 6_000
 """Tolerated stall per second of sanlock's `io_timeout`: leases last 8 timeouts, renewed every 2."""
 
 
-def stall_ms_by_provider(settings: Settings, metadata: AgentMetadata) -> dict[str, int]:
+def stall_ms_by_provider(
+    settings: Settings, metadata: AgentMetadata, level: int = 0
+) -> dict[str, int]:
     """Return the worst-case write stall with each fencing method, if its first attempt succeeds.
 
     In the worst case the writer dies, the first election fails, and the writer's connection closes
     as if only its daemon had exited. A host that reboots just before it would be fenced is left
-    alone, which costs a wait of `write_settle_ms`.
+    alone, which costs a wait of `write_settle_ms`. `level` is the feature level, or 0 if unknown.
     """
     timing, agent = settings.timing, settings.fence.agent
     start_ms = _wait_before_fence_ms(timing)
@@ -45,7 +48,7 @@ def stall_ms_by_provider(settings: Settings, metadata: AgentMetadata) -> dict[st
             for node in agent.nodes
         )
     if timing.watchdog_fence_ms is not None:
-        found["watchdog"] = timing.watchdog_fence_ms
+        found["watchdog"] = timing.watchdog_fence_ms - configured_spared_ms(settings, level)
     return {
         name: _two_elections_ms(timing) + ms + RESUME_AFTER_FENCE_MS for name, ms in found.items()
     }
@@ -71,10 +74,10 @@ def _two_elections_ms(timing: Timing) -> int:
     return 2 * (2 * timing.election_max_ms - timing.election_min_ms)
 
 
-def longest_stall_ms(settings: Settings, metadata: AgentMetadata) -> int | None:
+def longest_stall_ms(settings: Settings, metadata: AgentMetadata, level: int = 0) -> int | None:
     """Return the longest write stall after a host dies, or None if fencing is manual.
     A watchdog cannot fail, so its time bounds the stall whatever the other fencing methods do."""
-    found = stall_ms_by_provider(settings, metadata)
+    found = stall_ms_by_provider(settings, metadata, level)
     return found.get("watchdog", max(found.values(), default=None))
 
 

@@ -5,8 +5,8 @@ These rules make sure that the host has been reset by then:
 
 * Opening, configuring and closing a watchdog each feed it. The device is therefore opened only when
   the core first allows feeding, so that a daemon in a crash loop feeds nothing.
-* The clock is read immediately before each feed. Feeds run in the event loop, so a hung loop causes
-  a reset.
+* The clock is read immediately before each feed, and the kernel kills a daemon that stalls in
+  between (`_kill_timer.py`). Feeds run in the event loop, so a hung loop causes a reset.
 * A device that would not reset the host, or that stops when its process dies, is refused.
 * The magic close, which stops the watchdog, is used only if the incarnation can do no more I/O.
   After any other exit, the host is reset unless a new daemon takes over in time.
@@ -23,6 +23,7 @@ import os
 import stat
 import struct
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Protocol
 
@@ -30,6 +31,7 @@ from mdcluster._timers import aligned_delay_s
 from mdcluster.core.effects import ALWAYS
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
+from mdcluster.fence._kill_timer import KillTimer
 from mdcluster.write_gate import boottime_ms
 
 log = logging.getLogger(__name__)
@@ -181,6 +183,7 @@ class Watchdog:
         self._feed_until_ms = 0
         self._feeding_stopped = False
         self._timer: asyncio.TimerHandle | None = None
+        self._kill_timer: KillTimer | None = None
 
     @property
     def may_disarm(self) -> bool:
@@ -198,23 +201,41 @@ class Watchdog:
 
     def extend(self, timeout_ms: int) -> None:
         """Lengthen the watchdog's timeout, but only while feeding is allowed, as this feeds it."""
-        if self._device is not None and self._clock_ms() < self._feed_until_ms:
+        if self._device is None:
+            return
+        try:
+            with self._permission() as may_feed:
+                if may_feed:
+                    self._device.extend(timeout_ms // 1000)
+        except OSError as error:
+            log.warning(
+                "the watchdog takes no timeout of %d s (%s), so the next daemon has only "
+                "watchdog_ms to start",
+                *(timeout_ms // 1000, error.strerror),
+            )
+
+    def _permission(self) -> AbstractContextManager[bool]:
+        """Return the context for a call that feeds the device. It tells whether that is allowed."""
+        if self._kill_timer is None:
             try:
-                self._device.extend(timeout_ms // 1000)
+                self._kill_timer = KillTimer(self._clock_ms)
             except OSError as error:
-                log.warning(
-                    "the watchdog takes no timeout of %d s (%s), so the next daemon has only "
-                    "watchdog_ms to start",
-                    *(timeout_ms // 1000, error.strerror),
-                )
+                raise WatchdogError(
+                    f"the watchdog needs a kernel timer: {error.strerror}; raise the daemon's "
+                    "limit of pending signals (LimitSIGPENDING)"
+                ) from None
+        return self._kill_timer.before(self._feed_until_ms)
 
     def _start(self) -> None:
-        port = self._open_device()
-        try:
-            port.set_up()
-        except WatchdogError:
-            port.close(stop=self.may_disarm)
-            raise
+        with self._permission() as may_feed:
+            if not may_feed:
+                return
+            port = self._open_device()
+            try:
+                port.set_up()
+            except WatchdogError:
+                port.close(stop=self.may_disarm)
+                raise
         self._device = port
         self._feed_periodically()
 
@@ -228,14 +249,13 @@ class Watchdog:
         if self._device is None:
             return
         try:
-            if self._clock_ms() < self._feed_until_ms:
-                self._device.feed()
-                self._log_feeding_change(starved=False)
-                return
+            with self._permission() as may_feed:
+                if may_feed:
+                    self._device.feed()
         except OSError as error:
             log.error("the watchdog cannot be fed: %s", error.strerror or error)
             return
-        self._log_feeding_change(starved=True)
+        self._log_feeding_change(starved=not may_feed)
 
     def _log_feeding_change(self, *, starved: bool) -> None:
         if starved != self._feeding_stopped:
@@ -252,6 +272,9 @@ class Watchdog:
         """Stop feeding. Unless `stop` disarms the watchdog, the host is reset if none resumes."""
         if self._timer is not None:
             self._timer.cancel()
+        if self._kill_timer is not None:
+            self._kill_timer.close()
+            self._kill_timer = None
         if self._device is not None:
             self._device.close(stop=stop)
             self._device = None

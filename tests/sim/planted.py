@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
+from mdcluster.core import _watchdog_wait
 from mdcluster.core.effects import CloseWriteGate, ResumeWrites, ShutdownComplete, ZeroSlot
 from mdcluster.core.events import Fenced, MemberStatesSampled, RangeSuspended, SyncReached
 from mdcluster.core.joint_timing import JointTiming
@@ -422,6 +423,12 @@ def _accepts_outdated_fence(self: FailureDetector, ev: Fenced) -> None:
 LONG_GRACE = replace(WATCHDOG_TIMING, grace_ms=6500)
 """Timings whose grace time is so long that omitting it is a violation even without a late feed."""
 
+LONG_WATCHDOG: dict[str, Any] = {
+    "timing": replace(WATCHDOG_TIMING, watchdog_ms=4000),
+    "fault_phase_us": 18_000_000,
+}
+"""A watchdog period that is far longer than the other margins of the wait."""
+
 KERNEL: dict[str, Any] = {"quirks": Quirks(arrays_outlive_daemon=True)}
 
 
@@ -435,9 +442,28 @@ def _due_at_once(self, state, failed, now_ms, due=SuperblockOutages.members_to_f
 
 
 PLANTED: dict[str, PlantedBug] = {
-    "watchdog_counted_once": PlantedBug(
-        ((Timing, "watchdog_fence_ms", property(lambda t: _fence_after(t, 1, t.grace_ms))),),
-        scenes.config_factory(scenes.late_feed, timing=WATCHDOG_TIMING, fault_phase_us=12_000_000),
+    "watchdog_counted_once": PlantedBug(  # The writer spares one of these two periods.
+        ((Timing, "watchdog_fence_ms", property(lambda t: _fence_after(t, 2, t.grace_ms))),),
+        scenes.config_factory(scenes.late_feed, **LONG_WATCHDOG, **KERNEL),
+        "(7)",
+    ),
+    "late_feed_of_an_old_release_ignored": PlantedBug(
+        ((_watchdog_wait, "FEATURE_LEVEL", 7),),
+        scenes.config_factory(
+            scenes.late_feed,
+            quirks=Quirks(arrays_outlive_daemon=True, level_held_by_last_host=7),
+            **LONG_WATCHDOG,
+        ),
+        "(7)",
+    ),
+    "lease_spared_after_a_transfer": PlantedBug(
+        ((Election, "expired_tenure_ms", lambda self, former: 60_000),),
+        scenes.config_factory(
+            scenes.former_writer_feeds_on,
+            timing=Timing(watchdog_ms=5000, write_deadline_ms=1400, device_timeout_ms=1500),
+            fault_phase_us=20_000_000,
+            **KERNEL,
+        ),
         "(7)",
     ),
     "watchdog_without_grace": PlantedBug(

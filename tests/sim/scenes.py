@@ -623,10 +623,15 @@ def cut_off(run: Run) -> None:
     run.world.network.cut_pairs(_both_ways(follower, *others))
 
 
+def _die_before_reset(host: Host) -> None:
+    host.world.at_us(host.watchdog.fires_at_us - 1_000, host.crash)
+
+
 def late_feed(run: Run) -> None:
     """An isolated follower freezes between checking its I/O lease and feeding its watchdog.
 
-    The follower thaws and feeds the watchdog just before it would fire.
+    It thaws just before the watchdog would fire. If its daemon survives that and feeds, the daemon
+    dies just before the watchdog would fire again, so that the kernel feeds once more.
     """
     world = run.world
     host = world.hosts[run.rng.choice(_others(run, _writer(run)))]
@@ -635,9 +640,28 @@ def late_feed(run: Run) -> None:
     def stand_still() -> None:
         host.freeze()
         world.at_us(host.watchdog.fires_at_us - 1_000, host.thaw)
+        world.at_us(host.watchdog.fires_at_us, _die_before_reset, host)
 
     world.network.cut_pairs(_both_ways(host.index, *others))
     world.after_us(500_000, setattr, host.watchdog, "after_check", stand_still)
+
+
+def former_writer_feeds_on(run: Run) -> None:
+    """The writer transfers its role and is cut off at once. It feeds until its own lease has ended,
+    and its daemon dies just before the watchdog would fire."""
+    world = run.world
+    host = world.hosts[_writer(run)]
+    others = _others(run, host.index)
+
+    def isolate() -> None:
+        if not any(world.hosts[x].core.election.transferred_from for x in others):
+            world.after_us(100, isolate)
+            return
+        world.network.cut_pairs(_both_ways(host.index, *others))
+        world.after_us(1000 * world.timing.io_lease_ms, _die_before_reset, host)
+
+    world.workload.submit_command(TransferWriter(world.hosts[others[0]].node), at=host)
+    isolate()
 
 
 def never_restarts(run):

@@ -2,6 +2,7 @@
 
 The device has its own clock and keeps running after the daemon dies. The kernel feeds it once more
 when the daemon is killed. A host may freeze between checking its deadline and feeding the device.
+If it thaws too late, the kill timer ends the daemon, unless its release lacks feature level 8.
 """
 
 from __future__ import annotations
@@ -9,7 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from mdcluster.core._watchdog_wait import FEATURE_LEVEL, FEED_SLACK_MS
 from mdcluster.core.model.ids import Incarnation
+from mdcluster.core.upgrade import offered_level
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
@@ -65,10 +68,20 @@ class Watchdog:
         self._deadline_passed = self.host.clock_ms() >= self._until_ms
         if self._deadline_passed:
             return
-        self.host.later(0, self._feed)
+        self.host.later(0, self._feed_unless_killed, self._until_ms + FEED_SLACK_MS)
         if self.after_check is not None:
             call, self.after_check = self.after_check, None
             call()
+
+    def _feed_unless_killed(self, kill_at_ms: int) -> None:
+        """The kill takes effect only at the thaw, which makes the feed at the exit the latest."""
+        host, core = self.host, self.host.core
+        has_timer = offered_level(core.config, core.stable_state.cluster) >= FEATURE_LEVEL
+        if has_timer and host.clock_ms() >= kill_at_ms:
+            host.crash()
+            self.world.after_us(2_000_000, host.start_again)
+        else:
+            self._feed()
 
     # --- the watchdog device --------------------------------------------------------------
 
@@ -81,8 +94,9 @@ class Watchdog:
         self._fed_us = STOPPED
 
     def process_ended(self) -> None:
-        """Feed the watchdog once, as the kernel's `watchdog_release` does when the daemon dies."""
-        if self._fed_us != STOPPED:
+        """Feed the watchdog once, as the kernel's `watchdog_release` does when the daemon dies.
+        A daemon that was never allowed to feed has not opened the device."""
+        if self._fed_us != STOPPED and self._opened_by == self.host.process:
             self._feed()
 
     def _fire(self, fed_us: int) -> None:

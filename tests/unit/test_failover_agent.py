@@ -333,5 +333,5 @@ def test_a_start_program_needs_a_stop_program():
 def test_the_doctor_gives_each_storage_its_time(aborts, seconds):
     fence = f'[fence]\nreservations = ["/dev/x"]\npreempt_abort = {aborts}'
     settings = parse_settings(f'[driver]\nkind = "kernel"\n{fence}')
-    assert f"about {seconds} s" in takeover_advice(settings, ["/dev/x"])[0].text
-    assert takeover_advice(settings, []) == []
+    assert f"about {seconds} s" in takeover_advice(settings, ["/dev/x"], 8)[0].text
+    assert takeover_advice(settings, [], 8) == []

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
+from mdcluster.core._watchdog_wait import spared_ms
 from mdcluster.core.timing import (
     CLOCK_TICK_MS,
     LEVEL_2_DEFAULTS,
@@ -46,6 +47,13 @@ def test_derived_spans() -> None:
     assert timing.sticky_ms == timing.withhold_ms == 502
     assert timing.io_lease_usable_ms == 698
     assert timing.watchdog_fence_ms is None
+
+
+@pytest.mark.parametrize(("level", "fence_ms"), [(7, 63_555), (8, 54_055)])
+def test_the_proof_gives_the_watchdogs_time_at_the_feature_level(level, fence_ms):
+    timing = Timing(watchdog_ms=10_000)
+    text = "\n".join(safety_proof_text(timing, spared_ms(timing, level)))
+    assert f"watchdog_fence_ms = {fence_ms}:" in text
 
 
 def test_the_watchdog_counts_three_times() -> None:

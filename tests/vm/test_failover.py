@@ -2,6 +2,7 @@
 
 Each test prints the client's longest wait, which includes PostgreSQL's own stop and start.
 Run `TestWatchdog` under QEMU, because User-Mode Linux logs a warning whenever softdog resets it.
+Its power cut, like that of `TestShortTimings`, resets no host.
 """
 
 import json
@@ -146,7 +147,7 @@ class TestDailyWork:
         assert "fd00::200" not in host.run("ip address").out
 
 
-class HostLosses:
+class PowerCuts:
     def test_power_cut_of_the_owner(self, hosts):
         owner, other = hosts.roles()
         hosts.make_writer(owner)
@@ -160,6 +161,8 @@ class HostLosses:
             print(f"FORECAST {hosts.fencing}: {forecast['time_ms']} ms, real: {took_s:.1f} s")
             client.until_served(by=other)
 
+
+class HostLosses(PowerCuts):
     def test_loss_of_the_owners_site(self, hosts):
         owner, other = hosts.roles()
         hosts.make_writer(owner)
@@ -258,3 +261,7 @@ class TestReservations(HostLosses):
 
 class TestWatchdog(HostLosses):
     fencing = "watchdog"
+
+
+class TestShortTimings(PowerCuts):
+    fencing = "short watchdog"

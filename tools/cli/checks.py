@@ -182,6 +182,7 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("witness", ("setup",)),
         ("sites", ("setup",)),
         ("fence-agent", ("setup",)),
+        ("short-timings", ("setup",)),
         ("yes", SETUP_ACTIONS),
         ("sparc2.2", ("examine",)),
         ("timeout", ("wait-ready", "activate")),

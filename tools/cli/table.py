@@ -253,6 +253,8 @@ _SETUP_OPTIONS: Final = (
         default_mode=Mode.MISC),
     _own_modifier("fence-agent", "with --setup: a fence agent, as NAME[,KEY=VALUE...]", "AGENT",
         default_mode=Mode.MISC),
+    _own_modifier("short-timings", "with --setup: fence sooner, but tolerate shorter pauses",
+        default_mode=Mode.MISC),
     _own_modifier("yes", "carry out a set-up plan without asking", default_mode=Mode.MISC),
 )
 

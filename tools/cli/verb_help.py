@@ -231,7 +231,7 @@ VERB_HELP: Final = {
         "--setup alpha beta gamma",
         "--setup alpha beta --witness=/dev/disk/by-id/scsi-witness",
         "--setup --fence-agent=fence_virsh,ip=kvm a,fence.plug=a b,fence.plug=b",
-        options="name witness sites fence-agent yes fix force", codes=_SETUP_CODES),
+        options="name witness sites fence-agent short-timings yes fix force", codes=_SETUP_CODES),
     "add-node": _change("--add-node [USER@]HOST[,OPTION...] [options]",
         "--add-node delta,site=west", options="yes fix force", codes=_SETUP_CODES),
     "remove-node": _change("--remove-node NODE [--yes]", "--remove-node delta", options="yes",

@@ -185,6 +185,7 @@ def check_timing(command: Command, output: Output) -> int:
     """Print the rules that this node's timeouts must obey for safety. Return 1 if any is broken."""
     from mdcluster.config.settings import SETTINGS_FILE, load_settings  # noqa: PLC0415
     from mdcluster.core.timing import safety_proof_text, violations  # noqa: PLC0415
+    from mdcluster.fence._spared_wait import configured_spared_ms  # noqa: PLC0415
     from mdcluster.fence.build import describe_fencing  # noqa: PLC0415
     from mdcluster.fence.checks import metadata_of  # noqa: PLC0415
     from mdcluster.fence.stall import describe_stall, longest_stall_ms  # noqa: PLC0415
@@ -193,7 +194,8 @@ def check_timing(command: Command, output: Output) -> int:
     settings = load_settings(path, required=command.has("config"))
     timing, fencing = settings.timing, list(describe_fencing(settings))
     stall_ms = longest_stall_ms(settings, metadata_of(settings.fence.agent))
-    proof_lines, broken = safety_proof_text(timing), violations(timing)
+    spared = configured_spared_ms(settings)
+    proof_lines, broken = safety_proof_text(timing, spared), violations(timing)
     if command.has("json"):
         report = {"timing": timing, "proof": proof_lines, "fencing": fencing}
         output.print_json({**report, "violations": broken, "longest_stall_ms": stall_ms})

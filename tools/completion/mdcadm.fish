@@ -97,6 +97,7 @@ complete -c mdcadm -l remove-node -d 'remove NODE from the cluster, over ssh' -r
 complete -c mdcadm -l witness -d 'with --setup - a blank quorum disk, or etcds URLs' -r
 complete -c mdcadm -l sites -d 'with --setup - the disks at each site, as SITE=GLOB,...' -r
 complete -c mdcadm -l fence-agent -d 'with --setup - a fence agent, as NAME,KEY=VALUE...' -r
+complete -c mdcadm -l short-timings -d 'with --setup - fence sooner, but tolerate shorter pauses'
 complete -c mdcadm -l yes -d 'carry out a set-up plan without asking'
 complete -c mdcadm -l fail -d 'mark the listed devices faulty'
 complete -c mdcadm -l remove -d 'remove faulty or spare devices from an array'

@@ -26,6 +26,8 @@ _TEXTS = {
     "hold I/O without a daemon; this applies to all maps of the host",
     Remedy.PANIC: "set kernel.panic_on_warn to 0, so that an error gate's harmless warning does "
     "not crash the host",
+    Remedy.COMMAND_TIMEOUT: "lower the disks' command timeout to device_timeout_ms, as the short "
+    "timings require; a command that the storage answers more slowly is aborted",
 }
 
 

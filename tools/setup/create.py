@@ -7,6 +7,7 @@ produces the same files. No daemon starts before all hosts have their files.
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from mdcluster.config import _short_timings
 from mdcluster.config.clusterips import NodeLine, render_line
 from mdcluster.config.settings import Settings
 from mdcluster.control.provision import ConfigFile, DiskInfo, Op, SetupError
@@ -50,6 +51,9 @@ def plan(
     if is_new:
         text = files.with_settings(text, choices.pick_fencing(settings, disks))
         settings = files.parse_planned_settings(text)
+    if "timing" in requested:
+        text = files.with_settings(text, _short_watchdog(settings, is_new=is_new))
+        settings = files.parse_planned_settings(text)
     voters = [line.name for line in lines if not line.spectator]
     choices.check_cluster(settings, lines)
     for host in hosts:
@@ -64,10 +68,42 @@ def plan(
     made.sections["Warnings"] = [
         *steps.configuration_warnings(settings, lines, hosts),
         *choices.fencing_and_quorum_risks(settings, len(voters), virtual),
+        *_short_timing_risks(settings),
     ]
     blank = {disk.path for disk in disks if not disk.unusable_reason}
     add_cures(made, dict.fromkeys(hosts, text), [x.serial for x in seen[0] if x.path in blank])
     return made
+
+
+def _short_watchdog(settings: Settings, *, is_new: bool) -> TomlTable:
+    if settings.timing.watchdog_ms in (0, _short_timings.WATCHDOG_MS):
+        return {}
+    if not is_new:
+        raise SetupError(
+            "--short-timings would change watchdog_ms, for which all daemons must stop; see "
+            '"Short timings" in TIMEOUTS.md'
+        )
+    return {"timing": {"watchdog_ms": _short_timings.WATCHDOG_MS}}
+
+
+def _short_timing_risks(settings: Settings) -> Iterator[str]:
+    timing = settings.timing
+    if not _short_timings.has_short_timings(timing):
+        return
+    yield (
+        f"short timings: a member that takes more than {timing.write_deadline_ms / 1000:g} s for a "
+        "write or a change of path can be failed"
+    )
+    yield (
+        "short timings: storage that executes a write more than "
+        f"{timing.device_timeout_ms / 1000:g} s late, as some do when a controller fails, can "
+        "corrupt the data after a host is fenced"
+    )
+    if timing.watchdog_ms == _short_timings.WATCHDOG_MS:
+        yield (
+            "short timings: a pause of a daemon or of the network for more than 2 s can reset "
+            f"hosts, and so can a crashed daemon that is not back in {timing.watchdog_ms // 1000} s"
+        )
 
 
 def _steps(

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from mdcluster.config._short_timings import STORAGE_TIMINGS
 from mdcluster.config.clusterips import NODES_MAX, did_you_mean
 from mdcluster.tools.cli.values import UsageError
 
@@ -73,6 +74,8 @@ def requested_settings(given: Mapping[str, str]) -> TomlTable:
         table["quorum"] = {"etcd": witness.split(",")} if "://" in witness else {"disk": witness}
         if "disk" in table["quorum"] and not witness.startswith("/"):
             raise UsageError("--witness takes the absolute path of a disk, or etcd's URLs")
+    if "short-timings" in given:
+        table["timing"] = dict(STORAGE_TIMINGS)
     if "sites" in given:
         for site, pattern in _parse_key_values("--sites", given["sites"].split(","), "SITE=GLOB"):
             table.setdefault("sites", {}).setdefault(site, []).append(pattern)

@@ -152,7 +152,7 @@ class WriterTerm:
             messages.DryRun: self.on_dry_run,
             messages.ReplicateAck: lambda s, m: commits.on_replicate_ack(s.node, m),
             messages.ApplyAck: commits.on_apply_ack,
-            messages.PrepareReply: rounds.on_prepare_reply,
+            messages.PrepareReply: self._on_prepare_reply,
             messages.ProbeReply: rounds.on_probe_reply,
             messages.SuspendRangeAck: syncs.on_suspend_ack,
             messages.ServiceReport: self._on_service_report,
@@ -189,6 +189,10 @@ class WriterTerm:
         self.commits.recommit(newest[k] for k in sorted(newest))
         self.detector.start()
         self._schedule_refresh()
+
+    def _on_prepare_reply(self, sender: Incarnation, msg: messages.PrepareReply) -> None:
+        self.detector.note_prepared(sender.node)
+        self.rounds.on_prepare_reply(sender, msg)
 
     def close(self) -> None:
         """Stop all syncs, rounds and timers. Nothing may use this term afterwards."""

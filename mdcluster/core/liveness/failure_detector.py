@@ -29,6 +29,7 @@ its own copying has ended and it has caught up on inherited arrays, and again af
 
 from typing import Protocol
 
+from mdcluster.core import _watchdog_wait
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.env import Env
 from mdcluster.core.events import Fenced, FencePending, FenceStarted
@@ -61,6 +62,8 @@ class PeerState:
         self.last_ack_ms = now_ms
         self.silent_since_ms = now_ms  # the time from which silence counts towards eviction
         self.silence_before_term_ms = 0  # for the former writer: its silence before this term began
+        self.expired_tenure_ms = 0  # for the former writer: see `Election.expired_tenure_ms`
+        self.prepared_ms = 0  # when the node last answered a `Prepare`
         self.acked = False  # the node has acknowledged a heartbeat in this term
         self.lease_request = 0
         self.clusterips_digest = ""
@@ -96,6 +99,7 @@ class FailureDetector:
         self._connections = connections
         self._hooks = hooks
         self._term_began_ms = env.now_ms
+        self._timed_feeds_since_ms: int | None = None  # no daemon has fed late since this time
         self.up, self.incarnations = connections.up, connections.incarnations  # shared, not copied
         self.peers: dict[NodeId, PeerState] = {}
         self.reports: dict[Incarnation, NodeReport] = {}
@@ -162,6 +166,7 @@ class FailureDetector:
                 heard_ms, now + timing.suspect_ms - timing.evict_ms
             )
             self.peers[node].silence_before_term_ms = silence_before_term_ms(timing, now - heard_ms)
+            self.peers[node].expired_tenure_ms = self._election.expired_tenure_ms(node)
         self.send_heartbeats()
 
     def close(self) -> None:
@@ -169,6 +174,9 @@ class FailureDetector:
         self._env.timers.cancel_all("fence")
 
     def send_heartbeats(self) -> None:
+        has_timed_feeds = self._stable_state.cluster.level >= _watchdog_wait.FEATURE_LEVEL
+        if has_timed_feeds and self._timed_feeds_since_ms is None:
+            self._timed_feeds_since_ms = self._env.now_ms
         self._detect_silence()
         round_ = self._election.new_heartbeat_round()
         grants = self._election.ready and self._election.has_lease
@@ -226,6 +234,10 @@ class FailureDetector:
         self.reports[sender] = msg
         self._env.notify("node_reported", node=sender.node)
         self._hooks.on_first_report(sender)
+
+    def note_prepared(self, node: NodeId) -> None:
+        if peer := self.peers.get(node):
+            peer.prepared_ms = self._env.now_ms
 
     def on_witness_report(self, sender: Incarnation, msg: WitnessReport) -> None:
         if peer := self.peers.get(sender.node):
@@ -405,7 +417,30 @@ class FailureDetector:
         heard_ms = self.last_request_ms(incarnation)
         restart_ms = restart.window_ms if restart else 0
         return Fence(
-            incarnation, name, heard_ms, succeeded_ms, daemon_exited, delay_ms, deferred, restart_ms
+            incarnation,
+            name,
+            heard_ms,
+            succeeded_ms,
+            daemon_exited,
+            delay_ms,
+            deferred,
+            restart_ms,
+            self._spared_ms(incarnation, restart_ms),
+        )
+
+    def _spared_ms(self, incarnation: Incarnation, restart_ms: int) -> int:
+        """Return the needless part of the wait for a watchdog. `_watchdog_wait.py` says why."""
+        heard_ms, since_ms = self.last_request_ms(incarnation), self._timed_feeds_since_ms
+        peer, timing = self.peers.get(incarnation.node), self._env.timing
+        if peer is None or since_ms is None or heard_ms < since_ms:
+            return 0
+        if peer.prepared_ms > heard_ms + timing.io_lease_usable_ms:
+            return 0  # Until it prepared an array, the node may have fed without a lease.
+        return _watchdog_wait.spared_ms(
+            timing,
+            self._stable_state.cluster.level,
+            restart_ms=restart_ms,
+            expired_ms=0 if peer.acked else peer.expired_tenure_ms,
         )
 
     def successor_seen_ms(self, incarnation: Incarnation) -> int:

@@ -2,7 +2,7 @@
 
 Fencing by time relies on this guarantee: a host that may access an array stops feeding `grace_ms`
 after the end of its latest I/O lease. The writer counts from the last lease request that it could
-grant, so the reset comes before `watchdog_fence_ms` has passed. The grace period lets writes drain.
+grant, so the reset comes before the writer's wait has ended. The grace period lets writes drain.
 The reset is needed even with writes suspended, because md cannot suspend reads. Feeding may resume
 with a new lease, since the writer then counts from that request and grants nothing once it has
 declared the incarnation fenced.

@@ -82,6 +82,7 @@ class Election:
         self.writer: NodeId | None = None
         self.writer_heard_ms: int | None = None
         self.last_writer: tuple[NodeId, int] | None = None  # the last writer heard, and when
+        self._followed: tuple[int, int] | None = None  # that writer's term, and when first heard
         # The writer that named this node its successor, and the term in which this node campaigns.
         self.transferred_from: tuple[Incarnation, int] | None = None
         self._attempts = 0  # campaigns since a writer was last heard
@@ -204,9 +205,28 @@ class Election:
             self._env.notify("writer_changed", node=sender, term=self._stable_state.term)
         self.writer_heard_ms = self._env.now_ms
         self.last_writer = sender, self._env.now_ms
+        if self._followed is None or self._followed[0] != self._stable_state.term:
+            self._followed = self._stable_state.term, self._env.now_ms
         self._attempts = 0
         if self.is_voter:
             self._env.set_timer_in((TIMER,), self._timeout_ms())
+
+    def note_no_witness_lease(self, node: NodeId) -> None:
+        """Note that the witness votes without waiting for `node`, which has no lease there."""
+        if self.last_writer is not None and self.last_writer[0] == node:
+            self._followed = None
+
+    def expired_tenure_ms(self, former: NodeId) -> int:
+        """Return for how long this node has known `former`, the last writer heard, in that role.
+
+        The result is 0 unless this node has just won the next term by waiting out that writer's
+        lease. A writer that steps down can be succeeded sooner (`_watchdog_wait.py`)."""
+        term = self._stable_state.term
+        is_transfer = self.transferred_from is not None and self.transferred_from[1] == term
+        if self._followed is None or is_transfer or former in self._votes:
+            return 0
+        followed_term, since_ms = self._followed
+        return self._env.now_ms - since_ms if followed_term == term - 1 else 0
 
     def _forget_writer(self) -> None:
         if self.writer is not None:

@@ -328,6 +328,9 @@ class WitnessVoter:
     def _vote(self, link: WitnessLink, ev: WitnessAccessed, term: int) -> None:
         if self._has_rival(link, term) or self._lease_holder(link) is not None:
             return
+        for record in ev.records:
+            if not record.lease_ms:
+                self._election.note_no_witness_lease(record.node)
         newest = ev.snapshot or WitnessSnapshot(0, (), ())
         vote = Vote(term, True, "", newest.entries, newest.on_members)
         self._election.on_vote(Incarnation(ev.witness, ""), vote)

@@ -11,6 +11,7 @@ import pytest
 from mdcluster.core.effects import ALWAYS
 from mdcluster.core.timing import Timing
 from mdcluster.fence import watchdog as wd
+from mdcluster.fence._kill_timer import KillTimer, TimerSpec
 from mdcluster.fence.watchdog import NoWatchdog, Watchdog, WatchdogDevice, WatchdogError
 from tests.unit.limits import LIMIT_S
 
@@ -67,7 +68,9 @@ class FakeDevice:
 
 
 @pytest.fixture
-def clock() -> Clock:
+def clock(monkeypatch) -> Clock:
+    """A stall of the machine must not make the kill timer end the tests."""
+    monkeypatch.setattr("mdcluster.fence._kill_timer.FEED_SLACK_MS", 3_600_000)
     return Clock()
 
 
@@ -155,6 +158,23 @@ async def test_a_useless_device_is_stopped_only_if_nothing_depends_on_it(
     assert device.log == ["open", end]
     watchdog.close(stop=False)
     assert device.log == ["open", end]
+
+
+def test_the_kill_timer_is_armed_only_during_a_feed(clock: Clock) -> None:
+    timer = KillTimer(clock)
+
+    def is_armed() -> bool:
+        spec = TimerSpec()
+        timer._call("timer_gettime", timer._id, spec)
+        return any(spec)
+
+    with pytest.raises(InterruptedError), timer.before(clock.now_ms + 3_600_000) as may_feed:
+        assert may_feed and is_armed()
+        raise InterruptedError
+    assert not is_armed()
+    with timer.before(clock.now_ms) as may_feed:
+        assert not may_feed and not is_armed()
+    timer.close()
 
 
 def test_without_a_watchdog_nothing_happens() -> None:

@@ -211,6 +211,30 @@ def test_the_settings_file_is_cured(host):
     assert "# mine" in host.local.read(ConfigFile.SETTINGS)
 
 
+SHORT_TIMINGS = "[timing]\nwrite_deadline_ms = 7500\ndevice_timeout_ms = 8000\n"
+
+
+@pytest.mark.parametrize(("wwid", "timeout_ms"), [("naa.6001", 8000), ("", 30_000)])
+def test_short_timings_lower_the_command_timeout_of_a_disk_with_an_id(host, wwid, timeout_ms):
+    attribute = "sys/disk/queue/io_timeout"
+    host.put({"mdcluster.toml": host.toml + SHORT_TIMINGS, attribute: "30000", f"{LUN}/wwid": wwid})
+    assert fix("--yes") == 0
+    assert host.values(attribute) == [str(timeout_ms)]
+    assert host.local.settings.timing.device_timeout_ms == timeout_ms
+    assert ('ATTR{queue/io_timeout}="8000"' in str(host.written())) == bool(wwid)
+
+
+def test_setup_plans_the_short_timings_and_says_what_they_tolerate(host, capsys):
+    host.survey = HostSurvey("a")
+    host.put({"clusterips": ""})
+    words = ["--setup", "a,address=127.0.0.1", "--short-timings", "--dry-run", "--json"]
+    assert mdcadm.main(words) == 0
+    plan = json.loads(capsys.readouterr().out)["plan"]
+    for setting in ("watchdog_ms = 5000", "device_timeout_ms = 8000", "write_deadline_ms = 7500"):
+        assert setting in str(plan["Settings"])
+    assert sum(text.startswith("short timings: ") for text in plan["Warnings"]) == 3
+
+
 def test_an_odd_wwid_makes_a_valid_rule(host):
     host.put({ISCSI: "120", f"{LUN}/wwid": 't10.ATA  3.5"/x\\0'})
     assert fix("--yes") == 0

@@ -10,6 +10,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from mdcluster.core._watchdog_wait import spared_ms
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from tests.bench.figures import Figure
 from tests.blocks import BLOCK_BYTES
 from tests.cluster.images import differences
@@ -35,7 +37,8 @@ class Fencing:
     def configured_wait_s(self) -> float:
         """The configured time that the survivors wait before the dead node counts as fenced."""
         spans = timing(watchdog_ms=self.watchdog_ms)
-        return (spans.watchdog_fence_ms or max(spans.evict_ms, spans.fence_delay_ms)) / 1000
+        by_watchdog_ms = (spans.watchdog_fence_ms or 0) - spared_ms(spans, MAX_FEATURE_LEVEL)
+        return (by_watchdog_ms or max(spans.evict_ms, spans.fence_delay_ms)) / 1000
 
 
 AGENT = Fencing("fence agent")

@@ -2,6 +2,7 @@
 
 import hashlib
 import itertools
+from types import MappingProxyType
 
 from mdcluster.control.verbs import Verb
 from mdcluster.witness.initialize import initialize
@@ -46,6 +47,8 @@ def installed_lab_args(size_mib, count=2):
 class InstalledCluster(VmCluster):
     """A cluster whose daemons are run by systemd."""
 
+    timing = MappingProxyType({"device_timeout_ms": 30_000})
+
     def __init__(self, lab, watchdog_ms=0):
         super().__init__(
             lab,
@@ -58,7 +61,7 @@ class InstalledCluster(VmCluster):
     def install(self):
         initialize(str(self.image("quorum")))
         for guest in self.lab.guests:
-            self.configure(guest, timing={"device_timeout_ms": 30_000})
+            self.configure(guest, timing=self.timing)
         self.each(SOFTDOG * bool(self._watchdog_ms) + INSTALL)
         self.until_all_vote()
 

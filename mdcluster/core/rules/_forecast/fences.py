@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
+from mdcluster.core._watchdog_wait import spared_ms
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules import _fence_waits as waits
@@ -44,10 +45,13 @@ class FenceResult:
         return _earliest(self.fenced_ms, self.reset_ms, self.locked_out_ms.get(array))
 
 
-def confirmed_ms(timing: Timing, method: FenceMethod, elected_ms: int, *, was_writer: bool) -> int:
-    """Return the time from a host's loss until a working method has fenced it."""
+def confirmed_ms(
+    timing: Timing, method: FenceMethod, elected_ms: int, *, was_writer: bool, spared_ms: int
+) -> int:
+    """Return the time from a host's loss until a working method has fenced it.
+    `spared_ms` is the needless part of the wait for a watchdog."""
     if method.provider is Provider.WATCHDOG:
-        return elected_ms + (timing.watchdog_fence_ms or 0)
+        return elected_ms + (timing.watchdog_fence_ms or 0) - spared_ms
     by_lock = method.provider is Provider.PROCESS
     wait_ms = waits.eviction_wait_ms(timing, has_process_ended=by_lock)
     before_ms = waits.silence_before_term_ms(timing, elected_ms) if was_writer else 0
@@ -108,12 +112,16 @@ class Fences:
             return self._failure(node)
         if defects := [one for one in method.defects if one.target in ("", node)]:
             return self._failure(node, defects[0].detail)
-        timing = situation.timing
-        fenced_ms = confirmed_ms(timing, method, elected_ms, was_writer=node == situation.writer)
+        timing, was_writer = situation.timing, node == situation.writer
+        expired_ms = timing.io_lease_ms if was_writer and self._term.has_outlasted_lease else 0
+        less_ms = spared_ms(timing, situation.cluster.level, expired_ms=expired_ms)
+        fenced_ms = confirmed_ms(
+            timing, method, elected_ms, was_writer=was_writer, spared_ms=less_ms
+        )
         if method.provider is Provider.RESERVATION:
             return self._preempt(node, fenced_ms - method.action_ms, method.action_ms)
         if method.provider is Provider.WATCHDOG:
-            reset_ms = elected_ms + timing.watchdog_reset_ms
+            reset_ms = elected_ms + timing.watchdog_reset_ms - less_ms
         else:
             reset_ms = fenced_ms - min(method.action_ms, timing.write_settle_ms)
         return replace(self._failure(node), fenced_ms=fenced_ms, reset_ms=reset_ms)

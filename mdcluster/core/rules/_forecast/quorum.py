@@ -36,6 +36,7 @@ class Term:
     side: Side
     writer: str
     elected_ms: int = 0  # counted from the loss; 0 if the writer stays
+    has_outlasted_lease: bool = False  # the election has waited for the end of the writer's lease
 
 
 def sides_after(index: Index, loss: Loss) -> list[Side]:
@@ -75,7 +76,11 @@ def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | 
     # A writer without a quorum keeps its followers from campaigning until its lease ends.
     late = {name: side for name, side in electable.items() if writer in side.nodes}
     elected_ms = timing.election_max_ms
-    firsts = [Term(side, name, elected_ms) for name, side in electable.items() if name not in late]
+    firsts = [
+        Term(side, name, elected_ms, has_outlasted_lease=True)
+        for name, side in electable.items()
+        if name not in late
+    ]
     terms = [term for first in firsts for term in _after_tie(index, first, late, timing.lease_ms)]
     return terms or [Term(x, name, elected_ms + timing.lease_ms) for name, x in late.items()]
 

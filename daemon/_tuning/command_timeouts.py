@@ -1,0 +1,32 @@
+"""Fixes that lower the disks' command timeouts to the `device_timeout_ms` of the short timings."""
+
+from collections.abc import Iterator
+
+from mdcluster import blockdev
+from mdcluster.config._short_timings import has_short_timings
+from mdcluster.control._remedies import Remedy
+from mdcluster.core.timing import Timing
+from mdcluster.daemon._tuning.fix import Fix, on_new_disk, udev_fix, udev_pattern
+
+_ATTRIBUTE = "queue/io_timeout"
+
+
+def command_timeout_fixes(member: str, timing: Timing) -> list[Fix]:
+    """Return a fix for each of the member's paths that needs one, or none unless all have one.
+
+    Multipath NVMe takes its timeout from a module parameter, which applies to local disks too."""
+    fixes = list(_path_fixes(member, timing.device_timeout_ms)) if has_short_timings(timing) else []
+    return [] if None in fixes else list(filter(None, fixes))
+
+
+def _path_fixes(member: str, limit_ms: int) -> Iterator[Fix | None]:
+    device = blockdev.sysfs_dir(member)
+    for disk in blockdev.disks_below(device) if device else ():
+        timeout_ms = blockdev.read_attribute(disk, _ATTRIBUTE)
+        if timeout_ms.isdecimal() and int(timeout_ms) <= limit_ms:
+            continue
+        if timeout_ms and (wwid := udev_pattern(disk, "device/wwid")):
+            rule = f'{on_new_disk(wwid)}, ATTR{{{_ATTRIBUTE}}}="{limit_ms}"\n'
+            yield udev_fix(Remedy.COMMAND_TIMEOUT, wwid, rule, disk / _ATTRIBUTE, str(limit_ms))
+        else:
+            yield None
