@@ -10,6 +10,8 @@ import pytest
 
 from mdcluster.control._forecast import ForecastStatus, summary
 from mdcluster.control.arrays import Health
+from mdcluster.control.verbs import WhatIfArgs
+from mdcluster.core.config import NodeConfig
 from mdcluster.core.events import NodeSpec
 from mdcluster.core.model._failover import FailoverConfig, Group, Services, Volume
 from mdcluster.core.model.changes import (
@@ -54,6 +56,7 @@ from tests.support.failover_host import FakeHost
 from tests.support.failover_rig import SPEC, SYSTEMD
 from tests.unit.control.samples import STATUS
 from tests.unit.core.samples import ARRAY, N1, N2, N3, A, running_array
+from tests.unit.requests import kit
 
 SITES = {"alpha": "east", "beta": "west"}
 SOUND = NodeFacts(fencing=(FenceMethod(Provider.RESERVATION),))
@@ -162,10 +165,38 @@ async def test_a_drain_during_an_election_is_reviewed_after_it():
         next_event=elect,
     )
     exchange = SimpleNamespace(renew_all=lambda _: asyncio.sleep(0))
-    watching = SimpleNamespace(situation=lambda: seen[-1], words=words, exchange=exchange)
+    watching = SimpleNamespace(
+        situation_for_review=lambda: seen[-1], words=words, exchange=exchange
+    )
     drain = SimpleNamespace(change=SetDrained("alpha", True))
     with pytest.raises(RequestError, match="could not start on another node"):
         await Lookout(node, watching).review([drain], force=False)
+
+
+def monitor_with_a_suspect():
+    """Return a monitor, for which n2 is suspect until the next event."""
+    views = [replace(kit.view(), suspects=frozenset(kit.NODES[2:3]))]
+
+    async def answer():
+        views.append(kit.view())
+
+    node = SimpleNamespace(view_without_waits=lambda: views[-1], next_event=answer)
+    config = NodeConfig(kit.INCARNATIONS[0], "n0", Timing(), 0)
+    exchange = SimpleNamespace(facts=dict)
+    return monitor.ForecastMonitor(node, exchange, lambda: (config, config.timing))
+
+
+def test_a_late_heartbeat_does_not_change_the_review_of_a_command():
+    watching = monitor_with_a_suspect()
+    assert watching.situation_for_review().alive - watching.situation().alive == {"n2"}
+
+
+async def test_the_table_waits_for_a_late_heartbeat():
+    watching, replies = monitor_with_a_suspect(), []
+    watching.words = lambda situation: Words(situation, kit.view(), {})
+    sink = SimpleNamespace(caller=None, done=lambda _, data: replies.append(data))
+    await watching.what_if(WhatIfArgs(name="n2"), sink)
+    assert replies[0].rows[0].label == "host n2"
 
 
 def three_nodes(*running, exclusive=False, **facts):
@@ -190,7 +221,7 @@ async def warnings_of(situation, change):
         runtime=SimpleNamespace(remote_calls=SimpleNamespace(methods={})),
         view_without_waits=lambda: situation,
     )
-    watching = SimpleNamespace(situation=lambda: situation, words=words)
+    watching = SimpleNamespace(situation_for_review=lambda: situation, words=words)
     return await Lookout(node, watching).review([ChangeRequest(change)], force=False)
 
 

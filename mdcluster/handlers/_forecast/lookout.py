@@ -62,7 +62,7 @@ class Lookout:
         return [*found, *await self._review_others(others)]
 
     async def review_reload(self) -> list[str]:
-        if (before := self.monitor.situation()) is None:
+        if (before := self.monitor.situation_for_review()) is None:
             return []
         try:
             after = await self.monitor.exchange.source.after_reload(before)
@@ -82,11 +82,11 @@ class Lookout:
         is_drain = isinstance(change, changes.SetDrained) and change.on
         if is_drain or isinstance(change, changes.MoveFailover):
             await self._await_writer()
-        now = self.monitor.situation()
+        now = self.monitor.situation_for_review()
         if now and (is_drain or any(_leaving_groups(now, situations.with_change(now, change)))):
             await self.monitor.exchange.renew_all(_RENEWAL_WAIT_S)
             await self._await_writer()
-        if (before := self.monitor.situation()) is None:
+        if (before := self.monitor.situation_for_review()) is None:
             return []
         after, found, told = situations.with_change(before, change), [], []
         for group in list(_leaving_groups(before, after)):
@@ -105,7 +105,7 @@ class Lookout:
         """A move that is asked for during an election would otherwise pass without a review."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_ELECTION_WAIT_S):
-                while self.monitor.situation() is None:
+                while self.monitor.situation_for_review() is None:
                     await self._node.next_event()
 
     def _judge_move(
@@ -125,7 +125,7 @@ class Lookout:
         raise RequestError(Reason(Code.NEEDS_FORCE, cause, hint))
 
     async def _review_others(self, requests: list[ChangeRequest]) -> list[str]:
-        if not requests or (before := self.monitor.situation()) is None:
+        if not requests or (before := self.monitor.situation_for_review()) is None:
             return []
         asked = [request.change for request in requests]
         arrays = [one.array for one in asked if isinstance(one, changes.ArrayChange)]

@@ -8,6 +8,8 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
@@ -37,6 +39,7 @@ log = logging.getLogger(__name__)
 GRACE_MS: Final = 10_000
 _INTERVAL_S: Final = 4.0
 _RENEWAL_WAIT_S: Final = 3
+_SUSPECT_WAIT_S: Final = 3.0
 _CHEAP_S: Final = 0.01
 """A forecast that takes less time is repeated after every change, so reports are never behind."""
 _CPU_SHARE: Final = 0.005
@@ -70,6 +73,19 @@ class ForecastMonitor:
         view = self._node.view_without_waits()
         return situations.situation_of(view, *self._settings(), self.exchange.facts())
 
+    def situation_for_review(self) -> Situation | None:
+        """A connected suspect counts as alive. Otherwise, one late heartbeat would make an array
+        seem at risk already, and so hide the harm of a command."""
+        view = replace(self._node.view_without_waits(), suspects=frozenset())
+        return situations.situation_of(view, *self._settings(), self.exchange.facts())
+
+    async def _await_suspects(self) -> None:
+        """Give an election time to end, and a connected suspect time to answer."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_SUSPECT_WAIT_S):
+                while (now := self.situation()) is None or now != self.situation_for_review():
+                    await self._node.next_event()
+
     def words(self, situation: Situation) -> Words:
         registry = self._node.registry
         return Words(
@@ -79,6 +95,7 @@ class ForecastMonitor:
     async def what_if(self, args: WhatIfArgs, sink: ReplySink) -> None:
         if sink.caller is not None:  # A read-only user must not cause I/O on all nodes.
             await self.exchange.renew_all(_RENEWAL_WAIT_S)
+        await self._await_suspects()
         if (situation := self.situation()) is None:
             cause = "there is no forecast without a writer"
             raise RequestError(Reason(Code.UNAVAILABLE, cause, "see mdcadm --why"))
