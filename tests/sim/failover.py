@@ -21,6 +21,7 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.ids import CLUSTER_KEY
 from tests.sim import site_worlds, ties
 from tests.sim.faults import SECOND_US
+from tests.sim.reservations import WRITE_SETTLE_US
 from tests.sim.swarm import random_config
 from tests.support.service_agent import ServiceAgent
 
@@ -271,7 +272,7 @@ class _SiteFaults(site_worlds.SiteFaults):
 
     def _bound_us(self, kind):
         """A takeover also waits for the lost host's writes, and then for the missing members."""
-        fence_us = 1000 * (self.world.timing.watchdog_fence_ms or 0) or site_worlds.WRITE_SETTLE_US
+        fence_us = 1000 * (self.world.timing.watchdog_fence_ms or 0) or WRITE_SETTLE_US
         return 10 * SECOND_US + fence_us
 
     def _expect_writes(self, site, workload):

@@ -13,15 +13,12 @@ from dataclasses import replace
 from functools import partial
 from random import Random
 
-from mdcluster.core.effects import NEVER
-from mdcluster.core.events import Fenced, FencePending
-from mdcluster.core.liveness.reservations import preemption_targets
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.changes import AddMember, ReAddMember, RemoveMember
-from mdcluster.fence.provider import reason_to_postpone
 from tests.sim.faults import SECOND_US
 from tests.sim.gate_worlds import install_gates
 from tests.sim.network import NetworkQuality
+from tests.sim.reservations import Abort, Reservations
 from tests.sim.swarm import RunConfig
 from tests.sim.witness_worlds import with_witness
 from tests.sim.world import SIM_TIMING, WATCHDOG_TIMING, Quirks
@@ -30,7 +27,6 @@ SEED_MODULUS = 23
 """Seeds divisible by this number have two sites, unless another kind of run takes them first."""
 SITES = ("east", "west")
 POLL_US = 100_000
-WRITE_SETTLE_US = 5 * SECOND_US
 RECOVERY_LIMIT_US = 40 * SECOND_US
 MINIMUM_COUNTS = {
     "sites, power": 0.2,
@@ -40,43 +36,9 @@ MINIMUM_COUNTS = {
     "fences deferred": 0.4,
     "members back by bitmap": 0.5,
     "members back unverified": 0.2,
+    "waits after a preemption": 0.5,
+    **{f"aborts, {x.name.lower()}": 0.02 for x in Abort if x is not Abort.ENDS_EARLY},
 }
-
-
-class Reservations:
-    """A model of fencing by `mdcluster.fence.reservation`. A reboot also counts as a fence."""
-
-    def __init__(self, world, aborts):
-        self.world = world
-        self._wait_us = 0 if aborts else WRITE_SETTLE_US
-        self._seen_us = {}  # by (core, victim, disk): when that core first preempted the victim
-
-    def fence(self, host, ask):
-        waits = partial(FencePending, ask.incarnation, last_request_ms=ask.last_request_ms)
-        if ask.successor_seen_ms != NEVER:
-            return Fenced(ask.incarnation, "it has rebooted", ask.last_request_ms, ask.deferred)
-        if said := reason_to_postpone(replace(ask, daemon_exited=False), host.clock_ms()):
-            return waits(said.why, retry_ms=said.retry_ms)
-        targets = preemption_targets(host.core, ask.incarnation)
-        if targets.obstacle:
-            return waits(targets.obstacle)
-        disks = {d: host.shell.find(d) for d in (targets.required, targets.deferred)[ask.deferred]}
-        if lost := tuple(device for device, disk in disks.items() if disk is None):
-            up = self.world.network.can_ping(host, self.world.incarnations[ask.incarnation])
-            return waits("unreachable", unreachable=lost, host_up=up)
-        if any(host.incarnation in disk.preempted for disk in disks.values()):
-            return waits("this host's key is gone")
-        for disk in disks.values():
-            self.world.log(host, "preempts", ask.incarnation.boot_id, "on", disk.device)
-            disk.preempted.add(ask.incarnation)
-        now_us = self.world.now_us
-        since_us = [
-            self._seen_us.setdefault((host.core, ask.incarnation, d), now_us) for d in disks
-        ]
-        if any(now_us - one < self._wait_us for one in since_us):
-            self.world.event_counts["waits after a preemption"] += 1
-            return waits("writes in flight", retry_ms=500, locked_out=tuple(disks))
-        return Fenced(ask.incarnation, "it is preempted", ask.last_request_ms, ask.deferred)
 
 
 class SiteFaults:
@@ -307,7 +269,7 @@ def _setup(named, reservations, aborts, run):
     install_gates(run)
     with_witness(run)
     world.event_counts["site worlds"] = 1
-    world.reservations = Reservations(world, aborts) if reservations else None
+    world.reservations = Reservations(world, *aborts) if reservations else None
     make_core = world.make_core
 
     def core(host):
@@ -327,14 +289,14 @@ def _setup(named, reservations, aborts, run):
 def config_with(
     *kinds,
     reservations=True,
-    preempt_aborts_io=True,
+    aborts=(Abort.WORKS,),
     sites_configured=True,
     crash_loses_bits=True,
     stalls=False,
     **options,
 ):
     return RunConfig(
-        setup=partial(_setup, sites_configured, reservations, preempt_aborts_io),
+        setup=partial(_setup, sites_configured, reservations, aborts),
         script=partial(SiteFaults, kinds),
         assume_clean=True,
         crash_loses_bits=crash_loses_bits,
@@ -366,5 +328,5 @@ def site_config(seed):
         network_quality=NetworkQuality(
             delay_max_us=rng.choice((1_000, 10_000)), in_order=rng.random() < 0.6
         ),
-        preempt_aborts_io=rng.random() < 0.4,
+        aborts=rng.choices(((Abort.WORKS,), tuple(Abort), (Abort.ENDS_EARLY,)), (3, 4, 3))[0],
     )

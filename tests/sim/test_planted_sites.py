@@ -11,10 +11,12 @@ from mdcluster.core.leader.deferred_fences import DeferredFences
 from mdcluster.core.model.changes import FailMember, ReAddMember
 from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.rules import re_add
+from mdcluster.fence.reservation import Preemption, ReservationFence
 from tests.sim import lost_bits, scenes
 from tests.sim.cores import node_core
 from tests.sim.network import NetworkQuality
 from tests.sim.planted import PlantedBug, planted
+from tests.sim.reservations import Abort
 from tests.sim.site_worlds import config_with, site_config
 from tests.sim.swarm import run_seed
 from tests.sim.world import SIM_TIMING, Quirks
@@ -107,6 +109,15 @@ PLANTED_SITES = {
             timing=replace(SIM_TIMING, checkpoint_ms=20),
         ),
     ),
+    **{
+        f"no_wait_after_an_abort_that_{abort.name.lower()}": PlantedBug(
+            ((ReservationFence, "_lockout_state", lambda *_: Preemption(locked_out=True)),),
+            site_config_factory("cut", aborts=(abort,)),
+            "but it is called fenced",
+        )
+        for abort in Abort
+        if abort is not Abort.WORKS
+    },
     "first_report_wins_a_tie": PlantedBug(
         ((SiteTieBreaker, "node_at_writer_site", lambda self, incarnations: None),),
         site_config_factory("storage_cut"),

@@ -12,7 +12,7 @@ from mdcluster.core.model.changes import TransferWriter
 from mdcluster.core.timing import Timing
 from tests.sim.faults import SECOND_US
 from tests.sim.network import NetworkQuality
-from tests.sim.site_worlds import Reservations
+from tests.sim.reservations import Abort, Reservations
 from tests.sim.swarm import RunConfig
 from tests.sim.witness_worlds import with_witness
 from tests.sim.world import Quirks
@@ -77,7 +77,7 @@ def _setup(fencing, witness, run):
     if fencing != "reservations":
         return
     world, make_core = run.world, run.world.make_core
-    world.reservations = Reservations(world, aborts=True)
+    world.reservations = Reservations(world, Abort.WORKS)
 
     def core(host):
         node = make_core(host)

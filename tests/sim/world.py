@@ -156,7 +156,7 @@ class World:
         self.incarnations: dict[Incarnation, Host] = {}
         self.dead_at_us: dict[Incarnation, int] = {}
         self.manual_fencing = False
-        self.reservations = None  # a `site_worlds.Reservations` if SCSI reservations fence hosts
+        self.reservations = None  # a `Reservations` if SCSI reservations fence hosts
         self.failovers = None  # a `failover.Failovers` if the hosts have agents
         self.must_stay_up = False  # if set, fencing a running host is a violation
         self.fence_slow_us = 0  # extra delay before a fence provider answers
