@@ -55,3 +55,11 @@ def test_what_this_kernel_does(lab: Lab, capsys: pytest.CaptureFixture[str]) -> 
     run_pytest_in_guest(
         lab["node1"], capsys, "-s", "tests/vm/guest/test_open_questions.py", limit_s=1800
     )
+
+
+def test_no_command_is_a_barrier_on_the_iscsi_target(lab, capsys):
+    suite = "tests/vm/guest/test_lio_barriers.py"
+    try:
+        assert "4 passed" in run_pytest_in_guest(lab["node1"], capsys, suite, limit_s=400)
+    finally:
+        lab.reset()  # The last LUN hangs for good.
