@@ -13,6 +13,7 @@ too late only if the delay of that feed and the exit together take more than a w
 import ctypes
 import os
 import signal
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -21,6 +22,7 @@ from mdcluster.core._watchdog_wait import FEED_SLACK_MS
 from mdcluster.core.effects import ALWAYS
 
 SIGEV_SIGNAL = 0
+SIGEV_THREAD_ID = 4
 TIMER_ABSTIME = 1
 SLOWEST_CLOCK_PERCENT = 89
 """A time daemon can slow the timer's clock by a little over a tenth (adjtimex(2))."""
@@ -36,6 +38,7 @@ class SignalEvent(ctypes.Structure):
         ("value", ctypes.c_void_p),
         ("signal", ctypes.c_int),
         ("notify", ctypes.c_int),
+        ("thread", ctypes.c_int),
         ("unused", ctypes.c_byte * 64),
     )
 
@@ -49,8 +52,16 @@ class KillTimer:
         if not hasattr(self._library, "timer_create"):  # glibc before 2.34
             self._library = ctypes.CDLL("librt.so.1", use_errno=True)
         self._id = ctypes.c_void_p()
-        event = SignalEvent(None, signal.SIGKILL, SIGEV_SIGNAL)
+        event = self._fatal_event()
         self._call("timer_create", time.CLOCK_BOOTTIME, ctypes.byref(event), ctypes.byref(self._id))
+
+    def _fatal_event(self) -> SignalEvent:
+        if os.getpid() != 1:
+            return SignalEvent(None, signal.SIGKILL, SIGEV_SIGNAL)
+        # The first process of a container ignores a timer's SIGKILL (`sig_task_ignored`). A handler
+        # in the feeding thread ends it instead, and also runs before that thread's next call.
+        self._library.signal(signal.SIGRTMAX, self._library["_exit"])
+        return SignalEvent(None, signal.SIGRTMAX, SIGEV_THREAD_ID, threading.get_native_id())
 
     @contextmanager
     def before(self, deadline_ms: int) -> Iterator[bool]:

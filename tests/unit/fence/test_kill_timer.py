@@ -1,5 +1,6 @@
 """A daemon that stalls between its deadline check and a feed is killed, and feeds nothing late."""
 
+import os
 import signal
 import subprocess
 import sys
@@ -18,7 +19,7 @@ from mdcluster.fence.watchdog import Watchdog
 def call(name):
     if name == sys.argv[1]:
         os.kill(os.getpid(), signal.SIGSTOP)
-    if sys.argv[1] == "harmless" and name == "feed":
+    if sys.argv[1] in ("harmless", "slow") and name == "feed":
         time.sleep(2 * FEED_SLACK_MS / 1000)
     print(name, flush=True)
 
@@ -38,8 +39,8 @@ asyncio.run(main())
 CALLS = ["open", "set_up", "feed", "extend"]
 
 
-def run_child(stall):
-    command = [sys.executable, "-c", CHILD, stall]
+def run_child(stall, *launcher):
+    command = [*launcher, sys.executable, "-c", CHILD, stall]
     return subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
 
 
@@ -48,6 +49,13 @@ def test_a_process_that_is_stopped_before_a_feed_is_killed(call):
     done = run_child(call)
     assert done.returncode == -signal.SIGKILL, done.stderr
     assert call not in done.stdout.split()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="a PID namespace takes root")
+def test_the_first_process_of_a_container_feeds_nothing_late():
+    done = run_child("slow", "unshare", "--pid", "--fork")
+    assert done.returncode == signal.SIGRTMAX, done.stderr
+    assert "feed" not in done.stdout.split()
 
 
 def test_a_node_without_arrays_may_stall():
