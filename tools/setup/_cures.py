@@ -3,7 +3,9 @@
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
+from typing import NamedTuple
 
+from mdcluster.config._short_timings import has_short_timings
 from mdcluster.control._remedies import MULTIPATH_TIMEOUT_S, TRANSPORT_TIMEOUT_S, Offers, Remedy
 from mdcluster.control.json_records import from_json
 from mdcluster.control.provision import ConfigFile, Op
@@ -31,6 +33,12 @@ _TEXTS = {
 }
 
 
+class _Cure(NamedTuple):
+    step: SetupStep
+    places: list[str]
+    is_required: bool = False  # Without it, the short timings would confirm a fence too early.
+
+
 def offers_of(host: HostSession, settings: str, wwids: Sequence[str] = ()) -> Offers:
     return from_json(Offers, host.call(Op.OFFERS, settings=settings, wwids=wwids), host.name)
 
@@ -43,8 +51,10 @@ def add_cures(
     found = dict(zip(settings, answers, strict=True))
     rows = plan.sections.setdefault("Cures", [])
     timeout_ms = max(one.command_timeout_ms for one in answers)
-    for step, places in (*_host_cures(found), *_settings_cures(settings, timeout_ms)):
+    for step, places, is_required in (*_host_cures(found), *_settings_cures(settings, timeout_ms)):
         plan.cures.append(step)
+        if is_required:
+            plan.required_cures.append(step)
         rows += [step.text, *(f"- {place}" for place in places)]
     advice = defaultdict(list)
     for host, offers in found.items():
@@ -54,7 +64,7 @@ def add_cures(
     warnings += (f"{', '.join(names)}: {text}" for text, names in advice.items())
 
 
-def _host_cures(found: Mapping[HostSession, Offers]) -> Iterator[tuple[SetupStep, list[str]]]:
+def _host_cures(found: Mapping[HostSession, Offers]) -> Iterator[_Cure]:
     def accept(remedy: Remedy, host: HostSession) -> None:
         if shown := [one.file for one in found[host].offers if one.remedy is remedy]:
             host.call(Op.ACCEPT, wwids=found[host].wwids, files=shown)
@@ -68,19 +78,18 @@ def _host_cures(found: Mapping[HostSession, Offers]) -> Iterator[tuple[SetupStep
         ]
         if places:
             run = partial(run_on_all, list(found), partial(accept, remedy))
-            yield SetupStep(_TEXTS[remedy], run), places
+            yield _Cure(SetupStep(_TEXTS[remedy], run), places, remedy is Remedy.COMMAND_TIMEOUT)
 
 
-def _settings_cures(
-    texts: Mapping[HostSession, str], timeout_ms: int
-) -> Iterator[tuple[SetupStep, list[str]]]:
+def _settings_cures(texts: Mapping[HostSession, str], timeout_ms: int) -> Iterator[_Cure]:
     settings = {host: files.parse_planned_settings(text) for host, text in texts.items()}
     if hosts := [x for x, one in settings.items() if one.timing.device_timeout_ms < timeout_ms]:
         text = (
             f"raise [timing] device_timeout_ms to the disks' command timeout, {timeout_ms}, so "
             "that no fenced host's write lands late; fencing can take that long"
         )
-        yield _settings_cure(text, hosts, {"timing": {"device_timeout_ms": timeout_ms}})
+        cure = _settings_cure(text, hosts, {"timing": {"device_timeout_ms": timeout_ms}})
+        yield cure._replace(is_required=any(has_short_timings(settings[x].timing) for x in hosts))
     drivers = {host: one.driver for host, one in settings.items()}
     if hosts := [x for x, one in drivers.items() if one.kind == "kernel" and not one.error_gate]:
         text = (
@@ -90,9 +99,7 @@ def _settings_cures(
         yield _settings_cure(text, hosts, {"driver": {"error_gate": True}})
 
 
-def _settings_cure(
-    text: str, hosts: Sequence[HostSession], changes: TomlTable
-) -> tuple[SetupStep, list[str]]:
+def _settings_cure(text: str, hosts: Sequence[HostSession], changes: TomlTable) -> _Cure:
     def run() -> None:
         for host in hosts:
             changed = files.with_settings(host.config_texts[ConfigFile.SETTINGS], changes)
@@ -100,4 +107,4 @@ def _settings_cure(
             steps.write_settings(host, changed)
         steps.reload_all(hosts)
 
-    return SetupStep(text, run), [f"{host.name}: /etc/mdcluster.toml" for host in hosts]
+    return _Cure(SetupStep(text, run), [f"{host.name}: /etc/mdcluster.toml" for host in hosts])

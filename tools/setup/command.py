@@ -32,6 +32,7 @@ def run(command: Command, output: Output) -> int:
             else:
                 _confirm(plan, command, output)
                 plan.cures = list(_accepted_cures(plan, command, output))
+                _check_required_cures(plan, command)
                 report["steps"] += [cure.text for cure in plan.cures]
                 _execute(plan, report, command, output)
     except SetupError as error:
@@ -92,6 +93,16 @@ def _accepted_cures(plan: SetupPlan, command: Command, output: Output) -> Iterat
         yield from plan.cures
     elif plan.cures:
         output.info("the cures are left out, because --fix is not given")
+
+
+def _check_required_cures(plan: SetupPlan, command: Command) -> None:
+    """`--doctor --fix` starts no daemon, so a cure that is declined there makes nothing worse."""
+    declined = [cure for cure in plan.required_cures if cure not in plan.cures]
+    if declined and command.action != "doctor":
+        raise SetupError(
+            "nothing was changed, because the short timings are unsafe without this cure: "
+            f"{declined[0].text}\naccept it when asked, or add --fix to --yes"
+        )
 
 
 def _execute(plan: SetupPlan, report: dict[str, Any], command: Command, output: Output) -> None:

@@ -224,6 +224,21 @@ def test_short_timings_lower_the_command_timeout_of_a_disk_with_an_id(host, wwid
     assert ('ATTR{queue/io_timeout}="8000"' in str(host.written())) == bool(wwid)
 
 
+@pytest.mark.parametrize("wwid", ["naa.6001", ""])
+@pytest.mark.parametrize("verb", ["--setup", "--add-node"])
+def test_short_timings_are_refused_without_their_cure(host, monkeypatch, capsys, verb, wwid):
+    attribute = "sys/disk/queue/io_timeout"
+    host.put({"mdcluster.toml": host.toml + SHORT_TIMINGS, attribute: "30000", f"{LUN}/wwid": wwid})
+    for module, name in ((create, "plan"), (node_changes, "plan_add")):
+        monkeypatch.setattr(
+            module, name, lambda x, *_, **__: node_changes.plan_fix(x, local_only=True)
+        )
+    assert mdcadm.main([verb, "a", "--yes"]) == 1
+    assert "short timings are unsafe" in capsys.readouterr().err and not host.commands
+    assert mdcadm.main([verb, "a", "--yes", "--fix"]) == 0
+    assert host.values(attribute) == [str(host.local.settings.timing.device_timeout_ms)]
+
+
 def test_setup_plans_the_short_timings_and_says_what_they_tolerate(host, capsys):
     host.survey = HostSurvey("a")
     host.put({"clusterips": ""})
