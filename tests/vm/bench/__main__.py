@@ -23,6 +23,7 @@ from tests.vm.bench import (
     compare,
     cpu,
     failover,
+    fencing,
     follower,
     gate,
     idle,
@@ -63,6 +64,7 @@ FAMILIES = {
         f"sites-{how}": Family(partial(sites.measure, how), partial(sites.table, how))
         for how in sites.TARGETS_S
     },
+    "fencing": Family(fencing.measure, fencing.table),
     "services": Family(failover.measure, failover.table),
     "planned-move": Family(planned_move.measure, planned_move.table),
     **{
