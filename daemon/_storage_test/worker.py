@@ -26,7 +26,7 @@ from mdcluster.daemon._storage_test.context import Context, Record
 from mdcluster.daemon._storage_test.marked import ARRAY_BLOCKS, SLOT_BLOCKS, MarkedDisk
 from mdcluster.daemon._storage_test.nbd import MarkedExport
 from mdcluster.errors import MdclusterError
-from mdcluster.fence.pr_commands import Lun
+from mdcluster.fence.pr_commands import Lun, ReservationError
 from mdcluster.members.discovery.device_scan import ExclusiveLock, identity_of
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.superblock import BLOCK, SECTOR
@@ -184,11 +184,20 @@ class Worker:
         if not self._held(step).first_path.reserve(self._keys[self._slot]):
             raise StorageTestError("the LUN refuses the reservation")
 
-    def preempt(self, step: Step) -> None:
+    def preempt(self, step: Step) -> bool:
+        """Preempt as a fence does, and return whether it would then wait for writes in flight."""
         path, abort = self._held(step).first_path, self._context.preempt_abort
         abort = path.can_abort if abort is None else abort
-        if not path.preempt(self._keys[self._slot], self._keys[step.slot], abort=abort):
+        both_keys = self._keys[self._slot], self._keys[step.slot]
+        try:
+            removed = path.preempt(*both_keys, abort=abort)
+        except ReservationError:
+            if not abort:
+                raise
+            abort, removed = False, path.preempt(*both_keys, abort=False)
+        if not removed:
             raise StorageTestError("the LUN refuses to preempt the other node's key")
+        return not abort
 
     def write_on_paths(self, step: Step) -> steps.PathResults:
         disks, block = self._held(step).working_paths, self._own_block(step.version)

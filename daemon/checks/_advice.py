@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterator, Sequence
 from mdcluster import blockdev
 from mdcluster.config.fencing import AgentSettings, Options
 from mdcluster.config.settings import PolicySettings, Settings
+from mdcluster.control._write_waits import SHORTER_WAIT_TEXT, UNABORTED_TEXT
 from mdcluster.control.checkup import Finding, Topic, warnings
 from mdcluster.core._watchdog_wait import spared_ms
 from mdcluster.core.rules._forecast.facts import FenceMethod, Provider
@@ -205,7 +206,7 @@ def _takeover_waits(
 def _how_it_fences(method: FenceMethod) -> str:
     match method.provider:
         case Provider.RESERVATION if method.action_ms:
-            return "its commands are not aborted on this storage, so device_timeout_ms must pass"
+            return f"{UNABORTED_TEXT}; {SHORTER_WAIT_TEXT}"
         case Provider.RESERVATION:
             return "the storage is asked to abort that host's commands"
         case Provider.AGENT:

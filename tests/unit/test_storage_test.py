@@ -11,7 +11,7 @@ import pytest
 
 from mdcluster.control._storage_test import Op, StorageTestError, Target
 from mdcluster.control.json_records import to_json
-from mdcluster.daemon._storage_test import load, marked, survey
+from mdcluster.daemon._storage_test import keys, load, marked, survey, worker
 from mdcluster.daemon._storage_test.context import Context
 from mdcluster.daemon._storage_test.worker import Worker
 from mdcluster.tools import mdcadm
@@ -19,6 +19,7 @@ from mdcluster.tools._storage_test.checks import LunChecks
 from mdcluster.tools._storage_test.nodes import Nodes
 from mdcluster.tools._storage_test.report import LunReport, Report, Verdict
 from mdcluster.tools.cli import grammar
+from tests.support.fake_san import Disk, FakeLun
 from tests.unit.members import kit as disks
 from tests.unit.tools import schemas
 
@@ -77,6 +78,19 @@ def test_a_name_that_means_another_blank_disk_on_the_peer(rig):
     assert rig.other.stat().st_blocks == 0
     rig.clean_up()
     assert rig.lun.read_bytes().count(0) == SIZE
+
+
+@pytest.mark.parametrize(
+    ("disk", "waits"),
+    [({}, False), ({"can_abort": False}, True), ({"refuses_abort": True}, True)],
+)
+def test_a_preemption_tells_whether_a_takeover_would_wait(rig, monkeypatch, disk, waits):
+    rig.nodes.ask("a", Op.FIND, lun=0, target=rig.mark())
+    own, other = keys.keys_of(rig.context.run)[:2]
+    lun = FakeLun(Disk({"a": own, "b": other}, reserved=True, **disk), "a", str(rig.lun))
+    monkeypatch.setattr(worker._HeldLun, "first_path", lun)
+    assert rig.nodes.ask("a", Op.PREEMPT, lun=0, slot=1) is waits
+    assert lun.disk.keys == {"a": own}
 
 
 def test_a_peer_that_lacks_the_lun_writes_nothing(rig):

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from mdcluster.config._short_timings import STORAGE_TIMINGS
 from tests.vm.cluster import iscsi, nvme
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.recipes import shell
@@ -48,6 +49,7 @@ NEW_NAMESPACE = """
 cd /sys/kernel/config/nvmet/subsystems/*/namespaces; mkdir 2
 printf /dev/mapper/d1 >2/device_path; echo 1 >2/enable
 """
+FIX = "mdcadm --doctor --fix --yes --json"
 NVME_TIMEOUT = "udevadm settle; cat /sys/class/nvme/*/fast_io_fail_tmo"
 
 
@@ -134,3 +136,26 @@ def test_nvme_is_in_the_plan_of_setup_and_its_cure_is_kept(lab):
     lab.start()
     attach_nvme(guest)
     assert guest.run(NVME_TIMEOUT).lines == ["15"]
+
+
+def test_short_timings_lower_the_command_timeout_for_good(lab):
+    guest, timeouts = lab["node1"], f"cat {PATHS}/block/*/queue/io_timeout"
+    lab.reset()
+    cluster = VmCluster(lab, "", driver="members = ['/dev/mapper/scsi']\n")
+    shell(guest, UNSAFE_HOST + SCSI)
+    guest.spawn("multipathd", "exec multipathd -d")
+    cluster.configure(guest, timing=STORAGE_TIMINGS)
+    cluster.start()
+    cluster.writer()
+    shell(guest, "mdcadm -CR data -l1 -n2 /dev/mapper/scsi missing")
+    assert "command timeout of 30000 ms" in str(mdcadm(guest, "--doctor", 2)["findings"])
+
+    report = json.loads(guest.run(FIX, check=False, timeout_s=TIMEOUT_S).out)
+    assert "command timeout" not in str(report["doctor"]["findings"])
+    assert guest.run(timeouts).lines == ["8000"] * 2
+    assert "device_timeout_ms = 8000" in guest.read_text("/etc/mdcluster.toml")
+
+    cluster.power_cut("node1")
+    lab.start()
+    shell(guest, UNSAFE_HOST + SCSI)
+    assert guest.run(timeouts).lines == ["8000"] * 2

@@ -13,6 +13,7 @@ from mdcluster.control._storage_test import (
     StorageTestError,
     Target,
 )
+from mdcluster.control._write_waits import SHORTER_WAIT_TEXT, UNABORTED_TEXT
 from mdcluster.control.json_records import from_json
 from mdcluster.tools._storage_test.nodes import Nodes
 from mdcluster.tools._storage_test.report import LunView, Report, Topic, Verdict
@@ -31,6 +32,7 @@ class LunChecks:
     def __init__(self, nodes: Nodes, report: Report, number: int, target: Target) -> None:
         self._nodes, self._report, self._number, self._target = nodes, report, number, target
         self._device, self._views = report.luns[number].device, report.luns[number].nodes
+        self._waits_for_writes = False
 
     def run(self, progress: Callable[[str], None]) -> None:
         """Add the results to the report. An error ends the checks of this LUN."""
@@ -129,7 +131,10 @@ class LunChecks:
         else:
             found = dict.fromkeys(x for slot in range(len(nodes.voters)) for x in self._round(slot))
             problems = [f"{text}; do not fence by reservations on this storage" for text in found]
-            report.judge(topic, self._device, problems, "a preempted node cannot write on any path")
+            text = "a preempted node cannot write on any path"
+            if self._waits_for_writes:
+                text += f"; {UNABORTED_TEXT}; {SHORTER_WAIT_TEXT}"
+            report.judge(topic, self._device, problems, text)
 
     def _round(self, slot: int) -> list[str]:
         try:
@@ -146,7 +151,8 @@ class LunChecks:
         nodes.ask_all(Op.REGISTER, lun=lun)
         nodes.ask(survivor, Op.RESERVE, lun=lun)
         yield from self._write_problems(version, victim=None)
-        nodes.ask(survivor, Op.PREEMPT, lun=lun, slot=slot)
+        if nodes.ask(survivor, Op.PREEMPT, lun=lun, slot=slot):
+            self._waits_for_writes = True
         yield from self._write_problems(version + 1, victim)
         if slot not in nodes.ask(survivor, Op.STALE_SLOTS, lun=lun, version=version + 1):
             yield f"a write of {victim} reached the disk after its preemption"
