@@ -273,7 +273,7 @@ class _SiteFaults(site_worlds.SiteFaults):
     def _bound_us(self, kind):
         """A takeover also waits for the lost host's writes, and then for the missing members."""
         fence_us = 1000 * (self.world.timing.watchdog_fence_ms or 0) or WRITE_SETTLE_US
-        return 10 * SECOND_US + fence_us
+        return 10 * SECOND_US + fence_us + self._hang_us()
 
     def _expect_writes(self, site, workload):
         if self.run.in_fault_phase and not self._failovers._servers(self.uuid):

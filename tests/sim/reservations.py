@@ -30,7 +30,7 @@ class Abort(Enum):
     ENDS_EARLY = auto()  # It reports success while writes go on, as Linux's target does.
     IS_REFUSED = auto()  # Only a plain PREEMPT works.
     FAILS_HALFWAY = auto()  # It removes the key, and then reports an error.
-    HANGS = auto()  # It may remove the key, and the LUN answers nothing for a while.
+    HANGS = auto()  # It may remove the key, and the LUN answers nothing for a while. A retry works.
 
 
 @cache
@@ -99,7 +99,11 @@ class Reservations:
 
     def __init__(self, world, *aborts):
         self._world, self._targets = world, Targets(world, aborts, WRITE_SETTLE_US)
-        self._chains = {}
+        self._chains, self._may_hang = {}, Abort.HANGS in aborts
+
+    def delay_max_us(self, victims):
+        """Each victim can cost one retry of the fence in each of its two stages."""
+        return 2 * victims * 1000 * self._world.timing.retry_max_ms if self._may_hang else 0
 
     def fence(self, host, ask):
         victim = ask.incarnation
@@ -123,7 +127,7 @@ class _Keys:
     def __init__(self, targets, host):
         self._targets, self._host, self._world = targets, host, host.world
         self.reserved_since_ms = {}
-        self._hangs_until_us = {}
+        self._hangs_until_us, self._hung = {}, set()
 
     async def find(self, device):
         if self._host.shell.find(device) is None and not self._sees_clone(device):
@@ -154,12 +158,15 @@ class _Keys:
         if not abort or victim in self._world.disk_of(device).preempted:
             return remove_key(ends_writes=False)
         kind, rng = self._targets.abort_of(device), self._world.rng
+        if (device, victim) in self._hung:
+            kind = Abort.WORKS
         self._world.event_counts[f"aborts, {kind.name.lower()}"] += 1
         if kind in (Abort.WORKS, Abort.ENDS_EARLY):
             return remove_key(ends_writes=kind is Abort.WORKS)
         if kind is Abort.FAILS_HALFWAY or (kind is Abort.HANGS and rng.random() < 0.8):
             remove_key(ends_writes=False)
         if kind is Abort.HANGS:
+            self._hung.add((device, victim))
             self._hangs_until_us[device] = self._world.now_us + rng.randrange(HANG_MAX_US)
             raise IoTimeoutError(f"{device} does not answer")
         raise ReservationError(f"{device} reports an error")

@@ -171,7 +171,12 @@ class SiteFaults:
         """Return how soon writes must resume. This does not allow for `device_timeout_ms`."""
         timing = self.world.timing
         by_time = timing.watchdog_ms and kind != "storage_cut"
-        return 6 * SECOND_US + (timing.watchdog_reset_ms * 1000 if by_time else 0)
+        reset_us = timing.watchdog_reset_ms * 1000 if by_time else 0
+        return 6 * SECOND_US + reset_us + self._hang_us()
+
+    def _hang_us(self):
+        reservations = self.world.reservations
+        return reservations.delay_max_us(len(self.hosts(0))) if reservations else 0
 
     def _expect_writes(self, site, workload):
         def check(first):
