@@ -11,6 +11,7 @@ from typing import Final
 from mdcluster.blockdev import read_attribute, sysfs_dir
 from mdcluster.config.settings import Settings
 from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.daemon._tuning.command_timeouts import lower_command_timeouts
 from mdcluster.errors import MdclusterError
 from mdcluster.md.kernel._queueing import limit_queueing
 from mdcluster.md.kernel.linux import dm
@@ -39,6 +40,7 @@ async def failing_fast(
         return [path for one in arrays for m in one.members if (path := registry.path_of(m.device))]
 
     def limit(paths: list[str]) -> None:
+        lower_command_timeouts(paths, settings.timing)
         own = {read_attribute(device, "dev") for device in map(sysfs_dir, paths) if device}
         limit_queueing(settings.paths.run_dir / "queueing", own)
 

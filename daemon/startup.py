@@ -164,7 +164,8 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
         call_node=runtime.remote_calls.call,
     )
     if opened_driver.has_error_gates:
-        await owned.enter_async_context(failing_fast(settings, node.stable_state, disks.registry))
+        limits = failing_fast(with_live_timing(settings, node), node.stable_state, disks.registry)
+        await owned.enter_async_context(limits)
     owned.push_async_callback(cleanup.write_leave_records, store, disks)
     owned.push_async_callback(cleanup.close_devices, driver, disks)
     cleanup.runtime = runtime

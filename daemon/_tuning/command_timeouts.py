@@ -1,12 +1,16 @@
 """Fixes that lower the disks' command timeouts to the `device_timeout_ms` of the short timings."""
 
-from collections.abc import Iterator
+import logging
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
 from mdcluster import blockdev
 from mdcluster.config._short_timings import has_short_timings
 from mdcluster.control._remedies import Remedy
 from mdcluster.core.timing import Timing
 from mdcluster.daemon._tuning.fix import Fix, on_new_disk, udev_fix, udev_pattern
+
+log = logging.getLogger("mdcluster.daemon")
 
 _ATTRIBUTE = "queue/io_timeout"
 
@@ -17,6 +21,17 @@ def command_timeout_fixes(member: str, timing: Timing) -> list[Fix]:
     Multipath NVMe takes its timeout from a module parameter, which applies to local disks too."""
     fixes = list(_path_fixes(member, timing.device_timeout_ms)) if has_short_timings(timing) else []
     return [] if None in fixes else list(filter(None, fixes))
+
+
+def lower_command_timeouts(members: Iterable[str], timing: Timing) -> None:
+    """Apply the fixes until the next boot, for the disks that have become members since set-up."""
+    devices = filter(None, map(blockdev.sysfs_dir, members)) if has_short_timings(timing) else ()
+    for disk in (disk for device in devices for disk in blockdev.disks_below(device)):
+        timeout_ms = blockdev.read_attribute(disk, _ATTRIBUTE)
+        if timeout_ms.isdecimal() and int(timeout_ms) > timing.device_timeout_ms:
+            with suppress(OSError):  # The disk is gone. The doctor reports a lasting failure.
+                (disk / _ATTRIBUTE).write_text(str(timing.device_timeout_ms))
+                log.info("%s: lowered the command timeout from %s ms", disk.name, timeout_ms)
 
 
 def _path_fixes(member: str, limit_ms: int) -> Iterator[Fix | None]:

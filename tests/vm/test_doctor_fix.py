@@ -147,13 +147,16 @@ def test_short_timings_lower_the_command_timeout_for_good(lab):
     cluster.configure(guest, timing=STORAGE_TIMINGS)
     cluster.start()
     cluster.writer()
-    shell(guest, "mdcadm -CR data -l1 -n2 /dev/mapper/scsi missing")
     assert "command timeout of 30000 ms" in str(mdcadm(guest, "--doctor", 2)["findings"])
 
     report = json.loads(guest.run(FIX, check=False, timeout_s=TIMEOUT_S).out)
     assert "command timeout" not in str(report["doctor"]["findings"])
     assert guest.run(timeouts).lines == ["8000"] * 2
     assert "device_timeout_ms = 8000" in guest.read_text("/etc/mdcluster.toml")
+
+    shell(guest, f"echo 30000 | tee {PATHS}/block/*/queue/io_timeout")
+    shell(guest, "mdcadm -CR data -l1 -n2 /dev/mapper/scsi missing")
+    cluster.until(lambda: guest.run(timeouts).lines == ["8000"] * 2, "a new member gets it too")
 
     cluster.power_cut("node1")
     lab.start()

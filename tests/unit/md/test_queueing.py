@@ -3,6 +3,9 @@
 import pytest
 
 from mdcluster import blockdev
+from mdcluster.config._short_timings import STORAGE_TIMINGS
+from mdcluster.core.timing import Timing
+from mdcluster.daemon._tuning.command_timeouts import lower_command_timeouts
 from mdcluster.md.kernel._queueing import limit_queueing
 
 ISCSI, NVME = "class/iscsi_session/session1", "class/nvme/nvme1"
@@ -56,3 +59,14 @@ def test_nvme_is_put_back_unless_the_administrator_has_set_it(tmp_path, put, mea
     timeout.write_text(meanwhile)
     limit_queueing(tmp_path / "records", ())
     assert timeout.read_text() == wanted
+
+
+@pytest.mark.parametrize(
+    ("changes", "before", "after"),
+    [(STORAGE_TIMINGS, "30000", "8000"), (STORAGE_TIMINGS, "5000", "5000"), ({}, "60000", "60000")],
+)
+def test_short_timings_lower_a_members_command_timeout(put, monkeypatch, changes, before, after):
+    timeout = put("block/sda/queue/io_timeout", before)
+    monkeypatch.setattr(blockdev, "sysfs_dir", {"/dev/sda": timeout.parents[1]}.get)
+    lower_command_timeouts(["/dev/gone", "/dev/sda"], Timing(**changes))
+    assert timeout.read_text() == after
