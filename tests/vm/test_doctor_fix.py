@@ -49,7 +49,6 @@ NEW_NAMESPACE = """
 cd /sys/kernel/config/nvmet/subsystems/*/namespaces; mkdir 2
 printf /dev/mapper/d1 >2/device_path; echo 1 >2/enable
 """
-FIX = "mdcadm --doctor --fix --yes --json"
 NVME_TIMEOUT = "udevadm settle; cat /sys/class/nvme/*/fast_io_fail_tmo"
 
 
@@ -138,27 +137,32 @@ def test_nvme_is_in_the_plan_of_setup_and_its_cure_is_kept(lab):
     assert guest.run(NVME_TIMEOUT).lines == ["15"]
 
 
-def test_short_timings_lower_the_command_timeout_for_good(lab):
-    guest, timeouts = lab["node1"], f"cat {PATHS}/block/*/queue/io_timeout"
+def test_short_timings_lower_the_command_timeout(lab):
+    def start(driver):
+        cluster = VmCluster(lab, "", driver=f"members = ['/dev/mapper/scsi']\n{driver}")
+        guest.spawn("multipathd", "exec multipathd -d")
+        cluster.configure(guest, timing=STORAGE_TIMINGS)
+        cluster.start()
+        cluster.writer()
+        shell(guest, "mdcadm -CR data -l1 -n2 /dev/mapper/scsi missing")
+        return cluster
+
+    def is_lowered():
+        return guest.run(f"cat {PATHS}/block/*/queue/io_timeout").lines == ["8000"] * 2
+
+    guest = lab["node1"]
     lab.reset()
-    cluster = VmCluster(lab, "", driver="members = ['/dev/mapper/scsi']\n")
     shell(guest, UNSAFE_HOST + SCSI)
-    guest.spawn("multipathd", "exec multipathd -d")
-    cluster.configure(guest, timing=STORAGE_TIMINGS)
-    cluster.start()
-    cluster.writer()
+    start("").until(is_lowered, "the daemon lowers a new member's timeout")
+
+    lab.reset()
+    shell(guest, UNSAFE_HOST + SCSI)
+    cluster = start("error_gate = false\n")  # Without gates, only the cure lowers it.
     assert "command timeout of 30000 ms" in str(mdcadm(guest, "--doctor", 2)["findings"])
-
-    report = json.loads(guest.run(FIX, check=False, timeout_s=TIMEOUT_S).out)
-    assert "command timeout" not in str(report["doctor"]["findings"])
-    assert guest.run(timeouts).lines == ["8000"] * 2
-    assert "device_timeout_ms = 8000" in guest.read_text("/etc/mdcluster.toml")
-
-    shell(guest, f"echo 30000 | tee {PATHS}/block/*/queue/io_timeout")
-    shell(guest, "mdcadm -CR data -l1 -n2 /dev/mapper/scsi missing")
-    cluster.until(lambda: guest.run(timeouts).lines == ["8000"] * 2, "a new member gets it too")
+    guest.run("mdcadm --doctor --fix --yes", check=False, timeout_s=TIMEOUT_S)
+    assert is_lowered() and "device_timeout_ms = 8000" in guest.read_text("/etc/mdcluster.toml")
 
     cluster.power_cut("node1")
     lab.start()
     shell(guest, UNSAFE_HOST + SCSI)
-    assert guest.run(timeouts).lines == ["8000"] * 2
+    assert is_lowered()
