@@ -163,6 +163,7 @@ MODULES_THAT_WRITE = {
     "daemon/_storage_test/context.py": "what a storage test must clean up, in the state directory",
     "daemon/_storage_test/marked.py": "blank LUNs that show the test's mark, never a member",
     "daemon/_tuning/apply.py": "settings in sysfs, with the administrator's consent",
+    "daemon/_tuning/command_timeouts.py": "the command timeout of members, in sysfs",
     "mdcluster/fence/_path_admission.py": "udev's pipe and the held paths, in the run directory",
     "mdcluster/md/kernel/_deletion.py": "its marker in the run directory",
     "mdcluster/md/kernel/_queueing.py": "transport timeouts in sysfs, and their old values",
