@@ -65,6 +65,7 @@ class Listener(Protocol):
         """Report sectors to repair, after a read error or a write to a sector that held poison.
 
         `device` is set if md has failed that member for the error; `member_failed` then follows.
+        Otherwise the listener calls `add_gates`, as md's bad block lists may hide data there.
         """
 
     def on_foreign_stop(self, array: ArrayId) -> None:
@@ -360,7 +361,8 @@ class Driver(Protocol):
         """Prepare for `unblock`: make these failed members' error gates fail I/O, not pause it."""
 
     async def add_gates(self, array: ArrayId) -> None:
-        """Add error gates to the members that lack one, if the array allows that now.
+        """Add error gates to the members that lack one, and clear their stale bad block lists, if
+        the array allows that now.
 
         Unlike the other calls for gates, this one waits for the array's operations in progress.
         """

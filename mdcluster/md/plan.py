@@ -226,7 +226,8 @@ def _member_steps(
     )
     found = _required_member_paths(state, new, paths, spectator)
     # Members whose role is free are added first, so that the array always has a good member.
-    for entry in sorted(new, key=lambda m: bool(_conflicting_members(here, m))):
+    # A replacement follows its original, or md would give it the original's place.
+    for entry in sorted(new, key=lambda m: (m.replacement, bool(_conflicting_members(here, m)))):
         if entry.device in found:
             for device in _conflicting_members(here, entry):
                 steps += leaving.pop(device, ())

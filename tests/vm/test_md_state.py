@@ -1,5 +1,6 @@
 """md's bitmap marks and bad block lists follow the cluster's state, on each of two hosts."""
 
+import os
 import random
 import shutil
 import sys
@@ -11,12 +12,12 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from tests.vm.lab.accelerator import uses_uml
-from tests.walk.copies.disks import bad_block
+from tests.walk.copies.disks import DATA_OFFSET_BYTES, bad_block
 from tests.walk.guests.nodes import GuestNodes
 from tests.walk.nodes import Topology
 from tests.walk.oracle import Oracle
 from tests.walk.report import Report
-from tests.walk.twins import SIZES_BYTES, Shape
+from tests.walk.twins import CHUNK_BYTES, SIZES_BYTES, Shape
 
 MIRROR = Shape(level=1, disks=2, bitmap=True, exclusive=False)
 STRIPE = MIRROR._replace(level=10, disks=4)
@@ -194,3 +195,98 @@ def test_a_sector_that_is_restored_during_a_check_is_readable_before_its_end(ora
     ours.until("the check continues", lambda: (x := ours.detail().sync) and x.kind == "check")
     ours.change(Verb.SYNC_SPEED, speed_max_kib=0)
     ours.wait()
+
+
+def begin_replacement(oracle):
+    old, new = oracle.ours._swap(0)
+    oracle.ours.change(Verb.ADD, device=new)
+    oracle.ours.change(Verb.REPLACE, device=old)
+
+
+def begin_recovery(oracle):
+    oracle.ours.fail(2)
+    oracle.ours.add_new(2)
+
+
+def begin_re_add(oracle):
+    oracle.ours.fail(2)
+    write_every_chunk(oracle)
+    oracle.ours.re_add(2)
+
+
+def begin_growth(oracle):
+    oracle.ours.change(Verb.GROW, size_sectors=SIZES_BYTES[1] // 512)
+
+
+def begin_check(oracle):
+    oracle.ours.change(Verb.ACTION, action="check")
+
+
+def write_every_chunk(oracle):
+    for n, offset in enumerate(range(16384, oracle.shape.array_bytes, CHUNK_BYTES)):
+        host = "ab"[n // 2 % 2]
+        data = oracle._new_data(offset, host)
+        assert oracle.ours.request("direct", "write", offset, data, host) == ""
+
+
+def hide_during_sync(oracle, shape, begin):
+    """Both hosts list a sector, which then heals. A slow sync delays its repair."""
+    ours = start(oracle, shape._replace(disks=max(shape.disks, 3)))
+    images = ours.members[: 2 if shape.level == 10 else 3]
+    ours.change(Verb.SYNC_SPEED, speed_max_kib=4)
+    begin(oracle)
+    ours.until("it has passed the sector", lambda: (x := ours.detail().sync) and x.position_sectors)
+
+    def put(content):
+        for image in {*images, *ours.members[: len(images)]}:
+            with image.open("r+b", buffering=0) as file:
+                os.pwrite(file.fileno(), content, DATA_OFFSET_BYTES + FIRST)
+
+    put(bad_block())
+    assert [read(oracle, host) for host in ours.hosts] == [None, None]
+    put(oracle.expected[FIRST])
+
+
+def assert_sync_ends_well(oracle):
+    ours, data = oracle.ours, oracle.expected[FIRST]
+    for host in ours.hosts:
+        assert ours.until(f"{host} reads it", partial(read, oracle, host)) == data
+    assert ours.detail().sync
+    ours.change(Verb.SYNC_SPEED, speed_max_kib=256)
+    write_every_chunk(oracle)
+    ours.change(Verb.SYNC_SPEED, speed_max_kib=0)
+    ours.wait()
+    assert ours.in_sync() == oracle.shape.disks
+    for offset, role, at in oracle.copies():
+        assert ours.peek(role, at) == oracle.expected[offset], (offset, role)
+
+
+@LEVELS
+@pytest.mark.parametrize(
+    "begin", [begin_replacement, begin_recovery, begin_re_add, begin_growth, begin_check]
+)
+def test_a_sector_that_heals_is_readable_before_a_sync_ends(oracle, shape, begin):
+    hide_during_sync(oracle, shape, begin)
+    assert_sync_ends_well(oracle)
+
+
+@LEVELS
+def test_a_listed_sector_that_is_restored_is_readable_before_a_replacement_ends(oracle, shape):
+    ours = start(oracle, shape)
+    lose(oracle)
+    ours.change(Verb.SYNC_SPEED, speed_max_kib=4)
+    begin_replacement(oracle)
+    ours.request("direct", "write", FIRST, oracle._new_data(FIRST), "b")
+    assert_sync_ends_well(oracle)
+
+
+@LEVELS
+@pytest.mark.parametrize("detached", [1, 2])
+def test_the_next_daemon_attaches_a_member_and_its_replacement_again(oracle, shape, detached):
+    hide_during_sync(oracle, shape, begin_replacement)
+    left = oracle.shape.disks + 1 - detached
+    oracle.nodes["b"].guest.run(f"until set {MD}/dev-*; [ $# -le {left} ]; do sleep 0.005; done")
+    oracle.nodes.kill_daemon("b")
+    print(oracle.nodes["b"].guest.read_text("/proc/mdstat"))
+    oracle.nodes.start("b")
+    assert_sync_ends_well(oracle)

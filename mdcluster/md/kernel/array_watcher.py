@@ -11,7 +11,7 @@ time, so each of these jobs has its own thread while it has work:
 * `_refreeze_job` freezes an array that another program has unfrozen. It may wait for a failed
   write, which only `_failure_job` can report.
 * `_bad_sector_job` follows up on failed reads (`_bad_sectors/`). It may wait for md's lock.
-* `_probe_job` reads the listed unreadable sectors again. It may wait for a failing disk.
+* `_probe_job` reads listed sectors and md's bad blocks again. It may wait for a failing disk.
 * `_broken_job` follows up on failed bitmap writes (`_broken.py`).
 """
 
@@ -35,6 +35,7 @@ from mdcluster.md.kernel._bad_sectors.failed_reads import (
     acknowledge_unrepaired,
     confirmed_on_last_copies,
 )
+from mdcluster.md.kernel._bad_sectors.hidden_data import HiddenDataProbe
 from mdcluster.md.kernel._bad_sectors.rewrites import Rewrites
 from mdcluster.md.kernel._broken import BrokenCheck
 from mdcluster.md.kernel.array import KernelArray
@@ -85,6 +86,7 @@ class ArrayWatcher:
         self._bad_sector_job = _Job(f"sectors {array.md.dir.name}", self._follow_up_reads)
         self._rewrites = Rewrites(array, lambda found: report_bad_sectors(found, None))
         self._rewrite_probe = RewriteProbe(array)
+        self._hidden_data = HiddenDataProbe(array.bad_blocks)
         self._probe_job = _Job(f"probe {array.md.dir.name}", self._probe_listed_sectors)
         self._rewrite_reports = RewriteReports(array.md.state)
         self._broken_check = BrokenCheck(array, self._poll_thread.failed_bitmap_writes)
@@ -128,7 +130,7 @@ class ArrayWatcher:
             self._last_failed_read_s, has_failed_read = logged[-1].at_s, False
         if (is_unhealthy or has_failed_read or self._rewrites.is_due) and not array.md.read_only:
             self._bad_sector_job.run()
-        if self._rewrite_probe.is_due and not array.md.read_only:
+        if (self._rewrite_probe.is_due or self._hidden_data.is_due) and not array.md.read_only:
             self._probe_job.run()
         pending = unfrozen = False
         with contextlib.suppress(OSError, DriverError):  # The array is being stopped.
@@ -147,7 +149,8 @@ class ArrayWatcher:
             return True
         # md sends no notification when it counts a read error of its own sync.
         unannounced = array.freezer.md_is_syncing or not self._health_files.has_notifications
-        return time.monotonic() < self._poll_until_s or pending or unfrozen or unannounced
+        is_timed = time.monotonic() < self._poll_until_s or self._hidden_data.is_watching
+        return is_timed or pending or unfrozen or unannounced
 
     def close(self) -> None:
         self._health_files.close()
@@ -164,6 +167,7 @@ class ArrayWatcher:
         self._last_failed_read_s = logged[-1].at_s if logged else since_s
         with contextlib.suppress(DriverError):  # The next `check` restarts this job.
             if found := acknowledge_unrepaired(self._array):
+                self._hidden_data.watch()
                 self._report_bad_sectors(found, None)
             self._rewrites.verify()
             if self._rewrites.diverged:
@@ -174,6 +178,8 @@ class ArrayWatcher:
     def _probe_listed_sectors(self) -> None:
         with contextlib.suppress(DriverError):  # The next `check` restarts this job.
             if self._rewrite_probe.is_due and (found := self._rewrite_probe.readable_again()):
+                self._report_bad_sectors(found, None)
+            if self._hidden_data.is_due and (found := self._hidden_data.find()):
                 self._report_bad_sectors(found, None)
 
     def _report_rewritten_sectors(self) -> None:
@@ -193,7 +199,8 @@ class ArrayWatcher:
         self._rewrites.committed(state)
         self._rewrite_probe.committed(state)
         self._rewrite_reports.committed = state
-        if self._rewrites.is_due:
+        self._hidden_data.committed(state)
+        if self._rewrites.is_due or self._hidden_data.is_watching:
             self.wake()
 
     def _refreeze(self) -> None:

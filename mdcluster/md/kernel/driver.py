@@ -231,6 +231,7 @@ class KernelDriver:
         syncs = self._arrays[array].syncs
         await syncs.stop()
         await syncs.rewind_position()
+        await self._arrays[array].members.uncover_data()
 
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
         running = self._arrays[array]

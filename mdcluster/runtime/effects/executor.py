@@ -66,9 +66,10 @@ class Executor:
             header_poller.expected_metadata = expected_metadata or disks.expected_metadata
         self._ownership = OwnershipGuard(run, driver, reservations, header_poller, inherited)
         guards = self._ownership, CopyChecks(driver, disks), reservations
+        self._commits = CommitEffects(run, driver, applier, *guards, self._on_applied)
         self._effect_handlers: Handlers = {
             **self._ownership.handlers(),
-            **CommitEffects(run, driver, applier, *guards, self._on_applied).handlers(),
+            **self._commits.handlers(),
             **DiskEffects(run, driver, disks, *guards).handlers(),
             **SuspensionEffects(run, driver).handlers(),
             **SyncEffects(
@@ -98,6 +99,8 @@ class Executor:
 
     def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None = None) -> None:
         self._run.feed(events.BadSectors(array, found, device))
+        if device is None:
+            self._commits.add_gates_soon(array)
 
     def on_foreign_stop(self, array: ArrayId) -> None:
         self._run.feed(events.StoppedUncleanly(array))

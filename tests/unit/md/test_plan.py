@@ -303,6 +303,15 @@ def test_a_replacement_is_added_without_removing_a_member() -> None:
     )
 
 
+def test_a_detached_member_is_added_before_its_replacement() -> None:
+    new = replace(member(0, MemberState.RECOVERING, role=1), replacement=True)
+    state = replace(array(), members=(new, member(1), member(2, role=0)), next_dev_number=3)
+    assert steps(state, local_member(2, role=0)) == (
+        Add(ARRAY, member(1), "/dev/disk1"),
+        Add(ARRAY, new, "/dev/disk0"),
+    )
+
+
 def test_a_survivor_moves_up_once_the_failed_member_is_removed() -> None:
     lost = member(0, MemberState.FAULTY, role=-1)
     state = replace(array(1, 2), members=(lost, member(1, role=0)))

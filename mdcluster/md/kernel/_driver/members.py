@@ -68,15 +68,14 @@ class Members:
                 await self._calls.run(partial(self._array.roles.vacate_role, member))
 
     async def add_gates(self, *, may_create: bool) -> None:
+        await self.uncover_data()
         table, bad_blocks = self._array.table, self._array.bad_blocks
         due = table.ungated_members if may_create else []
         if not (self._array.md.read_only or bad_blocks.repair_pending):
             due += [m for m in bad_blocks.members_with_stale_entries() if m not in due]
         attached = (m for m in table.members.values() if not m.failed and m not in due)
         for member in (*due, *(m for m in attached if m in bad_blocks.disabled_spares)):
-            busy = self._syncs.current or table.recovering_members or table.has_path_outage
-            is_writable = self._array.admission.writes_allowed and not self._array.md.rejects_writes
-            if busy or self._holds.paused or not is_writable:
+            if self._syncs.current or table.recovering_members or not self._may_reattach:
                 return
             try:
                 await self._calls.run(
@@ -85,6 +84,31 @@ class Members:
             except md.DriverError as error:
                 log.warning("%s could not be attached again yet: %s", member.path, error)
                 return
+
+    @property
+    def _may_reattach(self) -> bool:
+        is_writable = self._array.admission.writes_allowed and not self._array.md.rejects_writes
+        return is_writable and not (self._array.table.has_path_outage or self._holds.paused)
+
+    async def uncover_data(self) -> None:
+        """Attach the members again whose bad block lists hide data, even during a sync. After an
+        obstacle, the next probe asks again."""
+        bad_blocks = self._array.bad_blocks
+        if not (bad_blocks.hiding_members and self._may_reattach and await self._syncs.give_way()):
+            return
+        devices, bad_blocks.hiding_members = bad_blocks.hiding_members, frozenset()
+        for device in sorted(devices):
+            try:
+                await self._calls.run(partial(self._uncover, device), REATTACH_DEADLINE_MS)
+            except md.DriverError as error:
+                log.warning("array %s: cannot clear bad blocks yet: %s", self._array.md.name, error)
+
+    def _uncover(self, device: DeviceId) -> None:
+        # The probe may have taken the garbage of md's sync for data. That is poison by now.
+        bad_blocks, member = self._array.bad_blocks, self._array.table.members.get(device)
+        if member and (found := bad_blocks.hidden_data(member)):
+            with bad_blocks.without_entries(member, found):
+                self._array.roles.reattach(member)
 
     async def why_not_change(self, *, reshape: bool) -> str:
         for member in [*self._array.table.members.values()]:

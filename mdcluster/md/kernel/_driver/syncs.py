@@ -31,6 +31,7 @@ class Syncs:
     current: KernelSync | None = None
     _unwritable: Collection[DeviceId] = ()  # These members refused the last superblock write.
     _is_crash_repair: bool = False  # The current sync operation is the repair after a node's crash.
+    _is_copying: bool = False
 
     def committed(self, state: ArrayState) -> None:
         self._is_crash_repair = is_repairing(state) and not range_in_repair(state)
@@ -91,9 +92,27 @@ class Syncs:
 
     async def slide(self, hi_sectors: int, lead_sectors: int) -> md.SyncStep:
         if self.current is None:
-            raise md.DriverError(f"array {self._array.md.name}: no sync was started")
+            raise md.DriverError(f"array {self._array.md.name}: no sync is running")
         copy = partial(self.current.copy_up_to, hi_sectors, lead_sectors)
-        return await self._calls.lane("copying of").run(copy, deadline_ms=SYNC_STEP_DEADLINE_MS)
+        self._is_copying = True
+        try:
+            return await self._calls.lane("copying of").run(copy, deadline_ms=SYNC_STEP_DEADLINE_MS)
+        finally:
+            self._is_copying = False
+
+    async def give_way(self) -> bool:
+        """End the sync, whose window then fails, so that the writer stops it and starts it again.
+        Return False if a window is still being copied."""
+        if self._is_copying:
+            await self.interrupt()
+        elif (sync := self.current) is not None:
+            self.current = None  # No window may begin during the stop.
+            try:
+                await self._stop_copying(sync)
+            except BaseException:
+                self.current = sync
+                raise
+        return not self._is_copying and self.current is None
 
     async def interrupt(self) -> None:
         if self.current is not None:

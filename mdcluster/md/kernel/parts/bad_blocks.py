@@ -17,12 +17,15 @@ an in-sync member gets none in two cases:
 A sector that cannot be read at the array's start may hold poison, so it does get an entry.
 """
 
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, SyncKind
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Range, Ranges
+from mdcluster.core.rules.sync.bad_sectors import ranges_to_retry
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel._bad_sectors.locations import array_ranges
 from mdcluster.md.kernel._bad_sectors.read_back import ReadBack
@@ -48,9 +51,14 @@ class BadBlocks:
     _read_back: ReadBack = field(default_factory=ReadBack, init=False)
     _unlisted: Ranges = field(default=(), init=False)  # sectors that have become readable again
     failed_reads: int = field(default=0, init=False)  # the confirmed read errors of a last copy
+    # The members on which the last probe has found data behind an entry.
+    hiding_members: frozenset[DeviceId] = field(default=frozenset(), init=False)
+    _not_retried: Ranges = field(default=(), init=False)
+    _uncovered: dict[DeviceId, Ranges] = field(default_factory=dict, init=False)
 
     def committed(self, state: ArrayState) -> None:
         self.repair_pending = bool(state.suspect_ranges)
+        self._not_retried = ranges.difference(state.unreadable, ranges_to_retry(state))
 
     def inherit(self) -> None:
         """Read md's lists back. The next commit adds the entries that they lack."""
@@ -117,23 +125,49 @@ class BadBlocks:
 
     def add_to_member(self, member: AttachedMember) -> None:
         """Add the unreadable ranges to a new member's bad blocks, before md can read the member."""
-        self._add_unless_readable(member, self.unreadable)
+        uncovered = self._uncovered.get(member.device, ())
+        self._add_unless_readable(member, ranges.difference(self.unreadable, uncovered))
 
     @property
     def has_bad_blocks(self) -> bool:
         """md must not sync with bad blocks, as it would skip them and block the target member."""
         return bool(self.unreadable) or any(m.dir.bad_blocks for m in self.table.members_with_role)
 
-    def members_with_stale_entries(self) -> list[AttachedMember]:
-        """Return the members whose bad block lists include blocks that are readable again."""
+    @property
+    def may_have_entries(self) -> bool:
+        with suppress(DriverError):  # A member is being removed.
+            return any(m.dir.bad_blocks for m in self.table.in_sync_members)
+        return True
+
+    def hidden_data(self, member: AttachedMember) -> Ranges:
+        """Return the sectors with data that the member would supply if it were attached again."""
+        if self.table.is_last_in_sync_copy(member) or member not in self._members_to_clear():
+            return ()
+        entries = ranges.difference(self._entries(member), self._not_retried)
+        return ReadBack().sectors_with_data(self.md.geometry, member, entries)
+
+    @contextmanager
+    def without_entries(self, member: AttachedMember, spans: Ranges) -> Iterator[None]:
+        """Give the member no entries for `spans` while it is attached again."""
+        self._uncovered = {member.device: spans}
+        try:
+            yield
+        finally:
+            self._uncovered = {}
+
+    def _members_to_clear(self) -> list[AttachedMember]:
+        """Return the members that may lose their entries now."""
         poisoned = (m for m in self.table.members_with_role if m.poisoned)
         if any(ranges.intersection(m.poisoned, self._entries(m)) for m in poisoned):
             return []  # Until a commit lists that poison, only these entries keep it from readers.
         in_sync = (m for m in self.table.members_with_role if m.committed_in_sync)
-        good = (m for m in in_sync if not m.dir.unacknowledged_bad_blocks)
+        return [m for m in in_sync if not m.dir.unacknowledged_bad_blocks]
+
+    def members_with_stale_entries(self) -> list[AttachedMember]:
+        """Return the members whose bad block lists include blocks that are readable again."""
         return [
             m
-            for m in good
+            for m in self._members_to_clear()
             if ranges.difference(
                 _extents_to_ranges(m.dir.bad_blocks), self._to_device_sectors(m, self.unreadable)
             )

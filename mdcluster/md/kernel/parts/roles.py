@@ -9,7 +9,7 @@ import logging
 import os
 import stat
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
@@ -86,31 +86,55 @@ class MemberRoles:
     def reattach(self, member: AttachedMember) -> None:
         """Detach and attach a member, to give it an error gate or an empty bad block list. Writes
         are suspended meanwhile. If this daemon dies in between, the next daemon adds the member."""
-        if self.table.is_last_in_sync_copy(member) or not is_reachable(member.disk):
+        disks = (m.disk for m in (member, *self.table.recovering_members))
+        if self.table.is_last_in_sync_copy(member) or not all(map(is_reachable, disks)):
             return
         with self.ranges.all_suspended():
             self.md.wait_until(
                 lambda: self.table.is_idle_and_healthy, "md did not finish its writes"
             )
-            member.set_in_transition(True)
-            problem = ""
-            while not self._is_reattached(member):  # Never give up, or it would miss writes.
-                try:
-                    self._attach_again(member)
-                except DriverError as error:
-                    if str(error) != problem:
-                        problem = str(error)
-                        log.error("array %s: writes stay suspended: %s", self.md.name, error)
-                    time.sleep(1)
+            with self._recovering_members_detached(other_than=[member]):
+                self._put_back(member)
             log.info("array %s: %s was attached again", self.md.name, member.path)
             self.admission.end_write_pending_while_suspended()
+
+    @contextmanager
+    def _recovering_members_detached(
+        self, other_than: Collection[AttachedMember]
+    ) -> Iterator[None]:
+        """Keep md from recovering these members by itself, and from moving a replacement into its
+        original's role. They miss no write, since all writes are suspended meanwhile."""
+        recovering = [m for m in self.table.recovering_members if m not in other_than]
+        with ExitStack() as detached:
+            if recovering:
+                detached.enter_context(self.ranges.all_suspended())
+                detached.callback(self.admission.end_write_pending_while_suspended)
+            for member in recovering:
+                detached.callback(self._put_back, member)
+                self._take_out(member)
+            yield
+
+    def _put_back(self, member: AttachedMember) -> None:
+        """Attach a member anew, after detaching it if necessary. Writes must be suspended."""
+        problem = ""
+        while not self._is_reattached(member):  # Never give up, or it would miss writes.
+            try:
+                self._take_out(member)
+                self._wait_until_closed(member.io_path)
+                self.add(member.entry, member.io_path)
+            except DriverError as error:
+                if str(error) != problem:
+                    problem = str(error)
+                    log.error("array %s: writes stay suspended: %s", self.md.name, error)
+                time.sleep(1)
 
     def _is_reattached(self, old: AttachedMember) -> bool:
         new = self.table.members.get(old.device)
         return new is not None and new is not old and new.dir.slot == old.entry.role
 
-    def _attach_again(self, member: AttachedMember) -> None:
+    def _take_out(self, member: AttachedMember) -> None:
         if self.table.members.get(member.device) is member:
+            member.set_in_transition(True)
             if member.entry.role >= 0:
                 self.md.set_faulty(member.md_major_minor)
                 member.dir.write("state", "-blocked")
@@ -118,8 +142,6 @@ class MemberRoles:
             self._detach(member.dir, member.md_major_minor)
             self.table.remove(member.device)
             self.takeover.save()
-        self._wait_until_closed(member.io_path)
-        self.add(member.entry, member.io_path)
 
     def _wait_until_closed(self, path: str) -> None:
         """Wait until md's work queue has closed a removed disk, so an error gate can open it."""
@@ -374,8 +396,13 @@ class MemberRoles:
                 detached.callback(self.attach, spare.entry, spare.io_path)
             yield
 
-    def _finish_recovery(self, members: Iterable[AttachedMember]) -> None:
+    def _finish_recovery(self, members: Collection[AttachedMember]) -> None:
         """Run an empty recovery, so that md marks `members` as in sync and does nothing else."""
+        done = [m for m in self.table.recovering_members if "in_sync" in m.dir.flags]
+        with self._recovering_members_detached(other_than=[*members, *done]):
+            self._run_empty_recovery(members)
+
+    def _run_empty_recovery(self, members: Iterable[AttachedMember]) -> None:
         self.prevent_auto_recovery()
         self.freezer.disable_refreeze()
         with self._spares_detached(), self.reads.resync_start_cleared():

@@ -1,7 +1,7 @@
 """Applying commits to this node's arrays, and unblocking the writes that waited for them."""
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from mdcluster.core import effects, events
@@ -28,6 +28,7 @@ class CommitEffects:
     _copy_checks: CopyChecks
     _reservations: MemberReservations | None
     _on_applied: Callable[[ArrayState], Awaitable[None]]
+    _gates_due: set[ArrayId] = field(default_factory=set)
 
     def handlers(self) -> Handlers:
         return {
@@ -68,7 +69,18 @@ class CommitEffects:
         if isinstance(entry.state, ArrayState) and not problem:
             await self._on_applied(entry.state)
         self._run.feed(events.Applied(entry.key, entry.version, problem, lost, block_bytes))
-        if not problem and self._run.is_running(array):
+        if not problem:
+            await self._add_gates(array)
+
+    def add_gates_soon(self, array: ArrayId) -> None:
+        """Queue the call once, since a failing disk can cause a flood of reports."""
+        if array not in self._gates_due:
+            self._gates_due.add(array)
+            self._run.put(array, partial(self._add_gates, array))
+
+    async def _add_gates(self, array: ArrayId) -> None:
+        self._gates_due.discard(array)
+        if self._run.is_running(array):
             with logging_errors("add error gates", array):
                 await self._driver.add_gates(array)
 
