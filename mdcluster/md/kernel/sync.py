@@ -510,7 +510,7 @@ class KernelSync:
         elif self.kind is SyncKind.RECOVER:
             complete = all("in_sync" in m.dir.flags for m in self._array.table.recovering_members)
         else:
-            complete = True
+            complete = not self._stopping  # md shows an interrupted check or repair as ended.
         if not complete:
             self._finished = False
             raise DriverError(f"array {array.md.name}: md ended the {self.kind} early")

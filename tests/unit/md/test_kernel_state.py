@@ -7,7 +7,7 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from mdcluster.core.model.array import MemberState
+from mdcluster.core.model.array import MemberState, SyncKind
 from mdcluster.core.rules.sync.bad_sectors import ranges_to_retry
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel import _stale_marks
@@ -15,6 +15,7 @@ from mdcluster.md.kernel._bad_sectors import failed_reads, read_back
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.parts.bad_blocks import BadBlocks
 from mdcluster.md.kernel.parts.userspace_copy import BadSectorError
+from mdcluster.md.kernel.sync import KernelSync
 from mdcluster.md.raid import geometry_of
 from mdcluster.md.salvage import poison
 from tests.timings import TIMEOUT_S
@@ -190,3 +191,14 @@ def test_writes_stay_suspended_until_a_failed_load_has_succeeded(shape, monkeypa
     with pytest.raises(DriverError, match="no memory"):
         is_reloaded(shape, array())
     assert (*suspended, shape.ranges.lacks_bitmap) == (False, True, True, False)
+
+
+@pytest.mark.parametrize("kind", [SyncKind.CHECK, SyncKind.REPAIR])
+def test_an_interrupted_last_window_is_not_complete(kind, monkeypatch):
+    parts = MagicMock()
+    parts.md.geometry = geometry_of(array())
+    parts.table.pending_failure.return_value = ""
+    sync = KernelSync(parts, kind, 0, lambda: None)
+    monkeypatch.setattr(sync, "_wait_for_md", lambda _: sync.interrupt())
+    with pytest.raises(DriverError, match="early"):
+        sync.copy_up_to(array().size_sectors)
