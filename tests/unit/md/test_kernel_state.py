@@ -202,3 +202,12 @@ def test_an_interrupted_last_window_is_not_complete(kind, monkeypatch):
     monkeypatch.setattr(sync, "_wait_for_md", lambda _: sync.interrupt())
     with pytest.raises(DriverError, match="early"):
         sync.copy_up_to(array().size_sectors)
+
+
+def test_uncovering_a_sector_does_not_hide_an_earlier_one_again(rig, monkeypatch):
+    rig.bad_blocks.set_unreadable(LISTED)
+    again = replace(rig.member, dir=BadBlockList())
+    monkeypatch.setattr(read_back.ReadBack, "sectors_with_data", lambda *_: ())  # Time is up.
+    with rig.bad_blocks.without_entries(rig.member, (BAD,)):
+        rig.bad_blocks.add_to_member(again)
+    assert entries(again) == (POISON,)

@@ -148,8 +148,10 @@ class BadBlocks:
 
     @contextmanager
     def without_entries(self, member: AttachedMember, spans: Ranges) -> Iterator[None]:
-        """Give the member no entries for `spans` while it is attached again."""
-        self._uncovered = {member.device: spans}
+        """While the member is attached again, give it no entries for `spans`, nor for listed
+        sectors that it supplies already. There may be no time to read those back."""
+        supplied = ranges.difference(self._without_entry(member, self.unreadable), member.unmarked)
+        self._uncovered = {member.device: ranges.union(spans, supplied)}
         try:
             yield
         finally:
