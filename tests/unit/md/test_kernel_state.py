@@ -3,15 +3,16 @@
 import threading
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import MagicMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
-from mdcluster.core.model.array import MemberState, SyncKind
+from mdcluster.core.model.array import ActiveSync, MemberState, SyncKind
 from mdcluster.core.rules.sync.bad_sectors import ranges_to_retry
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel import _stale_marks
 from mdcluster.md.kernel._bad_sectors import failed_reads, read_back
+from mdcluster.md.kernel._driver.members import Members
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.parts.bad_blocks import BadBlocks
 from mdcluster.md.kernel.parts.userspace_copy import BadSectorError
@@ -211,3 +212,44 @@ def test_uncovering_a_sector_does_not_hide_an_earlier_one_again(rig, monkeypatch
     with rig.bad_blocks.without_entries(rig.member, (BAD,)):
         rig.bad_blocks.add_to_member(again)
     assert entries(again) == (POISON,)
+
+
+@pytest.fixture
+def hiding():
+    """The parts of a healthy array, one of whose members hides data."""
+    parts = Mock()
+    parts.md.rejects_writes = parts.table.has_path_outage = parts.reads.pinned = False
+    parts.bad_blocks.hiding_members = frozenset({"first"})
+    return parts
+
+
+async def is_uncovered(parts, *commits):
+    calls, syncs = AsyncMock(), AsyncMock()
+    members = Members(parts, calls, Mock(paused=False), syncs)
+    for changes in commits:
+        members.committed(replace(array(), **changes))
+    await members.uncover_data()
+    assert syncs.give_way.called == calls.run.called
+    return calls.run.called
+
+
+GROWN = {"old_size_sectors": 64, "resync_sectors": 64}
+CHECK = ActiveSync(kind=SyncKind.CHECK, serial=1, position_sectors=0)
+
+
+@pytest.mark.parametrize(
+    ("commits", "is_safe"),
+    [
+        ([{"sync": CHECK}], True),
+        ([GROWN, {"resync_sectors": 128}], True),
+        ([GROWN, {"resync_sectors": 0}, {"resync_sectors": 128}], False),
+        ([GROWN, {}, {"resync_sectors": 128}], False),
+        ([{"repair_sectors": 0}], False),
+        ([{"slots": [Mock(dirty=True)]}], False),
+        ([{"sync": replace(CHECK, trusted=array().members[0].device)}], False),
+        ([{}], False),  # Only a suspected node explains the pinning.
+    ],
+)
+async def test_reads_stay_pinned_while_the_data_may_differ(hiding, commits, is_safe):
+    hiding.reads.pinned = True
+    assert await is_uncovered(hiding, *commits) == is_safe

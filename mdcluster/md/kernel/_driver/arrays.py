@@ -217,6 +217,7 @@ class Arrays:
         if running := self.running.get(state.uuid):
             self._watchers[running].committed(state)
             running.syncs.committed(state)
+            running.members.committed(state)
             running.drop_stale_marks_soon(state)
             running.array.bad_blocks.committed(state)
             running.array.failures.close_dropped_members_gates(state)

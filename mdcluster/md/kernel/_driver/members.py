@@ -2,11 +2,15 @@
 
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
+from mdcluster.core.local.read_pinning import must_pin
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.rules._copies.reads import distrusted
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.md import driver as md
 from mdcluster.md.kernel._driver.calls import Calls, log
 from mdcluster.md.kernel._driver.holds import Holds
@@ -24,6 +28,27 @@ class Members:
     _calls: Calls
     _holds: Holds
     _syncs: Syncs
+    _committed: ArrayState | None = None
+    _growth_from_sectors: int | None = None  # A resync from here on concerns only new space.
+
+    def committed(self, state: ArrayState) -> None:
+        self._committed = state
+        if state.old_size_sectors is not None:
+            self._growth_from_sectors = state.resync_sectors
+        elif (state.resync_sectors or 0) < (self._growth_from_sectors or 0):
+            self._growth_from_sectors = None
+
+    @property
+    def _data_may_differ(self) -> bool:
+        """Whether a mirror may have other data than the member that is read. Reads cannot be
+        suspended, and reach such a mirror while any member is attached again."""
+        state = self._committed or self._array.md.state
+        if distrusted(Copies(state)):
+            return True
+        if not must_pin(state, frozenset()):
+            return self._array.reads.pinned  # A node may have died.
+        resync_sectors = None if self._growth_from_sectors else state.resync_sectors
+        return must_pin(replace(state, sync=None, resync_sectors=resync_sectors), frozenset())
 
     async def release_gates(self, devices: Iterable[DeviceId]) -> None:
         members = (self._array.table.members.get(device) for device in devices)
@@ -94,7 +119,9 @@ class Members:
         """Attach the members again whose bad block lists hide data, even during a sync. After an
         obstacle, the next probe asks again."""
         bad_blocks = self._array.bad_blocks
-        if not (bad_blocks.hiding_members and self._may_reattach and await self._syncs.give_way()):
+        if not (bad_blocks.hiding_members and self._may_reattach) or self._data_may_differ:
+            return
+        if not await self._syncs.give_way():
             return
         devices, bad_blocks.hiding_members = bad_blocks.hiding_members, frozenset()
         for device in sorted(devices):
