@@ -113,6 +113,7 @@ class KernelDriver:
         if not force:
             running.array.require_no_pending_failure()
         if running.syncs.current is not None:
+            running.array.bad_blocks.hiding_members = frozenset()  # No member is attached again.
             await self.stop_sync(array)
         clean = await running.stop(force=force)
         self._arrays.forget(running)

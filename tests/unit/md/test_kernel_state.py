@@ -219,6 +219,7 @@ def hiding():
     """The parts of a healthy array, one of whose members hides data."""
     parts = Mock()
     parts.md.rejects_writes = parts.table.has_path_outage = parts.reads.pinned = False
+    parts.table.configure_mock(has_closed_gate=False, pending_failure=lambda: "")
     parts.bad_blocks.hiding_members = frozenset({"first"})
     return parts
 
@@ -253,3 +254,11 @@ CHECK = ActiveSync(kind=SyncKind.CHECK, serial=1, position_sectors=0)
 async def test_reads_stay_pinned_while_the_data_may_differ(hiding, commits, is_safe):
     hiding.reads.pinned = True
     assert await is_uncovered(hiding, *commits) == is_safe
+
+
+@pytest.mark.parametrize("failure", [{"has_closed_gate": True}, {"pending_failure": lambda: "b"}])
+async def test_no_member_is_detached_while_another_is_failing(hiding, failure):
+    assert await is_uncovered(hiding, {})
+    hiding.bad_blocks.hiding_members = frozenset({"first"})
+    hiding.table.configure_mock(**failure)
+    assert not await is_uncovered(hiding, {})

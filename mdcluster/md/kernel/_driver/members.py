@@ -118,10 +118,11 @@ class Members:
     async def uncover_data(self) -> None:
         """Attach the members again whose bad block lists hide data, even during a sync. After an
         obstacle, the next probe asks again."""
-        bad_blocks = self._array.bad_blocks
+        table, bad_blocks = self._array.table, self._array.bad_blocks
         if not (bad_blocks.hiding_members and self._may_reattach) or self._data_may_differ:
             return
-        if not await self._syncs.give_way():
+        # A closed gate's member may be faulty in a commit that is queued behind this call.
+        if table.has_closed_gate or table.pending_failure() or not await self._syncs.give_way():
             return
         devices, bad_blocks.hiding_members = bad_blocks.hiding_members, frozenset()
         for device in sorted(devices):
