@@ -199,7 +199,8 @@ class ArrayWatcher:
         self._rewrites.committed(state)
         self._rewrite_probe.committed(state)
         self._rewrite_reports.committed = state
-        self._hidden_data.committed(state)
+        if not self._array.md.read_only:  # A spectator never probes, and would be polled for ever.
+            self._hidden_data.committed(state)
         if self._rewrites.is_due or self._hidden_data.is_watching:
             self.wake()
 
