@@ -222,6 +222,10 @@ def begin_check(oracle):
     oracle.ours.change(Verb.ACTION, action="check")
 
 
+def begin_trusted_repair(oracle):
+    oracle.ours.change(Verb.ACTION, action="repair", trust=str(oracle.ours.members[0]))
+
+
 def write_every_chunk(oracle):
     for n, offset in enumerate(range(16384, oracle.shape.array_bytes, CHUNK_BYTES)):
         host = "ab"[n // 2 % 2]
@@ -268,6 +272,25 @@ def assert_sync_ends_well(oracle):
 def test_a_sector_that_heals_is_readable_before_a_sync_ends(oracle, shape, begin):
     hide_during_sync(oracle, shape, begin)
     assert_sync_ends_well(oracle)
+
+
+@LEVELS
+def test_beside_a_distrusted_member_a_healed_sector_needs_a_restart(oracle, shape):
+    """To attach the trusted member again would send all reads to the distrusted one."""
+    hide_during_sync(oracle, shape, begin_trusted_repair)
+    ours = oracle.ours
+
+    def cures(host):
+        problems = ours._admin.status(host).problems
+        return [cure for wait in problems if wait.cause == "requests" for cure in wait.cures]
+
+    for host in ours.hosts:
+        ours.until(f"{host} has a cure", partial(cures, host))
+        assert read(oracle, host) is None
+    ours.restart()
+    ours.until("it runs", lambda: len(ours.detail().serving) == 2 and ours.detail().sync)
+    assert_sync_ends_well(oracle)
+    assert not any(map(cures, ours.hosts))
 
 
 @LEVELS

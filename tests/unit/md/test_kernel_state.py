@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
-from mdcluster.core.model.array import ActiveSync, MemberState, SyncKind
+from mdcluster.core.model.array import ActiveSync, MemberState, Mismatch, SyncKind
 from mdcluster.core.rules.sync.bad_sectors import ranges_to_retry
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel import _stale_marks
@@ -262,3 +262,33 @@ async def test_no_member_is_detached_while_another_is_failing(hiding, failure):
     hiding.bad_blocks.hiding_members = frozenset({"first"})
     hiding.table.configure_mock(**failure)
     assert not await is_uncovered(hiding, {})
+
+
+@pytest.mark.parametrize(
+    ("level", "disks", "is_pinned", "cleared"),
+    [(1, 3, False, [0, 1]), (1, 3, True, []), (1, 2, False, []), (10, 4, True, [])],
+)
+async def test_stale_entries_stay_if_reads_would_reach_a_distrusted_member(
+    hiding, level, disks, is_pinned, cleared
+):
+    state = array(level, disks)
+    if disks == 3:
+        state = replace(state, mismatches=(Mismatch(0, 8, ((0, 1), (2,))),))
+    else:
+        repair = replace(CHECK, kind=SyncKind.REPAIR, trusted=state.members[0].device)
+        state = replace(state, sync=repair)
+    attached = [Mock(device=member.device) for member in state.members]
+    hiding.reads.pinned, hiding.md.read_only = is_pinned, False
+    hiding.table.configure_mock(members={}, recovering_members=[], in_sync_members=attached)
+    hiding.bad_blocks.configure_mock(
+        repair_pending=False,
+        hiding_members=frozenset(),
+        members_with_stale_entries=lambda: attached,
+    )
+    calls = AsyncMock()
+    members = Members(hiding, calls, Mock(paused=False), Mock(current=None))
+    members.committed(state)
+    await members.add_gates(may_create=False)
+    assert [attached.index(call.args[0].args[0]) for call in calls.run.call_args_list] == cleared
+    hiding.bad_blocks.hiding_members = frozenset(member.device for member in attached)
+    assert members.keeps_data_hidden == (not cleared)

@@ -38,13 +38,32 @@ class Members:
         elif (state.resync_sectors or 0) < (self._growth_from_sectors or 0):
             self._growth_from_sectors = None
 
+    def _exposes_distrusted(self, device: DeviceId) -> bool:
+        """Return whether reads would reach a distrusted member while this one is attached again, or
+        once its bad blocks are gone. Reads cannot be suspended, and only a raid1 that balances
+        them keeps avoiding a member."""
+        state = self._committed or self._array.md.state
+        wrong = distrusted(Copies(state))
+        good = {member.device for member in state.in_sync} - wrong
+        keeps_avoiding = state.level == 1 and not self._array.reads.pinned
+        return bool(wrong) and not (keeps_avoiding and device in good and len(good) > 1)
+
+    @property
+    def keeps_data_hidden(self) -> bool:
+        """Whether md's bad blocks hide data, and must stay as long as a member is distrusted."""
+        hiding = self._array.bad_blocks.hiding_members
+        members = [m for m in self._array.table.in_sync_members if m.device in hiding]
+        with suppress(md.DriverError):  # A member is being removed.
+            return bool(members) and all(
+                self._exposes_distrusted(m.device) and m.dir.bad_blocks for m in members
+            )
+        return False
+
     @property
     def _data_may_differ(self) -> bool:
-        """Whether a mirror may have other data than the member that is read. Reads cannot be
-        suspended, and reach such a mirror while any member is attached again."""
+        """Whether a mirror may have other data than the pinned member. Reads reach such a mirror
+        while any member is attached again."""
         state = self._committed or self._array.md.state
-        if distrusted(Copies(state)):
-            return True
         if not must_pin(state, frozenset()):
             return self._array.reads.pinned  # A node may have died.
         resync_sectors = None if self._growth_from_sectors else state.resync_sectors
@@ -97,7 +116,8 @@ class Members:
         table, bad_blocks = self._array.table, self._array.bad_blocks
         due = table.ungated_members if may_create else []
         if not (self._array.md.read_only or bad_blocks.repair_pending):
-            due += [m for m in bad_blocks.members_with_stale_entries() if m not in due]
+            stale = (m for m in bad_blocks.members_with_stale_entries() if m not in due)
+            due += [m for m in stale if not self._exposes_distrusted(m.device)]
         attached = (m for m in table.members.values() if not m.failed and m not in due)
         for member in (*due, *(m for m in attached if m in bad_blocks.disabled_spares)):
             if self._syncs.current or table.recovering_members or not self._may_reattach:
@@ -121,11 +141,13 @@ class Members:
         table, bad_blocks = self._array.table, self._array.bad_blocks
         if not (bad_blocks.hiding_members and self._may_reattach) or self._data_may_differ:
             return
+        devices = sorted(x for x in bad_blocks.hiding_members if not self._exposes_distrusted(x))
         # A closed gate's member may be faulty in a commit that is queued behind this call.
-        if table.has_closed_gate or table.pending_failure() or not await self._syncs.give_way():
+        is_failing = table.has_closed_gate or table.pending_failure()
+        if not devices or is_failing or not await self._syncs.give_way():
             return
-        devices, bad_blocks.hiding_members = bad_blocks.hiding_members, frozenset()
-        for device in sorted(devices):
+        bad_blocks.hiding_members = frozenset()
+        for device in devices:
             try:
                 await self._calls.run(partial(self._uncover, device), REATTACH_DEADLINE_MS)
             except md.DriverError as error:

@@ -157,7 +157,9 @@ class RunningArray:
         counts, refusal = RequestCounts(*array_dir.request_counts, writes + reads, error), ""
         if not self.array.md.read_only and array_dir.state == "broken":
             refusal = _ARRAY_BROKEN_MESSAGE
-        elif not self.array.md.read_only and self.array.bad_blocks.hides_rewritten_sectors:
+        elif not self.array.md.read_only and (
+            self.array.bad_blocks.hides_rewritten_sectors or self.members.keeps_data_hidden
+        ):
             refusal = _STALE_BAD_BLOCKS_MESSAGE
         counters = {m.device: disk_counters(m.disk_number, 0) for m in members if not m.failed}
         return ActivitySample(counts, counters, refusal)
