@@ -88,6 +88,20 @@ def what_if(situation):
     return table.what_if(situation, forecast(situation), words(situation))
 
 
+@pytest.mark.parametrize(
+    ("providers", "reason"),
+    [
+        ((), "has no automatic fencing method"),
+        ((Provider.PROCESS,), "is fenced only when its daemon exits"),
+        ((Provider.AGENT,), "the fence agent could not reach a site"),
+    ],
+)
+def test_a_note_says_why_no_fencing_method_would_work(providers, reason):
+    facts = NodeFacts(fencing=tuple(FenceMethod(one, 0) for one in providers))
+    (note,) = what_if(two_sites(alpha=facts, beta=facts)).notes
+    assert reason in note.reason and "or a watchdog in [fence]" in note.ends
+
+
 def test_a_stop_has_a_note_with_its_cause_and_cure():
     data = what_if(without_west_disk())
     row = next(row for row in data.rows if row.label == "site east")

@@ -7,7 +7,7 @@ from typing import Final
 from mdcluster.control._forecast import any_of, first_few
 from mdcluster.core.model.cures import Hint, mdcadm, steps_to_raise_level
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.rules._forecast.facts import Flaw, Situation
+from mdcluster.core.rules._forecast.facts import Flaw, Provider, Situation
 from mdcluster.core.rules._forecast.outcomes import (
     Cause,
     Loss,
@@ -139,7 +139,8 @@ class Words:
 
     def _no_fence(self, cause: Cause, devices: list[DeviceId]) -> tuple[str, str]:
         if _is_lack_of_method(cause):
-            return "no configured fencing method would work", "you set up another in [fence]"
+            facts = self._situation.facts.get(writer := cause.nodes[0])
+            return _lack_of_method(writer, {x.provider for x in facts.fencing} if facts else set())
         where = f" on {first_few([*map(self.disk, devices)])}" if devices else ""
         detail = f": {cause.detail}" if cause.detail else ""
         reason = f"{cause.nodes[0]} could not fence {cause.nodes[-1]}{where}{detail}"
@@ -148,6 +149,20 @@ class Words:
 
 def _is_lack_of_method(cause: Cause) -> bool:
     return cause.obstacle is Obstacle.NO_FENCE and not (cause.detail or cause.devices)
+
+
+def _lack_of_method(writer: str, providers: set[Provider]) -> tuple[str, str]:
+    """Say why none of the next writer's methods outlives the loss."""
+    add_any = "you set up reservations, a fence agent or a watchdog in [fence]"
+    add_local = "you set up reservations or a watchdog in [fence]"
+    if not providers:
+        return f"{writer} has no automatic fencing method", add_any
+    if providers == {Provider.PROCESS}:
+        reason = "a cut-off node would keep running, and is fenced only when its daemon exits"
+        return reason, add_local
+    if providers <= {Provider.AGENT, Provider.PROCESS}:
+        return "the fence agent could not reach a site that is lost or cut off", add_local
+    return "no configured fencing method would work", "you set up another method in [fence]"
 
 
 def _explain(cause: Cause, array: str) -> tuple[str, str]:
@@ -159,8 +174,8 @@ def _explain(cause: Cause, array: str) -> tuple[str, str]:
         Obstacle.NO_QUORUM: ("no quorum would be left", "you add a witness or a voter elsewhere"),
         Obstacle.NO_WITNESS: (f"{nodes} would need the witness: {cause.detail}", fixed),
         Obstacle.NO_COPY: (
-            "no copy of some data would be left",
-            "that data has a mirror elsewhere",
+            "the last copy of some data would be lost",
+            "another disk, at another site if there are two, has a copy in sync",
         ),
         Obstacle.NO_FAILOVER: (
             "nothing would start the array on another node",
