@@ -76,5 +76,6 @@ class Goal:
         )
         wait = wait_of(info, drained)
         reason = wait.reason if wait else f"its failover is {summary(info)}"
+        reason = reason.replace("its failover", f"the failover of {info.name}", 1)
         hint = Hint("this ends when ", wait.ends) if wait else "see mdcadm --why"
-        return RequestError(Reason(code, f"{done}, but for {info.name}, {reason}", hint))
+        return RequestError(Reason(code, f"{done}, but {reason}", hint))

@@ -90,7 +90,8 @@ def waits(view: NodeView, array: ArrayId | None) -> Iterator[WaitInfo]:
         if wait := wait_of(info, drained):
             yield wait
     for node in () if array else drained:
-        text, ends = "drained: it takes no failover", Hint("you run ", mdcadm("--undrain", node))
+        undrain = mdcadm("--undrain", node)
+        text, ends = "it is drained, so no services move to it", Hint("you run ", undrain)
         yield WaitInfo(node, text, 0, WaitCause.MAINTENANCE.value, (), ends)
 
 
@@ -143,7 +144,9 @@ def _end_of_problem(info: FailoverInfo, drained: tuple[str, ...]) -> str:
     who = " or ".join(node for node in info.candidates if node not in (info.owner, *drained))
     taken = f"{who or 'a candidate'} can take it"
     if usable := [node for node in drained if node in (info.candidates or drained)]:
-        return Hint(taken, ", or you run ", mdcadm("--undrain", usable[0]))
+        node = usable[0]  # The services would start there at once, unless it is their owner.
+        when = "you cancel the drain" if node == info.owner else f"you have finished work on {node}"
+        return Hint(taken, f", or {when} and run ", mdcadm("--undrain", node))
     return f"{taken}; the writer keeps trying"
 
 

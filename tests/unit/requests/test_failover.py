@@ -17,6 +17,7 @@ from mdcluster.core.model._failover import Cause, FailoverConfig, Mode, Services
 from mdcluster.core.model.changes import MoveFailover
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.features import required_level
+from mdcluster.core.model.reasons import Code
 from mdcluster.core.rules import _failover_policy as policy
 from mdcluster.core.rules._failover import change_failover
 from mdcluster.core.timing import Timing
@@ -338,6 +339,17 @@ def test_other_users_refuse_a_move_or_drain_unless_it_is_forced(monkeypatch, sta
 def test_a_command_says_why_the_services_came_back(verb, node):
     with pytest.raises(RequestError, match="runs on n0 again: it is open"):
         Goal(verb, node, None).is_reached(*infos(view(owned(0, failed_move="it is open"))))
+
+
+@pytest.mark.parametrize(
+    ("drained", "condition"),
+    [(("n0",), "you cancel the drain"), (("n1", "n0"), "you have finished work on n1")],
+)
+def test_a_drain_that_cannot_finish_says_when_to_undrain(drained, condition):
+    (info,) = infos(view(owned(0, problem="no other candidate is ready")))
+    text = str(Goal(Verb.DRAIN, "n0", None).error(Code.FAILED, info, drained))
+    assert "n0 is marked as drained, but the failover of data is running on n0" in text
+    assert f"{condition} and run mdcadm --undrain {drained[0]}" in text
 
 
 def test_advice_names_only_the_candidates():
