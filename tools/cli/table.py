@@ -230,12 +230,12 @@ _FAILOVER_OPTIONS: Final = (
         "with --failover: a host reboots itself if it is fenced or cannot stop the services"),
     _failover_setting("no-reboot", "undo --reboot"),
     _own_action("failover-move", "move an array and its services to a node"),
-    _own_action("failover-suspend", "leave the services as they are, even if they fail"),
+    _own_action("failover-suspend", "leave a failover's services as they are, even if they fail"),
     _own_action("failover-resume", "resume a failover that is suspended, stopped or has given up"),
-    _own_action("failover-stop", "stop the services and deactivate their arrays"),
+    _own_action("failover-stop", "stop a failover's services and deactivate its arrays"),
     _own_action("failover-remove", "stop the services and undo --failover; the data stays"),
     _own_on_node("drain", "move services off NODE, and keep them off", "NODE"),
-    _own_on_node("undrain", "undo --drain; nothing moves back", "NODE"),
+    _own_on_node("undrain", "let services run on NODE again; none moves back by itself", "NODE"),
 )
 
 _SETUP_OPTIONS: Final = (
@@ -255,7 +255,8 @@ _SETUP_OPTIONS: Final = (
         default_mode=Mode.MISC),
     _own_modifier("short-timings", "with --setup: fence sooner, but tolerate shorter pauses",
         default_mode=Mode.MISC),
-    _own_modifier("yes", "carry out a set-up plan without asking", default_mode=Mode.MISC),
+    _own_modifier("yes", "carry out the plan without asking; its cures also need --fix",
+        default_mode=Mode.MISC),
 )
 
 _ARRAY_CHANGE_OPTIONS: Final = (

@@ -104,7 +104,7 @@ VERB_HELP: Final = {
         text="It covers each host, disk, site and link, and the witness. Equal rows and columns "
         "are folded. The times leave out the start of the services.",
         codes="0 if all arrays would survive; 1 if one would stop; 4 if that is unknown, as "
-        "without a writer or a daemon."),
+        "without a writer or a daemon, or for a wrong name."),
     "events": _report("--events [--kinds=KIND,...] [ARRAY...]",
         "--events --kinds=changed,health_changed", options="kinds",
         text="The events are this node's. Every node reports changed, but only one that notices "
@@ -223,8 +223,11 @@ VERB_HELP: Final = {
     "failover-stop": _change("--failover-stop ARRAY...", "--failover-stop data"),
     "failover-remove": _change("--failover-remove ARRAY...", "--failover-remove data"),
     "drain": _change("--drain NODE", "--drain alpha", options="force",
-        text="--force also stops services that no other node is expected to start.",
-        codes="1 also if a failover cannot leave NODE, which stays marked as drained."),
+        text="Run it before you stop or reboot a host, and --undrain afterwards. It moves only "
+        "failovers, so unmount the other arrays yourself. --force also stops services that no "
+        "other node is expected to start.",
+        codes="1 also if a failover cannot leave NODE. The node then stays drained, and the "
+        "services move as soon as they can."),
     "undrain": _change("--undrain NODE", "--undrain alpha"),
 
     "setup": _change("--setup [options] [USER@]HOST[,OPTION...]...",

@@ -85,12 +85,12 @@ complete -c mdcadm -l with-array -d 'with --failover - an array that moves with 
 complete -c mdcadm -l reboot -d 'with --failover - a host reboots itself if it is fenced or cannot stop the services'
 complete -c mdcadm -l no-reboot -d 'undo --reboot'
 complete -c mdcadm -l failover-move -d 'move an array and its services to a node'
-complete -c mdcadm -l failover-suspend -d 'leave the services as they are, even if they fail'
+complete -c mdcadm -l failover-suspend -d 'leave a failovers services as they are, even if they fail'
 complete -c mdcadm -l failover-resume -d 'resume a failover that is suspended, stopped or has given up'
-complete -c mdcadm -l failover-stop -d 'stop the services and deactivate their arrays'
+complete -c mdcadm -l failover-stop -d 'stop a failovers services and deactivate its arrays'
 complete -c mdcadm -l failover-remove -d 'stop the services and undo --failover; the data stays'
 complete -c mdcadm -l drain -d 'move services off NODE, and keep them off' -r
-complete -c mdcadm -l undrain -d 'undo --drain; nothing moves back' -r
+complete -c mdcadm -l undrain -d 'let services run on NODE again; none moves back by itself' -r
 complete -c mdcadm -l setup -d 'set up a new cluster on the listed hosts, over ssh'
 complete -c mdcadm -l add-node -d 'add HOST to this nodes cluster, over ssh' -r
 complete -c mdcadm -l remove-node -d 'remove NODE from the cluster, over ssh' -r
@@ -98,7 +98,7 @@ complete -c mdcadm -l witness -d 'with --setup - a blank quorum disk, or etcds U
 complete -c mdcadm -l sites -d 'with --setup - the disks at each site, as SITE=GLOB,...' -r
 complete -c mdcadm -l fence-agent -d 'with --setup - a fence agent, as NAME,KEY=VALUE...' -r
 complete -c mdcadm -l short-timings -d 'with --setup - fence sooner, but tolerate shorter pauses'
-complete -c mdcadm -l yes -d 'carry out a set-up plan without asking'
+complete -c mdcadm -l yes -d 'carry out the plan without asking; its cures also need --fix'
 complete -c mdcadm -l fail -d 'mark the listed devices faulty'
 complete -c mdcadm -l remove -d 'remove faulty or spare devices from an array'
 complete -c mdcadm -l add -d 'add devices to an array, as members or spares'
