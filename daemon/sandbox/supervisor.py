@@ -37,7 +37,7 @@ The sandbox is ready. In another terminal (qemu-io is in the package qemu-utils)
 To crash a node for {delay} s: kill -9 $(cat gamma/pid). Its log is gamma/log.
 To keep it down for longer, first touch gamma/down, and remove that file later.
 mdcadm talks to alpha; to use another node, add --socket=beta/control.sock.
-To rehearse a failover and other faults, follow docs/guide/EVENTS.md.
+To rehearse the loss of a host and other faults, follow docs/guide/EVENTS.md.
 Ctrl-C stops the sandbox. Arrays are kept for the next run, until you delete the directory."""
 
 TWO_SITE_INSTRUCTIONS: Final = """\
