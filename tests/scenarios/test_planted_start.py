@@ -7,6 +7,7 @@ import pytest
 from mdcluster.core.leader.commit._queues import Queues
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.local.departures import Departures
+from mdcluster.core.rules import arrays
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
@@ -43,3 +44,9 @@ def test_daemon_taken_for_caught_up_is_caught(has_caught_up, monkeypatch):
     monkeypatch.setattr(Commits, "has_caught_up", has_caught_up)
     with pytest.raises(ScenarioError, match="does not hold"):
         Runner(Path(__file__).with_name("shutdown-after-preparing.txt")).run()
+
+
+def test_rejoin_that_waits_for_a_blocked_resync_is_caught(monkeypatch):
+    monkeypatch.setattr(arrays, "_rejoin_awaits_resync", lambda state: bool(state.running))
+    with pytest.raises(ScenarioError, match="does not hold"):
+        Runner(Path(__file__).with_name("rejoin-while-read-only.txt")).run()

@@ -303,7 +303,7 @@ def _with_running_nodes(state: ArrayState, incarnations: Iterable[Incarnation]) 
 def _with_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayState | str:
     if not state.is_started_on(incarnation.node):
         return f"{state.name}: {incarnation.node} cannot join a stopped array"
-    if state.slot_of(incarnation) is not None and state.running:
+    if state.slot_of(incarnation) is not None and _rejoin_awaits_resync(state):
         return Reason(
             Code.BUSY,
             f"{state.name}: {incarnation.node} cannot rejoin until its previous bitmap has been "
@@ -330,6 +330,13 @@ def _with_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayStat
     return replace(
         state, slots=tuple(slots), running=(*state.running, incarnation), last_join_epoch=join_epoch
     )
+
+
+def _rejoin_awaits_resync(state: ArrayState) -> bool:
+    """A sync names the slots by their owners, so a slot gets no placeholder while one can run.
+    Half of the slots stay free, in case a node keeps leaving."""
+    has_room = 2 * len(unused_slot_indexes(state)) > _slots_max(state)
+    return bool(state.running) and not (state.sync_blocked and state.sync is None and has_room)
 
 
 def _slots_max(state: ArrayState) -> int:

@@ -581,6 +581,15 @@ def test_a_incarnation_that_ends_leaves_a_dirty_slot() -> None:
     assert "until its previous bitmap" in refusal(state, AddRunningNode(ARRAY, N2))
 
 
+def test_rejoins_of_a_read_only_array_use_at_most_half_of_the_slots() -> None:
+    state = replace(running_array(N1, N2), slot_count=8, readonly=True)
+    for _ in range(2):
+        state = apply_changes(state, EndIncarnation(ARRAY, N2), AddRunningNode(ARRAY, N2))
+    assert [slot.dirty for slot in state.slots] == [False, True, True, False]
+    state = apply_changes(state, EndIncarnation(ARRAY, N2))
+    assert "until its previous bitmap" in refusal(state, AddRunningNode(ARRAY, N2))
+
+
 def test_a_clean_departure_frees_the_slot() -> None:
     state = apply_changes(running_array(N1, N2), RemoveRunningNode(ARRAY, N2))
     assert state.running == (N1,) and without_join_epochs(state.slots) == (BitmapSlot(0, N1),)
