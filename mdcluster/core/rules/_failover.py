@@ -9,7 +9,7 @@ from mdcluster.core.model import changes
 from mdcluster.core.model._failover import FailoverConfig, Group, Mode, Ownership, Services
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.model.cures import Hint, mdcadm, run_first
+from mdcluster.core.model.cures import NODE, Hint, mdcadm, run_first
 from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.exclusive import not_exclusive_refusal
@@ -279,6 +279,9 @@ def command_refusal(
         case changes.SetReadonly(on=False) if not state.active and is_readonly(group, state.uuid):
             cure = mdcadm("--failover-stop", state.name).then("--failover-resume", state.name)
             return Reason(Code.CONFLICT, cause, Hint("to start it writable, run ", cure))
+        case changes.StartArray() if group.ownership is not None:
+            move = mdcadm("--failover-move", state.name, NODE)
+            return Reason(Code.CONFLICT, cause, Hint("to move it with its services, run ", move))
         case changes.StartArray() | changes.StopArray() | changes.AdoptArray() if is_managed:
             hint = Hint("to stop its services, run ", mdcadm("--failover-stop", state.name))
             return Reason(Code.CONFLICT, cause, hint)

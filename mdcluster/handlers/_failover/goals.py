@@ -74,8 +74,8 @@ class Goal:
             if self.verb is Verb.DRAIN
             else "the change is stored"
         )
-        wait = wait_of(info, drained)
-        reason = wait.reason if wait else f"its failover is {summary(info)}"
-        reason = reason.replace("its failover", f"the failover of {info.name}", 1)
+        subject = f"the failover of {info.name}"
+        wait = wait_of(info, drained, subject)
+        reason = wait.reason if wait else f"{subject} is {summary(info)}"
         hint = Hint("this ends when ", wait.ends) if wait else "see mdcadm --why"
         return RequestError(Reason(code, f"{done}, but {reason}", hint))

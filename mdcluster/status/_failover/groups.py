@@ -95,26 +95,28 @@ def waits(view: NodeView, array: ArrayId | None) -> Iterator[WaitInfo]:
         yield WaitInfo(node, text, 0, WaitCause.MAINTENANCE.value, (), ends)
 
 
-def wait_of(info: FailoverInfo, drained: tuple[str, ...]) -> WaitInfo | None:
-    text, resume = f"its failover is {state_text(info)}", mdcadm("--failover-resume", info.name)
+def wait_of(
+    info: FailoverInfo, drained: tuple[str, ...], subject: str = "its failover"
+) -> WaitInfo | None:
+    text, resume = f"{subject} is {state_text(info)}", mdcadm("--failover-resume", info.name)
     runs_normally = (info.state, info.mode) == (Stage.RUNNING, Mode.AUTOMATIC)
     ends: str
     if info.mode == Mode.FAILED:
         failures = dict.fromkeys(f"on {one.node}: {one.detail}" for one in info.failures)
-        text = f"its failover has given up after {failure_count(info)} failures: "
+        text = f"{subject} has given up after {failure_count(info)} failures: "
         text += "; ".join(failures)
         cause, ends = WaitCause.FAILOVER, Hint("you fix that, and run ", resume)
     elif info.problem:
         cause = WaitCause.MOVING if runs_normally and not info.has_fault else WaitCause.FAILOVER
         text, ends = f"{text}: {info.problem}", _end_of_problem(info, drained)
     elif is_outage(info):
-        cause, text, ends = WaitCause.FAILOVER, f"its failover is {summary(info)}", _next_step(info)
+        cause, text, ends = WaitCause.FAILOVER, f"{subject} is {summary(info)}", _next_step(info)
     elif info.mode == Mode.SUSPENDED or info.state == "stopped":
         cause, ends = WaitCause.MAINTENANCE, Hint("you run ", resume)
     elif runs_normally:
         return None
     else:
-        cause, text, ends = WaitCause.MOVING, f"its failover is {summary(info)}", _next_step(info)
+        cause, text, ends = WaitCause.MOVING, f"{subject} is {summary(info)}", _next_step(info)
     return WaitInfo(info.name, text, 0, cause.value, (), ends)
 
 

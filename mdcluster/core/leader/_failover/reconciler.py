@@ -344,7 +344,9 @@ class FailoverReconciler:
             return group
         if group.target:
             return _noting(replace(group, target=""), self._unfit(group).get(group.target, ""))
-        cause_text = "no other candidate is ready and reaches its disks"
+        obstacles = {name: f"{name} reaches no full copy" for name in nodes} | self._unfit(group)
+        obstacles.pop(owner, None)
+        cause_text = "; ".join(obstacles.values()) or "no other candidate is ready"
         return _noting(group, f"it cannot leave {owner}: {cause_text}")
 
     def _nodes_with_copy(
