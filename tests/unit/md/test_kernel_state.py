@@ -14,6 +14,7 @@ from mdcluster.md.kernel import _stale_marks
 from mdcluster.md.kernel._bad_sectors import failed_reads, read_back
 from mdcluster.md.kernel._driver.members import Members
 from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.parts import roles
 from mdcluster.md.kernel.parts.bad_blocks import BadBlocks
 from mdcluster.md.kernel.parts.userspace_copy import BadSectorError
 from mdcluster.md.kernel.sync import KernelSync
@@ -219,6 +220,7 @@ def hiding():
     """The parts of a healthy array, one of whose members hides data."""
     parts = Mock()
     parts.md.rejects_writes = parts.table.has_path_outage = parts.reads.pinned = False
+    parts.reads.configure_mock(uses_failfast=False, avoided_members=frozenset())
     parts.table.configure_mock(has_closed_gate=False, pending_failure=lambda: "")
     parts.bad_blocks.hiding_members = frozenset({"first"})
     return parts
@@ -292,3 +294,91 @@ async def test_stale_entries_stay_if_reads_would_reach_a_distrusted_member(
     assert [attached.index(call.args[0].args[0]) for call in calls.run.call_args_list] == cleared
     hiding.bad_blocks.hiding_members = frozenset(member.device for member in attached)
     assert members.keeps_data_hidden == (not cleared)
+
+
+OUTVOTED = replace(array(1, 3), mismatches=(Mismatch(0, 8, ((0, 2), (1,))),))
+DEVICES = [member.device for member in OUTVOTED.members]
+
+
+@pytest.mark.parametrize("reason", ["stale", "ungated"])
+@pytest.mark.parametrize(
+    ("reads", "is_safe"),
+    [
+        ({"avoided_members": frozenset(DEVICES[1:2])}, True),
+        ({"avoided_members": frozenset(DEVICES[1:])}, False),
+        ({"uses_failfast": True}, False),
+    ],
+)
+async def test_a_member_is_detached_only_if_md_prefers_another_good_one(
+    hiding, reason, reads, is_safe
+):
+    hiding.reads.configure_mock(**reads)
+    assert await is_first_reattached(hiding, OUTVOTED, reason) == is_safe
+
+
+@pytest.mark.parametrize("repair_sectors", [None, 0])
+async def test_stale_entries_outlast_a_crash_repair_and_are_reported(hiding, repair_sectors):
+    state, is_safe = replace(array(), repair_sectors=repair_sectors), repair_sectors is None
+    assert await is_first_reattached(hiding, state, "stale") == is_safe
+    hiding.md.state, hiding.bad_blocks.hiding_members = state, {state.members[0].device}
+    assert Members(hiding, Mock(), Mock(), Mock()).keeps_data_hidden != is_safe
+
+
+async def is_first_reattached(parts, state, reason):
+    first, calls = [Mock(device=state.members[0].device)], AsyncMock()
+    parts.md.read_only = False
+    parts.table.configure_mock(
+        members={}, recovering_members=[], in_sync_members=first, ungated_members=first
+    )
+    parts.bad_blocks.configure_mock(
+        repair_pending=False,
+        hiding_members=frozenset(),
+        members_with_stale_entries=lambda: first if reason == "stale" else [],
+    )
+    members = Members(parts, calls, Mock(paused=False), Mock(current=None))
+    members.committed(state)
+    await members.add_gates(may_create=reason == "ungated")
+    return calls.run.called
+
+
+@pytest.fixture
+def recovery(monkeypatch):
+    """The roles of an array with a member in sync and a recovering one, and those two members."""
+    monkeypatch.setattr(roles, "is_reachable", lambda _: True)
+    parts = roles.MemberRoles(*(MagicMock() for _ in range(9)))
+    good, target = (
+        MagicMock(device=name, io_path=name, committed_in_sync=name == "good", entry=Mock(role=1))
+        for name in ("good", "target")
+    )
+    parts.table.members, parts.md.read_only = {"good": good, "target": target}, False
+    parts.table.configure_mock(
+        recovering_members=[target],
+        remove=parts.table.members.pop,
+        is_last_in_sync_copy=lambda _: False,
+    )
+    return parts, good, target
+
+
+def test_no_member_is_detached_if_one_could_not_read_its_bitmap_slot(recovery):
+    parts, good, _ = recovery
+    parts.bitmap.slot.convert_format_on_member.side_effect = [None, DriverError("bad sector")]
+    with pytest.raises(DriverError):
+        parts.reattach(good)
+    assert len(parts.table.members) == 2
+
+
+def test_writes_wait_for_a_vanished_recovering_member_until_it_is_failed(recovery, monkeypatch):
+    parts, good, target = recovery
+    commits = iter([{"good", "target"}, {"good"}])
+
+    def add(_entry, path):
+        if path == "target":
+            raise DriverError("no such device")
+        parts.table.members[path] = Mock(dir=Mock(slot=1))
+
+    monkeypatch.setattr(parts, "add", add)
+    monkeypatch.setattr(
+        roles, "time", Mock(sleep=lambda _: setattr(parts, "in_use", next(commits)))
+    )
+    parts.reattach(good)
+    assert parts.in_use == {"good"} and target.device not in parts.table.members

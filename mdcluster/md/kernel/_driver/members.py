@@ -33,6 +33,7 @@ class Members:
 
     def committed(self, state: ArrayState) -> None:
         self._committed = state
+        self._array.roles.in_use = frozenset(member.device for member in state.writable)
         if state.old_size_sectors is not None:
             self._growth_from_sectors = state.resync_sectors
         elif (state.resync_sectors or 0) < (self._growth_from_sectors or 0):
@@ -41,21 +42,24 @@ class Members:
     def _exposes_distrusted(self, device: DeviceId) -> bool:
         """Return whether reads would reach a distrusted member while this one is attached again, or
         once its bad blocks are gone. Reads cannot be suspended, and only a raid1 that balances
-        them keeps avoiding a member."""
-        state = self._committed or self._array.md.state
+        them keeps avoiding a member. If it avoids all that are left, md reads the first."""
+        state, reads = self._committed or self._array.md.state, self._array.reads
         wrong = distrusted(Copies(state))
         good = {member.device for member in state.in_sync} - wrong
-        keeps_avoiding = state.level == 1 and not self._array.reads.pinned
-        return bool(wrong) and not (keeps_avoiding and device in good and len(good) > 1)
+        keeps_avoiding = state.level == 1 and not (reads.pinned or reads.uses_failfast)
+        return bool(wrong) and not (
+            keeps_avoiding and device in good and good - {device} - reads.avoided_members
+        )
 
     @property
     def keeps_data_hidden(self) -> bool:
-        """Whether md's bad blocks hide data, and must stay as long as a member is distrusted."""
+        """Whether md's bad blocks hide data, and must stay as long as the copies differ."""
         hiding = self._array.bad_blocks.hiding_members
         members = [m for m in self._array.table.in_sync_members if m.device in hiding]
         with suppress(md.DriverError):  # A member is being removed.
             return bool(members) and all(
-                self._exposes_distrusted(m.device) and m.dir.bad_blocks for m in members
+                (self._awaits_resync or self._exposes_distrusted(m.device)) and m.dir.bad_blocks
+                for m in members
             )
         return False
 
@@ -66,6 +70,12 @@ class Members:
         state = self._committed or self._array.md.state
         if not must_pin(state, frozenset()):
             return self._array.reads.pinned  # A node may have died.
+        return self._awaits_resync
+
+    @property
+    def _awaits_resync(self) -> bool:
+        """Whether the committed state lets the data differ. A check and new space do not count."""
+        state = self._committed or self._array.md.state
         resync_sectors = None if self._growth_from_sectors else state.resync_sectors
         return must_pin(replace(state, sync=None, resync_sectors=resync_sectors), frozenset())
 
@@ -115,9 +125,9 @@ class Members:
         await self.uncover_data()
         table, bad_blocks = self._array.table, self._array.bad_blocks
         due = table.ungated_members if may_create else []
-        if not (self._array.md.read_only or bad_blocks.repair_pending):
-            stale = (m for m in bad_blocks.members_with_stale_entries() if m not in due)
-            due += [m for m in stale if not self._exposes_distrusted(m.device)]
+        if not (self._array.md.read_only or bad_blocks.repair_pending or self._data_may_differ):
+            due += [m for m in bad_blocks.members_with_stale_entries() if m not in due]
+        due = [m for m in due if not self._exposes_distrusted(m.device)]
         attached = (m for m in table.members.values() if not m.failed and m not in due)
         for member in (*due, *(m for m in attached if m in bad_blocks.disabled_spares)):
             if self._syncs.current or table.recovering_members or not self._may_reattach:

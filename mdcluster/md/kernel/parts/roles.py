@@ -11,7 +11,7 @@ import stat
 import time
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from mdcluster.blockdev import is_error_gate
@@ -46,6 +46,8 @@ class MemberRoles:
     reads: ReadPolicy
     bitmap: Bitmap
     bad_blocks: BadBlocks
+    # The writable members of the newest commit, which may not have been applied yet.
+    in_use: frozenset[DeviceId] | None = field(default=None, init=False)
 
     def attach(self, entry: Member, path: str) -> AttachedMember:
         """Attach a disk. An in-sync member gets its role now, and others later by `give_role`."""
@@ -86,13 +88,18 @@ class MemberRoles:
     def reattach(self, member: AttachedMember) -> None:
         """Detach and attach a member, to give it an error gate or an empty bad block list. Writes
         are suspended meanwhile. If this daemon dies in between, the next daemon adds the member."""
-        disks = (m.disk for m in (member, *self.table.recovering_members))
-        if self.table.is_last_in_sync_copy(member) or not all(map(is_reachable, disks)):
+        affected = member, *self.table.recovering_members
+        if self.table.is_last_in_sync_copy(member) or not all(
+            is_reachable(m.disk) for m in affected
+        ):
             return
         with self.ranges.all_suspended():
             self.md.wait_until(
                 lambda: self.table.is_idle_and_healthy, "md did not finish its writes"
             )
+            if self.bitmap.slot is not None:
+                for one in affected:  # With a bad sector in its slot, a member could not return.
+                    self.bitmap.slot.convert_format_on_member(one.io_path)
             with self._recovering_members_detached(other_than=[member]):
                 self._put_back(member)
             log.info("array %s: %s was attached again", self.md.name, member.path)
@@ -115,14 +122,21 @@ class MemberRoles:
             yield
 
     def _put_back(self, member: AttachedMember) -> None:
-        """Attach a member anew, after detaching it if necessary. Writes must be suspended."""
+        """Attach a member anew, after detaching it if necessary. Writes must be suspended.
+
+        The member must miss no write, so this gives up only on a recovering member that a commit
+        has dropped. No other node reads that member by then.
+        """
         problem = ""
-        while not self._is_reattached(member):  # Never give up, or it would miss writes.
+        while not self._is_reattached(member):
             try:
                 self._take_out(member)
                 self._wait_until_closed(member.io_path)
                 self.add(member.entry, member.io_path)
             except DriverError as error:
+                is_dropped = self.in_use is not None and member.device not in self.in_use
+                if is_dropped and not member.committed_in_sync:
+                    return
                 if str(error) != problem:
                     problem = str(error)
                     log.error("array %s: writes stay suspended: %s", self.md.name, error)
