@@ -39,6 +39,8 @@ _DISK_TIMEOUT_S: Final = 5.0
 _DISK_METHOD: Final = "forecast_disk"
 _STRANDING: Final = (Obstacle.UNUSABLE_COPY, Obstacle.UNFIT)
 """With any other obstacle, the writer does not stop the services at all."""
+_REPAIRS: Final = (changes.AddMember, changes.ReAddMember)
+"""These bring back only the risks of a whole array, and no warning should deter from them."""
 
 
 class Lookout:
@@ -58,7 +60,11 @@ class Lookout:
                 found += await self._review_failover(change, force or is_resume)
             elif isinstance(change, changes.AddMember):
                 found += await self._review_new_disk(change, cluster)
-        others = [one for one in requests if not isinstance(one.change, changes.FailoverChange)]
+        others = [
+            one
+            for one in requests
+            if not isinstance(one.change, (changes.FailoverChange, *_REPAIRS))
+        ]
         return [*found, *await self._review_others(others)]
 
     async def review_reload(self) -> list[str]:
