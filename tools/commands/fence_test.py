@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import NamedTuple
 
 from mdcluster.config.fencing import AgentSettings
@@ -31,6 +32,8 @@ class PowerTestResult(NamedTuple):
 def run(command: Command, client: Client, output: Output) -> int:
     path = command.options.get("config", str(SETTINGS_FILE))
     agent = load_settings(path, required=command.has("config")).fence.agent
+    if agent is None and not Path(path).exists():
+        raise MdclusterError(f"{path} does not exist; name the settings file with --config")
     if agent is None:
         raise MdclusterError(f"{path} has no [fence.agent]; mdcadm --doctor tests the rest")
     fence = AgentFence(agent, 0, read_agent_metadata=True)

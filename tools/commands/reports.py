@@ -3,6 +3,8 @@
 Each command imports its own modules, because `--detail` must start quickly.
 """
 
+import os
+
 from mdcluster.control.arrays import ArrayDetail, MdstatData, SyncInfo, WaitResult
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.json_records import from_json
@@ -201,6 +203,8 @@ def check_timing(command: Command, output: Output) -> int:
         output.print_json({**report, "violations": broken, "longest_stall_ms": stall_ms})
     else:
         verdict = f"The timings are {'NOT safe' if broken else 'safe'}."
+        if not os.access(path, os.F_OK):
+            verdict += f" These are the defaults, because {path} does not exist."
         heading = "The rest is the proof, which you need only if you change the [timing] settings."
         for text in (verdict, describe_stall(stall_ms), *fencing, "", heading, "", *proof_lines):
             output.print("\n".join(wrap(text, terminal_width(output.out), "", "    ")) + "\n")

@@ -156,3 +156,10 @@ def test_a_daemon_that_is_not_examined(tmp_path, monkeypatch, refusal, fencing_c
     with FakeDaemon(path, canned_handler({"status": status, "checkup": [Reason(refusal, "no")]})):
         assert mdcadm.main(["--test-fencing", f"--socket={path}"]) == fencing_code
         assert mdcadm.main(["--doctor", f"--socket={path}"]) == doctor_code
+
+
+def test_the_fencing_test_says_that_it_lacks_the_settings(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(fence_test, "SETTINGS_FILE", tmp_path / "settings")
+    with FakeDaemon(path := tmp_path / "control.sock", canned_handler({})):
+        assert mdcadm.main(["--test-fencing", f"--socket={path}"]) == 1
+    assert "settings does not exist; name" in capsys.readouterr().err

@@ -557,7 +557,10 @@ def test_examine_needs_no_daemon(run: Run, tmp_path: Path) -> None:
     assert "No such file" in err
 
 
-def test_check_timing_prints_the_proof(run: Run, tmp_path: Path) -> None:
+def test_check_timing_prints_the_proof(run, tmp_path, monkeypatch):
+    monkeypatch.setattr("mdcluster.config.settings.SETTINGS_FILE", tmp_path / "toml")
+    assert run("--check-timing")[1].startswith("The timings are safe. These are the defaults,")
+    (tmp_path / "toml").touch()
     code, out, err = run("--check-timing")
     assert (code, err) == (0, "")
     assert out.startswith("The timings are safe.\nLongest write stall") and "holds" in out
