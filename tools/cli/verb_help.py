@@ -226,8 +226,8 @@ VERB_HELP: Final = {
         text="Run it before you stop or reboot a host, and --undrain afterwards. It moves only "
         "failovers, so unmount the other arrays yourself. --force also stops services that no "
         "other node is expected to start.",
-        codes="1 also if a failover cannot leave NODE. The node then stays drained, and the "
-        "services move as soon as they can."),
+        codes="1 if the drain is refused, which changes nothing, or if a failover must wait. In "
+        "that case NODE stays drained, and the services move as soon as they can."),
     "undrain": _change("--undrain NODE", "--undrain alpha"),
 
     "setup": _change("--setup [options] [USER@]HOST[,OPTION...]...",
