@@ -20,6 +20,16 @@ LIMIT_S: Final = TIMEOUT_S
 _TOKEN: Final = re.compile(r"\x1b\[(\??)([\d;]*)([A-Za-z])|([\r\n])|([^\x1b\r\n]+)")
 
 
+def _default_attributes():
+    """Ask a new terminal, since the program may have changed its own already."""
+    master, slave = os.openpty()
+    try:
+        return termios.tcgetattr(master)
+    finally:
+        os.close(master)
+        os.close(slave)
+
+
 class Terminal:
     """A program on a pseudo-terminal, killed on exit. `output` holds all of its output so far."""
 
@@ -39,7 +49,7 @@ class Terminal:
         if self.pid == 0:
             self._resize(0)
             os.execvpe(command[0], list(command), around)
-        self.initial_attributes = termios.tcgetattr(self._fd)
+        self.initial_attributes = _default_attributes()
 
     def __enter__(self) -> "Terminal":
         return self
