@@ -25,6 +25,14 @@ LEVELS = pytest.mark.parametrize("shape", [MIRROR, STRIPE], ids=["raid1", "raid1
 FIRST, SECOND = 8192, 1 << 20
 SMALL_WINDOWS = "[resync]\nwindow_min_kib = 256\nwindow_max_kib = 256\n"
 MD = "/sys/block/md_twin/md"
+# Members are detached only for a moment, so this must preempt the daemon, and stop it at once.
+FREEZE_DAEMON = f"""
+import os, signal, time
+os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(99))
+while sum(name.startswith("dev-") for name in os.listdir("{MD}")) > {{left}}:
+    time.sleep(0.002)
+os.kill({{pid}}, signal.SIGSTOP)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -308,8 +316,9 @@ def test_a_listed_sector_that_is_restored_is_readable_before_a_replacement_ends(
 def test_the_next_daemon_attaches_a_member_and_its_replacement_again(oracle, shape, detached):
     hide_during_sync(oracle, shape, begin_replacement)
     left = oracle.shape.disks + 1 - detached
-    oracle.nodes["b"].guest.run(f"until set {MD}/dev-*; [ $# -le {left} ]; do sleep 0.005; done")
+    host = oracle.nodes["b"]
+    host.guest.run(["python", "-Ic", FREEZE_DAEMON.format(left=left, pid=host.process.pid)])
     oracle.nodes.kill_daemon("b")
-    print(oracle.nodes["b"].guest.read_text("/proc/mdstat"))
+    print(host.guest.read_text("/proc/mdstat"))
     oracle.nodes.start("b")
     assert_sync_ends_well(oracle)
