@@ -9,6 +9,7 @@ import socket
 import subprocess
 import time
 from contextlib import ExitStack, suppress
+from functools import cache
 from hashlib import sha256
 from pathlib import Path
 
@@ -66,8 +67,8 @@ class Process(qemu.Process):
 def library_of(name):
     """Return the path of the library that is built from the C file `name` in this folder."""
     source = Path(__file__).with_name(name)
-    with locked_cache() as cache:
-        library = cache / f"{source.stem}-{sha256(source.read_bytes()).hexdigest()[:16]}.so"
+    with locked_cache() as folder:
+        library = folder / f"{source.stem}-{sha256(source.read_bytes()).hexdigest()[:16]}.so"
         if not library.exists():
             built = library.with_suffix(".new")
             subprocess.run(
@@ -77,8 +78,17 @@ def library_of(name):
     return library
 
 
+@cache
+def _without_randomization():
+    """The kernel lays out its memory around its heap, so a random heap makes every boot differ."""
+    prefix = "setarch", "--addr-no-randomize"
+    probe = subprocess.run([*prefix, "true"], capture_output=True, check=False)
+    return prefix if probe.returncode == 0 else ()  # Containers may forbid this.
+
+
 def _command(machine, lines, card):
     return [
+        *_without_randomization(),
         *("env", f"UML_PRELOAD={library_of('uml_xstate.c')}"),
         *(*machine.launcher, *NO_REBOOT, str(machine.kernel), f"mem={machine.memory_mib}M"),
         *(f"initrd={machine.initramfs}", f"uml_dir={machine.folder}"),
