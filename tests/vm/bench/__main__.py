@@ -118,7 +118,7 @@ def _measure_all(options: argparse.Namespace, failures: Failures) -> SavedRun:
     try:
         with _time_limit(options.limit_min * 60):
             for name in selected_families(options.figure):
-                rounds[name] = _family(name, run, options.rounds, failures)
+                _family(name, run, options.rounds, rounds.setdefault(name, []), failures)
     except TimeLimitError as error:
         failures.append(str(error))
     facts["took"] = f"{time.monotonic() - began_s:.0f} s"
@@ -138,9 +138,10 @@ def selected_comparisons(begins: Sequence[str]) -> list[str]:
     return [name for name in compare.FIGURES if whole or name.startswith(tuple(begins))]
 
 
-def _family(name: str, run: RunOptions, wanted: int, failures: Failures) -> list[Round]:
-    """Return a family's rounds. After an error, add to `failures` and return the rounds so far."""
-    found: list[Round] = []
+def _family(
+    name: str, run: RunOptions, wanted: int, found: list[Round], failures: Failures
+) -> None:
+    """Add each round to `found` at once, so that an error or the time limit does not lose it."""
     source = FAMILIES[name].measure(run)
     _progress(f"{name}: guests boot")
     try:
@@ -155,7 +156,6 @@ def _family(name: str, run: RunOptions, wanted: int, failures: Failures) -> list
         failures.append(f"{name}: round {len(found) + 1}: {type(error).__name__}: {error}")
     finally:
         source.close()  # type: ignore[attr-defined]  # Closing the generator closes its lab.
-    return found
 
 
 @contextmanager
