@@ -64,7 +64,7 @@ AREAS = {
         "test_boot.py::test_recipe[6.12]",
     ),
     "upgrade": Area(
-        "upgrade",
+        "upgrade upgrade_failover",
         "test_upgrade.py::test_rolling_upgrade_under_a_mounted_array[6.12-a8d0b702]",
     ),
     "neighbours": Area(
