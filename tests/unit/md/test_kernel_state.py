@@ -341,6 +341,9 @@ async def is_first_reattached(parts, state, reason):
     return calls.run.called
 
 
+DISKS = "good", "target"
+
+
 @pytest.fixture
 def recovery(monkeypatch):
     """The roles of an array with a member in sync and a recovering one, and those two members."""
@@ -348,7 +351,7 @@ def recovery(monkeypatch):
     parts = roles.MemberRoles(*(MagicMock() for _ in range(9)))
     good, target = (
         MagicMock(device=name, io_path=name, committed_in_sync=name == "good", entry=Mock(role=1))
-        for name in ("good", "target")
+        for name in DISKS
     )
     parts.table.members, parts.md.read_only = {"good": good, "target": target}, False
     parts.table.configure_mock(
@@ -369,7 +372,10 @@ def test_no_member_is_detached_if_one_could_not_read_its_bitmap_slot(recovery):
 
 def test_writes_wait_for_a_vanished_recovering_member_until_it_is_failed(recovery, monkeypatch):
     parts, good, target = recovery
-    commits = iter([{"good", "target"}, {"good"}])
+    members = Members(Mock(roles=parts), Mock(), Mock(), Mock())
+    state = array()
+    entries = [replace(x, device=name) for x, name in zip(state.members, DISKS, strict=True)]
+    commits = iter([replace(state, members=tuple(entries[:count])) for count in (2, 1)])
 
     def add(_entry, path):
         if path == "target":
@@ -377,8 +383,6 @@ def test_writes_wait_for_a_vanished_recovering_member_until_it_is_failed(recover
         parts.table.members[path] = Mock(dir=Mock(slot=1))
 
     monkeypatch.setattr(parts, "add", add)
-    monkeypatch.setattr(
-        roles, "time", Mock(sleep=lambda _: setattr(parts, "in_use", next(commits)))
-    )
+    monkeypatch.setattr(roles, "time", Mock(sleep=lambda _: members.committed(next(commits))))
     parts.reattach(good)
     assert parts.in_use == {"good"} and target.device not in parts.table.members
