@@ -40,7 +40,7 @@ _DISK_METHOD: Final = "forecast_disk"
 _STRANDING: Final = (Obstacle.UNUSABLE_COPY, Obstacle.UNFIT)
 """With any other obstacle, the writer does not stop the services at all."""
 _REPAIRS: Final = (changes.AddMember, changes.ReAddMember)
-"""These bring back only the risks of a whole array, and no warning should deter from them."""
+"""A warning would discourage a repair, although its only risks are those of any whole array."""
 
 
 class Lookout:
