@@ -312,6 +312,7 @@ def test_violation_returns_only_without_its_fix(name):
         200070241,  # after a daemon's restart, a write fails just before `ResumeWrites` runs
         200087061,  # md applies a failure while a shutdown tries to stop an array that is in use
         200105291,  # a range is suspended between a failure's commit and its unblocking
+        200810359,  # a resume is committed after two pauses, but answered before them
         551202547,  # a later writer recovers an array's creation while a node shuts down
     ],
 )

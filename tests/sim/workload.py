@@ -107,8 +107,8 @@ class Workload:
             set()
         )  # read-only arrays, to which no host may issue a write
         self.were_committed: set[str] = set()
-        # By array: the proposals that were superseded when the array last became writable.
-        self.superseded_proposals: dict[ArrayId, set[str]] = {}
+        # By array and mode: the proposals that were superseded when that mode last ended.
+        self.superseded_proposals: dict[tuple[ArrayId, Callable], set[str]] = {}
         self.paused: set[ArrayId] = set()  # paused arrays, in which no sync may copy
         self.undone_releases: dict[
             ArrayId, CommitVersion
@@ -241,10 +241,10 @@ class Workload:
             self.world.event_counts["wishes_refused"] += 1
 
     def committed(self, entry: Entry, before: Entry | None) -> None:
-        """Check and count a committed command, and note when an array stops being read-only."""
+        """Check and count a committed command, and note when a read-only mode or a pause ends."""
         state, load = entry.state, self.world.event_counts
         if isinstance(state, ArrayState) and state.exclusive and not reported_state(state).active:
-            self._note_writable(state.uuid, self.commands)
+            self._note_end(state.uuid, _ends_readonly, self.commands)
         request = self.commands.get(entry.recent_proposals[-1]) if entry.recent_proposals else None
         if request is None or (
             before is not None and before.recent_proposals == entry.recent_proposals
@@ -256,10 +256,9 @@ class Workload:
             and len(request.daemons) == 1
         ):
             self.world.check.fail(f"(3) {request.proposal} was refused, and is now committed")
-        if _ends_readonly(
-            request.change
-        ):  # the order of commits decides, not that of requests or answers
-            self._note_writable(request.change.array, self.were_committed)
+        for ends in _ends_readonly, _ends_pause:
+            if ends(request.change):  # The order of commits decides, not of requests or answers.
+                self._note_end(request.change.array, ends, self.were_committed)
         self.were_committed.add(request.proposal)
         verb = type(request.change).__name__
         load[f"did {verb}"] += 1
@@ -275,15 +274,15 @@ class Workload:
             for feature in filter(beside.get, beside):
                 load[f"did {verb}, {feature}"] += 1
 
-    def _note_writable(self, uuid, overtaken):
-        self.readonly_arrays.discard(uuid)
-        self.superseded_proposals.setdefault(uuid, set()).update(overtaken)
+    def _note_end(self, uuid, ends, overtaken):
+        (self.readonly_arrays if ends is _ends_readonly else self.paused).discard(uuid)
+        self.superseded_proposals.setdefault((uuid, ends), set()).update(overtaken)
 
     def _is_in_force(self, request: Command, ends: Callable[[Change], bool]) -> bool:
         """Whether `request` turned its mode on, and no later or pending command `ends` it."""
         assert isinstance(request.change, SetReadonly | SetPaused)
         array, after = request.change.array, False
-        if ends is _ends_readonly and request.proposal in self.superseded_proposals.get(array, ()):
+        if request.proposal in self.superseded_proposals.get((array, ends), ()):
             return False
         for other in self.commands.values():
             opposite = ends(other.change) and getattr(other.change, "array", "") == array
