@@ -33,6 +33,7 @@ class Members:
 
     def committed(self, state: ArrayState) -> None:
         self._committed = state
+        self._array.roles.dropped_everywhere = frozenset()
         self._array.roles.in_use = frozenset(member.device for member in state.writable)
         if state.old_size_sectors is not None:
             self._growth_from_sectors = state.resync_sectors
@@ -104,6 +105,7 @@ class Members:
 
     async def hasten(self, failed: frozenset[DeviceId], *, free: bool) -> None:
         if free:
+            self._array.roles.dropped_everywhere = failed
             self._array.blocked_writes.allow_unblock_for(failed)
         hasten = partial(self._array.failures.stop_waiting_for_io, failed, applied_everywhere=free)
         lane = self._calls.lane("hasten")

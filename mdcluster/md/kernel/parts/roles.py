@@ -48,6 +48,8 @@ class MemberRoles:
     bad_blocks: BadBlocks
     # The writable members of the newest commit, which may not have been applied yet.
     in_use: frozenset[DeviceId] | None = field(default=None, init=False)
+    # The members that this commit lacks, and that no other node uses any more.
+    dropped_everywhere: frozenset[DeviceId] = field(default=frozenset(), init=False)
 
     def attach(self, entry: Member, path: str) -> AttachedMember:
         """Attach a disk. An in-sync member gets its role now, and others later by `give_role`."""
@@ -124,8 +126,8 @@ class MemberRoles:
     def _put_back(self, member: AttachedMember) -> None:
         """Attach a member anew, after detaching it if necessary. Writes must be suspended.
 
-        The member must miss no write, so this gives up only on a recovering member that a commit
-        has dropped. No other node reads that member by then.
+        A member that is in use must miss no write. This therefore gives up only on a member that a
+        commit has dropped, and that no other node reads.
         """
         problem = ""
         while not self._is_reattached(member):
@@ -135,7 +137,8 @@ class MemberRoles:
                 self.add(member.entry, member.io_path)
             except DriverError as error:
                 is_dropped = self.in_use is not None and member.device not in self.in_use
-                if is_dropped and not member.committed_in_sync:
+                is_read = member.committed_in_sync and member.device not in self.dropped_everywhere
+                if is_dropped and not is_read:
                     return
                 if str(error) != problem:
                     problem = str(error)
