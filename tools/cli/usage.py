@@ -10,7 +10,7 @@ from mdcluster.tools.output import PROGRAM_NAME
 
 _OVERVIEW: Final = """\
 mdcadm manages md arrays that the hosts of a cluster share. It takes mdadm's
-options. Run it on any node, and a change takes effect on all of them.
+options. Run it on any node; a change to an array takes effect on all of them.
 
 Common commands (ARRAY is /dev/md/NAME):
 {common}
