@@ -56,6 +56,7 @@ def assert_locked_out(lab: Lab, name: str) -> None:
     assert not lab[name].run(read, timeout_s=10, check=False).ok
 
 
+@pytest.mark.kernel_logs("soft lockup")  # The test freezes a guest for 20 s or more.
 def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> None:
     proof = Proof(cluster.lab, cluster, random.Random(SEED))
     for disk in MEMBERS:
