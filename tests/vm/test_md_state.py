@@ -234,6 +234,16 @@ def begin_trusted_repair(oracle):
     oracle.ours.change(Verb.ACTION, action="repair", trust=str(oracle.ours.members[0]))
 
 
+def begin_repair(oracle):
+    oracle.ours.change(Verb.ACTION, action="repair")
+
+
+def begin_resync(oracle):
+    oracle.ours.create(oracle.shape, assume_clean=False)
+    for offset, data in oracle.expected.items():
+        assert oracle.ours.request("direct", "write", offset, data) == ""
+
+
 def write_every_chunk(oracle):
     for n, offset in enumerate(range(16384, oracle.shape.array_bytes, CHUNK_BYTES)):
         host = "ab"[n // 2 % 2]
@@ -275,7 +285,8 @@ def assert_sync_ends_well(oracle):
 
 @LEVELS
 @pytest.mark.parametrize(
-    "begin", [begin_replacement, begin_recovery, begin_re_add, begin_growth, begin_check]
+    "begin",
+    [begin_replacement, begin_recovery, begin_re_add, begin_growth, begin_check, begin_repair],
 )
 def test_a_sector_that_heals_is_readable_before_a_sync_ends(oracle, shape, begin):
     hide_during_sync(oracle, shape, begin)
@@ -283,9 +294,10 @@ def test_a_sector_that_heals_is_readable_before_a_sync_ends(oracle, shape, begin
 
 
 @LEVELS
-def test_beside_a_distrusted_member_a_healed_sector_needs_a_restart(oracle, shape):
-    """To attach the trusted member again would send all reads to the distrusted one."""
-    hide_during_sync(oracle, shape, begin_trusted_repair)
+@pytest.mark.parametrize("begin", [begin_trusted_repair, begin_resync])
+def test_while_the_copies_may_differ_a_healed_sector_needs_a_restart(oracle, shape, begin):
+    """To attach the right member again would send all reads to its mirror."""
+    hide_during_sync(oracle, shape, begin)
     ours = oracle.ours
 
     def cures(host):
@@ -322,3 +334,24 @@ def test_the_next_daemon_attaches_a_member_and_its_replacement_again(oracle, sha
     print(host.guest.read_text("/proc/mdstat"))
     oracle.nodes.start("b")
     assert_sync_ends_well(oracle)
+
+
+@LEVELS
+def test_writes_continue_once_a_member_that_vanished_while_detached_is_failed(oracle, shape):
+    hide_during_sync(oracle, shape, begin_check)
+    ours, host = oracle.ours, oracle.nodes["b"]
+    freeze = FREEZE_DAEMON.format(left=oracle.shape.disks - 1, pid=host.process.pid)
+    host.guest.run(["python", "-Ic", freeze])
+    slots = host.guest.run(f"cat {MD}/dev-*/slot").out.split()
+    (role,) = (role for role in range(oracle.shape.disks) if str(role) not in slots)
+    with oracle._path_lost("b", role):
+        host.guest.run(["kill", "-CONT", str(host.process.pid)])
+        ours.until("b waits for it", lambda: "writes stay suspended" in oracle.nodes.logs())
+        ours.fail(role)
+        assert ours.request("direct", "write", SECOND, oracle._new_data(SECOND, "b"), "b") == ""
+    ours.change(Verb.SYNC_SPEED, speed_max_kib=0)
+    ours.re_add(role)
+    ours.wait()
+    assert_readable_everywhere(oracle, oracle.expected[FIRST])
+    for offset, role, at in oracle.copies():
+        assert ours.peek(role, at) == oracle.expected[offset], (offset, role)

@@ -210,7 +210,7 @@ class ClusterArray(Twin):
     def in_sync(self):
         return sum(m.state is MemberStateName.IN_SYNC for m in self.detail().members)
 
-    def create(self, shape):
+    def create(self, shape, *, assume_clean=True):
         if self.members:
             self.change(Verb.STOP)
             self._blank(self.images)
@@ -226,7 +226,7 @@ class ClusterArray(Twin):
             size_sectors=SIZES_BYTES[0] // 512,
             data_offset_sectors=DATA_OFFSET_BYTES // 512,
             exclusive=shape.exclusive,
-            assume_clean=True,
+            assume_clean=assume_clean,
             run=True,
             **({"bitmap_chunk_sectors": 128} if shape.bitmap else {"bitmap": "none"}),
         )
