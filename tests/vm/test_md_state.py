@@ -337,7 +337,8 @@ def test_the_next_daemon_attaches_a_member_and_its_replacement_again(oracle, sha
 
 
 @LEVELS
-def test_writes_continue_once_a_member_that_vanished_while_detached_is_failed(oracle, shape):
+@pytest.mark.parametrize("restart", [False, True], ids=["same_daemon", "next_daemon"])
+def test_writes_continue_once_a_member_that_vanished_while_detached_fails(oracle, shape, restart):
     hide_during_sync(oracle, shape, begin_check)
     ours, host = oracle.ours, oracle.nodes["b"]
     freeze = FREEZE_DAEMON.format(left=oracle.shape.disks - 1, pid=host.process.pid)
@@ -345,8 +346,12 @@ def test_writes_continue_once_a_member_that_vanished_while_detached_is_failed(or
     slots = host.guest.run(f"cat {MD}/dev-*/slot").out.split()
     (role,) = (role for role in range(oracle.shape.disks) if str(role) not in slots)
     with oracle._path_lost("b", role):
-        host.guest.run(["kill", "-CONT", str(host.process.pid)])
-        ours.until("b waits for it", lambda: "writes stay suspended" in oracle.nodes.logs())
+        if restart:
+            oracle.nodes.kill_daemon("b")
+            oracle.nodes.start("b")
+        else:
+            host.guest.run(["kill", "-CONT", str(host.process.pid)])
+            ours.until("b waits for it", lambda: "writes stay suspended" in oracle.nodes.logs())
         ours.fail(role)
         assert ours.request("direct", "write", SECOND, oracle._new_data(SECOND, "b"), "b") == ""
     ours.change(Verb.SYNC_SPEED, speed_max_kib=0)

@@ -359,6 +359,7 @@ class KernelArray:
             if member.gate:
                 member.gate.fail_io_for_good()
         self.ranges.suspend_all_requested, self.ranges.requested_sectors = False, (0, 0)
+        self.table.left_detached, self.table.inherited_suspension = frozenset(), False
         self.admission.activate()
         self.ranges.suspend()
         return True
@@ -475,6 +476,7 @@ class KernelArray:
         self.takeover.full_sync = notes.full_sync
         self.md.rejects_writes = not self.md.read_only and self.md.dir.state == "readonly"
         self.ranges.requested_sectors = (0, self.md.geometry.array_sectors)
+        self.table.inherited_suspension = self.ranges.is_request_applied
         self.quiesced = False
         if read_attribute(self.md.dir.path, "last_sync_action") not in ("", "none", "idle"):
             self.reads.note_md_sync()

@@ -775,6 +775,35 @@ def test_a_daemon_takes_over_an_array_whose_failed_disk_was_pulled(
     assert [status.faulty for status in found.table.member_statuses()] == [False, True]
 
 
+async def test_writes_wait_for_activation_if_a_daemon_died_with_a_member_detached(md, tmp_path):
+    """A sync's range comes earlier, while another node may still read the missing member."""
+    shutil.rmtree(md.path / "dev-1")
+    md.set_attribute("dev-0/slot", "0")
+    md.set_attribute("suspend_hi", str(SIZE_SECTORS))
+    found = inherited_array(md, tmp_path)
+    running = RunningArray(found, Threads(TIMEOUT_S * 1000, TIMEOUT_S * 1000))
+    await running.holds.hold(0, 8)
+    assert found.md.dir.suspended_sectors == (0, SIZE_SECTORS)
+    await running.members.activate()
+    await running.holds.hold(0, 8)
+    assert found.md.dir.suspended_sectors == (0, 8)
+
+
+def test_writes_wait_until_a_member_that_could_not_return_is_unblocked(md, tmp_path, monkeypatch):
+    found = md.kernel_array(tmp_path)
+    gone = found.table.members[device(1)]
+    found.roles.in_use = frozenset({device(0)})
+    monkeypatch.setattr(found.roles, "_take_out", lambda one: found.table.remove(one.device))
+    monkeypatch.setattr(found.roles, "add", MagicMock(side_effect=DriverError("no such device")))
+    with found.ranges.all_suspended():
+        found.roles._put_back(gone)
+    assert found.md.dir.suspended_sectors == (0, SIZE_SECTORS)
+    assert found.table.was_degraded
+    found.failures.unblock(gone.device)
+    found.ranges.suspend()
+    assert found.md.dir.suspended_sectors == (0, 0)
+
+
 def test_a_takeover_suspends_writes_before_it_stops_the_sync(md: FakeMd, tmp_path: Path) -> None:
     """After a sync ends, md blocks writes until the commit is applied. Writes must be suspended
     before that, or from Linux 6.7 on md would wait for them before it applies the change."""

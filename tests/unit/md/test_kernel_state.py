@@ -386,18 +386,3 @@ def test_writes_wait_for_a_vanished_recovering_member_until_it_is_failed(recover
     monkeypatch.setattr(roles, "time", Mock(sleep=lambda _: members.committed(next(commits))))
     parts.reattach(good)
     assert parts.in_use == {"good"} and target.device not in parts.table.members
-
-
-async def test_writes_wait_for_a_vanished_member_until_no_node_reads_it(recovery, monkeypatch):
-    parts, good, _ = recovery
-    parts.table.recovering_members = []
-    members = Members(Mock(roles=parts), MagicMock(), Mock(), Mock())
-    members.committed(replace(array(), members=()))
-    monkeypatch.setattr(parts, "add", Mock(side_effect=DriverError("no such device")))
-    monkeypatch.setattr(roles, "time", Mock(sleep=Mock(side_effect=TimeoutError)))
-    await members.hasten(frozenset({"good"}), free=False)
-    with pytest.raises(TimeoutError):
-        parts.reattach(good)
-    await members.hasten(frozenset({"good"}), free=True)
-    parts.reattach(good)
-    assert good.device not in parts.table.members

@@ -33,7 +33,6 @@ class Members:
 
     def committed(self, state: ArrayState) -> None:
         self._committed = state
-        self._array.roles.dropped_everywhere = frozenset()
         self._array.roles.in_use = frozenset(member.device for member in state.writable)
         if state.old_size_sectors is not None:
             self._growth_from_sectors = state.resync_sectors
@@ -105,7 +104,6 @@ class Members:
 
     async def hasten(self, failed: frozenset[DeviceId], *, free: bool) -> None:
         if free:
-            self._array.roles.dropped_everywhere = failed
             self._array.blocked_writes.allow_unblock_for(failed)
         hasten = partial(self._array.failures.stop_waiting_for_io, failed, applied_everywhere=free)
         lane = self._calls.lane("hasten")
@@ -117,6 +115,7 @@ class Members:
 
     async def activate(self) -> None:
         """Unblock writes. First start any suspension that a member failure has delayed."""
+        self._array.table.inherited_suspension = False
         self._holds.suspend_in_background()
         await self._calls.run(self._array.admission.activate)
         for member in self._array.roles.replaced_members():

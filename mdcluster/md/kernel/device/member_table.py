@@ -36,6 +36,11 @@ class MemberTable:
     was_degraded: bool = False  # If True, md's next sync also copies chunks written while degraded.
     on_members_changed: Callable[[], None] = lambda: None
     on_member_failing: Callable[[], None] = lambda: None
+    # md cannot block writes for a detached member, so they stay suspended while a node may read it.
+    # These members could not be attached again, and have not been unblocked yet.
+    left_detached: frozenset[DeviceId] = field(default=frozenset(), init=False)
+    # The previous daemon had suspended all writes, perhaps for that reason. `activate` ends this.
+    inherited_suspension: bool = field(default=False, init=False)
 
     @property
     def name(self) -> str:
@@ -161,6 +166,7 @@ class MemberTable:
             member.gate.is_last_copy = partial(self._is_last_copy_in_md, member)
             member.gate.on_member_failing = lambda: self.on_member_failing()  # noqa: PLW0108 - late binding
         self.members = {**self.members, member.device: member}
+        self.left_detached -= {member.device}
 
     def _mirrors(self, member: AttachedMember) -> list[list[Disk]]:
         good = [m for m in self.in_sync_members if m is not member]

@@ -216,6 +216,7 @@ class MemberFailures:
         """Clear md's `blocked` flag of a member. Writes that the only copy rejected now fail. md's
         record of write errors is cleared first, even for a faulty member, or a raid10 would wait in
         each later write to those blocks (raid10.c, wait_blocked_dev)."""
+        self.table.left_detached -= {device}
         member = self.table.members.get(device)
         if member is None:
             return

@@ -48,8 +48,6 @@ class MemberRoles:
     bad_blocks: BadBlocks
     # The writable members of the newest commit, which may not have been applied yet.
     in_use: frozenset[DeviceId] | None = field(default=None, init=False)
-    # The members that this commit lacks, and that no other node uses any more.
-    dropped_everywhere: frozenset[DeviceId] = field(default=frozenset(), init=False)
 
     def attach(self, entry: Member, path: str) -> AttachedMember:
         """Attach a disk. An in-sync member gets its role now, and others later by `give_role`."""
@@ -104,7 +102,8 @@ class MemberRoles:
                     self.bitmap.slot.convert_format_on_member(one.io_path)
             with self._recovering_members_detached(other_than=[member]):
                 self._put_back(member)
-            log.info("array %s: %s was attached again", self.md.name, member.path)
+            if member.device not in self.table.left_detached:
+                log.info("array %s: %s was attached again", self.md.name, member.path)
             self.admission.end_write_pending_while_suspended()
 
     @contextmanager
@@ -126,8 +125,8 @@ class MemberRoles:
     def _put_back(self, member: AttachedMember) -> None:
         """Attach a member anew, after detaching it if necessary. Writes must be suspended.
 
-        A member that is in use must miss no write. This therefore gives up only on a member that a
-        commit has dropped, and that no other node reads.
+        The member must miss no write, so this gives up only once a commit has dropped it. Writes
+        then stay suspended until `unblock`, when every node has applied that commit.
         """
         problem = ""
         while not self._is_reattached(member):
@@ -136,9 +135,10 @@ class MemberRoles:
                 self._wait_until_closed(member.io_path)
                 self.add(member.entry, member.io_path)
             except DriverError as error:
-                is_dropped = self.in_use is not None and member.device not in self.in_use
-                is_read = member.committed_in_sync and member.device not in self.dropped_everywhere
-                if is_dropped and not is_read:
+                if self.in_use is not None and member.device not in self.in_use:
+                    self.table.left_detached |= {member.device}
+                    self.table.was_degraded = True
+                    self.reads.set_read_error_policy()
                     return
                 if str(error) != problem:
                     problem = str(error)

@@ -89,7 +89,8 @@ class SuspendedRanges:
 
     def _target_range(self) -> tuple[int, int]:
         end, held = self.md.geometry.array_sectors, self._held_ranges
-        if self.suspend_all_requested or self.lacks_bitmap:
+        may_lack_member = self.table.left_detached or self.table.inherited_suspension
+        if self.suspend_all_requested or self.lacks_bitmap or may_lack_member:
             return 0, end
         spans = [(lo, hi) for lo, hi in (self.requested_sectors, *held) if lo < hi]
         if not held or not spans:
