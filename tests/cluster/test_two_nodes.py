@@ -81,7 +81,8 @@ def cut_the_link(cluster, load):
     (loser,) = (daemon for daemon in cluster.live_daemons if daemon is not winner)
     cluster.until(lambda: loser in waiting_for("lease"), "the other side suspends its writes")
     load.await_progress(winner.name)
-    assert waiting_for("fencing") == [winner]
+    # A slow witness can cost the winner its lease, and the wait is then gone for an election.
+    cluster.until(lambda: waiting_for("fencing") == [winner], "the winner still awaits the fence")
     loser.kill()
     for daemon in (winner, loser):
         (daemon.faults / "cut").unlink()
