@@ -53,7 +53,6 @@ def read_hidden_sizes(cluster, guest):
     cluster.until_paths(d1=2, d2=2)
 
 
-@pytest.mark.kernel_logs("soft lockup")  # The test freezes a guest for 20 s or more.
 def test_a_late_path_forgotten_keys_and_a_frozen_writer(cluster):
     proof = reserved.ReservationProof(cluster)
     cluster.lab.each(cluster.log_in)

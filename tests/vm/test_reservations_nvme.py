@@ -32,7 +32,6 @@ def cluster(lab):
     print(made.logs(60), target.run("dmesg | tail -n 30").out)
 
 
-@pytest.mark.kernel_logs("soft lockup")  # The test freezes a guest for 20 s or more.
 def test_forgotten_keys_and_a_frozen_writer(cluster):
     proof = reserved.ReservationProof(cluster)
     proof.start()
