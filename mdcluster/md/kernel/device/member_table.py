@@ -39,7 +39,7 @@ class MemberTable:
     # md cannot block writes for a detached member, so they stay suspended while a node may read it.
     # These members could not be attached again, and have not been unblocked yet.
     left_detached: frozenset[DeviceId] = field(default=frozenset(), init=False)
-    # The previous daemon had suspended all writes, perhaps for that reason. `activate` ends this.
+    # The previous daemon may have detached a member, so its suspension lasts until `activate`.
     inherited_suspension: bool = field(default=False, init=False)
 
     @property
