@@ -26,6 +26,7 @@ from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.timing import digest
 from mdcluster.daemon._fail_fast import failing_fast
+from mdcluster.daemon._softirq_priority import lending_priority
 from mdcluster.daemon.fencing import ReloadableFenceChain, start_fencing
 from mdcluster.daemon.leave_record_writer import write_leave_records
 from mdcluster.daemon.live_config import DaemonConfig, LiveConfig
@@ -114,6 +115,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     driver, me = opened_driver.driver, Incarnation(uuid, opened_driver.boot_id)
     if driver.outlives_daemon:
         owned.enter_context(_helper.helper_process())
+        owned.enter_context(lending_priority())
     else:  # Embedded arrays end with this process, so a free `ProcessLock` proves they are gone.
         lock = ProcessLock.acquire(settings.paths.lock_dir, me)
         owned.callback(cleanup.release_process_lock, lock)
