@@ -5,12 +5,14 @@ import random
 import shutil
 import sys
 import tempfile
+import time
 from functools import partial
 from pathlib import Path
 
 import pytest
 
 from mdcluster.control.verbs import Verb
+from mdcluster.md.kernel._bad_sectors.failed_reads import REREAD_MIN_S
 from tests.vm.lab.accelerator import uses_uml
 from tests.walk.copies.disks import DATA_OFFSET_BYTES, bad_block
 from tests.walk.guests.nodes import GuestNodes
@@ -293,24 +295,90 @@ def test_a_sector_that_heals_is_readable_before_a_sync_ends(oracle, shape, begin
     assert_sync_ends_well(oracle)
 
 
+def cures(ours, host):
+    problems = ours._admin.status(host).problems
+    return [cure for wait in problems if wait.cause == "requests" for cure in wait.cures]
+
+
+def freeze_while_detached(oracle, left):
+    host = oracle.nodes["b"]
+    host.guest.run(["python", "-Ic", FREEZE_DAEMON.format(left=left, pid=host.process.pid)])
+
+
+def continue_daemon(oracle, *, restart):
+    if restart:
+        oracle.nodes.kill_daemon("b")
+        oracle.nodes.start("b")
+    else:
+        oracle.nodes["b"].guest.run(["kill", "-CONT", str(oracle.nodes["b"].process.pid)])
+
+
+def detach_trusted_member(oracle, shape):
+    """Freeze b's daemon while md has only copies on which SECOND is damaged."""
+
+    def damage_and_repair(oracle):
+        copies = {role: at for offset, role, at in oracle.copies() if offset == SECOND}
+        del copies[0]
+        for role, at in copies.items():
+            oracle.ours.poke(role, at, b"damage" * 100)
+        begin_trusted_repair(oracle)
+
+    hide_during_sync(oracle, shape, damage_and_repair)
+    freeze_while_detached(oracle, oracle.shape.disks - 1)
+
+
+def redirects(oracle):
+    return oracle.nodes["b"].guest.run("dmsetup table").out.count(" delay ")
+
+
+RESTARTS = pytest.mark.parametrize("restart", [False, True], ids=["same_daemon", "next_daemon"])
+
+
 @LEVELS
-@pytest.mark.parametrize("begin", [begin_trusted_repair, begin_resync])
-def test_while_the_copies_may_differ_a_healed_sector_needs_a_restart(oracle, shape, begin):
-    """To attach the right member again would send all reads to its mirror."""
-    hide_during_sync(oracle, shape, begin)
+@RESTARTS
+def test_a_healed_sector_of_a_trusted_member_exposes_no_damage(oracle, shape, restart):
+    detach_trusted_member(oracle, shape)
     ours = oracle.ours
+    read_damaged = partial(ours.request, "direct", "read", SECOND, host="b")
+    assert redirects(oracle)
+    assert read_damaged() == oracle.expected[SECOND]
+    continue_daemon(oracle, restart=restart)
+    seen = set()
+    ours.until("b reads it", lambda: seen.add(read_damaged()) or read(oracle, "b"))
+    ours.until("the redirects end", lambda: seen.add(read_damaged()) or not redirects(oracle))
+    assert seen | {read_damaged()} == {oracle.expected[SECOND]}
+    time.sleep(REREAD_MIN_S + 2)  # The next probe finds the entries of the distrusted members.
+    assert not cures(ours, "b")
+    assert_sync_ends_well(oracle)
 
-    def cures(host):
-        problems = ours._admin.status(host).problems
-        return [cure for wait in problems if wait.cause == "requests" for cure in wait.cures]
 
+@LEVELS
+@RESTARTS
+def test_no_reads_go_to_a_trusted_member_that_failed_while_detached(oracle, shape, restart):
+    detach_trusted_member(oracle, shape)
+    ours = oracle.ours
+    with oracle._path_lost("b", 0):
+        continue_daemon(oracle, restart=restart)
+        ours.until("b's daemon answers", lambda: ours._admin.status("b"))
+        ours.change(Verb.FAIL, device=str(ours.members[0]), force=True)
+    assert not redirects(oracle)
+    assert ours.request("direct", "write", SECOND, oracle._new_data(SECOND, "a"), "a") == ""
+    assert ours.request("direct", "read", SECOND, host="b") == oracle.expected[SECOND]
+    assert ours.in_sync() == oracle.shape.disks - 1
+
+
+@LEVELS
+def test_during_a_resync_a_healed_sector_needs_a_restart(oracle, shape):
+    """To attach the pinned member again would send all reads to its mirror."""
+    hide_during_sync(oracle, shape, begin_resync)
+    ours = oracle.ours
     for host in ours.hosts:
-        ours.until(f"{host} has a cure", partial(cures, host))
+        ours.until(f"{host} has a cure", partial(cures, ours, host))
         assert read(oracle, host) is None
     ours.restart()
     ours.until("it runs", lambda: len(ours.detail().serving) == 2 and ours.detail().sync)
     assert_sync_ends_well(oracle)
-    assert not any(map(cures, ours.hosts))
+    assert not any(cures(ours, host) for host in ours.hosts)
 
 
 @LEVELS
@@ -327,30 +395,23 @@ def test_a_listed_sector_that_is_restored_is_readable_before_a_replacement_ends(
 @pytest.mark.parametrize("detached", [1, 2])
 def test_the_next_daemon_attaches_a_member_and_its_replacement_again(oracle, shape, detached):
     hide_during_sync(oracle, shape, begin_replacement)
-    left = oracle.shape.disks + 1 - detached
-    host = oracle.nodes["b"]
-    host.guest.run(["python", "-Ic", FREEZE_DAEMON.format(left=left, pid=host.process.pid)])
-    oracle.nodes.kill_daemon("b")
-    print(host.guest.read_text("/proc/mdstat"))
-    oracle.nodes.start("b")
+    freeze_while_detached(oracle, oracle.shape.disks + 1 - detached)
+    print(oracle.nodes["b"].guest.read_text("/proc/mdstat"))
+    continue_daemon(oracle, restart=True)
     assert_sync_ends_well(oracle)
 
 
 @LEVELS
-@pytest.mark.parametrize("restart", [False, True], ids=["same_daemon", "next_daemon"])
+@RESTARTS
 def test_writes_continue_once_a_member_that_vanished_while_detached_fails(oracle, shape, restart):
     hide_during_sync(oracle, shape, begin_check)
     ours, host = oracle.ours, oracle.nodes["b"]
-    freeze = FREEZE_DAEMON.format(left=oracle.shape.disks - 1, pid=host.process.pid)
-    host.guest.run(["python", "-Ic", freeze])
+    freeze_while_detached(oracle, oracle.shape.disks - 1)
     slots = host.guest.run(f"cat {MD}/dev-*/slot").out.split()
     (role,) = (role for role in range(oracle.shape.disks) if str(role) not in slots)
     with oracle._path_lost("b", role):
-        if restart:
-            oracle.nodes.kill_daemon("b")
-            oracle.nodes.start("b")
-        else:
-            host.guest.run(["kill", "-CONT", str(host.process.pid)])
+        continue_daemon(oracle, restart=restart)
+        if not restart:
             ours.until("b waits for it", lambda: "writes stay suspended" in oracle.nodes.logs())
         ours.fail(role)
         assert ours.request("direct", "write", SECOND, oracle._new_data(SECOND, "b"), "b") == ""

@@ -220,6 +220,8 @@ class KernelDriver:
     ) -> None:
         if kind in SCRUB_KINDS:  # Stale bad blocks cannot be removed during the hours that follow.
             await self.add_gates(array)
+        if not await self._arrays[array].members.end_redirects():
+            raise md.DriverError("a member is still being attached again")
         await self._arrays[array].syncs.begin(kind, position_sectors, scrub, self._check_write_gate)
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> md.SyncStep:

@@ -221,7 +221,7 @@ def hiding():
     parts = Mock()
     parts.md.rejects_writes = parts.table.has_path_outage = parts.reads.pinned = False
     parts.reads.configure_mock(uses_failfast=False, avoided_members=frozenset())
-    parts.table.configure_mock(has_closed_gate=False, pending_failure=lambda: "")
+    parts.table.configure_mock(members={}, has_closed_gate=False, pending_failure=lambda: "")
     parts.bad_blocks.hiding_members = frozenset({"first"})
     return parts
 
@@ -372,7 +372,7 @@ def test_no_member_is_detached_if_one_could_not_read_its_bitmap_slot(recovery):
 
 def test_writes_wait_for_a_vanished_recovering_member_until_it_is_failed(recovery, monkeypatch):
     parts, good, target = recovery
-    members = Members(Mock(roles=parts), Mock(), Mock(), Mock())
+    members = Members(Mock(roles=parts, table=Mock(members={})), Mock(), Mock(), Mock())
     state = array()
     entries = [replace(x, device=name) for x, name in zip(state.members, DISKS, strict=True)]
     commits = iter([replace(state, members=tuple(entries[:count])) for count in (2, 1)])

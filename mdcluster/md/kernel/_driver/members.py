@@ -1,8 +1,8 @@
 """The changes to an array's members and their error gates that take more than one step."""
 
 from collections.abc import Iterable
-from contextlib import ExitStack, suppress
-from dataclasses import dataclass, replace
+from contextlib import ExitStack, nullcontext, suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -15,8 +15,10 @@ from mdcluster.md import driver as md
 from mdcluster.md.kernel._driver.calls import Calls, log
 from mdcluster.md.kernel._driver.holds import Holds
 from mdcluster.md.kernel._driver.syncs import Syncs
+from mdcluster.md.kernel._read_redirects import ReadRedirects
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S
+from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.parts.admission import WritesBlockedError
 
 REATTACH_DEADLINE_MS: Final = 60_000
@@ -31,9 +33,17 @@ class Members:
     _committed: ArrayState | None = None
     _growth_from_sectors: int | None = None  # A resync from here on concerns only new space.
 
+    def __post_init__(self) -> None:
+        self._redirects = ReadRedirects(self._array)
+
+    @property
+    def _state(self) -> ArrayState:
+        return self._committed or self._array.md.state
+
     def committed(self, state: ArrayState) -> None:
         self._committed = state
         self._array.roles.in_use = frozenset(member.device for member in state.writable)
+        self._redirects.committed(state)
         if state.old_size_sectors is not None:
             self._growth_from_sectors = state.resync_sectors
         elif (state.resync_sectors or 0) < (self._growth_from_sectors or 0):
@@ -43,13 +53,31 @@ class Members:
         """Return whether reads would reach a distrusted member while this one is attached again, or
         once its bad blocks are gone. Reads cannot be suspended, and only a raid1 that balances
         them keeps avoiding a member. If it avoids all that are left, md reads the first."""
-        state, reads = self._committed or self._array.md.state, self._array.reads
+        state, reads = self._state, self._array.reads
         wrong = distrusted(Copies(state))
         good = {member.device for member in state.in_sync} - wrong
         keeps_avoiding = state.level == 1 and not (reads.pinned or reads.uses_failfast)
         return bool(wrong) and not (
             keeps_avoiding and device in good and good - {device} - reads.avoided_members
         )
+
+    def _must_stay_attached(self, device: DeviceId) -> bool:
+        return self._exposes_distrusted(device) and not self._redirects.can_protect(
+            self._state, device
+        )
+
+    def _reattach(self, member: AttachedMember) -> None:
+        if self._must_stay_attached(member.device):  # A commit has overtaken this call.
+            return
+        is_exposing = self._exposes_distrusted(member.device)
+        with self._redirects.active(self._state, member) if is_exposing else nullcontext():
+            self._array.roles.reattach(member)
+
+    async def end_redirects(self) -> bool:
+        """Return whether every member serves its own reads again."""
+        if self._redirects.gates:
+            await self._calls.run(self._redirects.end_if_done)
+        return not self._redirects.gates
 
     @property
     def keeps_data_hidden(self) -> bool:
@@ -58,7 +86,8 @@ class Members:
         members = [m for m in self._array.table.in_sync_members if m.device in hiding]
         with suppress(md.DriverError):  # A member is being removed.
             return bool(members) and all(
-                (self._awaits_resync or self._exposes_distrusted(m.device)) and m.dir.bad_blocks
+                (self._awaits_resync or self._must_stay_attached(m.device))
+                and self._array.bad_blocks.fails_reads_of(m)
                 for m in members
             )
         return False
@@ -67,17 +96,17 @@ class Members:
     def _data_may_differ(self) -> bool:
         """Whether a mirror may have other data than the pinned member. Reads reach such a mirror
         while any member is attached again."""
-        state = self._committed or self._array.md.state
-        if not must_pin(state, frozenset()):
+        if not must_pin(self._state, frozenset()):
             return self._array.reads.pinned  # A node may have died.
         return self._awaits_resync
 
     @property
     def _awaits_resync(self) -> bool:
         """Whether the committed state lets the data differ. A check and new space do not count."""
-        state = self._committed or self._array.md.state
-        resync_sectors = None if self._growth_from_sectors else state.resync_sectors
-        return must_pin(replace(state, sync=None, resync_sectors=resync_sectors), frozenset())
+        state = self._state
+        is_resyncing = state.resync_sectors is not None and not self._growth_from_sectors
+        has_crashed = state.repair_sectors is not None or any(slot.dirty for slot in state.slots)
+        return is_resyncing or has_crashed
 
     async def release_gates(self, devices: Iterable[DeviceId]) -> None:
         members = (self._array.table.members.get(device) for device in devices)
@@ -123,20 +152,19 @@ class Members:
                 await self._calls.run(partial(self._array.roles.vacate_role, member))
 
     async def add_gates(self, *, may_create: bool) -> None:
+        await self.end_redirects()
         await self.uncover_data()
         table, bad_blocks = self._array.table, self._array.bad_blocks
         due = table.ungated_members if may_create else []
         if not (self._array.md.read_only or bad_blocks.repair_pending or self._data_may_differ):
             due += [m for m in bad_blocks.members_with_stale_entries() if m not in due]
-        due = [m for m in due if not self._exposes_distrusted(m.device)]
+        due = [m for m in due if not self._must_stay_attached(m.device)]
         attached = (m for m in table.members.values() if not m.failed and m not in due)
         for member in (*due, *(m for m in attached if m in bad_blocks.disabled_spares)):
             if self._syncs.current or table.recovering_members or not self._may_reattach:
                 return
             try:
-                await self._calls.run(
-                    partial(self._array.roles.reattach, member), REATTACH_DEADLINE_MS
-                )
+                await self._calls.run(partial(self._reattach, member), REATTACH_DEADLINE_MS)
             except md.DriverError as error:
                 log.warning("%s could not be attached again yet: %s", member.path, error)
                 return
@@ -144,7 +172,8 @@ class Members:
     @property
     def _may_reattach(self) -> bool:
         is_writable = self._array.admission.writes_allowed and not self._array.md.rejects_writes
-        return is_writable and not (self._array.table.has_path_outage or self._holds.paused)
+        is_held = self._array.table.has_path_outage or self._holds.paused
+        return is_writable and not (is_held or self._redirects.gates)
 
     async def uncover_data(self) -> None:
         """Attach the members again whose bad block lists hide data, even during a sync. After an
@@ -152,7 +181,7 @@ class Members:
         table, bad_blocks = self._array.table, self._array.bad_blocks
         if not (bad_blocks.hiding_members and self._may_reattach) or self._data_may_differ:
             return
-        devices = sorted(x for x in bad_blocks.hiding_members if not self._exposes_distrusted(x))
+        devices = sorted(x for x in bad_blocks.hiding_members if not self._must_stay_attached(x))
         # A closed gate's member may be faulty in a commit that is queued behind this call.
         is_failing = table.has_closed_gate or table.pending_failure()
         if not devices or is_failing or not await self._syncs.give_way():
@@ -169,7 +198,7 @@ class Members:
         bad_blocks, member = self._array.bad_blocks, self._array.table.members.get(device)
         if member and (found := bad_blocks.hidden_data(member)):
             with bad_blocks.without_entries(member, found):
-                self._array.roles.reattach(member)
+                self._reattach(member)
 
     async def why_not_change(self, *, reshape: bool) -> str:
         for member in [*self._array.table.members.values()]:

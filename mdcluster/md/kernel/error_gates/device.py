@@ -14,7 +14,8 @@ from it. Safety never depends on that delay.
 
 An offline or deleted disk cannot be opened, so no device can be put on it in an outage. A member
 therefore gets a linear device, the shim, from the start. The gate and the hold device reach the
-member through it. A device-mapper member needs no shim, because it stays while it is in use.
+member through it. A device-mapper member stays while it is in use, so it gets a shim only once
+its reads have to be redirected to a mirror (`_redirect.py`).
 
 The gate itself is controlled only by messages, which are atomic and wait for no I/O. It is
 suspended only to pass errors to md. dm-multipath stops queueing when a suspend is interrupted,
@@ -33,6 +34,7 @@ from typing import Final
 
 from mdcluster.blockdev import ERROR_GATE_PREFIX, read_attribute, write_cache_mode
 from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.error_gates._redirect import Redirect, is_held_only_by_redirects
 from mdcluster.md.kernel.error_gates.state import GatePosition
 from mdcluster.md.kernel.linux.dm import DmDevice, DmError
 from mdcluster.md.kernel.linux.sysfs import SYS
@@ -60,6 +62,7 @@ class GateDevice:
         self._main_path = self._park_device_path = ""  # dm-multipath's two paths, as MAJOR:MINOR
         self._sectors = 0
         self.major_minor = (0, 0)
+        self.redirects_reads = False
 
     @property
     def path(self) -> str:
@@ -75,7 +78,8 @@ class GateDevice:
         try:  # Check that the disk is unused, since device-mapper would share it with LVM.
             os.close(os.open(member_path, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
         except OSError as error:
-            raise DriverError(f"{member_path} cannot be used: {error.strerror}") from None
+            if error.errno != errno.EBUSY or not is_held_only_by_redirects(self.disk_major_minor):
+                raise DriverError(f"{member_path} cannot be used: {error.strerror}") from None
         self._sectors = self.member_sectors
         try:
             self._park_device_path = self._create_linear(self._park)
@@ -92,18 +96,21 @@ class GateDevice:
         self.major_minor = self._gate.status().number
         self._sectors = int(read_attribute(_sysfs_dir(_major_minor(self.major_minor)), "size") or 0)
         self._park_device_path = _major_minor(self._park.status().number)
-        self._main_path = _major_minor(
-            self._linear_shim.status().number
-            if self._linear_shim.exists()
-            else self.disk_major_minor
-        )
+        self._main_path = _major_minor(self.disk_major_minor)
+        if self._linear_shim.exists() and self._main_path not in self._gate.status().fields:
+            self._main_path = _major_minor(self._linear_shim.status().number)
 
     def take_over(self, *, faulty: bool) -> GatePosition:
         """Take over an earlier daemon's error gate, and return whether it is open, closed or
         failing I/O. `faulty` means that md has already failed the member."""
         self.load_device_numbers()
-        for device in (self._park, self.blocking_device()):
+        for device in (self._gate, self._park, self.blocking_device()):
             device.clear_inactive_table()
+        if self._has_shim:
+            self._linear_shim.clear_inactive_table()
+            self.redirects_reads = not self._linear_shim.only_target()
+        else:
+            _try_remove(self._linear_shim)  # The earlier daemon may have left it half built.
         table = self._gate.status(table=True)
         queues = "queue_if_no_path" in table.fields
         if table.suspended:  # The earlier daemon was killed in `retry_and_pass_errors`.
@@ -350,6 +357,26 @@ class GateDevice:
             )
         self._reset_park_device()
         self.load_table()
+
+    def redirect_reads(self, redirect: Redirect) -> None:
+        """Read the member's data from another disk. The gate must be open, with no writes."""
+        if not self._has_shim:
+            _try_remove(self._linear_shim)  # A failed attempt may have left it without a table.
+            self._create_linear(self._linear_shim)
+            self.load_table()
+        self._reset_park_device()  # Parked reads must pass through the shim too.
+        self.redirects_reads = True
+        disk = _major_minor(self.disk_major_minor)
+        self._linear_shim.set_targets(redirect.targets(disk, self._sectors))
+
+    def end_redirect(self) -> None:
+        disk = _major_minor(self.disk_major_minor)
+        self._linear_shim.set_table(self._sectors, "linear", f"{disk} 0")
+        self.redirects_reads = False
+
+    @property
+    def _has_shim(self) -> bool:
+        return self._main_path != _major_minor(self.disk_major_minor)
 
     def _has_queue_if_no_path(self) -> bool:
         return "queue_if_no_path" in self._gate.status(table=True).fields

@@ -12,12 +12,14 @@ import shutil
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from queue import SimpleQueue
 from typing import Final, NamedTuple
 
 from mdcluster._programs import run_program
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.error_gates._read_errors import ReadErrorPasses
+from mdcluster.md.kernel.error_gates._redirect import Redirect
 from mdcluster.md.kernel.error_gates.device import REMOVE_WAIT_S, GateDevice
 from mdcluster.md.kernel.error_gates.state import (
     INITIAL_PHASE_BY_POSITION,
@@ -273,10 +275,18 @@ class ErrorGate:
 
     def reload(self) -> None:
         """Pick up the disk's new size. Suspend all writes first, since an error may reach md."""
+        self._change_while_open(self.device.reload, "grow")
+
+    def redirect_reads(self, redirect: Redirect) -> None:
+        """Read from another disk. Suspend all writes first, since an error may reach md."""
+        self._change_while_open(partial(self.device.redirect_reads, redirect), "redirect reads")
+
+    def _change_while_open(self, change: Callable[[], None], purpose: str) -> None:
         with self._dm_change_lock:
             if self.phase is not GatePhase.IN_USE or self._dm_position is not GatePosition.OPEN:
-                raise DriverError(f"{self.disk.path}: its error gate is closed, and cannot grow")
-            self._replace_table(self.device.reload)
+                text = f"its error gate is closed, and cannot {purpose}"
+                raise DriverError(f"{self.disk.path}: {text}")
+            self._replace_table(change)
         self.check_paths()
 
     def fail_io_for_good(self) -> None:
@@ -462,6 +472,8 @@ class ErrorGate:
             self.check_paths()  # A path error may have been missed during the dm table swap.
 
     def _report_failure_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
+        if self.device.redirects_reads and own.has_answered_for(0):
+            return  # The errors come from the mirror's disk.
         retry_ms = self.state.policy.retry_ms
         mirrors = [
             [probes.setdefault(disk, _Probe(disk, retry_ms)).poll() for disk in group]

@@ -4,6 +4,7 @@ import errno
 import fcntl
 import os
 import struct
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -47,11 +48,16 @@ class DmDevice:
 
     def set_table(self, sectors: int, target: str, arguments: str = "") -> None:
         """Replace the table and resume. Waits for the I/O that is in flight below the device."""
-        text = arguments.encode() + bytes(8 - len(arguments) % 8)
-        table = (
-            _TARGET_SPEC.pack(0, sectors, 0, _TARGET_SPEC.size + len(text), target.encode()) + text
-        )
-        _call(_LOAD, self.name, table, targets=1)
+        self.set_targets([(sectors, target, arguments)])
+
+    def set_targets(self, targets: Sequence[tuple[int, str, str]]) -> None:
+        table, start = b"", 0
+        for sectors, target, arguments in targets:
+            text = arguments.encode() + bytes(8 - len(arguments) % 8)
+            length = _TARGET_SPEC.size + len(text)
+            table += _TARGET_SPEC.pack(start, sectors, 0, length, target.encode()) + text
+            start += sectors
+        _call(_LOAD, self.name, table, targets=len(targets))
         self.resume()
 
     def clear_inactive_table(self) -> None:

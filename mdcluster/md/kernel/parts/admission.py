@@ -96,6 +96,9 @@ class WriteAdmission:
         else:
             self._postponed_steps.pop(name, None)
 
+    def is_postponed(self, name: str) -> bool:
+        return name in self._postponed_steps
+
     def raise_if_writes_blocked(self) -> None:
         with self.brief_block_lock:
             why = self.table.pending_failure() or self.why_writes_wait

@@ -96,6 +96,21 @@ class BadBlocks:
     def _entries(self, member: AttachedMember) -> Ranges:
         return array_ranges(self.md.geometry, member, member.dir.bad_blocks)
 
+    def fails_reads_of(self, member: AttachedMember) -> bool:
+        """Return whether md lists some of this member's bad blocks on every copy in sync."""
+        spans = self._entries(member)
+        for other in self.table.in_sync_members:
+            own = self._to_device_sectors(other, spans)
+            unlisted = ranges.difference(own, _extents_to_ranges(other.dir.bad_blocks))
+            extents = ((lo, hi - lo) for lo, hi in unlisted)
+            spans = ranges.difference(spans, array_ranges(self.md.geometry, other, extents))
+        return bool(spans)
+
+    def lists_poison_of(self, member: AttachedMember, mirror: AttachedMember) -> bool:
+        """Return whether the member has each entry behind which the mirror may hold poison."""
+        listed = ranges.intersection(self._entries(mirror), self.unreadable)
+        return not self._without_entry(member, listed)
+
     def _without_entry(self, member: AttachedMember, spans: Ranges) -> Ranges:
         return ranges.difference(spans, self._entries(member)) if spans else ()
 

@@ -55,6 +55,10 @@ class ReadPolicy:
             pinned = self.pinned and self.md.state.level != 1
             self.md.dir.write("resync_start", 0 if pinned else "none")
 
+    @property
+    def is_postponed(self) -> bool:
+        return self.admission.is_postponed("pin")
+
     def _set_write_mostly(self) -> None:
         first = None
         if self.pinned and self.md.state.level == 1:

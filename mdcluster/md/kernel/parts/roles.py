@@ -22,6 +22,7 @@ from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.device.takeover_state import TakeoverState
+from mdcluster.md.kernel.error_gates._redirect import is_held_only_by_redirects
 from mdcluster.md.kernel.error_gates.gates import Disk, is_reachable
 from mdcluster.md.kernel.linux.sysfs import MemberDir
 from mdcluster.md.kernel.parts import read_only
@@ -61,10 +62,13 @@ class MemberRoles:
         member = AttachedMember(
             entry, path, number, member_dir, committed_in_sync=entry.state is MemberState.IN_SYNC
         )
-        if self.table.gates and self.table.uses_error_gates and self.table.gates.may_create():
+        gates = self.table.gates
+        is_wanted = gates and self.table.uses_error_gates and gates.may_create()
+        # md itself cannot open a disk that an earlier daemon's redirect holds.
+        if gates and (is_wanted or is_held_only_by_redirects(number)):
             for unknown in filter(_is_gate, self.table.unknown_devices):
                 self._remove_unknown_device(unknown)
-            member.gate = self.table.gates.create(Disk(path, number))
+            member.gate = gates.create(Disk(path, number))
             member.dir = member_dir = self.md.member_dir(member.md_major_minor)
         number = member.md_major_minor
         try:
@@ -443,7 +447,7 @@ def _is_open_exclusively(path: str) -> bool:
     try:
         os.close(os.open(path, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
     except OSError as error:
-        return error.errno == errno.EBUSY
+        return error.errno == errno.EBUSY and not is_held_only_by_redirects(_device_number(path))
     return False
 
 
