@@ -19,7 +19,8 @@ PERIOD_S: Final = 0.5
 BUSY_SHARE: Final = 0.4
 """A busy daemon uses this much of the CPU. Its helper process may use the rest."""
 LOAN_S: Final = 10.0
-_LENT: Final = os.SCHED_RR, REALTIME_PRIORITY + 1
+_LENT: Final = os.SCHED_RR, REALTIME_PRIORITY
+"""With a higher priority, a flood of packets would keep the daemon from ending the loan."""
 _NORMAL: Final = os.SCHED_OTHER, 0
 _PF_KTHREAD: Final = 0x00200000  # linux/sched.h
 

@@ -6,7 +6,7 @@ import pytest
 
 from mdcluster.daemon._softirq_priority import LOAN_S, PriorityLoan, find_ksoftirqd
 
-NORMAL, LENT, TUNED = (os.SCHED_OTHER, 0), (os.SCHED_RR, 3), (os.SCHED_FIFO, 50)
+NORMAL, LENT, TUNED = (os.SCHED_OTHER, 0), (os.SCHED_RR, 2), (os.SCHED_FIFO, 50)
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from mdcluster.md.kernel._bad_sectors.failed_reads import REREAD_MIN_S
+from mdcluster.md.kernel.error_gates.state import GatePolicy
 from tests.vm.lab.accelerator import uses_uml
 from tests.walk.copies.disks import DATA_OFFSET_BYTES, bad_block
 from tests.walk.guests.nodes import GuestNodes
@@ -360,7 +361,12 @@ def test_no_reads_go_to_a_trusted_member_that_failed_while_detached(oracle, shap
     with oracle._path_lost("b", 0):
         continue_daemon(oracle, restart=restart)
         ours.until("b's daemon answers", lambda: ours._admin.status("b"))
+        direct_read = f"dd if=/dev/md_twin of=/dev/null iflag=direct,skip_bytes skip={SECOND} bs=4k"
+        reader = oracle.nodes["b"].guest.spawn("reader", f"{direct_read} count=1")
+        time.sleep(GatePolicy().retry_ms / 1000 + 2)
+        assert reader.poll() is None
         ours.change(Verb.FAIL, device=str(ours.members[0]), force=True)
+        assert reader.wait(30) == 0
     assert not redirects(oracle)
     assert ours.request("direct", "write", SECOND, oracle._new_data(SECOND, "a"), "a") == ""
     assert ours.request("direct", "read", SECOND, host="b") == oracle.expected[SECOND]

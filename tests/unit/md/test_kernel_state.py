@@ -296,6 +296,24 @@ async def test_stale_entries_stay_if_reads_would_reach_a_distrusted_member(
     assert members.keeps_data_hidden == (not cleared)
 
 
+def test_hidden_data_is_reported_beside_entries_that_hide_nothing(hiding):
+    state = array(10, 4)
+    hiding.md.state = replace(state, sync=replace(CHECK, trusted=state.members[0].device))
+    hiding.table.in_sync_members = attached = [Mock(device=m.device) for m in state.members]
+    hiding.bad_blocks.hiding_members = {member.device for member in attached[1:]}
+    members = Members(hiding, Mock(), Mock(), Mock())
+    for failing in [], attached[2:]:
+        hiding.bad_blocks.fails_reads_of = failing.__contains__
+        assert members.keeps_data_hidden == bool(failing)
+
+
+def test_a_spare_is_attached_again_beside_a_distrusted_member(hiding):
+    hiding.md.state, hiding.reads.pinned = OUTVOTED, True
+    spare = Mock(device="spare", entry=Mock(role=-1))
+    Members(hiding, Mock(), Mock(), Mock())._reattach(spare)
+    hiding.roles.reattach.assert_called_once_with(spare)
+
+
 OUTVOTED = replace(array(1, 3), mismatches=(Mismatch(0, 8, ((0, 2), (1,))),))
 DEVICES = [member.device for member in OUTVOTED.members]
 

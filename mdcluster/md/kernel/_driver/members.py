@@ -67,9 +67,9 @@ class Members:
         )
 
     def _reattach(self, member: AttachedMember) -> None:
-        if self._must_stay_attached(member.device):  # A commit has overtaken this call.
-            return
-        is_exposing = self._exposes_distrusted(member.device)
+        is_exposing = member.entry.role >= 0 and self._exposes_distrusted(member.device)
+        if is_exposing and not self._redirects.can_protect(self._state, member.device):
+            return  # A commit has overtaken this call.
         with self._redirects.active(self._state, member) if is_exposing else nullcontext():
             self._array.roles.reattach(member)
 
@@ -82,13 +82,12 @@ class Members:
     @property
     def keeps_data_hidden(self) -> bool:
         """Whether md's bad blocks hide data, and must stay as long as the copies differ."""
-        hiding = self._array.bad_blocks.hiding_members
-        members = [m for m in self._array.table.in_sync_members if m.device in hiding]
+        bad_blocks, members = self._array.bad_blocks, self._array.table.in_sync_members
         with suppress(md.DriverError):  # A member is being removed.
-            return bool(members) and all(
-                (self._awaits_resync or self._must_stay_attached(m.device))
-                and self._array.bad_blocks.fails_reads_of(m)
-                for m in members
+            hiding = (m for m in members if m.device in bad_blocks.hiding_members)
+            devices = [m.device for m in hiding if bad_blocks.fails_reads_of(m)]
+            return bool(devices) and (
+                self._awaits_resync or all(map(self._must_stay_attached, devices))
             )
         return False
 

@@ -350,6 +350,8 @@ class GateDevice:
 
     def reload(self) -> None:
         """Pick up the disk's size and cache mode. The error gate must be open, with no writes."""
+        if self.redirects_reads:
+            raise DriverError(f"{self._gate.name} reads from a mirror, and cannot be reloaded yet")
         self._sectors = self.member_sectors
         if self._linear_shim.exists():
             self._linear_shim.set_table(
@@ -373,6 +375,14 @@ class GateDevice:
         disk = _major_minor(self.disk_major_minor)
         self._linear_shim.set_table(self._sectors, "linear", f"{disk} 0")
         self.redirects_reads = False
+
+    def redirect_source(self) -> tuple[str, tuple[int, int]] | None:
+        """Return the path and number of the other disk that reads come from, if any."""
+        for disk in _sysfs_dir(self._main_path).glob("slaves/*") if self.redirects_reads else ():
+            major, _, minor = read_attribute(disk, "dev").partition(":")
+            if minor and (number := (int(major), int(minor))) != self.disk_major_minor:
+                return f"/dev/{disk.name}", number
+        return None
 
     @property
     def _has_shim(self) -> bool:

@@ -401,7 +401,8 @@ class ErrorGate:
         problem = ""
         self._probe = _Probe(self.disk, self.state.policy.retry_ms, self._on_probe_done)
         while True:
-            self._probe.disk = self.probed_disk
+            source = self.device.redirect_source()  # Held reads must wait for that disk.
+            self._probe.disk = Disk(*source) if source else self.probed_disk
             self._wake.clear()
             phase = self.phase
             try:
@@ -472,8 +473,8 @@ class ErrorGate:
             self.check_paths()  # A path error may have been missed during the dm table swap.
 
     def _report_failure_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
-        if self.device.redirects_reads and own.has_answered_for(0):
-            return  # The errors come from the mirror's disk.
+        if self.device.redirects_reads and not own.has_answered_for(0):
+            return  # The mirror's disk is unreachable, and not this member.
         retry_ms = self.state.policy.retry_ms
         mirrors = [
             [probes.setdefault(disk, _Probe(disk, retry_ms)).poll() for disk in group]
