@@ -897,6 +897,7 @@ def test_a_gate_is_not_removed_while_its_thread_swaps_a_table(monkeypatch):
     swapping, removed, overlaps = Event(), Event(), []
     gate.device.fail_parked_io = lambda: (swapping.set(), overlaps.append(removed.wait(0.1)))
     gate.device.remove = removed.set
+    gate.device.redirect_source = lambda: None
     gate.fail_io_for_good()
     assert swapping.wait(TIMEOUT_S)
     ErrorGates(GatePolicy()).remove(gate)
