@@ -258,15 +258,14 @@ def test_every_sign_of_a_failure_is_detected(
     watch.stop()
 
 
-def test_an_array_that_was_stopped_leaves_no_file_open(md: FakeMd, tmp_path: Path) -> None:
+async def test_an_array_that_was_stopped_leaves_no_file_open(md: FakeMd, tmp_path: Path) -> None:
     """Some arrays are stopped and started for each backup, so a leak would add up."""
     before, threads = len(os.listdir("/proc/self/fd")), set(threading.enumerate())
     for _ in range(8):
         watch = ArrayWatcher(md.kernel_array(tmp_path), lambda *_: None)
         watch.start()
         watch.stop()
-    for thread in set(threading.enumerate()) - threads:
-        thread.join(TIMEOUT_S)
+    await wait_until(lambda: set(threading.enumerate()) <= threads)
     assert len(os.listdir("/proc/self/fd")) <= before
 
 
@@ -897,7 +896,6 @@ def test_a_gate_is_not_removed_while_its_thread_swaps_a_table(monkeypatch):
     swapping, removed, overlaps = Event(), Event(), []
     gate.device.fail_parked_io = lambda: (swapping.set(), overlaps.append(removed.wait(0.1)))
     gate.device.remove = removed.set
-    gate.device.redirect_source = lambda: None
     gate.fail_io_for_good()
     assert swapping.wait(TIMEOUT_S)
     ErrorGates(GatePolicy()).remove(gate)
