@@ -62,6 +62,11 @@ def start(oracle, shape):
     return oracle.ours
 
 
+def limit_speed(ours, *, kib):
+    """A restarted daemon forgets --sync-speed, and may become the writer. The budget lasts."""
+    ours.change(Verb.SYNC_BUDGET, total_speed_kib=kib)
+
+
 def read(oracle, host="a"):
     return oracle.ours.request("direct", "read", FIRST, host=host)
 
@@ -199,12 +204,12 @@ def test_a_sector_that_is_restored_without_a_daemon_is_readable(oracle, shape):
 def test_a_sector_that_is_restored_during_a_check_is_readable_before_its_end(oracle, shape):
     ours, data = start(oracle, shape), b"r" * 4096
     lose(oracle)
-    ours.change(Verb.SYNC_SPEED, speed_max_kib=16)
+    limit_speed(ours, kib=16)
     ours.change(Verb.ACTION, action="check")
     ours.request("direct", "write", FIRST, data, "b")
     assert_readable_everywhere(oracle, data)
     ours.until("the check continues", lambda: (x := ours.detail().sync) and x.kind == "check")
-    ours.change(Verb.SYNC_SPEED, speed_max_kib=0)
+    limit_speed(ours, kib=0)
     ours.wait()
 
 
@@ -258,7 +263,7 @@ def hide_during_sync(oracle, shape, begin):
     """Both hosts list a sector, which then heals. A slow sync delays its repair."""
     ours = start(oracle, shape._replace(disks=max(shape.disks, 3)))
     images = ours.members[: 2 if shape.level == 10 else 3]
-    ours.change(Verb.SYNC_SPEED, speed_max_kib=4)
+    limit_speed(ours, kib=4)
     begin(oracle)
     ours.until("it has passed the sector", lambda: (x := ours.detail().sync) and x.position_sectors)
 
@@ -277,9 +282,9 @@ def assert_sync_ends_well(oracle):
     for host in ours.hosts:
         assert ours.until(f"{host} reads it", partial(read, oracle, host)) == data
     assert ours.detail().sync
-    ours.change(Verb.SYNC_SPEED, speed_max_kib=256)
+    limit_speed(ours, kib=256)
     write_every_chunk(oracle)
-    ours.change(Verb.SYNC_SPEED, speed_max_kib=0)
+    limit_speed(ours, kib=0)
     ours.wait()
     assert ours.in_sync() == oracle.shape.disks
     for offset, role, at in oracle.copies():
@@ -391,7 +396,7 @@ def test_during_a_resync_a_healed_sector_needs_a_restart(oracle, shape):
 def test_a_listed_sector_that_is_restored_is_readable_before_a_replacement_ends(oracle, shape):
     ours = start(oracle, shape)
     lose(oracle)
-    ours.change(Verb.SYNC_SPEED, speed_max_kib=4)
+    limit_speed(ours, kib=4)
     begin_replacement(oracle)
     ours.request("direct", "write", FIRST, oracle._new_data(FIRST), "b")
     assert_sync_ends_well(oracle)
@@ -421,7 +426,7 @@ def test_writes_continue_once_a_member_that_vanished_while_detached_fails(oracle
             ours.until("b waits for it", lambda: "writes stay suspended" in oracle.nodes.logs())
         ours.fail(role)
         assert ours.request("direct", "write", SECOND, oracle._new_data(SECOND, "b"), "b") == ""
-    ours.change(Verb.SYNC_SPEED, speed_max_kib=0)
+    limit_speed(ours, kib=0)
     ours.re_add(role)
     ours.wait()
     assert_readable_everywhere(oracle, oracle.expected[FIRST])
