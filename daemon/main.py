@@ -51,7 +51,7 @@ _WOULD_NOT_START = "mdclusterd would not start"
 EPILOG = """\
 signals:
   SIGTERM          transfer the writer role, stop the arrays and exit; kernel arrays
-                   that are in use keep running and wait for the next daemon
+                   in use keep running, and without a new daemon the host is fenced
   SIGINT           the same, but announce a restart: the next daemon has 60 s to start
   SIGHUP           reload the configuration; a file with errors is ignored
 
