@@ -39,6 +39,12 @@ def test_error_gates(lab, capsys):
     run_pytest_in_guest(lab["node1"], capsys, "-rP", "tests/vm/guest/test_gates.py", limit_s=900)
 
 
+def test_redirected_reads(lab, capsys):
+    assert "6 passed" in run_pytest_in_guest(
+        lab["node1"], capsys, "tests/vm/guest/test_redirects.py", limit_s=240
+    )
+
+
 def test_the_whole_driver_suite(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
     run_pytest_in_guest(lab["node1"], capsys, "tests/vm/guest/test_kernel.py", limit_s=1800)
 

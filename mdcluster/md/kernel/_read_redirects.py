@@ -103,15 +103,24 @@ class ReadRedirects:
             raise DriverError(f"{source.path} has just failed")
 
     def committed(self, state: ArrayState) -> None:
-        if not self.gates:
+        if not (gates := self.gates):
             return
-        if self._source is None:  # An earlier daemon has begun the redirects.
-            readable = {member.device for member in self._array.table.in_sync_members}
-            self._source = next((m.device for m in state.in_sync if m.device not in readable), None)
+        if self._source is None:
+            self._source = self._inherited_source(state, gates[0])
         if self._is_source_dropped:
             ending = threading.Thread(target=self._try_end, name="redirects", daemon=True)
             ending.start()
             ending.join(END_WAIT_S)
+
+    def _inherited_source(self, state: ArrayState, gate: ErrorGate) -> DeviceId | None:
+        """Return the source of an earlier daemon's redirect, unless a commit has dropped it."""
+        attached, found = self._array.table.members, gate.device.redirect_source()
+        for member in attached.values():
+            if found and member.disk_number == found[1]:
+                return member.device
+        good = {member.device for member in state.in_sync} - distrusted(Copies(state))
+        missing = (x for x in good if x not in attached or (not found and attached[x].is_gone))
+        return min(missing, default=None)
 
     @property
     def _is_source_dropped(self) -> bool:

@@ -26,22 +26,25 @@ class Gate:
     def redirect_reads(self, redirect):
         self.source = redirect.source
 
+    def redirect_source(self):
+        return "/dev/source", self.source
+
     def end_redirect(self):
         self.source = None
 
 
 class Rig:
-    """An array under a repair that trusts its first member."""
+    """An array under a repair that trusts one member."""
 
-    def __init__(self, level=1, disks=3):
+    def __init__(self, level=1, disks=3, trusted=0):
         state = array(level, disks)
-        repair = ActiveSync(SyncKind.REPAIR, 1, 0, trusted=state.members[0].device)
+        repair = ActiveSync(SyncKind.REPAIR, 1, 0, trusted=state.members[trusted].device)
         self.state = replace(state, sync=repair)
         self.members = [
             Mock(device=m.device, entry=m, gate=Gate(), disk_number=(8, m.role))
             for m in state.members
         ]
-        self.trusted, self.array = self.members[0], MagicMock()
+        self.trusted, self.array = self.members[trusted], MagicMock()
         self.array.md.geometry, self.array.reads.is_postponed = geometry_of(state), False
         self.array.roles.in_use = None
         self.attach(self.members)
@@ -130,6 +133,18 @@ def test_redirects_last_until_their_source_returns_or_fails(restart, end):
         rig.array.reads.is_postponed = False
         rig.redirects.end_if_done()
     assert not any(rig.sources)
+
+
+@pytest.mark.parametrize(("level", "disks"), [(1, 3), (10, 4)])
+def test_the_next_daemon_takes_no_failed_member_for_the_source(level, disks):
+    rig = Rig(level, disks, trusted=-1)
+    with rig.active():
+        rig.attach(rig.members[:-1])
+    rig.array.table.in_sync_members = rig.members[1:-1]
+    rig.restart_daemon()
+    rig.commit(rig.members)
+    rig.commit(rig.members[1:])
+    assert rig.sources[-2] == rig.trusted.disk_number
 
 
 @pytest.mark.parametrize(

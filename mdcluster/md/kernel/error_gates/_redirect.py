@@ -3,7 +3,10 @@
 from dataclasses import dataclass
 
 from mdcluster.blockdev import ERROR_GATE_PREFIX, read_attribute
+from mdcluster.md.kernel.error_gates.state import Reachability
 from mdcluster.md.kernel.linux.sysfs import SYS
+
+Targets = list[tuple[int, str, str]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -13,16 +16,29 @@ class Redirect:
     source: tuple[int, int]  # the major and minor number of the mirror's disk
     source_offset_sectors: int
 
-    def targets(self, disk: str, disk_sectors: int) -> list[tuple[int, str, str]]:
+    def targets(self, disk: str, disk_sectors: int) -> Targets:
         """dm-delay is the one stock target that can send reads and writes to different disks."""
-        start, end = self.data_offset_sectors, self.data_offset_sectors + self.size_sectors
+        start = self.data_offset_sectors
         reads = f"{self.source[0]}:{self.source[1]} {self.source_offset_sectors} 0"
         targets = [
             (start, "linear", f"{disk} 0"),
             (self.size_sectors, "delay", f"{reads} {disk} {start} 0"),
-            (disk_sectors - end, "linear", f"{disk} {end}"),
         ]
-        return [target for target in targets if target[0]]
+        return extended(targets, disk, disk_sectors)
+
+
+def extended(targets: Targets, disk: str, disk_sectors: int) -> Targets:
+    """Return a table that leaves the rest of the disk as it is."""
+    end = sum(sectors for sectors, _, _ in targets)
+    rest = disk_sectors - end, "linear", f"{disk} {end}"
+    return [target for target in (*targets, rest) if target[0] > 0]
+
+
+def shared_reachability(own: Reachability, source: Reachability) -> Reachability:
+    """Return the time in which both disks have answered. Writes need one, and reads the other."""
+    starts = [x.answering_since_ms for x in (own, source) if x.answering_since_ms is not None]
+    since_ms = max(starts) if len(starts) == 2 else None
+    return Reachability(since_ms, min(own.last_probe_ms, source.last_probe_ms))
 
 
 def is_held_only_by_redirects(disk: tuple[int, int]) -> bool:

@@ -34,7 +34,7 @@ from typing import Final
 
 from mdcluster.blockdev import ERROR_GATE_PREFIX, read_attribute, write_cache_mode
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.error_gates._redirect import Redirect, is_held_only_by_redirects
+from mdcluster.md.kernel.error_gates._redirect import Redirect, extended, is_held_only_by_redirects
 from mdcluster.md.kernel.error_gates.state import GatePosition
 from mdcluster.md.kernel.linux.dm import DmDevice, DmError
 from mdcluster.md.kernel.linux.sysfs import SYS
@@ -350,10 +350,11 @@ class GateDevice:
 
     def reload(self) -> None:
         """Pick up the disk's size and cache mode. The error gate must be open, with no writes."""
-        if self.redirects_reads:
-            raise DriverError(f"{self._gate.name} reads from a mirror, and cannot be reloaded yet")
         self._sectors = self.member_sectors
-        if self._linear_shim.exists():
+        if self.redirects_reads:
+            disk, targets = _major_minor(self.disk_major_minor), self._linear_shim.targets()
+            self._linear_shim.set_targets(extended(targets, disk, self._sectors))
+        elif self._linear_shim.exists():
             self._linear_shim.set_table(
                 self._sectors, "linear", f"{_major_minor(self.disk_major_minor)} 0"
             )

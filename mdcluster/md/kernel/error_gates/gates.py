@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from mdcluster._programs import run_program
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.error_gates._read_errors import ReadErrorPasses
-from mdcluster.md.kernel.error_gates._redirect import Redirect
+from mdcluster.md.kernel.error_gates._redirect import Redirect, shared_reachability
 from mdcluster.md.kernel.error_gates.device import REMOVE_WAIT_S, GateDevice
 from mdcluster.md.kernel.error_gates.state import (
     INITIAL_PHASE_BY_POSITION,
@@ -53,6 +53,8 @@ class Disk(NamedTuple):
     path: str
     number: tuple[int, int]
 
+
+_DELETED_DISK: Final = Disk("", (0, 0))
 
 ListMirrors = Callable[[], Sequence[Sequence[Disk]]]
 """A function that lists, for each part of a member's data, the other disks that have a copy."""
@@ -401,8 +403,7 @@ class ErrorGate:
         problem = ""
         self._probe = _Probe(self.disk, self.state.policy.retry_ms, self._on_probe_done)
         while True:
-            source = self.device.redirect_source()  # Held reads must wait for that disk.
-            self._probe.disk = Disk(*source) if source else self.probed_disk
+            self._probe.disk = self.probed_disk
             self._wake.clear()
             phase = self.phase
             try:
@@ -450,12 +451,18 @@ class ErrorGate:
 
     def _probe_and_advance(self, mirrors: dict[Disk, _Probe]) -> None:
         if self.phase in (GatePhase.OUTAGE, GatePhase.FAILING):
-            own, gone = self._probe.poll(), self.device.member_is_gone
-            if not own.has_answered_for(0):
+            needed = own = self._probe.poll()
+            gone, source = self.device.member_is_gone, self._poll_redirect_source(mirrors)
+            if source:
+                needed = shared_reachability(own, source)
+                with self._lock:  # A retry that may have failed for the source proves nothing.
+                    self.state.retried &= source.has_answered_for(0)
+            if not needed.has_answered_for(0):
                 self._read_passes.on_probe_failed()
-            self._report_failure_if_due(own, mirrors)
+            if not source or source.has_answered_for(self.state.policy.retry_ms):
+                self._report_failure_if_due(own, mirrors)
             event = self.state.event_after_probe(
-                monotonic_ms(), own, is_last=self.is_last_copy(), gone=gone
+                monotonic_ms(), needed, is_last=self.is_last_copy(), gone=gone
             )
             if event is GateEvent.LAST_COPY_UNREACHABLE:
                 log.error("%s has the last copy and is unreachable; I/O fails", self.disk.path)
@@ -472,9 +479,15 @@ class ErrorGate:
         else:
             self.check_paths()  # A path error may have been missed during the dm table swap.
 
+    def _poll_redirect_source(self, probes: dict[Disk, _Probe]) -> Reachability | None:
+        """Probe the other disk that held reads wait for, if any."""
+        if not self.device.redirects_reads:
+            return None
+        found = self.device.redirect_source()
+        disk = Disk(*found) if found else _DELETED_DISK
+        return probes.setdefault(disk, _Probe(disk, self.state.policy.retry_ms)).poll()
+
     def _report_failure_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
-        if self.device.redirects_reads and not own.has_answered_for(0):
-            return  # The mirror's disk is unreachable, and not this member.
         retry_ms = self.state.policy.retry_ms
         mirrors = [
             [probes.setdefault(disk, _Probe(disk, retry_ms)).poll() for disk in group]

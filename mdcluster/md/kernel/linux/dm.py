@@ -93,6 +93,19 @@ class DmDevice:
         texts = _TARGET_SPEC.unpack_from(reply, start)[4], reply[start + _TARGET_SPEC.size :]
         return [word for text in texts for word in text.partition(b"\0")[0].decode().split()]
 
+    def targets(self) -> list[tuple[int, str, str]]:
+        """Return a short table, as `set_targets` takes it."""
+        reply = _call(_STATUS, self.name, flags=_NOFLUSH | _TABLE)
+        first, count = _HEADER.unpack_from(reply)[4:6]
+        targets, at = [], first
+        for _ in range(count):
+            _, sectors, _, next_bytes, kind = _TARGET_SPEC.unpack_from(reply, at)
+            texts = kind, reply[at + _TARGET_SPEC.size :]
+            target, arguments = (text.partition(b"\0")[0].decode() for text in texts)
+            targets.append((sectors, target, arguments))
+            at = first + next_bytes
+        return targets
+
     def exists(self) -> bool:
         try:
             self.status()
