@@ -120,7 +120,7 @@ class ReadRedirects:
                 return member.device
         good = {member.device for member in state.in_sync} - distrusted(Copies(state))
         missing = (x for x in good if x not in attached or (not found and attached[x].is_gone))
-        return min(missing, default=None)
+        return min(missing, key=lambda x: (x in attached, x), default=None)
 
     @property
     def _is_source_dropped(self) -> bool:

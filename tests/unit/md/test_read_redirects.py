@@ -1,5 +1,6 @@
 """When a distrusted member's reads come from a good member's disk, and until when."""
 
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import replace
 from unittest.mock import MagicMock, Mock
 
@@ -8,7 +9,9 @@ import pytest
 from mdcluster.core.model.array import ActiveSync, SyncKind
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel import _read_redirects
-from mdcluster.md.kernel.error_gates._redirect import Redirect
+from mdcluster.md.kernel.error_gates._redirect import Redirect, shared_reachability
+from mdcluster.md.kernel.error_gates.device import GateDevice
+from mdcluster.md.kernel.error_gates.state import Reachability
 from mdcluster.md.kernel.linux.dm import DmError
 from mdcluster.md.raid import geometry_of
 from tests.timings import TIMEOUT_S
@@ -168,3 +171,36 @@ def test_only_reads_of_the_data_go_to_the_mirror():
         (8, "linear", "8:0 10240"),
     ]
     assert len(redirect.targets("8:0", 10240)) == 2
+
+
+def test_the_next_daemon_takes_no_other_deleted_disk_for_a_deleted_source():
+    rig = Rig(10, 4, trusted=-1)
+    with rig.active():
+        rig.attach(rig.members[:-1])
+    rig.members[2].gate.redirect_source = lambda: None
+    rig.restart_daemon()
+    rig.commit(rig.members)
+    rig.redirects.end_if_done()
+    assert rig.sources[2]
+
+
+def test_two_disks_answer_as_soon_as_each_has():
+    assert shared_reachability(Reachability(10, 10), Reachability(20, 20)).has_answered_for(0)
+    assert not shared_reachability(Reachability(0, 90), Reachability(80, 90)).has_answered_for(20)
+    assert not shared_reachability(Reachability(0, 90), Reachability(None, 90)).has_answered_for(0)
+
+
+def test_a_reload_does_not_bring_back_a_redirect_that_ends_meanwhile(monkeypatch):
+    monkeypatch.setattr(GateDevice, "member_sectors", 16)
+    device, shim = GateDevice((8, 0)), Mock()
+    device._linear_shim, device.redirects_reads = shim, True
+    device._reset_park_device = device.load_table = Mock()
+    with ThreadPoolExecutor() as pool:
+
+        def read_table():
+            wait([pool.submit(device.end_redirect)], timeout=0.1)
+            return [(8, "delay", "")]
+
+        shim.targets = read_table
+        device.reload()
+    assert [name for name, *_ in shim.method_calls] == ["set_targets", "set_table"]

@@ -37,8 +37,8 @@ def extended(targets: Targets, disk: str, disk_sectors: int) -> Targets:
 def shared_reachability(own: Reachability, source: Reachability) -> Reachability:
     """Return the time in which both disks have answered. Writes need one, and reads the other."""
     starts = [x.answering_since_ms for x in (own, source) if x.answering_since_ms is not None]
-    since_ms = max(starts) if len(starts) == 2 else None
-    return Reachability(since_ms, min(own.last_probe_ms, source.last_probe_ms))
+    last_ms = min(own.last_probe_ms, source.last_probe_ms)
+    return Reachability(min(max(starts), last_ms) if len(starts) == 2 else None, last_ms)
 
 
 def is_held_only_by_redirects(disk: tuple[int, int]) -> bool:

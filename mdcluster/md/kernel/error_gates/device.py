@@ -63,6 +63,7 @@ class GateDevice:
         self._sectors = 0
         self.major_minor = (0, 0)
         self.redirects_reads = False
+        self._shim_lock = threading.Lock()  # A reload must not bring back a redirect that ends.
 
     @property
     def path(self) -> str:
@@ -350,14 +351,14 @@ class GateDevice:
 
     def reload(self) -> None:
         """Pick up the disk's size and cache mode. The error gate must be open, with no writes."""
-        self._sectors = self.member_sectors
-        if self.redirects_reads:
-            disk, targets = _major_minor(self.disk_major_minor), self._linear_shim.targets()
-            self._linear_shim.set_targets(extended(targets, disk, self._sectors))
-        elif self._linear_shim.exists():
-            self._linear_shim.set_table(
-                self._sectors, "linear", f"{_major_minor(self.disk_major_minor)} 0"
-            )
+        disk = _major_minor(self.disk_major_minor)
+        with self._shim_lock:
+            self._sectors = self.member_sectors
+            if self.redirects_reads:
+                targets = extended(self._linear_shim.targets(), disk, self._sectors)
+                self._linear_shim.set_targets(targets)
+            elif self._linear_shim.exists():
+                self._linear_shim.set_table(self._sectors, "linear", f"{disk} 0")
         self._reset_park_device()
         self.load_table()
 
@@ -374,8 +375,9 @@ class GateDevice:
 
     def end_redirect(self) -> None:
         disk = _major_minor(self.disk_major_minor)
-        self._linear_shim.set_table(self._sectors, "linear", f"{disk} 0")
-        self.redirects_reads = False
+        with self._shim_lock:
+            self._linear_shim.set_table(self._sectors, "linear", f"{disk} 0")
+            self.redirects_reads = False
 
     def redirect_source(self) -> tuple[str, tuple[int, int]] | None:
         """Return the path and number of the other disk that reads come from, if any."""

@@ -485,6 +485,12 @@ class ErrorGate:
             return None
         found = self.device.redirect_source()
         disk = Disk(*found) if found else _DELETED_DISK
+        if not found and disk not in probes and self.device.redirects_reads:
+            log.error(
+                "%s: its reads wait for a trusted mirror that this host has lost;"
+                " reboot this host, or fail that mirror",
+                self.disk.path,
+            )
         return probes.setdefault(disk, _Probe(disk, self.state.policy.retry_ms)).poll()
 
     def _report_failure_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
