@@ -63,8 +63,8 @@ def start(oracle, shape):
 
 
 def limit_speed(ours, *, kib):
-    """A restarted daemon forgets --sync-speed, and may become the writer. The budget lasts."""
-    ours.change(Verb.SYNC_BUDGET, total_speed_kib=kib)
+    ours.change(Verb.SYNC_SPEED, speed_max_kib=kib)
+    ours.change(Verb.SYNC_BUDGET, total_speed_kib=0)
 
 
 def read(oracle, host="a"):
@@ -307,6 +307,8 @@ def cures(ours, host):
 
 
 def freeze_while_detached(oracle, left):
+    # The next daemon forgets --sync-speed, and may become the writer. The budget lasts.
+    oracle.ours.change(Verb.SYNC_BUDGET, total_speed_kib=4)
     host = oracle.nodes["b"]
     host.guest.run(["python", "-Ic", FREEZE_DAEMON.format(left=left, pid=host.process.pid)])
 
