@@ -59,6 +59,7 @@ def oracle(booted):
 def start(oracle, shape):
     oracle.start_anew(shape, (FIRST, SECOND))
     oracle.ours.make_writer("a")
+    limit_speed(oracle.ours, kib=0)
     return oracle.ours
 
 
@@ -422,10 +423,17 @@ def test_writes_continue_once_a_member_that_vanished_while_detached_fails(oracle
     freeze_while_detached(oracle, oracle.shape.disks - 1)
     slots = host.guest.run(f"cat {MD}/dev-*/slot").out.split()
     (role,) = (role for role in range(oracle.shape.disks) if str(role) not in slots)
+
+    def attempts():
+        """If the daemon was frozen after its last read of the disk, it attaches the member."""
+        lines = (line for line in oracle.nodes.logs().splitlines() if '"on": "b"' in line)
+        return sum("writes stay suspended" in x or "was attached again" in x for x in lines)
+
+    before = attempts()
     with oracle._path_lost("b", role):
         continue_daemon(oracle, restart=restart)
         if not restart:
-            ours.until("b waits for it", lambda: "writes stay suspended" in oracle.nodes.logs())
+            ours.until("b has tried to attach it", lambda: attempts() > before)
         ours.fail(role)
         assert ours.request("direct", "write", SECOND, oracle._new_data(SECOND, "b"), "b") == ""
     limit_speed(ours, kib=0)
