@@ -32,6 +32,8 @@ from tests.unit.md.driver_suite import (
 )
 
 T = TypeVar("T")
+OBSERVE_S = 1.0
+"""How long a test waits to confirm that something does not happen."""
 DISKS = 9
 ERROR_DEVICE = "/dev/mapper/bad"
 SLOT_BYTES = 4096
@@ -47,6 +49,13 @@ def sh(*words: str, stdin: str | None = None) -> str:
     done = subprocess.run(words, input=stdin, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{' '.join(words)}: {done.stderr}"
     return done.stdout.strip()
+
+
+async def assert_blocks(call, wait_s=OBSERVE_S):
+    task = asyncio.create_task(call)
+    await asyncio.wait([task], timeout=wait_s)
+    assert not task.done()
+    return task
 
 
 class Disks:

@@ -35,13 +35,19 @@ from tests.unit.md.driver_suite import (
     member,
     wait_until,
 )
-from tests.vm.guest.kernel_lab import Disks, KernelLab, NvmeDisk, ScsiDisk, sh
+from tests.vm.guest.kernel_lab import (
+    OBSERVE_S,
+    Disks,
+    KernelLab,
+    NvmeDisk,
+    ScsiDisk,
+    assert_blocks,
+    sh,
+)
 
 DATA = b"x" * BLOCK
 OLD = b"o" * BLOCK
 RETRY_S = 2
-OBSERVE_S = 1.0
-"""How long a test waits to confirm that something does not happen."""
 LONG_RETRY_S = 8
 LONG_RETRY = pytest.mark.parametrize("lab", [LONG_RETRY_S], indirect=True, ids=["patient"])
 """A longer retry time, for outages that must end within that time even on a slow guest."""
@@ -102,13 +108,6 @@ async def started(lab, state):
     await lab.start(state)
     await lab.write(0, OLD)
     return state
-
-
-async def assert_blocks(call, wait_s=OBSERVE_S):
-    task = asyncio.create_task(call)
-    await asyncio.wait([task], timeout=wait_s)
-    assert not task.done()
-    return task
 
 
 async def unblock_member(lab, number):

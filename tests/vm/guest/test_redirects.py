@@ -13,8 +13,7 @@ from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGates
 from mdcluster.md.kernel.error_gates.state import GatePolicy
 from mdcluster.md.kernel.linux.dm import DmDevice
 from mdcluster.md.kernel.selftest_fixtures import BLOCK
-from tests.vm.guest.kernel_lab import Disks, ScsiDisk
-from tests.vm.guest.test_gates import assert_blocks
+from tests.vm.guest.kernel_lab import Disks, ScsiDisk, assert_blocks
 
 RETRY_S = 1
 OUTAGE_S = 5 * RETRY_S
