@@ -8,6 +8,7 @@ from collections import Counter
 from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.core.model.cures import DEVICE, NODE, Cure
+from mdcluster.members.discovery.registry import RESCAN_MIN_INTERVAL_MS
 from tests.timings import TIMEOUT_S
 from tests.walk.copies.disks import BLOCKS
 from tests.walk.copies.health import exit_codes
@@ -36,17 +37,21 @@ class Administrator:
     def restore_health(self):
         """Run cures until every node is healthy. Return False if the next cure would lose data."""
         rig, end_s, before = self._rig, time.monotonic() + TIMEOUT_S, []
+        # Until then, `--why` may answer from a scan that ran before the faults ended.
+        rescan_s = time.monotonic() + RESCAN_MIN_INTERVAL_MS / 1000
         while any(exit_codes(rig, node)[1] for node in rig.nodes.awake):
+            is_fresh = time.monotonic() > rescan_s
             problems = self._problems()
             if time.monotonic() > end_s:
                 raise Violation(f"no cure: {problems}")
             self._act_as_application(problems)
             printed = [wait.cures for wait in problems if wait.cures or _is_last_copy_lost(wait)]
             if printed and printed == before:  # Act only if two polls in a row agree.
-                if all(cure.risky for cure in printed[0]):
+                if not all(cure.risky for cure in printed[0]):
+                    self.follow(self._draw(cure for cures in printed for cure in cures))
+                    printed = []
+                elif is_fresh:
                     return False
-                self.follow(self._draw(cure for cures in printed for cure in cures))
-                printed = []
             before = printed
             time.sleep(POLL_S)
         rig.report.count("cured")
