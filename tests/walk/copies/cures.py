@@ -15,6 +15,8 @@ from tests.walk.copies.health import exit_codes
 from tests.walk.report import Violation
 
 POLL_S = 0.3
+REPORT_LAG_S = 2 * RESCAN_MIN_INTERVAL_MS / 1000
+"""For this long after a fault's end or a cure, a report may rest on an earlier scan or sample."""
 TRIES_MAX = 3
 """A cure may need retries, because the state can change or a refusal can say to try again."""
 
@@ -37,10 +39,9 @@ class Administrator:
     def restore_health(self):
         """Run cures until every node is healthy. Return False if the next cure would lose data."""
         rig, end_s, before = self._rig, time.monotonic() + TIMEOUT_S, []
-        # Until then, `--why` may answer from a scan that ran before the faults ended.
-        rescan_s = time.monotonic() + RESCAN_MIN_INTERVAL_MS / 1000
+        changed_s = time.monotonic()
         while any(exit_codes(rig, node)[1] for node in rig.nodes.awake):
-            is_fresh = time.monotonic() > rescan_s
+            is_fresh = time.monotonic() > changed_s + REPORT_LAG_S
             problems = self._problems()
             if time.monotonic() > end_s:
                 raise Violation(f"no cure: {problems}")
@@ -49,7 +50,7 @@ class Administrator:
             if printed and printed == before:  # Act only if two polls in a row agree.
                 if not all(cure.risky for cure in printed[0]):
                     self.follow(self._draw(cure for cures in printed for cure in cures))
-                    printed = []
+                    printed, changed_s = [], time.monotonic()
                 elif is_fresh:
                     return False
             before = printed
