@@ -15,6 +15,7 @@ RELEASES = {
     "fc30869": ("0.4.0", 5),  # The changelog calls this release 0.5.0.
     "aeb0b32d": ("0.6.0", 6),
     "a8d0b702": ("0.7.0", 7),
+    "4af4c283": ("0.8.0", 8),
 }
 """The reported version and the feature level of each release, by git commit."""
 ROOT = Path(__file__).parents[1]

@@ -30,7 +30,12 @@ FIXTURES = Path(__file__).parents[1] / "fixtures"
 
 
 @pytest.fixture(
-    params=["227e223", pytest.param("fc30869", marks=pytest.mark.soak), "aeb0b32d", "a8d0b702"]
+    params=[
+        "227e223",
+        *(pytest.param(x, marks=pytest.mark.soak) for x in ("fc30869", "aeb0b32d")),
+        "a8d0b702",
+        "4af4c283",
+    ]
 )
 def recorded(request, tmp_path):
     archive = FIXTURES / request.param / "two-nodes.tar.xz"

@@ -15,11 +15,12 @@ pytestmark = pytest.mark.cluster
 SLOW = "[resync]\nspeed_max_kib = 128\nwindow_min_kib = 64\nwindow_max_kib = 64\n"
 
 
-SOAK = [pytest.param(x, marks=pytest.mark.soak) for x in ("227e223", "fc30869", "aeb0b32d")]
+OLDER = ("227e223", "fc30869", "aeb0b32d", "a8d0b702")
+SOAK = [pytest.param(x, marks=pytest.mark.soak) for x in OLDER]
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("commit", ["bb6213a", "a8d0b702", *SOAK])
+@pytest.mark.parametrize("commit", ["bb6213a", "4af4c283", *SOAK])
 def test_rolling_upgrade(tmp_path, commit):
     version, level = released.RELEASES[commit]
     old = released.install(tmp_path / "old", commit)

@@ -34,6 +34,7 @@ OVERLOADED = {
     "fc30869": (),
     "aeb0b32d": ("mdcluster.md.member_io:MemberIo(",),
     "a8d0b702": ("mdcluster.md.member_io:MemberIo(",),
+    "4af4c283": ("mdcluster.md.member_io:MemberIo(",),
 }
 """For each release, the constructors that the signature check skips. Releases disagree on their
 argument order, so no single signature fits. Separate tests below call them in both orders."""

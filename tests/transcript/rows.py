@@ -104,13 +104,4 @@ class Intended(NamedTuple):
     reason: str  # a sentence of docs/guide/UPGRADE.md
 
 
-INTENDED = [
-    Intended(
-        r"monitor: Fail: repeated: True -> False",
-        "mdadm ignores the exit code, and many scripts end with a false test.",
-    ),
-    Intended(
-        r"terminal: --grow r --size=4M: (exit|questions): 1 -> 0",
-        "A script that was started from a terminal waited for an answer.",
-    ),
-]
+INTENDED: list[Intended] = []

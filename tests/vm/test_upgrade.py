@@ -57,7 +57,7 @@ def hold_level(guest, level):
 
 
 @pytest.mark.kernel("6.12")
-@pytest.mark.parametrize("commit", ["bb6213a", "fc30869", "aeb0b32d", "a8d0b702"])
+@pytest.mark.parametrize("commit", ["bb6213a", "fc30869", "aeb0b32d", "a8d0b702", "4af4c283"])
 def test_rolling_upgrade_under_a_mounted_array(lab, commit):  # noqa: PLR0915
     version, level = released.RELEASES[commit]
     cluster, first = VmCluster(lab, SLOW), lab["node1"]

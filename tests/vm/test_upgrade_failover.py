@@ -15,7 +15,7 @@ from tests.vm.cluster.recipes import shell
 from tests.vm.lab.boot import CHECKOUT
 
 LAB = installed_lab_args(64) | {"append": database.LAB["append"]}
-COMMIT = "a8d0b702"
+COMMIT = "4af4c283"
 UNIT = "[Service]\nExecStart=sh -c 'cd /srv/data; exec sleep infinity'\n"
 ADDRESS = f"{database.ADDRESS}/24"
 HAND_OVER = f"mdcadm --failover data --mount=/srv/data --unit=app --address={ADDRESS}"

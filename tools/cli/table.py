@@ -514,6 +514,7 @@ OPTIONS_BY_RELEASE: Final = (
     "address candidates drain duration failover failover-move failover-remove failover-resume "
     "failover-stop failover-suspend fix import-clone interface mount mount-options no-reboot "
     "pull-cables reboot test-storage undrain unit with-array",
+    "retry-on-error short-timings what-if",
 )
 """The options added by each release. An ambiguous abbreviation selects the oldest option."""
 
