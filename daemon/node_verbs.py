@@ -10,6 +10,7 @@ from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.control.member_io import MemberCounters, NodeCounters
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import Args, NodeArgs, SyncSpeedArgs
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
@@ -23,7 +24,7 @@ from mdcluster.handlers.fence_drill import FenceDrill
 from mdcluster.md._interface import Driver
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_nodes
-from mdcluster.runtime.remote import CallRequest, RemoteCalls
+from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.status import views
 
 CHECKUP_TIMEOUT_S = 2 * CHECK_TIMEOUT_MS / 1000 + 10
@@ -107,11 +108,12 @@ class NodeVerbs:
             return node
         levels = dict(view.levels)
         for one in (view.me.node, node):  # The reply must be within this node's level too.
-            if names.get(one) in view.level_held_by and levels[one] < CallRequest.SINCE:
-                cause = f"this needs feature level {CallRequest.SINCE}"
+            is_held = names.get(one) in view.level_held_by
+            if is_held and not Feature.REMOTE_CALLS.exists_at(levels[one]):
+                cause = f"this needs feature level {Feature.REMOTE_CALLS.level}"
                 steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
                 raise RequestError(Reason(Code.NEEDS_UPGRADE, cause, steps))
-        if levels.get(node, 0) < CallRequest.SINCE:
+        if not Feature.REMOTE_CALLS.exists_at(levels.get(node, 0)):
             raise RequestError(Reason(Code.NEEDS_UPGRADE, f"the daemon on {name} is too old"))
         return node
 

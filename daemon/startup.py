@@ -19,6 +19,7 @@ from mdcluster.config.identity import StateLock, finalize_identity, load_or_crea
 from mdcluster.config.keystore import load_key_pair
 from mdcluster.config.settings import Settings
 from mdcluster.core.config import NodeConfig, StoredState
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
@@ -35,7 +36,7 @@ from mdcluster.daemon.revocation import Revocations
 from mdcluster.daemon.timings import current_hello, starting_timing, with_live_timing
 from mdcluster.fence.process import ProcessLock, is_only_daemon
 from mdcluster.fence.watchdog import NoWatchdog, Watchdog, configured_watchdog
-from mdcluster.md._interface import ERROR_GATES_LEVEL, Driver
+from mdcluster.md._interface import Driver
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel import _helper
 from mdcluster.md.open import OpenedDriver, may_lose_bits, open_driver
@@ -134,7 +135,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
             config.feature_level_max,
             level,
         )
-    driver.postpone_gates(until=lambda: node.stable_state.cluster.level >= ERROR_GATES_LEVEL)
+    driver.postpone_gates(until=lambda: node.stable_state.cluster.supports(Feature.ERROR_GATES))
     journal = TimedJournal(store, str(store.path))
     timing = settings.timing
     runtime = Runtime(

@@ -315,7 +315,7 @@ NAMES = {
         Writer.try_give_word=try_complete_transfer
     """,
     "compat.drivers": """
-        ERROR_GATES_LEVEL=md._interface: GATES_LEVEL=md._interface:ERROR_GATES_LEVEL
+        ERROR_GATES_LEVEL=compat.feature_levels: GATES_LEVEL=compat.feature_levels:ERROR_GATES_LEVEL
         GatedDriver=ErrorGateDriver DriverEvents.member_failed(doubt=kind)
         MdDriver.set_size(shown_sectors=visible_sectors)
     """,
@@ -861,7 +861,9 @@ NAMES = {
     "core.quorum.witness": """
         IDLE_HEARTBEATS=HEARTBEATS_PER_IDLE_ACCESS Intent=AccessContext Link=WitnessLink
         NEEDED_MS=LONG_LEASE_AFTER_MS SPARSE_HEARTBEATS=HEARTBEATS_PER_IDLE_ETCD_ACCESS
-        SPARSE_SINCE=SKIP_RENEWALS_FEATURE_LEVEL AccessContext.round=heartbeat_round
+        SKIP_RENEWALS_FEATURE_LEVEL=compat.feature_levels:
+        SPARSE_SINCE=compat.feature_levels:SKIP_RENEWALS_FEATURE_LEVEL
+        AccessContext.round=heartbeat_round
         WitnessLink.began_ms=access_began_ms WitnessLink.busy=access_in_flight
         WitnessLink.fetch=reads_snapshot WitnessLink.intent=context
         WitnessLink.promised_until_ms=long_lease_until_ms WitnessLink.renewed=renewing_nodes
@@ -879,7 +881,9 @@ NAMES = {
     """,
     "core.rules.bitmaps": "settle_bitmap=trust_bitmap",
     "core.rules.cluster.capacity": """
-        MANY_ARRAYS_LEVEL=MANY_ARRAYS_FEATURE_LEVEL REPLICAS_MAX=ARRAYS_TIMES_VOTERS_MAX
+        MANY_ARRAYS_FEATURE_LEVEL=compat.feature_levels:
+        MANY_ARRAYS_LEVEL=compat.feature_levels:MANY_ARRAYS_FEATURE_LEVEL
+        WITNESS_LOG_FEATURE_LEVEL=compat.feature_levels: REPLICAS_MAX=ARRAYS_TIMES_VOTERS_MAX
         array_problem=array_limit_refusal member_problem=member_limit_refusal
         voter_problem=voter_limit_refusal witness_problem=witness_limit_refusal
     """,
@@ -917,7 +921,8 @@ NAMES = {
         Policy.RECORD_NOOP=COMMIT_EVEN_IF_NOOP Policy.UNTRACKED=SAFE_TO_REPEAT
     """,
     "core.rules.re_add": """
-        SITES_LEVEL=SITES_FEATURE_LEVEL at_failure=with_re_add_fields
+        SITES_FEATURE_LEVEL=compat.feature_levels:
+        SITES_LEVEL=compat.feature_levels:SITES_FEATURE_LEVEL at_failure=with_re_add_fields
         drop_stale_marks=clear_re_add_fields is_covered=is_covered_by_bitmaps
         left_at=version_at_failure may_close_ranks=may_compact_roles
         must_close_ranks=must_compact_roles on_return=begin_member_recovery role_for=role_for_re_add
@@ -951,12 +956,14 @@ NAMES = {
         repaired_to=advance_repair settle_repair=clear_finished_repair
         after_bitmap_loss(unaware_of=unsent_failures)
     """,
+    "core.rules.sync.mismatches": "MISMATCHES_FEATURE_LEVEL=compat.feature_levels:",
     "core.rules.sync.operations": """
         begin_pass=begin_sync end_pass=end_sync end_vain_pass=end_obsolete_sync
         recover_again=rewind_recoveries stop_looking=cancel_scrub without_looking=without_scrub
     """,
     "core.rules.sync.unowned": """
-        UNOWNED_LEVEL=UNOWNED_SYNC_FEATURE_LEVEL as_reported=reported_state
+        UNOWNED_SYNC_FEATURE_LEVEL=compat.feature_levels:
+        UNOWNED_LEVEL=compat.feature_levels:UNOWNED_SYNC_FEATURE_LEVEL as_reported=reported_state
         needs_stopped=needs_stopped_array starts_for_check=must_start_for_scrub
     """,
     "core.timing": """
@@ -1736,7 +1743,10 @@ NAMES = {
         Roster.outdated=has_outdated_keys Roster.owner=committed_name
         Roster.readmit=recheck_admission SessionKeys.listed=are_authorized
     """,
-    "mesh.rtt": "SINCE_VERSION=PING_SINCE_VERSION",
+    "mesh.rtt": """
+        PING_SINCE_VERSION=compat.feature_levels:
+        SINCE_VERSION=compat.feature_levels:PING_SINCE_VERSION
+    """,
     "mesh.tcp": """
         End=Endpoint NO_END=NO_ENDPOINT absent_of=missing_address_warnings ends_of=endpoints_of
         is_here=is_local_address listen_early=listen_freebind shown=format_endpoint

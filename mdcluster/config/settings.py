@@ -19,7 +19,7 @@ from mdcluster.config.metrics import MetricsSettings
 from mdcluster.config.quorum import QuorumSettings
 from mdcluster.config.sites import SITE_NAME, SITE_NAME_DESCRIPTION, SITES_MAX, SiteSettings
 from mdcluster.config.timing_repair import timing_errors
-from mdcluster.core.model.features import MAX_FEATURE_LEVEL
+from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from mdcluster.core.timing import LEVEL_2_DEFAULTS, Timing, allowed_range, violations
 from mdcluster.files import read_bounded
 
@@ -210,8 +210,9 @@ def _integer_validator(low: int, high: int) -> Callable[[object], int]:
 
 def _feature_level_limit(value: object) -> int:
     # Peers would take a node at level 2 for release 0.2, which cannot send its version.
-    if type(value) is not int or not (value == 0 or 3 <= value <= MAX_FEATURE_LEVEL):
-        raise InvalidValueError(f"a level from 3 to {MAX_FEATURE_LEVEL}, or 0 for no limit")
+    lowest = FIRST_FEATURE_LEVEL + 1
+    if type(value) is not int or not (value == 0 or lowest <= value <= MAX_FEATURE_LEVEL):
+        raise InvalidValueError(f"a level from {lowest} to {MAX_FEATURE_LEVEL}, or 0 for no limit")
     return value
 
 

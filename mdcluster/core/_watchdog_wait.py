@@ -15,9 +15,8 @@ have been the writer of the previous term, since a writer in between could have 
 A lease from its time as a follower counts from before its first message as the writer.
 """
 
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.timing import Timing
-
-FEATURE_LEVEL = 8
 
 FEED_SLACK_MS = 500
 """How long after the feeding deadline a feed that began in time may still be completed."""
@@ -28,7 +27,7 @@ def spared_ms(timing: Timing, level: int, *, restart_ms: int = 0, expired_ms: in
 
     `restart_ms` is its announced restart window. `expired_ms` is how long it had been the writer
     when the term began, if its lease had ended by then."""
-    if level < FEATURE_LEVEL or not timing.watchdog_ms:
+    if not Feature.TIMED_WATCHDOG_FEEDS.exists_at(level) or not timing.watchdog_ms:
         return 0
     period_ms = max(timing.watchdog_ms, restart_ms)
     return period_ms - FEED_SLACK_MS + min(expired_ms, timing.io_lease_usable_ms)

@@ -34,7 +34,8 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.responder import RoundResponder
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
-from mdcluster.core.model.array import ArrayState, LeaveRecord
+from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import Change, FailureKind, NoteBadSectors, StartArray, StopArray
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
 from mdcluster.core.model.features import required_level
@@ -139,7 +140,9 @@ class Node:
         self.suspensions = Suspensions(
             env,
             one_node_at_a_time=self.config.serial_suspend,
-            has_unique_serials=lambda: self.stable_state.cluster.level >= 3,
+            has_unique_serials=lambda: self.stable_state.cluster.supports(
+                Feature.UNIQUE_SUSPEND_SERIALS
+            ),
         )
         self.replica = Replica(
             env,
@@ -167,7 +170,9 @@ class Node:
             may_lack_commits=self._start_number > 1,
             has_services=self.has_services,
             leave_records=self._stored_leave_records,
-            may_save_leave_records=lambda: self.stable_state.cluster.level >= LeaveRecord.SINCE,
+            may_save_leave_records=lambda: self.stable_state.cluster.supports(
+                Feature.LEAVE_RECORDS
+            ),
         )
         self._services = LocalServices(
             env,

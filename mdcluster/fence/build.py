@@ -8,7 +8,7 @@ from mdcluster._programs import run_program
 from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
-from mdcluster.core._watchdog_wait import FEATURE_LEVEL
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.fence._spared_wait import configured_spared_ms
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.passive import RebootFence, WatchdogFence
@@ -95,7 +95,8 @@ def describe_fencing(settings: Settings) -> Iterator[str]:
     timing, agent = settings.timing, settings.fence.agent
     silent_ms = timing.watchdog_fence_ms or 0
     spared = configured_spared_ms(settings)
-    before = f" ({silent_ms} ms below feature level {FEATURE_LEVEL})" if spared else ""
+    level = Feature.TIMED_WATCHDOG_FEEDS.level
+    before = f" ({silent_ms} ms below feature level {level})" if spared else ""
     texts = {
         "reservation": "its key has been preempted on every member that it may use",
         "reboot": f"its host rebooted at least {timing.write_settle_ms} ms ago",

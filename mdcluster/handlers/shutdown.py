@@ -5,6 +5,7 @@ from contextlib import suppress
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
@@ -53,8 +54,8 @@ class Shutdown:
 
     async def plan(self) -> DryRunData:
         view = self._view()
-        if view.cluster.level < ShutdownRequest.SINCE:
-            cause = f"--shutdown needs feature level {ShutdownRequest.SINCE}"
+        if not view.cluster.supports(Feature.CLUSTER_SHUTDOWN):
+            cause = f"--shutdown needs feature level {Feature.CLUSTER_SHUTDOWN.level}"
             raise RequestError(Reason(Code.NEEDS_UPGRADE, cause, "stop each daemon by itself"))
         found = [*await self._arrays_in_use(), *await self._send_shutdown_requests(confirmed=False)]
         if found:

@@ -22,7 +22,7 @@ No call is optional: mypy checks both drivers against `Driver` where `open.py` c
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from typing import Final, Protocol
+from typing import Protocol
 
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member, SyncKind
@@ -34,9 +34,6 @@ from mdcluster.md.activity import ActivitySample
 from mdcluster.md.driver import ArrayStatus, DriverError, SourceCheck, SyncStep
 from mdcluster.md.io_counters import IoCounters
 from mdcluster.md.scrub import Scrub
-
-ERROR_GATES_LEVEL: Final = 5
-"""The feature level that enables error gates. Below it, nodes may return to code without them."""
 
 
 class BitsOnlyOnTargetsError(DriverError):

@@ -18,6 +18,7 @@ from collections.abc import Callable, Coroutine, Sequence
 import zmq
 
 from mdcluster.config.keystore import KeyPair
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.mesh import hello as frames
 from mdcluster.mesh import rtt
 from mdcluster.mesh.dial import keep_dialling
@@ -228,7 +229,7 @@ class Mesh:
 
     def _ping(self, session: Session) -> bool:
         """Send a ping, or return False if the peer's protocol version does not support pings."""
-        if answers := session.greeting.hello.versions[1] >= rtt.PING_SINCE_VERSION:
+        if answers := Feature.PINGS.exists_at(session.greeting.hello.versions[1]):
             session.send(rtt.ping_frame())
         return answers
 

@@ -4,11 +4,8 @@ TCP_INFO is unsuitable, because delayed ACKs dominate the kernel's estimate when
 """
 
 import time
-from typing import Final
 
 PING, PONG = b"\x05", b"\x06"
-PING_SINCE_VERSION: Final = 3
-"""The first protocol version with PING and PONG. Older peers would log them as malformed frames."""
 
 
 def ping_frame() -> bytes:

@@ -9,6 +9,7 @@ from typing import Any, Final, Protocol
 from mdcluster.config.sites import SiteSettings
 from mdcluster.control import verbs
 from mdcluster.control.verbs import Args, MemberArgs, MemberStep, ReplaceArgs, Scope, Verb
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.changes import (
     AddMember,
@@ -29,7 +30,6 @@ from mdcluster.core.rules._copies.fitting import block_size_refusal
 from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
 from mdcluster.core.rules._copies.twins import Clone
 from mdcluster.core.rules.hints import forget_command
-from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
 from mdcluster.core.view import NodeView
 from mdcluster.devnames import array_name_of
 from mdcluster.errors import MdclusterError
@@ -165,9 +165,9 @@ class RequestBuilder:
     async def _with_placement(self, requests: Changes, args: _AddMemberArgs) -> Changes:
         flagged = args.write_mostly if isinstance(args, verbs.CreateArgs | verbs.ManageArgs) else ()
         view, settings = self._view(), self._sites()
-        if view.cluster.level < SITES_FEATURE_LEVEL:
+        if not view.cluster.supports(Feature.SITES):
             if flagged:
-                cause = f"--write-mostly needs feature level {SITES_FEATURE_LEVEL}"
+                cause = f"--write-mostly needs feature level {Feature.SITES.level}"
                 steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
                 raise RequestError(Reason(Code.CONFLICT, cause, steps or "upgrade all nodes first"))
             return requests
@@ -232,7 +232,7 @@ class RequestBuilder:
 
     async def _sync_action(self, _verb: Verb, args: verbs.ActionArgs) -> Changes:
         # Below feature level 3, a commit cannot hold the check's start time.
-        now_s = self._now_s() if self._view().cluster.level >= 3 else 0
+        now_s = self._now_s() if self._view().cluster.supports(Feature.CHECK_START_TIMES) else 0
         trusted = None
         if args.trust:
             state = find_array(self._array_states(), args.array)

@@ -13,6 +13,7 @@ from typing import Any, ClassVar
 
 from mdcluster.control.json_records import to_json
 from mdcluster.control.protocol import LINE_MAX_BYTES
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.ids import NodeId, Text
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.errors import MdclusterError
@@ -31,7 +32,7 @@ Method = Callable[[NodeId, str], Awaitable[Any]]
 
 @dataclass(frozen=True, slots=True)
 class CallRequest:
-    SINCE: ClassVar[int] = 5
+    SINCE: ClassVar[int] = Feature.REMOTE_CALLS.level
 
     token: int
     method: str
@@ -40,7 +41,7 @@ class CallRequest:
 
 @dataclass(frozen=True, slots=True)
 class CallReply:
-    SINCE: ClassVar[int] = 5
+    SINCE: ClassVar[int] = Feature.REMOTE_CALLS.level
 
     token: int
     refusal: Text

@@ -15,6 +15,7 @@ from typing import ClassVar
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.protocol import LINE_MAX_BYTES
 from mdcluster.control.status import WhyData
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cures import WireCures, from_wire
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import NodeId, Text
@@ -43,7 +44,7 @@ class WhyRequest:
 class ShutdownRequest:
     """Asks a daemon what prevents its shutdown, and also to shut down if `confirmed` is set."""
 
-    SINCE: ClassVar[int] = 5
+    SINCE: ClassVar[int] = Feature.CLUSTER_SHUTDOWN.level
 
     token: int
     confirmed: bool

@@ -5,7 +5,8 @@ from dataclasses import replace
 from typing import Final
 
 from mdcluster.control.arrays import SyncKindName, UnfinishedInfo, UnfinishedState, WaitInfo
-from mdcluster.core.model._syncs import FEATURE_LEVEL, LastingTrust, Scrub, ScrubPhase
+from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model._syncs import LastingTrust, Scrub, ScrubPhase
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.cures import Cure, Hint, mdcadm
 from mdcluster.core.model.labels import sync_label
@@ -135,7 +136,8 @@ class AwaitedWork:
             return f"the {found.text}"
         if request is None:
             return None
-        if state.scrub or (level < FEATURE_LEVEL and not _has_result(state, request)):
+        is_lasting = Feature.LASTING_SCRUBS.exists_at(level)
+        if state.scrub or (not is_lasting and not _has_result(state, request)):
             return f"the {_scrubs.kind_of(request)} was cancelled"
         return None
 

@@ -13,10 +13,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, CommitVersion
 from mdcluster.core.model.witness import WitnessSnapshot
-from mdcluster.core.rules.cluster.capacity import WITNESS_LOG_FEATURE_LEVEL
 from mdcluster.wire.codec import Codec
 
 SIZE_MAX_BYTES: Final = 2 << 20
@@ -50,7 +50,7 @@ class Log:
 def is_needed(snapshot: WitnessSnapshot) -> bool:
     """Return whether to store a log. Nodes below its feature level could not read one."""
     return len(snapshot.entries) - 1 > ARRAYS_PER_MESSAGE_MAX and any(
-        isinstance(entry.state, ClusterState) and entry.state.level >= WITNESS_LOG_FEATURE_LEVEL
+        isinstance(entry.state, ClusterState) and entry.state.supports(Feature.WITNESS_LOG)
         for entry in snapshot.entries
     )
 

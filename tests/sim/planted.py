@@ -12,7 +12,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from mdcluster.core import _watchdog_wait
 from mdcluster.core.effects import CloseWriteGate, ResumeWrites, ShutdownComplete, ZeroSlot
 from mdcluster.core.events import Fenced, MemberStatesSampled, RangeSuspended, SyncReached
 from mdcluster.core.joint_timing import JointTiming
@@ -40,6 +39,7 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
 from mdcluster.core.messages import PeerProgress, Replicate, ReplicateAck
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, MemberState, RepairPolicy, SyncKind
 from mdcluster.core.model.changes import (
     CompleteResize,
@@ -448,7 +448,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(7)",
     ),
     "late_feed_of_an_old_release_ignored": PlantedBug(
-        ((_watchdog_wait, "FEATURE_LEVEL", 7),),
+        ((Feature.TIMED_WATCHDOG_FEEDS, "level", 7),),
         scenes.config_factory(
             scenes.late_feed,
             quirks=Quirks(arrays_outlive_daemon=True, level_held_by_last_host=7),

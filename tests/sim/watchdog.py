@@ -10,9 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from mdcluster.core._watchdog_wait import FEATURE_LEVEL, FEED_SLACK_MS
+from mdcluster.core._watchdog_wait import FEED_SLACK_MS
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.core.upgrade import offered_level
+
+TIMER_LEVEL = Feature.TIMED_WATCHDOG_FEEDS.level
+"""This is read once, so that a bug which is planted in the table does not change the model."""
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
@@ -76,7 +80,7 @@ class Watchdog:
     def _feed_unless_killed(self, kill_at_ms: int) -> None:
         """The kill takes effect only at the thaw, which makes the feed at the exit the latest."""
         host, core = self.host, self.host.core
-        has_timer = offered_level(core.config, core.stable_state.cluster) >= FEATURE_LEVEL
+        has_timer = offered_level(core.config, core.stable_state.cluster) >= TIMER_LEVEL
         if has_timer and host.clock_ms() >= kill_at_ms:
             host.crash()
             self.world.after_us(2_000_000, host.start_again)

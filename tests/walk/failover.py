@@ -10,7 +10,7 @@ from pathlib import Path
 
 from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.verbs import Verb
-from mdcluster.status._forecast.situations import FEATURE_LEVEL as FORECAST_LEVEL
+from mdcluster.core.model._feature_table import Feature
 from tests.walk import faults, hidden_defects
 from tests.walk.admin import DONE
 from tests.walk.forecasts import Forecast
@@ -46,7 +46,7 @@ class Episode:
         use(owner := self._until("one node serves", self._sole_owner))
         has_spare_vote = len(topology.voters) + topology.witness > 2
         status = self._until("a status", lambda: self._admin.status(owner))
-        if status.feature_level >= FORECAST_LEVEL and rng.random() < FORECAST_SHARE:
+        if Feature.FORECAST.exists_at(status.feature_level) and rng.random() < FORECAST_SHARE:
             self._kill_as_forecast(owner, has_spare_vote)
         elif has_spare_vote:
             rng.choice((self._nodes.kill, self._nodes.terminate))(owner)

@@ -23,6 +23,7 @@ from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
 from mdcluster.control.verbs import CheckupArgs, MonitorsArgs, Verb
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.reasons import Code
 from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command
@@ -163,7 +164,8 @@ def _unexamined_node_findings(
             continue
         severity = Severity.WARNING if node.role is NodeRole.SPECTATOR else Severity.ERROR
         topic, why = Topic.HEALTH, str(result)
-        if isinstance(result, RefusedError) and 0 < node.feature_level < 5:
+        is_too_old = node.feature_level and not Feature.REMOTE_CALLS.exists_at(node.feature_level)
+        if isinstance(result, RefusedError) and is_too_old:
             topic, why = Topic.VERSIONS, "its daemon is too old; upgrade and restart it"
         yield Finding(severity, topic, f"not examined: {why}", (node.name,))
 

@@ -7,6 +7,7 @@ is part of the committed state, so a later writer does not repeat the work.
 import time
 
 from mdcluster.control.client import Client, RefusedError
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.errors import MdclusterError
 from mdcluster.tools import queries
@@ -28,12 +29,14 @@ def run(command: Command, client: Client, output: Output) -> int:
     if not status.writer:
         raise MdclusterError("cannot check arrays without a writer; see mdcadm --why")
     steps = steps_to_raise_level(status.to_upgrade, status.level_held_by) or "upgrade all nodes"
-    if status.feature_level < 3:
+    if not Feature.CHECK_START_TIMES.exists_at(status.feature_level):
+        level = Feature.CHECK_START_TIMES.level
         raise MdclusterError(
-            f"scheduled checks need feature level 3; {steps}, or use --action=check"
+            f"scheduled checks need feature level {level}; {steps}, or use --action=check"
         )
-    if until_s and status.feature_level < 7:
-        raise MdclusterError(f"--duration needs feature level 7; {steps}, or omit it")
+    if until_s and not Feature.LASTING_SCRUBS.exists_at(status.feature_level):
+        level = Feature.LASTING_SCRUBS.level
+        raise MdclusterError(f"--duration needs feature level {level}; {steps}, or omit it")
     results = []
     if status.writer != status.node:
         output.info(f"nothing to do: scheduled checks run on the writer, {status.writer}")

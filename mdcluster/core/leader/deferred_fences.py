@@ -25,6 +25,7 @@ from mdcluster.core.leader.commit.rounds import Rounds
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.liveness.reservations import members_at_risk
 from mdcluster.core.local.replica import Replica
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import CompleteFence, DeferFence
 from mdcluster.core.model.cures import Hint, mdcadm
@@ -33,7 +34,6 @@ from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules._fence_waits import deferral_wait_ms
 from mdcluster.core.rules.geometry import survives_without
-from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
 from mdcluster.core.rules.site_loss import unfenced_devices
 
 OUTAGE_POLL_MS = 500
@@ -72,7 +72,7 @@ class DeferredFences:
     def on_fence_pending(self, ev: FencePending) -> None:
         if ev.incarnation in self._fence_attempts:
             self._fence_attempts[ev.incarnation] = self._fence_attempts[ev.incarnation][0], ev.why
-        if not self._is_current(ev) or self._stable_state.cluster.level < SITES_FEATURE_LEVEL:
+        if not self._is_current(ev) or not self._stable_state.cluster.supports(Feature.SITES):
             return
         self._rounds.drop_from_probe_rounds(ev.incarnation)
         known = self._progress_of(ev.incarnation)

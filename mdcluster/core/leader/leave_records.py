@@ -12,7 +12,8 @@ from mdcluster.core.events import LeaveRecordsRead
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.evaluation import committed_state
 from mdcluster.core.liveness.failure_detector import FailureDetector
-from mdcluster.core.model.array import ArrayState, LeaveRecord
+from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import EndIncarnation, RemoveRunningNode
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.core.quorum.election import Election
@@ -41,7 +42,7 @@ class LeaveRecords:
 
     def reconcile(self) -> None:
         env, detector = self._env, self._detector
-        if self._stable_state.cluster.level < LeaveRecord.SINCE:
+        if not self._stable_state.cluster.supports(Feature.LEAVE_RECORDS):
             return
         absent = sorted(filter(self._is_absent, detector.running_incarnations()))
         self._next_read_ms = {x: self._next_read_ms.get(x, 0) for x in absent}

@@ -23,7 +23,8 @@ from mdcluster.core.leader.sync.writer_choice import (
 )
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.local.replica import Replica
-from mdcluster.core.model import _syncs, changes
+from mdcluster.core.model import changes
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, CLUSTER_KEY, DeviceId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
@@ -211,7 +212,9 @@ class Reconciler:
         enabled = self._env.config.limits.repair_after_crash
         sync = self._syncs.jobs.get(state.uuid)
         stuck = (
-            sync is not None and sync.unreadable_list_full and self._stable_state.cluster.level >= 6
+            sync is not None
+            and sync.unreadable_list_full
+            and self._stable_state.cluster.supports(Feature.LASTING_UNREADABLE_LIST)
         )
         yields_turn = sync is not None and (sync.keeps_failing or sync.is_stalled)
         step = self._memory.repairs.next_step(
@@ -280,7 +283,11 @@ class Reconciler:
     def _stuck_mark(self, state: ArrayState) -> changes.MarkSyncStuck | None:
         """Return the change that keeps the next writer from handing the role straight back."""
         sync, pipeline = state.sync, self._commits.pipelines[state.uuid]
-        if sync is None or sync.stuck or self._stable_state.cluster.level < _syncs.FEATURE_LEVEL:
+        if (
+            sync is None
+            or sync.stuck
+            or not self._stable_state.cluster.supports(Feature.STUCK_SYNC_MARKS)
+        ):
             return None
         mark = changes.MarkSyncStuck(state.uuid, sync.serial)
         return None if self._commits.is_pending(pipeline, mark) else mark

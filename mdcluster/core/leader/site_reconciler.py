@@ -9,12 +9,12 @@ from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.memory import WriterMemory
 from mdcluster.core.leader.sync.writer_choice import due_sync
 from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import SetSites, TransferWriter
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules._standing import SiteRank, site_ranks
-from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
 
 CHECK_INTERVAL_MS = 1000
 WRITER_TRANSFER_DELAY_MS = 10_000
@@ -45,7 +45,7 @@ class SiteReconciler:
             return
         self._memory.next_site_check_ms = now_ms + CHECK_INTERVAL_MS
         states = [state for _, state in self._commits.committed_arrays() if not state.released]
-        for state in states if self._stable_state.cluster.level >= SITES_FEATURE_LEVEL else ():
+        for state in states if self._stable_state.cluster.supports(Feature.SITES) else ():
             self._record_sites(state)
         target = self._writer_at_better_site([state for state in states if state.active])
         if target != self._transfer_candidate[0]:

@@ -33,12 +33,12 @@ from mdcluster.core.leader.waits import WriterWaits
 from mdcluster.core.leader.write_paths import WritePathFinder
 from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
-from mdcluster.core.local import _refresh_requests
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.model import changes
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import (
@@ -253,7 +253,7 @@ class WriterTerm:
     @property
     def _nodes_request_refreshes(self) -> bool:
         are_many = len(self.commits.pipelines) - 1 > _REFRESHED_ARRAYS_MAX
-        return are_many and self._stable_state.cluster.level >= _refresh_requests.FEATURE_LEVEL
+        return are_many and self._stable_state.cluster.supports(Feature.REFRESH_REQUESTS)
 
     def _arrays_per_refresh(self) -> int:
         """Return how many arrays to refresh at once. In a large cluster, several share an fsync."""

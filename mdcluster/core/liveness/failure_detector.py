@@ -41,6 +41,7 @@ from mdcluster.core.messages import (
     ReportRequest,
     WitnessReport,
 )
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import Incarnation, NodeId
@@ -174,7 +175,7 @@ class FailureDetector:
         self._env.timers.cancel_all("fence")
 
     def send_heartbeats(self) -> None:
-        has_timed_feeds = self._stable_state.cluster.level >= _watchdog_wait.FEATURE_LEVEL
+        has_timed_feeds = self._stable_state.cluster.supports(Feature.TIMED_WATCHDOG_FEEDS)
         if has_timed_feeds and self._timed_feeds_since_ms is None:
             self._timed_feeds_since_ms = self._env.now_ms
         self._detect_silence()

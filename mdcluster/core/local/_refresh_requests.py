@@ -9,11 +9,11 @@ has the same data. A node that stops or dies before it can ask causes a commit a
 from mdcluster.core.env import Env
 from mdcluster.core.events import WritesCounted
 from mdcluster.core.local.proposer import Proposer
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.changes import BumpEventCount
 from mdcluster.core.model.ids import ArrayId, CommitVersion
 from mdcluster.core.quorum.stable_state import StableState
 
-FEATURE_LEVEL = 6
 DELAY_MS = 65_000
 """This exceeds the writer's refresh period, so a node of a small cluster never has to ask."""
 PENDING_MAX = 32  # The remaining places in the proposer's queue are left to commands.
@@ -47,4 +47,4 @@ class RefreshRequests:
         state = self._stable_state.array(array)
         writes = state is not None and not state.readonly and self._env.me in state.running
         has_room = len(self._proposer.pending) < PENDING_MAX
-        return writes and has_room and self._stable_state.cluster.level >= FEATURE_LEVEL
+        return writes and has_room and self._stable_state.cluster.supports(Feature.REFRESH_REQUESTS)

@@ -13,6 +13,7 @@ from mdcluster.core.effects import ExtendWatchdog
 from mdcluster.core.env import Env
 from mdcluster.core.events import RestartRequested
 from mdcluster.core.local.proposer import Proposer
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.changes import SetRestart
 from mdcluster.core.model.cluster import Restart
 from mdcluster.core.model.reasons import ReplyState
@@ -46,7 +47,7 @@ class RestartAnnouncer:
         leaves_arrays = (
             self._arrays_outlive_daemon and self._env.me in self._stable_state.running_incarnations
         )
-        if leaves_arrays and self._stable_state.cluster.level >= SetRestart.SINCE:
+        if leaves_arrays and self._stable_state.cluster.supports(Feature.ANNOUNCED_RESTARTS):
             self._has_announced = True
             self._proposer.propose_internal(
                 SetRestart(Restart(self._env.me, self._start_number, ev.window_ms)), on_outcome

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar, Final
 
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import ArrayId, Incarnation, Text
 
@@ -126,7 +127,7 @@ class Failure:
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    SINCE: ClassVar[int] = 7
+    SINCE: ClassVar[int] = Feature.FAILOVER.level
 
     config: FailoverConfig
     mode: Mode = Mode.AUTOMATIC

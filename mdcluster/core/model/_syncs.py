@@ -2,12 +2,10 @@
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import ClassVar, Final
+from typing import ClassVar
 
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.features import added
-
-FEATURE_LEVEL: Final = 7
-TRUST_FEATURE_LEVEL: Final = 8
 
 
 class ScrubPhase(StrEnum):
@@ -24,7 +22,7 @@ class ScrubPhase(StrEnum):
 class Scrub:
     """The latest check or repair by command, unless it is complete. It outlasts its syncs."""
 
-    SINCE: ClassVar[int] = FEATURE_LEVEL
+    SINCE: ClassVar[int] = Feature.LASTING_SCRUBS.level
     repairs: bool
     position_sectors: int
     started_s: int
@@ -50,7 +48,7 @@ class Scrub:
 class LastingTrust:
     """The trust of a repair that has ended while copies may still differ (`sync/_trust.py`)."""
 
-    SINCE: ClassVar[int] = TRUST_FEATURE_LEVEL
+    SINCE: ClassVar[int] = Feature.LASTING_TRUST.level
     number: int  # the trusted member's
     size_sectors: int  # Space that a later growth adds has no disputed data.
     is_withdrawn: bool = False  # It ends with the syncs that follow a crash.

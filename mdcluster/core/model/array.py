@@ -9,6 +9,7 @@ from enum import StrEnum
 from typing import ClassVar
 
 from mdcluster.core.model import _syncs
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
@@ -298,7 +299,7 @@ class ArrayState:
 class LeaveRecord:
     """A daemon's note on disk that it stopped an array and exited before the stop was committed."""
 
-    SINCE: ClassVar[int] = 5
+    SINCE: ClassVar[int] = Feature.LEAVE_RECORDS.level
     array: ArrayId
     incarnation: Incarnation
     join_epoch: int  # identifies the start of the array, as in `BitmapSlot`

@@ -8,6 +8,7 @@ from enum import StrEnum
 from typing import ClassVar
 
 from mdcluster.core.model import _failover
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, Mismatch, SyncKind
 from mdcluster.core.model.cluster import ClusterState, Restart, Witness
 from mdcluster.core.model.features import added
@@ -490,7 +491,7 @@ class RemoveVoter:
 class SetWitness:
     """Add or remove the witness, or change its votes by one. The writer proposes each step."""
 
-    SINCE: ClassVar[int] = 3
+    SINCE: ClassVar[int] = Feature.WITNESS.level
     witness: Witness | None
 
 
@@ -512,7 +513,7 @@ class ForgetArray:
 class SetRestart:
     """Announce a restart of the proposer's daemon. A `window_ms` of 0 cancels the announcement."""
 
-    SINCE: ClassVar[int] = 6
+    SINCE: ClassVar[int] = Feature.ANNOUNCED_RESTARTS.level
 
     restart: Restart
 
@@ -532,7 +533,7 @@ class SetSyncBudget:
 class ForgetWriter:
     """Drop a former writer from the cluster entry, once none of its metadata writes can land."""
 
-    SINCE: ClassVar[int] = 6
+    SINCE: ClassVar[int] = Feature.FORMER_WRITERS.level
 
     incarnation: Incarnation
 

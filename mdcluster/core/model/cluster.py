@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from mdcluster.core.model import _failover
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, added
 from mdcluster.core.model.ids import ArrayId, CommitVersion, Incarnation, NodeId, TimingValues
@@ -83,6 +84,10 @@ class ClusterState:
     sync_budget: SyncBudget = added(SyncBudget(), since=6)
     failovers: tuple[_failover.Group, ...] = added((), since=7)
     drained: tuple[str, ...] = added((), since=7)  # the voters that take no failover group
+
+    def supports(self, feature: Feature) -> bool:
+        """Return whether the cluster has reached the feature level that `feature` needs."""
+        return feature.exists_at(self.level)
 
     def restart_of(self, incarnation: Incarnation) -> Restart | None:
         return next((one for one in self.restarts if one.incarnation == incarnation), None)

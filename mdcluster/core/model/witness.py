@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from typing import ClassVar
 
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import U32, CommitVersion, NodeId
@@ -12,7 +13,7 @@ from mdcluster.core.model.ids import U32, CommitVersion, NodeId
 class Bid:
     """A node that hears no writer is alive, and would be elected if the witness were free."""
 
-    SINCE: ClassVar[int] = 8
+    SINCE: ClassVar[int] = Feature.TIE_BREAK_BIDS.level
 
     boot_id: str
     has_carrier: bool

@@ -16,6 +16,7 @@ from typing import Final
 from mdcluster.core.env import Env
 from mdcluster.core.events import CarrierChanged
 from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.model.witness import Bid, WitnessRecord
 from mdcluster.core.quorum.election import Election, Role
@@ -47,7 +48,7 @@ class TieBreak:
         assert cluster.witness is not None
         is_campaigning = election.role is Role.PRE_CANDIDATE and not election.ineligible_reason
         could_win = is_campaigning and election.could_win(cluster, cluster.witness.id)
-        if not could_win or cluster.level < Bid.SINCE:
+        if not could_win or not cluster.supports(Feature.TIE_BREAK_BIDS):
             return None
         return Bid(self._env.me.boot_id, self._has_carrier)
 

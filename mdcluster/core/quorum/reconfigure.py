@@ -13,6 +13,7 @@ from mdcluster.core.events import WitnessConfigured
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.pipeline import Stage
 from mdcluster.core.messages import WitnessReport
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.changes import SetWitness
 from mdcluster.core.model.cluster import ClusterState, Witness
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
@@ -107,7 +108,7 @@ class WitnessSetup:
     def reconcile(self, commits: Commits) -> None:
         own, cluster = self._own_report(), self._stable_state.cluster
         pipeline = commits.pipelines.get(CLUSTER_KEY)
-        if own is None or pipeline is None or cluster.level < SetWitness.SINCE:
+        if own is None or pipeline is None or not cluster.supports(Feature.WITNESS):
             return
         if pipeline.stage is not Stage.IDLE or pipeline.queue or self._waiver.peer:
             return
@@ -150,7 +151,7 @@ class WitnessSetup:
             return self.configured.problem
         if own is None or self._witness.problem or not self._election.is_voter:
             return self._witness.problem
-        if cluster.level < SetWitness.SINCE:
+        if not cluster.supports(Feature.WITNESS):
             return "a witness is used once all nodes are upgraded"
         if self._why_too_many_arrays:
             return str(self._why_too_many_arrays)

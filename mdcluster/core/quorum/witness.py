@@ -30,6 +30,7 @@ from mdcluster.core.effects import AccessWitness
 from mdcluster.core.env import Env
 from mdcluster.core.events import WitnessAccessed
 from mdcluster.core.messages import PreVoteReply, ReplicateAck, Vote
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
@@ -45,8 +46,6 @@ HEARTBEATS_PER_IDLE_ACCESS = 4
 LONG_LEASE_AFTER_MS = 6000
 HEARTBEATS_PER_IDLE_ETCD_ACCESS = 40
 """Heartbeats between two lease renewals on an etcd witness whose vote the writer does not need."""
-SKIP_RENEWALS_FEATURE_LEVEL = 5
-"""The feature level from which the writer may skip lease renewals on an unneeded witness."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,11 +156,8 @@ class WitnessVoter:
             if cluster.witness.kind == "etcd"
             else HEARTBEATS_PER_IDLE_ACCESS
         )
-        return (
-            heartbeats
-            * self._env.timing.heartbeat_ms
-            * (cluster.level >= SKIP_RENEWALS_FEATURE_LEVEL)
-        )
+        may_skip = cluster.supports(Feature.SKIPPED_WITNESS_RENEWALS)
+        return heartbeats * self._env.timing.heartbeat_ms if may_skip else 0
 
     def _may_skip_access(self, link: WitnessLink, context: AccessContext) -> bool:
         """Return whether to skip the witness: no entry changed, and hosts alone form a quorum."""

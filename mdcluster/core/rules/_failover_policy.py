@@ -6,6 +6,7 @@ from typing import Final
 
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import Cause, Group, Mode, ServiceState, ServiceStatus
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import NodeId
@@ -13,7 +14,6 @@ from mdcluster.core.rules._failover import clipped, is_candidate
 from mdcluster.core.rules.cluster._votes import is_host_quorum
 from mdcluster.core.timing import Timing
 
-FEATURE_LEVEL: Final = 8
 TRIES_MAX: Final = 32
 """With the default timings, the pauses between this many tries exceed a quarter of an hour."""
 
@@ -27,7 +27,7 @@ _RELEASE_LIMIT: Final = 5
 
 def at_level(group: Group, level: int) -> Group:
     """Return the group without the facts that a cluster of this feature level cannot store."""
-    if level >= FEATURE_LEVEL:
+    if Feature.FAILOVER_RETRIES.exists_at(level):
         return group
     return replace(
         group, earlier_failures=0, step="", has_fault=False, origin="", failed_move="", readonly=()
@@ -58,7 +58,7 @@ def awaits_agents(group: Group) -> bool:
 
 
 def gives_up(group: Group, level: int) -> bool:
-    limit = TRIES_MAX if level >= FEATURE_LEVEL else model.FAILURES_MAX
+    limit = TRIES_MAX if Feature.FAILOVER_RETRIES.exists_at(level) else model.FAILURES_MAX
     return group.mode is Mode.AUTOMATIC and group.failure_count >= limit
 
 
@@ -116,7 +116,7 @@ def fit_nodes(nodes: Iterable[str], unfit: Collection[str]) -> list[str]:
 def abandons_release(group: Group, waited_ms: int, timing: Timing, level: int) -> bool:
     """Return whether to start the services again on an owner that cannot deactivate an array."""
     return (
-        level >= FEATURE_LEVEL
+        Feature.FAILOVER_RETRIES.exists_at(level)
         and group.mode is Mode.AUTOMATIC
         and group.cause in (Cause.COMMAND, Cause.DRAINED, Cause.SERVICE_FAILED)
         and not gives_up(group, level)

@@ -21,6 +21,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from mdcluster.core.model import changes
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState, SyncKind
 from mdcluster.core.model.cures import (
     DEVICE,
@@ -195,7 +196,7 @@ def _start(
 def _stop(
     state: ArrayState, change: changes.StopArray, context: _ChangeContext
 ) -> ArrayState | str:
-    everywhere = change.node is None and context.level >= unowned.UNOWNED_SYNC_FEATURE_LEVEL
+    everywhere = change.node is None and Feature.UNOWNED_SYNCS.exists_at(context.level)
     if everywhere and state.exclusive and not state.kept_stopped:
         state = replace(state, kept_stopped=True)
     if not state.active:
@@ -444,7 +445,7 @@ def _end_incarnation(
         ended = _reserve_dirty_slots(ended)
     if change.lost_bits:
         ended = crash_repair.after_bitmap_loss(ended, change.unsent_failures)
-    if context.level >= re_add.SITES_FEATURE_LEVEL:
+    if Feature.SITES.exists_at(context.level):
         return site_loss.mark_site_loss(ended, change.unsent_failures)
     # With only one copy left, a faulty member may have a write that the survivor has no bit for.
     return ended if _is_fully_redundant(state) else _require_full_recovery(ended)
@@ -484,7 +485,7 @@ def _fail_member(
     if member.state is MemberState.FAULTY:
         overrules = member.io_error and not change.io_error  # `--fail` disables automatic re-adds
         return state.with_member(replace(member, io_error=False)) if overrules else state
-    if change.bad_sectors and context.level >= re_add.SITES_FEATURE_LEVEL:
+    if change.bad_sectors and Feature.BAD_SECTORS.exists_at(context.level):
         member = bad_sectors.with_bad_sectors(state, member, change.bad_sectors)
     if not survives_without(state, change.device):
         return Reason(
@@ -504,7 +505,7 @@ def _fail_member(
         io_error=change.io_error,
     )
     may_return = change.io_error and not change.rewritten
-    if member.role < 0 and may_return and context.level >= re_add.SITES_FEATURE_LEVEL:
+    if member.role < 0 and may_return and Feature.RE_ADD_RECORDS.exists_at(context.level):
         failed = returns.as_failed_spare(failed)
     if failed.bitmap_covered:  # a dead node's last bits may have reached only this member
         state = _reserve_dirty_slots(state)
@@ -631,7 +632,7 @@ def _re_add(
         state = replace(state, members=members, removed=removed)
     if change.write_mostly is not None:
         member = replace(member, write_mostly=change.write_mostly)
-    if context.level >= re_add.SITES_FEATURE_LEVEL:
+    if Feature.RE_ADD_RECORDS.exists_at(context.level):
         member = replace(member, version_at_re_add=context.on_members)
     if role < 0:
         return state.with_member(

@@ -13,6 +13,7 @@
 
 from dataclasses import replace
 
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
@@ -25,12 +26,10 @@ from mdcluster.core.rules.site_loss import unfenced_problem
 from mdcluster.core.rules.snapshots import assignable_roles
 from mdcluster.core.rules.sync import bad_sectors
 
-SITES_FEATURE_LEVEL = 5
-
 
 def with_re_add_fields(state: ArrayState, member: Member, change: FailMember, level: int) -> Member:
     resyncs, dirty = state.resync_sectors is not None, any(slot.dirty for slot in state.slots)
-    if level < SITES_FEATURE_LEVEL:
+    if not Feature.RE_ADD_RECORDS.exists_at(level):
         # Dirty slots forbid a bitmap re-add, unless no node runs the array: all crashed together.
         equal = member.state is MemberState.IN_SYNC and not (resyncs or (dirty and state.running))
         return replace(member, bitmap_covered=equal and not change.rewritten)

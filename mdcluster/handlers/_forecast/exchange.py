@@ -13,12 +13,12 @@ from typing import Final, NamedTuple, Protocol
 
 from mdcluster._timers import sleep_aligned
 from mdcluster.control.json_records import from_json
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.rules._forecast.facts import FACTS_EXPIRE_MS, NodeFacts, Situation
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime.loop import Runtime
-from mdcluster.status._forecast.situations import FEATURE_LEVEL
 from mdcluster.write_gate import boottime_ms
 
 TICK_S: Final = 2.0
@@ -58,7 +58,7 @@ class FactExchange:
     def facts(self) -> dict[str, NodeFacts]:
         """Return the unexpired facts by node name. Their ages are 0, so that they compare equal."""
         view = self._view()
-        if view.cluster.level < FEATURE_LEVEL:
+        if not view.cluster.supports(Feature.FORECAST):
             return {}
         found = {
             voter.name: self._own() if voter.node == view.me.node else self._copied(voter.node)
@@ -98,11 +98,13 @@ class FactExchange:
     @property
     def _is_checking(self) -> bool:
         view = self._view()
-        return view.cluster.level >= FEATURE_LEVEL and view.cluster.voter(view.me.node) is not None
+        return (
+            view.cluster.supports(Feature.FORECAST) and view.cluster.voter(view.me.node) is not None
+        )
 
     def other_voters(self) -> list[NodeId]:
         view = self._view()
-        peers = view.up - view.suspects if view.cluster.level >= FEATURE_LEVEL else ()
+        peers = view.up - view.suspects if view.cluster.supports(Feature.FORECAST) else ()
         return [node for node in peers if view.cluster.voter(node)]
 
     def _due_voters(self) -> list[NodeId]:

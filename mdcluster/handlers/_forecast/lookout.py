@@ -11,6 +11,7 @@ from typing import Final
 from mdcluster.control._forecast import first_few
 from mdcluster.core.model import changes
 from mdcluster.core.model._failover import Group, Mode
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import NodeId
@@ -51,7 +52,7 @@ class Lookout:
     async def review(self, requests: Changes, *, force: bool) -> list[str]:
         """Return the warnings about these changes, or raise RequestError."""
         cluster = self._node.view_without_waits().cluster
-        if cluster.level < situations.FEATURE_LEVEL:
+        if not cluster.supports(Feature.FORECAST):
             return []
         found = []
         for change in (request.change for request in requests):

@@ -5,8 +5,8 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from mdcluster.control.verbs import ArrayModeArgs, FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
-from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import FailoverConfig, Mode, Services, Volume
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import (
     FailoverChange,
@@ -103,8 +103,8 @@ def new_config(args: FailoverArgs, view: NodeView, found: Stack | None = None) -
 
 
 def _require_level(view: NodeView) -> None:
-    if view.cluster.level < model.Group.SINCE:
-        cause = f"failover needs feature level {model.Group.SINCE}"
+    if not view.cluster.supports(Feature.FAILOVER):
+        cause = f"failover needs feature level {Feature.FAILOVER.level}"
         steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
         raise RequestError(Reason(Code.NEEDS_UPGRADE, cause, steps or "see mdcadm --cluster"))
 

@@ -2,7 +2,6 @@
 
 from collections.abc import Collection, Mapping
 from dataclasses import replace
-from typing import Final
 
 from mdcluster.core.config import NodeConfig
 from mdcluster.core.events import NodeSpec
@@ -18,9 +17,6 @@ from mdcluster.core.rules.cluster.witness_votes import target_votes
 from mdcluster.core.timing import Timing
 from mdcluster.core.view import NodeView
 from mdcluster.status import views
-
-FEATURE_LEVEL: Final = 8
-"""Below this level, nodes neither collect nor exchange facts."""
 
 
 def situation_of(

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from mdcluster.control._forecast import any_of, first_few
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cures import Hint, mdcadm, steps_to_raise_level
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules._forecast.facts import Flaw, Provider, Situation
@@ -17,7 +18,6 @@ from mdcluster.core.rules._forecast.outcomes import (
     Verdict,
 )
 from mdcluster.core.view import NodeView
-from mdcluster.status._forecast.situations import FEATURE_LEVEL
 
 _LOSS_LABELS: Final = {
     LossKind.HOST: "host {}",
@@ -130,10 +130,11 @@ class Words:
 
     def _old_facts(self, nodes: tuple[str, ...]) -> tuple[str, str]:
         view = self._view
-        if view.cluster.level < FEATURE_LEVEL:
+        if not view.cluster.supports(Feature.FORECAST):
             steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
             ends = f"you {steps}" if steps else "the writer has raised the level"
-            return f"nodes check themselves only from feature level {FEATURE_LEVEL} on", ends
+            level = Feature.FORECAST.level
+            return f"nodes check themselves only from feature level {level} on", ends
         reason = f"the checks of {first_few(nodes)} have no recent result"
         return reason, "those checks finish; if this lasts, see mdcadm --doctor"
 

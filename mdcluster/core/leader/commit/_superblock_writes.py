@@ -15,6 +15,7 @@ from mdcluster.core.leader.commit.pipeline import (
     Stage,
 )
 from mdcluster.core.leader.write_paths import has_unrecorded_failure, must_await_member_path
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import EndIncarnation
 from mdcluster.core.model.cluster import Entry
@@ -89,7 +90,7 @@ class SuperblockWrites(Part):
         return (
             proposal is not None
             and bool(proposal.outdated_members)
-            and self.stable_state.cluster.level < 5
+            and not self.stable_state.cluster.supports(Feature.OLD_COPIES)
         )
 
     def on_queued(self, pipeline: Pipeline) -> None:

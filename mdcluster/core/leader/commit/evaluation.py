@@ -19,6 +19,7 @@ from mdcluster.core.leader.commit.pipeline import (
 )
 from mdcluster.core.leader.upgrade_reconciler import UpgradeReconciler
 from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.changes import (
     AddRunningNode,
@@ -204,7 +205,7 @@ class ProposalEvaluator:
             return with_restart(cluster, change)
         if isinstance(change, SetSyncBudget | FailoverChange):
             return self._with_setting(cluster, change)
-        if isinstance(change, FailMember) and cluster.level < 4:
+        if isinstance(change, FailMember) and not cluster.supports(Feature.IO_ERROR_FLAG):
             change = replace(change, io_error=False)  # older nodes cannot store this flag
         if isinstance(change, AdoptArray):
             serial = last_sync_serial_of_released(self._stable_state.cluster, change.array)
@@ -273,7 +274,7 @@ class ProposalEvaluator:
         """Add to `EndIncarnation` the failures the node missed, and if it may have lost bits."""
         cluster = committed_state(self._pipelines()[CLUSTER_KEY])
         assert isinstance(cluster, ClusterState)
-        if not isinstance(change, EndIncarnation) or cluster.level < 5:
+        if not isinstance(change, EndIncarnation) or not cluster.supports(Feature.CRASH_DETAILS):
             return change
         lost_bits = self._env.config.may_lose_bits(change.incarnation)
         return replace(

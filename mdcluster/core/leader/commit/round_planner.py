@@ -23,6 +23,7 @@ from mdcluster.core.leader.commit.site_tie_break import LostMirrorsByNode, SiteT
 from mdcluster.core.leader.former_writers import FormerWriters
 from mdcluster.core.leader.memory import WriterMemory
 from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import (
     AddMember,
@@ -58,7 +59,7 @@ from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.exclusive import nodes_to_stop
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.old_copies import AcceptedOldCopies
-from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL, full_recovery_refusal
+from mdcluster.core.rules.re_add import full_recovery_refusal
 from mdcluster.core.rules.sync.unowned import must_start_for_scrub
 
 MissingDevices = dict[DeviceId, str]
@@ -436,7 +437,11 @@ class RoundPlanner:
         ):
             return text
         failures = _failures_for_missing(state, gone)
-        if change.run_after_wait and not change.run and self._stable_state.cluster.level >= 4:
+        if (
+            change.run_after_wait
+            and not change.run
+            and self._stable_state.cluster.supports(Feature.IO_ERROR_FLAG)
+        ):
             failures = tuple(replace(failure, io_error=True) for failure in failures)
         if failures and (change.run or change.run_after_wait):
             running_nodes = [x for x, m in found.items() if set(m) <= set(gone)]
@@ -510,7 +515,7 @@ class RoundPlanner:
                 else:
                     start_round(array, round_.participants, done)
 
-            if self._stable_state.cluster.level >= 3:
+            if self._stable_state.cluster.supports(Feature.CHECK_BEFORE_STOP):
                 self._rounds.check_unused(array, incarnations, checked)
             else:
                 start_round(array, incarnations, done)
@@ -587,7 +592,7 @@ class RoundPlanner:
                 self._keep_writer_site_member(pipeline, state, referee, stranded[referee])
                 return
             self._tie_breaker.clear_outage(state.uuid)
-            if stranded and self._stable_state.cluster.level >= SITES_FEATURE_LEVEL:
+            if stranded and self._stable_state.cluster.supports(Feature.SITES):
                 proposal.change = replace(change, site_loss=True)
             if fine and not stranded and (last or self._env.config.local_fault == "leave"):
                 reason = "it is the last good member" if last else "policy local_fault = leave"

@@ -11,7 +11,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from mdcluster.core.model._syncs import TRUST_FEATURE_LEVEL, LastingTrust
+from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model._syncs import LastingTrust
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.model.reasons import Code, Reason
@@ -60,7 +61,7 @@ def plan_import(images: Sequence[Image]) -> ImportPlan | Reason:
 def with_disputes(adopted: ArrayState, last: ArrayState, level: int) -> ArrayState:
     """Add the damage and the trust of the last commit, or the adoption's resync would copy the
     first member blindly. That resync makes the copies equal, so the trust ends with it."""
-    if level < TRUST_FEATURE_LEVEL:
+    if not Feature.LASTING_TRUST.exists_at(level):
         return adopted  # A writer of an earlier release would compute another state.
     trusted = (m for m in adopted.in_sync if m.number == trusted_number(last))
     trusts = (LastingTrust(m.number, adopted.size_sectors, is_withdrawn=True) for m in trusted)

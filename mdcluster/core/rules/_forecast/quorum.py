@@ -3,9 +3,9 @@
 from collections.abc import Iterable, Set
 from dataclasses import dataclass
 
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.model.witness import Bid
 from mdcluster.core.rules._failover import takeover_delay_ms
 from mdcluster.core.rules._failover_policy import may_fall_silent
 from mdcluster.core.rules._fence_waits import silence_before_term_ms
@@ -89,7 +89,11 @@ def _after_tie(index: Index, term: Term, bidders: dict[str, Side], heard_ms: int
     """Return the terms that may follow if `bidders`, who hear a writer until `heard_ms`, want the
     witness. The members that this term's side cannot reach fail, which can change the standings."""
     situation, timing, cluster = index.situation, index.situation.timing, index.situation.cluster
-    if not bidders or cluster.level < Bid.SINCE or not may_yield(cluster, len(term.side.nodes)):
+    if (
+        not bidders
+        or not cluster.supports(Feature.TIE_BREAK_BIDS)
+        or not may_yield(cluster, len(term.side.nodes))
+    ):
         return [term]
     failed = _all_failing(index, term.side)
     failed_ms = max(situation.path_retry_ms or 0, term.elected_ms)

@@ -6,13 +6,12 @@ objects, not bytes, because changes that cannot be refused also add bitmap slots
 
 from collections.abc import Sequence
 
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, MEMBERS_MAX, NODES_MAX
 from mdcluster.core.model.reasons import Code, Reason
 
-MANY_ARRAYS_FEATURE_LEVEL = 4
-WITNESS_LOG_FEATURE_LEVEL = 7
 ARRAYS_TIMES_VOTERS_MAX = ARRAYS_PER_MESSAGE_MAX * NODES_MAX
 """Limit on arrays times voters, which is the number of acknowledgements a new writer collects."""
 CLUSTER_MEMBERS_MAX = ARRAYS_PER_MESSAGE_MAX * MEMBERS_MAX
@@ -20,10 +19,10 @@ CLUSTER_MEMBERS_MAX = ARRAYS_PER_MESSAGE_MAX * MEMBERS_MAX
 
 
 def array_limit_refusal(cluster: ClusterState, arrays: int) -> str:
-    if arrays > ARRAYS_PER_MESSAGE_MAX and cluster.level < MANY_ARRAYS_FEATURE_LEVEL:
+    if arrays > ARRAYS_PER_MESSAGE_MAX and not cluster.supports(Feature.MANY_ARRAYS):
         cause = (
             f"more than {ARRAYS_PER_MESSAGE_MAX} arrays need feature level "
-            f"{MANY_ARRAYS_FEATURE_LEVEL}, and the cluster is at {cluster.level}"
+            f"{Feature.MANY_ARRAYS.level}, and the cluster is at {cluster.level}"
         )
         return Reason(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
     if cluster.witness is not None and (why := witness_limit_refusal(arrays, cluster.level)):
@@ -31,12 +30,12 @@ def array_limit_refusal(cluster: ClusterState, arrays: int) -> str:
     return voter_limit_refusal(len(cluster.voters), arrays)
 
 
-def witness_limit_refusal(arrays: int, level: int = MANY_ARRAYS_FEATURE_LEVEL) -> str:
-    if arrays <= ARRAYS_PER_MESSAGE_MAX or level >= WITNESS_LOG_FEATURE_LEVEL:
+def witness_limit_refusal(arrays: int, level: int = Feature.MANY_ARRAYS.level) -> str:
+    if arrays <= ARRAYS_PER_MESSAGE_MAX or Feature.WITNESS_LOG.exists_at(level):
         return ""
     cause = (
         f"a cluster with a witness can have at most {ARRAYS_PER_MESSAGE_MAX} arrays below feature "
-        f"level {WITNESS_LOG_FEATURE_LEVEL}"
+        f"level {Feature.WITNESS_LOG.level}"
     )
     return Reason(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from hashlib import blake2b
 
 from mdcluster.core.model import changes
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import (
@@ -22,7 +23,6 @@ from mdcluster.core.model.ids import (
 )
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.arrays import Refused
-from mdcluster.core.rules.cluster.capacity import MANY_ARRAYS_FEATURE_LEVEL
 from mdcluster.core.rules.cluster.witness_votes import is_single_step
 
 
@@ -116,7 +116,7 @@ def forget_array(state: ClusterState, change: changes.ForgetArray) -> ClusterSta
         return state
     others = (g for g in state.tombstones if g.array != change.array)
     tombstone = Tombstone(change.array, change.version, change.serial)
-    kept = 2 * ARRAYS_MAX if state.level >= MANY_ARRAYS_FEATURE_LEVEL else TOMBSTONES_MAX
+    kept = 2 * ARRAYS_MAX if state.supports(Feature.MANY_ARRAYS) else TOMBSTONES_MAX
     return replace(state, tombstones=(*others, tombstone)[-kept:])
 
 
@@ -124,7 +124,7 @@ def with_writer(
     cluster: ClusterState, incarnation: Incarnation, finished: Incarnation | None = None
 ) -> ClusterState:
     """Add `incarnation` to `cluster.writers`. Drop `finished`, whose writes have all landed."""
-    if cluster.level < changes.ForgetWriter.SINCE:
+    if not cluster.supports(Feature.FORMER_WRITERS):
         return cluster
     others = (one for one in cluster.writers if one not in (incarnation, finished))
     return replace(cluster, writers=(*others, incarnation)[-2 * NODES_MAX :])

@@ -13,7 +13,8 @@ Either the work is completed, or `ArrayState.scrub` records why it is not.
 
 from dataclasses import replace
 
-from mdcluster.core.model._syncs import FEATURE_LEVEL, TRUST_FEATURE_LEVEL, Scrub, ScrubPhase
+from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model._syncs import Scrub, ScrubPhase
 from mdcluster.core.model.array import (
     SCRUB_KINDS,
     ActiveSync,
@@ -124,8 +125,9 @@ def follow(
     before: ArrayState | None, after: ArrayState, change: ArrayChange, level: int
 ) -> ArrayState:
     """Return `after` with the request as this change leaves it."""
-    scrub = _next_request(before, after, change) if before and level >= FEATURE_LEVEL else None
-    if before and scrub and isinstance(change, SetSize) and level >= TRUST_FEATURE_LEVEL:
+    is_lasting = Feature.LASTING_SCRUBS.exists_at(level)
+    scrub = _next_request(before, after, change) if before and is_lasting else None
+    if before and scrub and isinstance(change, SetSize) and Feature.LASTING_TRUST.exists_at(level):
         size_sectors = scrub.original_size_sectors or before.size_sectors
         scrub = replace(scrub, original_size_sectors=size_sectors)
     return after if scrub == after.scrub else replace(after, scrub=scrub)

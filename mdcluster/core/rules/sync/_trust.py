@@ -10,7 +10,8 @@
 
 from dataclasses import replace
 
-from mdcluster.core.model._syncs import TRUST_FEATURE_LEVEL, LastingTrust, Scrub
+from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model._syncs import LastingTrust, Scrub
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.changes import AdoptArray, ArrayChange, BeginSync, CancelScrub, EndSync
 from mdcluster.core.rules.sync import _scrubs
@@ -21,7 +22,7 @@ def follow(
 ) -> ArrayState:
     """Return `after`, whose request is already up to date, with the trust that outlasts it."""
     trust = None
-    if level >= TRUST_FEATURE_LEVEL and not (after.released or _of_request(after)):
+    if Feature.LASTING_TRUST.exists_at(level) and not (after.released or _of_request(after)):
         trust = _next_trust(before, after, change)
     if trust and trust.is_withdrawn and not _may_have_torn_writes(after):
         trust = None

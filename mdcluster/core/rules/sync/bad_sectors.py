@@ -16,6 +16,7 @@ from dataclasses import replace
 from typing import Final
 
 from mdcluster.core.model import ranges
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.changes import NoteBadSectors
 from mdcluster.core.model.ranges import Range, Ranges
@@ -166,7 +167,8 @@ def clip_to_array(state: ArrayState, level: int = 5) -> ArrayState:
         return state
     used = replace(state, size_sectors=state.used_sectors)
     whole = ((0, array_size_sectors(used)),)
-    unreadable = state.unreadable if level >= 6 else ranges.intersection(state.unreadable, whole)
+    is_lasting = Feature.LASTING_UNREADABLE_LIST.exists_at(level)
+    unreadable = state.unreadable if is_lasting else ranges.intersection(state.unreadable, whole)
     return replace(
         state,
         suspect_ranges=ranges.intersection(state.suspect_ranges, whole),

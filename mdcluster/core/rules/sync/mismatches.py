@@ -14,10 +14,10 @@ from dataclasses import replace
 from typing import Final
 
 from mdcluster.core.model import ranges
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ActiveSync, ArrayState, Mismatch, RepairPolicy, SyncKind
 from mdcluster.core.rules import geometry
 
-MISMATCHES_FEATURE_LEVEL: Final = 6
 MISMATCHES_MAX: Final = 32
 MEMBER_NUMBERS_MAX: Final = 128
 """The limit on the member numbers in all entries together, which keeps a commit small."""
@@ -147,7 +147,7 @@ def _of_absent_members(state: ArrayState) -> list[Mismatch]:
 def clip_to_array(state: ArrayState, level: int) -> ArrayState:
     if not state.mismatches:
         return state
-    end = geometry.array_size_sectors(state) if level >= MISMATCHES_FEATURE_LEVEL else 0
+    end = geometry.array_size_sectors(state) if Feature.MISMATCH_LISTS.exists_at(level) else 0
     return replace(state, mismatches=_within(state.mismatches, 0, end))
 
 

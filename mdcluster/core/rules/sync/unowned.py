@@ -6,8 +6,8 @@ activates it, and reports show the array as not activated (docs/adr/members.md).
 """
 
 from dataclasses import replace
-from typing import Final
 
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, MemberState
 from mdcluster.core.model.changes import (
     AdoptArray,
@@ -22,14 +22,15 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.rules.geometry import has_redundancy, needs_sync
 from mdcluster.core.rules.sync import _scrubs
 
-UNOWNED_SYNC_FEATURE_LEVEL: Final = 5
-
 
 def is_unowned(state: ArrayState, level: int) -> bool:
     """Return whether this is a single-node array that no node has activated or stopped."""
     idle = state.sync_only or not state.active
     return (
-        level >= UNOWNED_SYNC_FEATURE_LEVEL and state.exclusive and idle and not state.kept_stopped
+        Feature.UNOWNED_SYNCS.exists_at(level)
+        and state.exclusive
+        and idle
+        and not state.kept_stopped
     )
 
 
