@@ -8,8 +8,11 @@ and give the class its released length:
         name: str
         added: int = 0
 
-The constructor, `_replace`, comparison, pickling and JSON include the later fields. Iteration,
-`_fields` and `_asdict` leave them out; `field_names` lists all.
+The constructor, `_replace`, pickling and JSON include the later fields. Iteration, `_fields` and
+`_asdict` leave them out; `field_names` lists all.
+
+Equality and hashing leave them out too, so that a record equals one that is rebuilt from its items.
+To notice a change in any field, compare the results of `to_json`.
 """
 
 from collections import namedtuple
@@ -61,17 +64,6 @@ class _LaterFields(tuple[Any, ...]):
         return _LaterFields.__new__(type(self), *self._whole()._replace(**changes))
 
     __replace__ = _replace
-
-    def __eq__(self, other: object) -> bool:
-        if isinstance(other, _LaterFields):
-            return bool(self._whole() == other._whole())
-        return super().__eq__(other)
-
-    def __ne__(self, other: object) -> bool:
-        return not self == other
-
-    def __hash__(self) -> int:
-        return super().__hash__()
 
     def __repr__(self) -> str:
         return repr(self._whole())

@@ -15,6 +15,7 @@ from uuid import uuid4
 
 from mdcluster.control import verbs
 from mdcluster.control.dry_run import DryRunData
+from mdcluster.control.json_records import to_json
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import Args, ManageArgs, ManageResult, Verb
 from mdcluster.core.effects import ClientReply
@@ -278,7 +279,8 @@ class Proposals:
                 self._changes_by_proposal.popitem(last=False)
             return requests
         original, requests = self._changes_by_proposal[proposal]
-        if original != (verb, args):
+        # The equality of the arguments would ignore their later fields, such as a drain's `force`.
+        if to_json(original) != to_json((verb, args)):
             raise RequestError(
                 f"proposal id {printable(proposal)} was used for another change; use a new one"
             )

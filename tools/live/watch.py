@@ -215,7 +215,8 @@ def comparable_state(state: WatchState) -> object:
         array._replace(sync=_round_to_percent(array.sync), bitmap=None) for array in state.arrays
     )
     errors = [one._replace(latency_ms=None) for one in state.latencies if one.errors]
-    return status, arrays, dict(state.node_counts), state.events, state.problem, errors
+    # The equality of the status would ignore its later fields, such as the forecast.
+    return to_json(status), arrays, dict(state.node_counts), state.events, state.problem, errors
 
 
 def _mask_numbers(wait: WaitInfo) -> WaitInfo:

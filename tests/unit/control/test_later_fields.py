@@ -34,12 +34,20 @@ def test_an_old_program_sees_the_released_tuple():
     name, size = DISK
     assert DISK == (name, size) == ("a", 8) and DISK in {("a", 8)}
     assert DISK._asdict() == dict(zip(Disk._fields, DISK, strict=True))
-    assert Disk._make(DISK) == Disk(*DISK) == Disk("a", 8, "")
+
+
+@pytest.mark.parametrize("rebuilt", [Disk._make(DISK), Disk(*DISK), Disk(**DISK._asdict())])
+def test_a_record_equals_one_that_is_rebuilt_from_its_items(rebuilt):
+    assert (rebuilt.site, DISK.site) == ("", "east")
+    assert rebuilt == DISK and Shelf((rebuilt,)) == Shelf((DISK,))
+    assert (rebuilt != DISK) is False
+    assert len({rebuilt, DISK}) == 1
+    assert rebuilt._replace(size=9) != DISK
 
 
 def test_the_later_field_is_part_of_the_record():
     assert DISK._replace(name="b").label == "b@east"
-    assert DISK._replace(site="west") != DISK
+    assert to_json(DISK._replace(site="west")) != to_json(DISK)
     assert repr(DISK) == "Disk(name='a', size=8, site='east')"
     assert copy.deepcopy(DISK).site == pickle.loads(pickle.dumps(DISK)).site == "east"
     with pytest.raises(AttributeError):

@@ -243,6 +243,14 @@ async def test_another_change_under_a_used_id_is_not_said_to_be_done() -> None:
         await handler.handle(build_request(1, Verb.PAUSE, ArrayModeArgs("", "data")), sink)
 
 
+async def test_a_request_that_differs_only_in_a_later_field_is_another_change() -> None:
+    handler, sink = handler_of(FakeRuntime("done", "done")), ReplySink(1, lambda reply: None)
+    args = NodeArgs("p", "n1")
+    await handler.handle(build_request(1, Verb.ADMIT, args), sink)
+    with pytest.raises(RequestError, match="was used for another change"):
+        await handler.handle(build_request(1, Verb.ADMIT, args._replace(force=True)), sink)
+
+
 async def test_a_request_continues_after_the_client_disconnects() -> None:
     core = FakeRuntime("later", "done")
     handler = handler_of(core)

@@ -13,6 +13,8 @@ from typing import Any
 import pytest
 from rich.text import Text
 
+from mdcluster.control._failover import FailoverInfo
+from mdcluster.control._forecast import ForecastStatus
 from mdcluster.control.arrays import (
     Health,
     MdstatData,
@@ -476,6 +478,17 @@ def test_a_closed_pipe_ends_the_watch(path: Path) -> None:
 
 
 # --- deciding whether the display has changed ----------------------------------------------------
+
+
+def test_a_new_forecast_or_step_of_a_failover_counts_as_a_change() -> None:
+    info = FailoverInfo("data", (), "automatic", "starting")
+    old = STATUS._replace(failovers=(info,), forecast=ForecastStatus("as_promised"))
+    shown = watch.comparable_state(SCENE._replace(status=old))
+    for new in (
+        old._replace(forecast=ForecastStatus("at_risk")),
+        old._replace(failovers=(info._replace(step="checking"),)),
+    ):
+        assert watch.comparable_state(SCENE._replace(status=new)) != shown
 
 
 def test_progress_counts_as_a_change_but_elapsed_time_does_not() -> None:
