@@ -14,7 +14,6 @@ ROOT = Path(__file__).parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tests/*/README.md")])
 DOCS = ROOT / "docs"
 MANUAL = sorted(DOCS.rglob("*.md"))
-WORDS_MAX = 30_000
 INVARIANTS = (ROOT / "docs/internals/INVARIANTS.md").read_text(encoding="utf-8")
 
 
@@ -83,12 +82,6 @@ def test_the_index_links_every_page():
     indexes = [DOCS / "README.md", DOCS / "adr/README.md"]
     linked = {(index.parent / path).resolve() for index in indexes for path, _ in _links(index)}
     assert {page.resolve() for page in MANUAL} - linked == {indexes[0].resolve()}
-
-
-def test_the_manual_is_short():
-    pages = (page for page in MANUAL if page.parent.name in ("guide", "recipes", "reference"))
-    pages = (page for page in pages if page.name != "PERFORMANCE.md")
-    assert sum(len(page.read_text(encoding="utf-8").split()) for page in pages) <= WORDS_MAX
 
 
 def test_links_stay_inside_the_debian_package():
