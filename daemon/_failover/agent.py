@@ -17,9 +17,10 @@ from typing import Any, Final
 from mdcluster.control.json_records import from_json
 from mdcluster.core.model._failover import Action
 from mdcluster.daemon._failover import link_watch, systemd
-from mdcluster.daemon._failover.check import host_problems
+from mdcluster.daemon._failover.check import address_claims, host_problems
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.records import (
+    CLAIMS_KEY,
     FATAL_KEY,
     USERS_KEY,
     HostSetup,
@@ -223,6 +224,11 @@ class Agent:
         if USERS_KEY in request:
             runs = [x for x in self._live_runs if x.progress.job.group == request[USERS_KEY]]
             return {USERS_KEY: await runs[0].other_users() if runs else []}
+        if CLAIMS_KEY in request:
+            spec = from_json(Spec, request[CLAIMS_KEY], "check", strict=False)
+            return {
+                CLAIMS_KEY: await address_claims(self._host, self._host.mailbox.plan().setup, spec)
+            }
         spec = from_json(Spec, request, "check", strict=False)
         running = [run.progress.job.spec for run in self._live_runs]
         setup, only_fatal = self._host.mailbox.plan().setup, FATAL_KEY in request

@@ -50,6 +50,22 @@ async def host_problems(
     return [text for text in found if not (only_fatal and isinstance(text, Hazard))]
 
 
+async def address_claims(host: Host, setup: HostSetup, spec: Spec) -> list[str]:
+    """Return a warning if another host answers for the address.
+
+    That is no problem of the check, since the other host may be a proxy, or about to retire.
+    """
+    if not spec.address or setup.is_embedded or any(spec_problems(spec, setup)):
+        return []
+    address = FloatingAddress(host.network, spec)
+    try:
+        mac = await host.check_threads.run(spec.name, _FILES_DEADLINE_MS, address.claimant)
+    except (OSError, PartError, IoTimeoutError):
+        return []
+    text = f"the host {mac} already answers for {spec.address}, so clients may reach either host"
+    return [text] if mac else []
+
+
 def _file_problems(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
     for path in sorted({setup.start_program, setup.stop_program} - {""}):
         if not (os.path.isfile(path) and os.access(path, os.X_OK)):
@@ -106,8 +122,6 @@ def _address_problems(host: Host, spec: Spec, running: Sequence[Spec]) -> Iterat
         yield Hazard(
             f"this host already has the address {spec.address}; remove it, or choose a free one"
         )
-    elif spec.is_address_new and (mac := address.claimant()):
-        yield f"the host {mac} already answers for {spec.address}; choose a free address"
     try:
         address.wanted()
     except PartError as error:

@@ -21,6 +21,7 @@ from mdcluster.daemon._failover.launcher import POLL_S, Launcher
 from mdcluster.daemon._failover.names import full_unit_name
 from mdcluster.daemon._failover.queries import HostQueries
 from mdcluster.daemon._failover.records import (
+    CLAIMS_KEY,
     FATAL_KEY,
     MAPPER,
     USERS_KEY,
@@ -75,6 +76,7 @@ class AgentLink:
 
         runtime.on_cluster_stored = on_cluster_stored
         runtime.remote_calls.methods["failover_check"] = self._on_check
+        runtime.remote_calls.methods["failover_address_check"] = self._on_address_check
         runtime.remote_calls.methods["failover_stack"] = self.queries.on_stack
         runtime.remote_calls.methods["failover_nfs_check"] = self.queries.on_nfs_check
         runtime.remote_calls.methods["failover_users"] = self._on_users
@@ -309,22 +311,36 @@ class AgentLink:
         return tuple(one for some in found for one in some)
 
     async def _on_check(self, _: NodeId, argument: str) -> list[str]:
+        return await self._check(self._asked_spec(argument))
+
+    async def _on_address_check(self, _: NodeId, argument: str) -> list[str]:
+        try:
+            answer = await self._start_and_ask({CLAIMS_KEY: self._asked_spec(argument)})
+        except TimeoutError:  # The check of the services reports a silent agent.
+            return []
+        # An agent of 0.8 or older takes the question for a check, and answers with a list.
+        return list(answer[CLAIMS_KEY]) if isinstance(answer, dict) else []
+
+    def _asked_spec(self, argument: str) -> Spec:
         try:
             asked = from_json(model.Services, json.loads(argument), "services", strict=False)
         except (ValueError, RecursionError):
             raise MdclusterError("the services to check are not valid JSON") from None
-        spec = _spec(asked, (self._name_of(x.array) for x in asked.volumes))
-        known = {x.config.services.address for x in self._node.stable_state.cluster.failovers}
-        return await self._check(spec._replace(is_address_new=spec.address not in known))
+        return _spec(asked, (self._name_of(x.array) for x in asked.volumes))
 
     async def _check(self, spec: Spec) -> list[str]:
+        try:
+            return list(await self._start_and_ask(spec))
+        except TimeoutError:
+            return [f"the failover agent does not answer; see {self._launcher.log_hint}"]
+
+    async def _start_and_ask(self, question: object) -> Any:
+        """Ask the agent, even if this node has no group yet. Raise TimeoutError if it is silent."""
         self._recent_checks += 1
         self.publish()
         try:
             async with asyncio.timeout(CHECK_TIMEOUT_S):
-                return list(await self._ask(spec))
-        except TimeoutError:
-            return [f"the failover agent does not answer; see {self._launcher.log_hint}"]
+                return await self._ask(question)
         finally:
             asyncio.get_running_loop().call_later(LINGER_S, self._forget_check)
 

@@ -1,7 +1,8 @@
 """The questions about a failover that the daemon answers without its agent."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import combinations, product
 from pathlib import Path
 from typing import Final
 
@@ -12,6 +13,7 @@ from mdcluster.daemon._failover import nfs
 from mdcluster.daemon._failover.host import array_device
 from mdcluster.daemon._failover.records import HostSetup, Spec
 from mdcluster.daemon._failover.stack import find_stack
+from mdcluster.requests._failover.mount_warnings import NESTING_RISK, are_nested
 from mdcluster.requests._failover.stacks import Stack
 from mdcluster.requests._failover.values import NFS_UNIT
 
@@ -38,7 +40,7 @@ class HostQueries:
         return await self._nfs_warnings(mount_points.splitlines())
 
     async def advice(self) -> list[Finding]:
-        found = []
+        found = warnings(Topic.HOST, *_nested_mounts(self._candidacies()))
         for spec in (one for one in self._candidacies() if NFS_UNIT in one.units):
             texts = await self._nfs_warnings([x.mount_point for x in spec.volumes if x.mount_point])
             found += warnings(Topic.HOST, *(f"the failover of {spec.name}: {x}" for x in texts))
@@ -48,6 +50,18 @@ class HostQueries:
         if not self._setup().runs_units:
             return []
         return await asyncio.to_thread(nfs.lock_warnings, _ROOT, _unit_property, mount_points)
+
+
+def _nested_mounts(specs: Sequence[Spec]) -> Iterator[str]:
+    """Yield a warning for each two groups that may come to this host, and have nested mounts."""
+    for first, second in combinations(specs, 2):
+        points = ([x.mount_point for x in one.volumes if x.mount_point] for one in (first, second))
+        if pair := next((pair for pair in product(*points) if are_nested(*pair)), None):
+            yield (
+                f"the failovers of {first.name} and {second.name} have the nested mount points "
+                f"{pair[0]} and {pair[1]}; if both run on one host, {NESTING_RISK}; "
+                "give them separate --candidates"
+            )
 
 
 def _unit_property(unit: str, names: str) -> str:

@@ -18,6 +18,8 @@ UNIT_RUN_DIR: Final = Path("/run/mdcluster")
 MAPPER: Final = "/dev/mapper/"
 FATAL_KEY: Final = "only_fatal"
 """A check with this key leaves out each `Hazard`."""
+CLAIMS_KEY: Final = "claims"
+"""The only key of the question whether another host answers for an address, and of its answer."""
 USERS_KEY: Final = "users"
 """The only key of the question for a group's other users, and of its answer."""
 
@@ -48,7 +50,6 @@ class Spec(NamedTuple):
     interface: str = ""
     units: tuple[str, ...] = ()
     layers: tuple[Layer, ...] = ()
-    is_address_new: bool = False  # only in a check: no group has it, so nobody may answer for it
 
     @property
     def arrays(self) -> tuple[str, ...]:

@@ -116,7 +116,7 @@ class OtherUsers(Part):
         return [point for point in points if point not in self._points]
 
     def _points_of_other_groups(self) -> set[str]:
-        """Release 0.7 accepted one group's mount inside another's. Each stops its own services."""
+        """One group's mount may be inside another's. Each group stops its own services."""
         jobs = self._host.mailbox.plan().jobs
         return {one.mount_point for job in jobs for one in job.spec.volumes} - self._points
 

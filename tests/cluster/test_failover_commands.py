@@ -62,6 +62,25 @@ def test_daily_work(admin):
     admin.verify("a")
 
 
+def test_commands_that_0_7_accepted_run_with_a_warning(admin):
+    legs, outer = (
+        [admin.cluster.image(name, 13) for name in ("s0", "s1")],
+        admin.cluster.base / "srv",
+    )
+    admin("a", "-CR", "s", "-l1", "-n2", "--assume-clean", "--exclusive", *legs)
+    said = admin("a", "--failover", "r", "--mount=/var/log", "--address=192.0.2.10/24", "--dry-run")
+    assert "the host itself uses /var/log" in said
+    admin("a", "--failover", "r", f"--mount={outer}", "--candidates=a")
+    words = "--failover", "s", f"--mount={outer}/www", "--candidates=b,c"
+    said = admin("a", *words, "--prefer=b", "--prefer=c")
+    assert "only the last --prefer counts" in said and "no candidate in common" in said
+    assert "Preferred : c\n" in admin("a", "--detail", "s")
+    assert "nested mount" not in admin("a", "--doctor", code=None)
+
+    assert "both may run on b," in admin("a", "--failover", "r", "--candidates=a,b")
+    assert "nested mount" in admin("a", "--doctor", code=None)
+
+
 @pytest.mark.soak
 def test_a_failover_that_keeps_failing_is_resumed(admin):
     (broken := admin.cluster.base / "broken").touch()

@@ -61,7 +61,9 @@ SCRIPT = """
 0 --exclusive r
 0 --deactivate r
 0 --activate r
+0 --failover r --mount=/var/log --dry-run
 0 --failover r --prefer=a
+0 --failover r --prefer=b --prefer=a
 0 --failover-move r b
 0 --failover-suspend r
 0 --failover-resume r
@@ -104,4 +106,10 @@ class Intended(NamedTuple):
     reason: str  # a sentence of docs/guide/UPGRADE.md
 
 
-INTENDED: list[Intended] = []
+INTENDED: list[Intended] = [
+    Intended(
+        r"\w+: --failover r (--mount=/var/log --dry-run|--prefer=b --prefer=a): "
+        r"(exit: [12] -> 0|json.results\[0\].(state: 'refused' -> 'planned'|code: is gone))",
+        "These commands worked in 0.7, and 0.8 refused them.",
+    ),
+]

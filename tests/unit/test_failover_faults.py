@@ -49,12 +49,26 @@ async def pass_time_until(rig, reached):
     await until(tick)
 
 
-async def other_users(rig):
+async def ask(rig, question):
     reader, writer = await asyncio.open_unix_connection(rig.mailbox.socket)
-    writer.write(json_line({"users": "g"}))
+    writer.write(json_line(question))
     answer = json.loads(await reader.read())
     writer.close()
-    return answer["users"]
+    return answer
+
+
+async def other_users(rig):
+    return (await ask(rig, {"users": "g"}))["users"]
+
+
+async def test_an_address_in_use_is_a_warning_and_no_problem(rig):
+    await rig.up()
+    spec = Spec((Volume("logs"),), "192.0.2.11/24")
+    assert await ask(rig, {"claims": spec}) == {"claims": []}
+    rig.neighbour = "02:00:00:00:00:07"
+    (warning,) = (await ask(rig, {"claims": spec}))["claims"]
+    assert f"{rig.neighbour} already answers for 192.0.2.11/24" in warning
+    assert await ask(rig, spec) == []
 
 
 async def test_an_ext4_error_is_a_failure_only_if_it_has_ended_the_writes(rig):
@@ -317,7 +331,7 @@ async def test_the_users_of_a_mount_inside_the_file_system_are_named_and_ended(r
     assert await rig.reaches("down") == [*STOP_STEPS[:2], *steps, STOP_STEPS[2]]
 
 
-async def test_a_nested_failover_of_the_last_release_is_no_other_user(rig):
+async def test_a_nested_failover_is_no_other_user(rig):
     await rig.up()
     nested = Job("h", 1, Action.STOP, Spec((Volume("logs", "/srv/data/logs"),)))
     rig.plan(jobs=(*rig.mailbox.plan().jobs, nested))

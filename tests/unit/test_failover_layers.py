@@ -1,4 +1,4 @@
-"""A failover's LVM and LUKS, and the checks of its address and NFS server, on a fake host."""
+"""A failover's LVM and LUKS, and the check of its NFS server, on a fake host."""
 
 import shutil
 from itertools import count
@@ -200,13 +200,6 @@ async def test_a_stop_ends_the_users_of_a_volume_only_if_it_is_on_the_array(host
     progress = Progress(Job("g", 1, Action.STOP, SPEC), SETUP, devices=devices)
     await OtherUsers(host.host, host, progress).stop()
     assert host.steps == steps
-
-
-async def test_only_a_new_address_must_go_unanswered(host):
-    host.neighbour, spec = "02:00:00:00:00:07", SPEC._replace(address="192.0.2.10/24")
-    assert not await host_problems(host.host, SETUP, spec, [])
-    (problem,) = await host_problems(host.host, SETUP, spec._replace(is_address_new=True), [])
-    assert f"{host.neighbour} already answers" in problem
 
 
 def test_an_nfs_server_is_warned_of_until_every_part_of_the_recipe_is_there(host):

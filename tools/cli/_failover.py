@@ -5,11 +5,11 @@ from typing import Final
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.values import UsageError
 
-LIST_OPTIONS: Final = ("unit", "with-array", "prefer")
+LIST_OPTIONS: Final = ("unit", "with-array")
 SEPARATOR: Final = "\0"
 """Joins the values of a repeated option, since no argument can contain it."""
 SETTING_OPTIONS: Final = (
-    *("unit", "with-array"),
+    *LIST_OPTIONS,
     *("mount", "mount-options", "address", "interface", "candidates", "reboot", "no-reboot"),
 )
 
@@ -21,10 +21,6 @@ def check(command: Command, action: str) -> None:
         raise UsageError("--failover takes one array; name further ones with --with-array")
     if action.startswith("failover-") and command.has("prefer"):
         raise UsageError("--prefer is only meaningful with --failover")
-    # Other modes ignore mdadm's option of this name, however often it is given.
-    preferred = dict.fromkeys(command.options.get("prefer", "").split(SEPARATOR))
-    if action == "failover" and len(preferred) > 1:
-        raise UsageError(f"--prefer given twice; give one list: --prefer={','.join(preferred)}")
     if command.has("reboot") and command.has("no-reboot"):
         raise UsageError("--reboot and --no-reboot contradict each other: give one of them")
 

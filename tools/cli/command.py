@@ -64,6 +64,7 @@ class Command:
         self.options = options  # values by long option name
         self.verbosity = verbosity
         self.fence_ack_abbreviated = False  # `--fence-ack` was typed as the misleading `--fence`.
+        self.overridden_options: set[str] = set()  # A later value has replaced an earlier one.
 
     def has(self, name: str) -> bool:
         return name in self.options
@@ -83,6 +84,7 @@ class Command:
     def with_steps(self, steps: Sequence[Step]) -> "Command":
         part = Command(self.mode, tuple(steps), self.options, self.verbosity)
         part.fence_ack_abbreviated = self.fence_ack_abbreviated
+        part.overridden_options = self.overridden_options
         return part
 
     def to_argv(self) -> list[str]:

@@ -55,7 +55,7 @@ _MISC_KINDS: Final = (
     OptionKind.NODE,
 )
 _LAST_VALUE_WINS: Final = (
-    *("homehost", "auto", "symlinks", "write-behind", "socket", "increment", "nodes"),
+    *("prefer", "homehost", "auto", "symlinks", "write-behind", "socket", "increment", "nodes"),
     *("home-cluster", "bitmap-chunk", "consistency-policy"),
 )
 _FIRST_VALUE_WINS: Final = ("mail", "program", "delay", "pid-file")
@@ -110,6 +110,7 @@ class _Parser:
         self.pending_action = ""  # an action option, such as `--fail`, that still needs a device
         self.write_mostly: bool | None = None
         self.fence_ack_abbreviated = False
+        self.overridden_options: set[str] = set()
 
     def run(self) -> None:
         while self.words and not any(name in self.options for name in _HELP_OPTIONS):
@@ -238,6 +239,8 @@ class _Parser:
                 option.name, f"--{option.name} given twice: {{old}} and {{new}}"
             )
             raise UsageError(text.format(old=old, new=value))
+        if old is not None:
+            self.overridden_options.add(option.name)
         self.options[option.name] = value
 
     def _add_device(self, word: str) -> None:
@@ -277,6 +280,7 @@ class _Parser:
             self._check_action_has_device()
         command = Command(self.mode, tuple(self.steps), self.options, self.verbosity)
         command.fence_ack_abbreviated = self.fence_ack_abbreviated
+        command.overridden_options = self.overridden_options
         scan = self.mode is Mode.ASSEMBLE and command.has("scan")
         if self.mode in _SINGLE_ARRAY_MODES and not scan:
             if not self.steps:

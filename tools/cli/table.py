@@ -463,7 +463,8 @@ _ANY_MODE_OPTIONS: Final = (
     _any_mode_option("no-devices", "no devices= in ARRAY lines"),
     _any_mode_option("prefer", "with --failover: the preferred nodes, best first", "NODE,...",
         support=_DIFFERS,
-        note="otherwise it is ignored: devices have the names that the daemon found them by"),
+        note="if it is repeated, only the last list counts. Without --failover it is ignored: "
+        "devices have the names that the daemon found them by"),
     _any_mode_option("homehost", "host prefix for a new array's name", "NAME", support=_DIFFERS,
         note="there is none by default: a cluster array is local to every node"),
     _any_mode_option("offroot", "ignored, as in mdadm"),

@@ -212,7 +212,8 @@ VERB_HELP: Final = {
         options="mount mount-options unit address interface prefer candidates with-array reboot "
         "no-reboot force",
         text="It checks the candidates first; --force accepts one that fails or is down. The "
-        "arrays, mounts, address and units can change only after --failover-stop.",
+        "arrays, mounts, address and units can change only after --failover-stop. It warns of "
+        "nested mount points, a system directory and an address that is in use.",
         codes="1 also if the settings are stored, but the services do not start."),
     "failover-move": _change("--failover-move ARRAY NODE", "--failover-move data beta",
         options="force", text="--force ends other processes that use its mounts or arrays, and "

@@ -27,6 +27,8 @@ class _Result(NamedTuple):
 
 def configure(runner: ChangeRunner, step: Step) -> None:
     given, output = settings(runner.command), runner.output
+    if "prefer" in runner.command.overridden_options:
+        output.error("warning: only the last --prefer counts; give several nodes as --prefer=A,B")
     is_new = _is_new(runner, step.device)
     is_interactive = os.isatty(0) and output.err.isatty() and not runner.command.has("json")
     if is_new and given["reboot"] is None and is_interactive and not runner.dry_run:

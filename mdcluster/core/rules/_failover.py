@@ -181,7 +181,7 @@ def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) ->
             return refusal
     old, name = group_of(cluster, new.key), _name_of(new.key, arrays)
     for other in others:
-        if refusal := _overlap_refusal(config.services, old, other, arrays):
+        if refusal := _overlap_refusal(config.services, other, arrays):
             return refusal
     if old and old.ownership and old.config.services != config.services:
         cause = f"the arrays, mounts, address and units of {name} cannot change while it runs"
@@ -196,21 +196,11 @@ def _reconfigured(old: Group, new: Group) -> Group:
     return replace(old, config=new.config, mode=mode, readonly=readonly, failed_move=failed_move)
 
 
-def _overlap_refusal(
-    services: Services, old: Group | None, other: Group, arrays: Arrays
-) -> Reason | None:
+def _overlap_refusal(services: Services, other: Group, arrays: Arrays) -> Reason | None:
     name = _name_of(other.key, arrays)
     for shared in _resources(other.config.services, arrays):
         if shared in _resources(services, arrays):
             return Reason(Code.CONFLICT, f"{shared} belongs to the failover of {name}")
-    # Release 0.7 accepted nested mount points, and such a group must remain changeable.
-    accepted = old.config.services.mount_points if old else ()
-    for ours in (point for point in services.mount_points if point not in accepted):
-        for theirs in other.config.services.mount_points:
-            if ours.startswith(f"{theirs}/") or theirs.startswith(f"{ours}/"):
-                cause = f"{ours} and {theirs}, which the failover of {name} mounts, are nested"
-                hint = "choose another mount point, or move both together with --with-array"
-                return Reason(Code.CONFLICT, cause, hint)
     return None
 
 

@@ -28,17 +28,23 @@ async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverCo
 
 async def warnings(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:
     """Return the findings that do not keep the services from running."""
+    services, questions = config.services, {}
+    if NFS_UNIT in services.units:
+        questions["failover_nfs_check"] = "\n".join(services.mount_points)
+    # The owner of a group answers for its address, so only a new address has to be free.
+    if services.address not in ("", *(x.config.services.address for x in cluster.failovers)):
+        questions["failover_address_check"] = _json(_address_only(services))
 
     async def ask(voter: Voter) -> list[str]:
-        points = "\n".join(config.services.mount_points)
-        with suppress(MdclusterError):  # `problems` reports a node that is down.
-            if voter.node:
-                return [
-                    *await calls.call(voter.node, "failover_nfs_check", points, _CHECK_TIMEOUT_S)
-                ]
-        return []
+        found: list[str] = []
+        for method, argument in questions.items():
+            # `problems` reports a node that is down, and an older daemon may lack the method.
+            with suppress(MdclusterError):
+                if voter.node:
+                    found += await calls.call(voter.node, method, argument, _CHECK_TIMEOUT_S)
+        return found
 
-    voters = _candidates(cluster, config) if NFS_UNIT in config.services.units else []
+    voters = _candidates(cluster, config)
     return _merged(voters, await asyncio.gather(*map(ask, voters)))
 
 
@@ -76,9 +82,13 @@ def arguments(services: Services) -> list[str]:
         *(_json(Services((volume,))) for volume in services.volumes),
         *(_json(Services(arrays, layers=(layer,))) for layer in services.layers),
         *(_json(Services(bare, mapped=(one,))) for one in services.mapped),
-        _json(Services(bare, services.address, services.interface)),
+        _json(_address_only(services)),
         *(_json(Services(bare, units=(unit,))) for unit in services.units),
     ]
+
+
+def _address_only(services: Services) -> Services:
+    return Services((Volume(services.volumes[0].array),), services.address, services.interface)
 
 
 def _json(services: Services) -> str:

@@ -25,6 +25,7 @@ from mdcluster.requests._failover.changes import (
     new_config,
     node_name,
 )
+from mdcluster.requests._failover.mount_warnings import mount_warnings
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.errors import RequestError
 from mdcluster.status._failover.groups import info_of, infos
@@ -93,6 +94,7 @@ class FailoverCommands:
         if found and not args.force:
             hint = "fix that, name other nodes with --candidates, or give --force"
             raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(found), hint))
+        found += mount_warnings(config, view)
         found += await candidates.warnings(calls, view.cluster, config)
         if group_of(view.cluster, config.services.volumes[0].array) is None:
             found += [text async for text in stacks.unmanaged_layers(self._node, config.services)]

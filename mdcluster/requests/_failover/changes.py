@@ -86,9 +86,6 @@ def new_config(args: FailoverArgs, view: NodeView, found: Stack | None = None) -
     services = Services(_volumes(args, old.services.volumes, states), address, interface, units)
     names = [find_array(states, volume.array).name for volume in services.volumes]
     services = with_stack(services, old.services, args, found or Stack(), names)
-    for point in services.mount_points:
-        if point not in old.services.mount_points and not args.force:
-            values.refuse_slip(point)
     config = FailoverConfig(
         services,
         _node_names(_given(args.candidates, candidates), view),

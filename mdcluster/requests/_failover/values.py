@@ -23,12 +23,6 @@ _SYSTEM_DIRECTORIES: Final = (
     "/var",
     "/var/lib",
 )
-_HOST_DIRECTORY: Final = re.compile(
-    r"/(root|tmp|usr/(local|share|lib\w*)|var/(cache|lock|log|run|spool|tmp))"
-    r"|/(boot|efi|(usr/)?(s?bin|lib(32|64)|lib/(modules|python3|systemd|udev|\w+-linux-\w+))"
-    r"|etc/(iscsi|lvm|mdadm|mdcluster|multipath|network|ssh|systemd|udev)"
-    r"|run/(lock|lvm|systemd|udev)|var/lib/(apt|dpkg|iscsi|rpm|systemd)|var/log/journal)(/.*)?"
-)
 _UNIT_TYPES: Final = (
     "service",
     "socket",
@@ -64,16 +58,6 @@ def mount_point(text: str) -> str:
     if path in _SYSTEM_DIRECTORIES or f"{path}/".startswith(_SYSTEM_TREES):
         raise _invalid("mount point", text, "the host needs it; choose one such as /srv/data")
     return path
-
-
-def refuse_slip(path: str) -> None:
-    """Refuse a mount point that release 0.7 accepted, but that hardly anyone means."""
-    if "," in path:
-        hint = "give one directory, repeat --with-array for each array, or give --force"
-        raise _invalid("mount point", path, hint)
-    if _HOST_DIRECTORY.fullmatch(path):
-        hint = "the host needs it; choose one such as /srv/data, or give --force"
-        raise _invalid("mount point", path, hint)
 
 
 def mount_options(text: str) -> str:

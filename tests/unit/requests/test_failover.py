@@ -22,11 +22,12 @@ from mdcluster.core.rules import _failover_policy as policy
 from mdcluster.core.rules._failover import change_failover
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
-from mdcluster.handlers._failover.candidates import arguments
+from mdcluster.handlers._failover.candidates import arguments, warnings
 from mdcluster.handlers._failover.commands import FailoverCommands
 from mdcluster.handlers._failover.goals import Goal
 from mdcluster.metrics.snapshot import metric_families
 from mdcluster.requests._failover.changes import arrays_to_search, new_config
+from mdcluster.requests._failover.mount_warnings import mount_warnings
 from mdcluster.requests._failover.stacks import Stack
 from mdcluster.requests.errors import RequestError
 from mdcluster.status import views
@@ -112,11 +113,6 @@ def test_the_history_shows_options_that_mean_the_same(options):
     [
         ("--mount=//", "the host needs it"),
         ("--mount=/dev/md/data", "the host needs it"),
-        ("--mount=/var/log", "the host needs it"),
-        ("--mount=/usr/lib", "the host needs it"),
-        ("--with-array=logs:/etc/systemd/system", "the host needs it"),
-        ("--mount=/srv/a,/srv/b", "give one directory"),
-        ("--with-array=logs:/srv/l,more:/srv/m", "repeat --with-array"),
         ("--with-array=logs,more", "takes one array"),
         ("--mount=auto", "nothing is mounted"),
         ("--mount=srv", "absolute path"),
@@ -141,27 +137,69 @@ def test_a_bad_value_is_refused_with_advice(options, advice):
         new_config(typed(options), view())
 
 
-@pytest.mark.parametrize("name", ["prefer", "candidates", "mount", "mount-options", "address"])
+@pytest.mark.parametrize("name", ["candidates", "mount", "mount-options", "address"])
 def test_a_second_value_of_an_option_is_refused(name):
     with pytest.raises(UsageError, match=f"--{name} given twice"):
         typed(f"--{name}=a --{name}=b")
 
 
-def mounted(state, point):
-    return model.Group(FailoverConfig(Services((Volume(state.uuid, point),))))
+def test_the_last_of_several_preferences_counts():
+    assert new_config(typed("--prefer=n0,n2 --prefer=n1"), view()).preferred == ("n1",)
+    assert "--prefer=b" in grammar.parse(["-E", "/dev/x", "--prefer=a", "--prefer=b"]).to_argv()
 
 
-def test_the_mount_points_of_two_failovers_may_not_be_nested():
-    seen = view(mounted(LOGS, "/srv/a"))
-    for point in ("/srv", "/srv/a/b"):
-        with pytest.raises(RequestError, match="which the failover of logs mounts, are nested"):
-            new_config(typed(f"--mount={point}"), seen)
-    assert new_config(typed("--mount=/srv/ab"), seen) == mounted(DATA, "/srv/ab").config
+def mounted(state, point, *nodes):
+    return model.Group(FailoverConfig(Services((Volume(state.uuid, point),)), nodes))
 
 
-def test_a_mount_point_that_an_earlier_release_accepted_stays_valid():
-    seen = view(mounted(LOGS, "/var/log/a"), mounted(DATA, "/var/log"))
-    assert new_config(typed("--mount=/var/log --reboot"), seen).reboots
+def warned(options, *groups):
+    seen = view(*groups)
+    return [*mount_warnings(new_config(typed(options), seen), seen)]
+
+
+@pytest.mark.parametrize(
+    ("option", "point", "warning"),
+    [
+        ("--mount=", "/var/log", "the host itself uses"),
+        ("--with-array=logs:", "/etc/systemd/system", "the host itself uses"),
+        ("--mount=", "/srv/a,/srv/b", "is taken as one directory"),
+        ("--with-array=logs:", "/srv/l,more:/srv/m", "repeat --with-array"),
+    ],
+)
+def test_an_unlikely_mount_point_is_accepted_with_one_warning(option, point, warning):
+    config = new_config(typed(option + point), view())
+    assert config.services.mount_points == (point,)
+    (text,) = warned(option + point)
+    assert point in text and warning in text
+    assert warned(f"{option}{point} --reboot", model.Group(config)) == []
+
+
+@pytest.mark.parametrize("point", ["/srv", "/srv/a/b"])
+def test_nested_mount_points_are_accepted_with_a_warning(point):
+    logs = mounted(LOGS, "/srv/a", "n0", "n1")
+    (apart,) = warned(f"--mount={point} --candidates=n2", logs)
+    assert "which the failover of logs mounts, are nested; that is safe only while" in apart
+    (together,) = warned(f"--mount={point}", logs)
+    assert "both may run on n0 and n1" in together
+
+
+def test_new_candidates_that_let_nested_mounts_meet_are_warned_of():
+    groups = mounted(LOGS, "/srv/a", "n0", "n1"), mounted(DATA, "/srv", "n2")
+    (text,) = warned("--candidates=n1,n2", *groups)
+    assert "both may run on n1, where" in text
+
+
+def test_only_the_same_mount_point_is_refused():
+    assert warned("--mount=/srv/ab", mounted(LOGS, "/srv/a")) == []
+    with pytest.raises(RequestError, match="belongs to the failover of logs"):
+        warned("--mount=/srv/a", mounted(LOGS, "/srv/a"))
+
+
+async def test_only_a_new_address_is_probed_and_an_older_daemon_is_passed_over():
+    config = new_config(typed("--address=192.0.2.10/24 --candidates=n0,n1"), view())
+    calls = Mock(call=AsyncMock(side_effect=[MdclusterError("upgrade it"), ["it is in use"]]))
+    assert await warnings(calls, view(model.Group(config)).cluster, config) == []
+    assert await warnings(calls, view().cluster, config) == ["n1: it is in use"]
 
 
 @pytest.mark.parametrize("mount", ["auto", "/srv/b/"])
