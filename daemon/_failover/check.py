@@ -15,7 +15,7 @@ from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.layer_check import layer_problems
 from mdcluster.daemon._failover.names import mount_unit_name, spec_problems
 from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.records import MAPPER, Hazard, HostSetup, Spec, Volume
+from mdcluster.daemon._failover.records import MAPPER, Hazard, HostSetup, Problem, Spec, Volume
 from mdcluster.workers import IoTimeoutError
 
 _STARTERS: Final = ("WantedBy", "RequiredBy", "BoundBy", "UpheldBy", "TriggeredBy")
@@ -27,12 +27,13 @@ async def host_problems(
     host: Host, setup: HostSetup, spec: Spec, running: Sequence[Spec], *, only_fatal: bool = False
 ) -> list[str]:
     """Return each problem with its next step. `running` has the groups that run on this host."""
-    if found := [*spec_problems(spec, setup)]:
-        return found
+    if invalid := [*spec_problems(spec, setup)]:
+        return invalid
 
-    async def in_thread(problems: Iterator[str]) -> list[str]:
+    async def in_thread(problems: Iterator[Problem]) -> list[Problem]:
         return await host.check_threads.run(spec.name, _FILES_DEADLINE_MS, lambda: [*problems])
 
+    found: list[Problem] = []
     try:
         found += await in_thread(_file_problems(host, setup, spec))
         if spec.address and not setup.is_embedded:
@@ -47,7 +48,9 @@ async def host_problems(
         found.append(f"the check has failed: {error}; try again")
     except IoTimeoutError:
         found.append("the check hangs on a mount point or program; see the kernel log")
-    return [text for text in found if not (only_fatal and isinstance(text, Hazard))]
+    if only_fatal:
+        return [one for one in found if not isinstance(one, Hazard)]
+    return [one.text if isinstance(one, Hazard) else one for one in found]
 
 
 async def address_claims(host: Host, setup: HostSetup, spec: Spec) -> list[str]:
@@ -66,7 +69,7 @@ async def address_claims(host: Host, setup: HostSetup, spec: Spec) -> list[str]:
     return [text] if mac else []
 
 
-def _file_problems(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
+def _file_problems(host: Host, setup: HostSetup, spec: Spec) -> Iterator[Problem]:
     for path in sorted({setup.start_program, setup.stop_program} - {""}):
         if not (os.path.isfile(path) and os.access(path, os.X_OK)):
             yield f"{path} is not an executable file; install it, or correct [failover]"
@@ -77,7 +80,7 @@ def _file_problems(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
             yield from _mount_problems(host, volume, device)
 
 
-def _fstab_problems(host: Host, volume: Volume, device: str) -> Iterator[str]:
+def _fstab_problems(host: Host, volume: Volume, device: str) -> Iterator[Problem]:
     for line in read_attribute(host.root, "etc/fstab").splitlines():
         source, point, _, options, *_ = *map(unescape, line.split()), "", "", "", ""
         is_ours = source in (device, _alias(volume))
@@ -97,7 +100,7 @@ def _alias(volume: Volume) -> str:
     return "/dev/" + "-".join(part.replace("-", "/") for part in name.split("--"))
 
 
-def _mount_problems(host: Host, volume: Volume, device: str) -> Iterator[str]:
+def _mount_problems(host: Host, volume: Volume, device: str) -> Iterator[Problem]:
     point, (own, others) = volume.mount_point, host.mount_points(device)
     path, unit_file = host.root / point[1:], f"etc/systemd/system/{mount_unit_name(point)}"
     if os.path.lexists(host.root / unit_file):
@@ -116,7 +119,7 @@ def _mount_problems(host: Host, volume: Volume, device: str) -> Iterator[str]:
         yield f"{point} is not a directory; choose another mount point"
 
 
-def _address_problems(host: Host, spec: Spec, running: Sequence[Spec]) -> Iterator[str]:
+def _address_problems(host: Host, spec: Spec, running: Sequence[Spec]) -> Iterator[Problem]:
     address = FloatingAddress(host.network, spec)
     if address.present() and not any(one.address == spec.address for one in running):
         yield Hazard(
@@ -128,7 +131,7 @@ def _address_problems(host: Host, spec: Spec, running: Sequence[Spec]) -> Iterat
         yield str(error)
 
 
-async def _boot_hazards(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterator[str]:
+async def _boot_hazards(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterator[Problem]:
     commands, units = host.commands_of("agent"), spec.units if setup.runs_units else ()
     for unit in (*(f"mdcluster-activate@{array}.service" for array in spec.arrays), *units):
         if starter := await _boot_starter(commands, unit):
@@ -139,7 +142,7 @@ async def _boot_hazards(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterat
             yield Hazard(f"{unit} starts at boot{how}; {cure}")
 
 
-async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterator[str]:
+async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterator[Problem]:
     commands, units = host.commands_of("agent"), spec.units if setup.runs_units else ()
     if not units:
         return
@@ -159,7 +162,7 @@ async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIt
             yield Hazard(f"{name} runs here without {spec.name}; run systemctl stop {name}")
 
 
-def _unit_problems(name: str, unit: systemd.Properties) -> Iterator[str]:
+def _unit_problems(name: str, unit: systemd.Properties) -> Iterator[Problem]:
     if unit["LoadState"] == "not-found":
         yield f"there is no unit {name}; install it, or correct --unit"
     elif unit["LoadState"] != "loaded":

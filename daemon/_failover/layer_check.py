@@ -11,7 +11,7 @@ from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.layers import GroupReport, VolumeGroup, devices_of, name_clashes
 from mdcluster.daemon._failover.names import luks_unit_name
 from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.records import Hazard, HostSetup, Spec
+from mdcluster.daemon._failover.records import Hazard, HostSetup, Problem, Spec
 
 _TOOLS: Final = {LayerKind.LUKS: ("dmsetup", "dmsetup"), LayerKind.LVM: ("lvm", "lvm2")}
 """Each kind needs this program, from this package."""
@@ -23,14 +23,14 @@ _RELOAD: Final = "run systemctl daemon-reload"
 
 async def layer_problems(
     host: Host, setup: HostSetup, spec: Spec, *, is_running: bool
-) -> AsyncIterator[str]:
+) -> AsyncIterator[Problem]:
     """The arrays of a running group are not read, since their I/O may be held."""
     for text in name_clashes(host, setup, spec):
         yield text
     devices = devices_of(host, setup, spec)
     for layer in spec.layers:
         program, package = _TOOLS[layer.kind]
-        found = list[str]()
+        found = list[Problem]()
         if not any((host.root / one / program).exists() for one in _PROGRAM_DIRECTORIES):
             found.append(f"the {layer} needs {program}; install {package}")
         elif layer.kind is LayerKind.LUKS:
@@ -41,8 +41,8 @@ async def layer_problems(
                 found += _group_problems(layer, await group.report())
             except PartError as error:
                 found.append(str(error))
-        for text in found:
-            yield text
+        for problem in found:
+            yield problem
 
 
 def _group_problems(layer: Layer, report: GroupReport) -> Iterator[str]:
@@ -55,7 +55,7 @@ def _group_problems(layer: Layer, report: GroupReport) -> Iterator[str]:
         yield f"the {layer} belongs to one host; run vgchange --systemid '' {layer.name}"
 
 
-def _crypttab_problems(root: Path, layer: Layer) -> Iterator[str]:
+def _crypttab_problems(root: Path, layer: Layer) -> Iterator[Problem]:
     name, lines = layer.name, map(str.split, read_attribute(root, "etc/crypttab").splitlines())
     if (words := next((one for one in lines if one[:1] == [name]), None)) is None:
         line = f"{name} DEVICE KEY-FILE noauto,headless"

@@ -6,6 +6,7 @@ a default.
 
 import json
 import shutil
+from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -24,10 +25,15 @@ USERS_KEY: Final = "users"
 """The only key of the question for a group's other users, and of its answer."""
 
 
-class Hazard(str):
+@dataclass(frozen=True, slots=True)
+class Hazard:
     """A finding of the check that would not keep the services from starting."""
 
-    __slots__ = ()
+    text: str
+
+
+Problem = str | Hazard
+"""A finding of the check. A plain text would keep the services from starting."""
 
 
 class Volume(NamedTuple):

@@ -197,7 +197,7 @@ class Apply:
     using failed members, but blocked writes stay blocked until `UnblockMembers` and `ResumeWrites`.
 
     With `on_members`, the disks that md would open are checked first. If one is an old copy
-    (`rules/_copies/views.py`), nothing is done, and the result's problem is an `OldCopy`.
+    (`rules/_copies/views.py`), nothing is done, and the result has `found_old_copy`.
     """
 
     entry: Entry

@@ -6,6 +6,7 @@ from typing import NamedTuple
 from mdcluster.core.effects import ReadSlot
 from mdcluster.core.messages import Message
 from mdcluster.core.model import _failover
+from mdcluster.core.model._foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.array import LeaveRecord, Mismatch, SyncLimits
 from mdcluster.core.model.changes import Change, FailureKind
 from mdcluster.core.model.cluster import Witness
@@ -192,6 +193,7 @@ class Applied:
     problem: str
     member_lost: bool = False  # md has dropped a member that the committed state still uses
     block_bytes: int = 0  # the array's logical block size on this node; 0 if it is not running
+    found_old_copy: bool = False  # `problem` is that a member's disk lacks the writer's commit
 
 
 @dataclass(frozen=True, slots=True)
@@ -370,6 +372,14 @@ class MembersOverwritten:
 
     array: ArrayId
     members: tuple[tuple[DeviceId, str], ...]
+    kinds: tuple[tuple[DeviceId, ForeignWriteKind], ...] = ()  # an omitted member is `CHANGED`
+
+    def verdicts(self) -> dict[DeviceId, ForeignWrite]:
+        kinds = dict(self.kinds)
+        return {
+            device: ForeignWrite(kinds.get(device, ForeignWriteKind.CHANGED), text)
+            for device, text in self.members
+        }
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,7 +26,7 @@ from mdcluster.core.local._refresh_requests import RefreshRequests
 from mdcluster.core.local._restarts import RestartAnnouncer
 from mdcluster.core.local._services import LocalServices
 from mdcluster.core.local.block_sizes import BlockSizes
-from mdcluster.core.local.departures import DAEMON_STOPPING, NO_VOTER, Departures
+from mdcluster.core.local.departures import DAEMON_STOPPING, NO_VOTER, Departures, Rejoin
 from mdcluster.core.local.proposer import PROPOSALS_MAX, Proposer
 from mdcluster.core.local.read_lease import ReadLeases
 from mdcluster.core.local.read_pinning import ReadPinning
@@ -57,7 +57,6 @@ from mdcluster.core.quorum.reconfigure import WitnessSetup
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.quorum.waiver import DeadPeerWaiver
 from mdcluster.core.quorum.witness import WitnessVoter
-from mdcluster.core.rules._copies import views
 from mdcluster.core.rules.sync.bad_sectors import SUSPECT_RANGES_MAX
 from mdcluster.core.upgrade import Upgrade
 from mdcluster.core.view import NodeView, view_of
@@ -578,7 +577,7 @@ class Node:
             self._apply_retry_ms[ev.key] = wait_ms
             self.env.set_timer_in(("apply", ev.key), wait_ms)
             self.env.notify("apply_failed", key=ev.key, why=ev.problem)
-            if isinstance(ev.problem, views.OldCopy):
+            if ev.found_old_copy:
                 self._old_copies.leave(ArrayId(ev.key), ev.problem)
             elif ev.member_lost:
                 self.departures.leave_if_last_copy_lost(ArrayId(ev.key))
@@ -595,13 +594,14 @@ class Node:
             if isinstance(entry.state, ClusterState):
                 self._forget_released(entry.state.tombstones)
             if not self.election.is_voter and self.stable_state.is_bootstrapped:
-                self.departures.leave_all(NO_VOTER)  # a node without a vote must not write
+                # A node without a vote must not write.
+                self.departures.leave_all(NO_VOTER, rejoin=Rejoin.WITH_VOTE)
         elif isinstance(entry.state, ArrayState):
             self.departures.state_applied(entry.state)
             self.read_leases.on_applied(entry)
             if self.config.spectator and self.replica.runs(entry.state):
                 # This node became a spectator while it was running the array as a voter.
-                self.departures.leave(entry.state.uuid, NO_VOTER)
+                self.departures.leave(entry.state.uuid, NO_VOTER, rejoin=Rejoin.WITH_VOTE)
         if self.election.is_voter:
             self.departures.on_vote_restored()
 

@@ -43,10 +43,6 @@ class BitsOnlyOnTargetsError(DriverError):
     """
 
 
-class NeedsRestart(str):
-    """A `refusal_reason` that ends when the array is restarted on this node."""
-
-
 class Listener(Protocol):
     """Callbacks that the driver makes, always on the event loop's thread."""
 

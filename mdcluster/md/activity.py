@@ -28,3 +28,4 @@ class ActivitySample:
     requests: RequestCounts
     members: Mapping[DeviceId, IoCounters]
     refusal_reason: str = ""  # why the driver now rejects all requests without counting them
+    needs_restart: bool = False  # the refusal ends when the array is restarted on this node

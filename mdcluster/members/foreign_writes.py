@@ -7,13 +7,14 @@ sector, the cluster area's headers decide alone.
 """
 
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 from uuid import UUID
 
 from mdcluster.blockdev import DiskIdentity
+from mdcluster.core.model._foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.ids import CommitVersion
-from mdcluster.core.rules._copies import overwritten, views
+from mdcluster.core.rules._copies.records import Finding
 from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
 from mdcluster.metadata.cluster_area import may_belong_to_member
@@ -68,23 +69,34 @@ def find_foreign_write(
 ) -> str | None:
     """Describe a write from outside the cluster. Return '' if there was none, and None if the
     disk gives no evidence either way. `metadata` is read unless it is given."""
+    verdict = judge_metadata(path, expected, metadata)
+    if isinstance(verdict, ForeignWrite):
+        return verdict.text
+    return None if verdict is None else ""
+
+
+def judge_metadata(
+    path: str, expected: ExpectedMetadata, metadata: tuple[bytes, list[bytes]] | None = None
+) -> ForeignWrite | Literal[Finding.INTACT] | None:
+    """Return the verdict that `find_foreign_write` describes, for callers that act on its kind."""
     try:
         raw, headers = metadata or read_superblock_and_headers(path)
     except MetadataError:
         return None
     if _metadata_is_intact(raw, headers, path, expected):
-        return ""
+        return Finding.INTACT
     # Read again, because the first read may have raced with a write by the cluster.
     seen = scan_device(path, probe=False)
     if seen.problem or seen.is_claimed or expected.identity not in (None, seen.identity):
         return None
-    what = _describe_overwrite(seen, expected, has_magic=raw.startswith(_MAGIC_BYTES))
-    why = what and f"{path} was overwritten outside the cluster: {what}"
-    if isinstance(what, views.OldCopy):
-        return views.OldCopy(why)
-    if why and (seen.ids_if_overwritten or (seen.array, seen.device)) != expected[:2]:
-        return overwritten.Wiped(why)
-    return why
+    if what := _describe_overwrite(seen, expected, has_magic=raw.startswith(_MAGIC_BYTES)):
+        is_named = (seen.ids_if_overwritten or (seen.array, seen.device)) == expected[:2]
+        kind = ForeignWriteKind.CHANGED if is_named else ForeignWriteKind.WIPED
+    elif what := _describe_old_copy(seen, expected):
+        kind = ForeignWriteKind.OLD_COPY
+    else:
+        return Finding.INTACT
+    return ForeignWrite(kind, f"{path} was overwritten outside the cluster: {what}")
 
 
 def _metadata_is_intact(
@@ -108,15 +120,17 @@ def _describe_overwrite(seen: DeviceScan, expected: ExpectedMetadata, *, has_mag
         return "it has the superblock of another device"
     if seen.plain_md_problem:
         return seen.plain_md_problem
-    if seen.lost_header:
-        return "its cluster metadata is gone"
-    if seen.version >= expected.min_version:
+    return "its cluster metadata is gone" if seen.lost_header else ""
+
+
+def _describe_old_copy(seen: DeviceScan, expected: ExpectedMetadata) -> str:
+    if seen.version is None or seen.version >= expected.min_version:
         return ""
     # A deposed writer's delayed write may have reverted the superblock, so check the commit rings.
     device = read_member(seen.path)
     newest = CommitVersion(*device.newest_version)
     if newest >= expected.min_version or device.superblock is None:
         return ""
-    return views.OldCopy(
+    return (
         f"it is an old copy, with events {newest.events} instead of {expected.min_version.events}"
     )

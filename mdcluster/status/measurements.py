@@ -14,7 +14,6 @@ from mdcluster.core.rules._copies.ailments import Ailment, ailment_of
 from mdcluster.core.rules._copies.older import with_way_back
 from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
 from mdcluster.core.rules.hints import add_mirror_command
-from mdcluster.md._interface import NeedsRestart
 from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.io_counters import IoCounters
 from mdcluster.status.slow_members import MemberLatencies
@@ -48,7 +47,7 @@ class _RequestHealth:
     def sample(self, activity: ActivitySample, now_ms: int) -> None:
         counts, last = activity.requests, self.last_counts
         self.last_counts = counts
-        self.needs_restart = isinstance(activity.refusal_reason, NeedsRestart)
+        self.needs_restart = activity.needs_restart
         for kind, waiting in enumerate(counts.in_flight):
             moved = (
                 counts.completed[kind] != last.completed[kind]

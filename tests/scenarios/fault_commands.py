@@ -19,9 +19,9 @@ from mdcluster.core.events import (
 from mdcluster.core.joint_timing import committed_values
 from mdcluster.core.liveness.reservations import preemption_targets
 from mdcluster.core.model import changes
+from mdcluster.core.model._foreign_writes import ForeignWriteKind
 from mdcluster.core.model.array import SyncLimits
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
-from mdcluster.core.rules._copies import views
 from mdcluster.core.timing import Timing
 from tests.scenarios.formatting import KINDS
 from tests.scenarios.hosts import Host, incarnation_of
@@ -118,8 +118,9 @@ class FaultCommands:
 
     def do_finds_old(self, name, array, *devices):
         """`finds-old b r0 d1` makes the header poll of host b find old copies of these members."""
-        found = tuple((device, views.OldCopy(f"{device} is an old copy")) for device in devices)
-        self._live(name).event(MembersOverwritten(ArrayId(array), found))
+        found = tuple((device, f"{device} is an old copy") for device in devices)
+        kinds = tuple((device, ForeignWriteKind.OLD_COPY) for device in devices)
+        self._live(name).event(MembersOverwritten(ArrayId(array), found, kinds))
 
     def do_old_copy(self, device: str, version: str) -> None:
         """`old-copy d1 1.2` sets the superblock of d1 back to commit version 1.2."""

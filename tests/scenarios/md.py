@@ -83,7 +83,7 @@ class Md(HostBase):
             disk = self.disk(member.device)
             least = views.version_to_find(state, member, commit, effect.on_members)
             if disk.works_for(self.name) and disk.version < least:
-                return views.OldCopy(f"{member.device} is an old copy")
+                return f"{member.device} is an old copy"
         return None
 
     def _target_refusal(self, array, devices):
@@ -188,7 +188,7 @@ class Md(HostBase):
         state = effect.entry.state
         assert isinstance(state, ArrayState)
         if old := self._old_copy(effect):
-            return ev.Applied(effect.entry.key, effect.entry.version, old)
+            return ev.Applied(effect.entry.key, effect.entry.version, old, found_old_copy=True)
         if not survives_without(state, *self.dropped.get(state.uuid, ())):
             return ev.Applied(effect.entry.key, effect.entry.version, "the last good member", True)
         if not problem and self.incarnation in state.running:

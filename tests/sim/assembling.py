@@ -45,7 +45,7 @@ class Assembler:
             if disk and disk.superblock and not disk.plain and disk.is_readable_by(host.index):
                 shown = self.clones.get((host.index, member.device), disk.newest_version)
                 if shown < views.version_to_find(state, member, commit, effect.on_members):
-                    return views.OldCopy(f"{member.device} is an old copy")
+                    return f"{member.device} is an old copy"
         if any((host.index, member.device) in self.clones for member in state.writable):
             self.world.check.fail(f"(5) {state.name} starts on a clone")
         return None

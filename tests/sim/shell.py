@@ -444,7 +444,7 @@ class ArrayShell(SyncSteps):
             self.done(effect, Applied(entry.key, entry.version, "the disks are gone"))
             return
         if old := self.world.assembler.find_old_copy(self.host, effect):
-            self.done(effect, Applied(entry.key, entry.version, old))
+            self.done(effect, Applied(entry.key, entry.version, old, found_old_copy=True))
             return
         problem = ""
         if isinstance(state, ArrayState) and not self._stays_stopped(entry):

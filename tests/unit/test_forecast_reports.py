@@ -36,7 +36,6 @@ from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.timing import Timing
 from mdcluster.daemon._failover import check
 from mdcluster.daemon._failover.check import host_problems
-from mdcluster.daemon._failover.records import Hazard
 from mdcluster.daemon._forecast.periodic import PeriodicCheck
 from mdcluster.handlers._forecast import monitor
 from mdcluster.handlers._forecast.lookout import Lookout
@@ -349,7 +348,8 @@ async def test_a_start_at_boot_is_a_hazard_but_a_missing_unit_is_fatal(tmp_path)
     fake.write("etc/fstab", "/dev/md/data /srv/data ext4 defaults 0 0\n")
     fake.units["db.service"]["LoadState"] = "not-found"
     found = await host_problems(fake.host, SYSTEMD, SPEC, [])
-    assert [isinstance(text, Hazard) for text in found] == [True, False]
+    assert [text.split()[0] for text in found] == ["/etc/fstab", "there"]
+    assert await host_problems(fake.host, SYSTEMD, SPEC, [], only_fatal=True) == found[1:]
 
 
 async def test_repeated_checks_of_a_hanging_mount_point_take_one_thread(tmp_path, monkeypatch):

@@ -14,7 +14,7 @@ from mdcluster.core.leader.sync.runner import SyncRunner
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import AddRunningNode, FailMember
-from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.rules.geometry import survives_without
 
 JOIN_PAUSE_REASON = "a node is joining"
@@ -27,6 +27,8 @@ class MissingMembers:
         # This is None while too many members are missing for the array to start.
         self.startable_since_ms: int | None = startable_since_ms
         self.by_incarnation: dict[Incarnation, MissingDevices] = {}
+        # These are the missing members for which the node has found an old copy instead.
+        self.old_copies: dict[Incarnation, frozenset[DeviceId]] = {}
 
 
 class Joins:
@@ -104,6 +106,13 @@ class Joins:
         else:
             self.missing_members.pop(ArrayId(array), None)
 
+    def note_old_copies(
+        self, array: ArrayId, incarnation: Incarnation, devices: frozenset[DeviceId]
+    ) -> None:
+        """Record which of the members that `note_missing` was just given are old copies."""
+        if members := self.missing_members.get(array):
+            members.old_copies[incarnation] = devices
+
     def clear_missing(self, state: ArrayState) -> None:
         if state.running or not state.active:
             self._degraded_wait_done.discard(state.uuid)
@@ -111,6 +120,7 @@ class Joins:
         if members is not None:
             for incarnation in state.running:
                 members.by_incarnation.pop(incarnation, None)
+                members.old_copies.pop(incarnation, None)
             if not members.by_incarnation:
                 del self.missing_members[state.uuid]
 

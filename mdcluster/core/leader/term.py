@@ -111,7 +111,14 @@ class WriterTerm:
             commits.has_unapplied_stop,
             commits.has_unapplied_readonly,
         )
-        self.planner = RoundPlanner(*base, rounds, self.former_writers, self.note_missing, memory)
+        self.planner = RoundPlanner(
+            *base,
+            rounds,
+            self.former_writers,
+            self.note_missing,
+            memory,
+            note_old_copies=self._note_old_copies,
+        )
         self.dry_runner = DryRunner(env, commits, self.planner, detector, self.waiting)
         self.write_path_finder = WritePathFinder(env, rounds, self.transfer_to)
         self.deferred_fences = DeferredFences(*base, rounds, replica)
@@ -459,6 +466,11 @@ class WriterTerm:
             self.joins.clear_missing(entry.state)
             self.syncs.on_applied_everywhere(entry.state)
         self.reconcile(entry.key)
+
+    def _note_old_copies(
+        self, array: ArrayId, incarnation: Incarnation, devices: frozenset[DeviceId]
+    ) -> None:
+        self.joins.note_old_copies(array, incarnation, devices)
 
     def note_missing(
         self, array: str, incarnation: Incarnation, missing: dict[DeviceId, str], problem: str

@@ -1,6 +1,6 @@
 """The reasons, for `mdcadm --why`, why commits, arrays and syncs are stuck on the writer."""
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from dataclasses import replace
 
 from mdcluster.core.env import Env
@@ -16,7 +16,7 @@ from mdcluster.core.leader.sync.writer_choice import due_sync
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.cures import DEVICE, NODE, Hint, mdcadm
-from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.stable_state import StableState
@@ -114,11 +114,11 @@ class WriterWaits:
                 yield self._silent_node_wait(state.uuid, incarnation)
         members, there = self._joins.missing_members.get(state.uuid), self._detector.candidates()
         there = {x for x in there if state.is_started_on(x.node) or not state.active}
+        old_copies = members.old_copies if members else {}
         for incarnation, missing in sorted(members.by_incarnation.items()) if members else ():
             if incarnation in there:  # ignore reports from nodes that have since left or restarted
-                yield from _missing_member_waits(
-                    state, self._env.name_of(incarnation.node), missing
-                )
+                name, old = self._env.name_of(incarnation.node), old_copies.get(incarnation, ())
+                yield from _missing_member_waits(state, name, missing, old)
         for incarnation, why in sorted(self._joins.errors.get(state.uuid, {}).items()):
             if incarnation in there:
                 name = self._env.name_of(incarnation.node)
@@ -236,12 +236,14 @@ def _idle_spare_waits(state: ArrayState) -> Iterator[Wait]:
             yield Wait(state.uuid, WaitCause.MEMBER, f"spare {why}", (spares[0].device,), ends)
 
 
-def _missing_member_waits(state: ArrayState, name: str, missing: MissingDevices) -> Iterator[Wait]:
+def _missing_member_waits(
+    state: ArrayState, name: str, missing: MissingDevices, old_copies: Container[DeviceId]
+) -> Iterator[Wait]:
     found = sorted({m.device for m in state.writable} & set(missing))
     for device in found:
         fail = mdcadm(state.name, "--fail", device)
         ends: str = Hint("the node can access the member, or you set it faulty: ", fail)
-        is_old = isinstance(missing[device], views.OldCopy)
+        is_old = device in old_copies
         if state.running and is_old:
             ends = f"you {views.REMAP_ADVICE}; the nodes that run the array have the current disk"
         elif state.running:  # other nodes use the member, so the fault lies with this one node

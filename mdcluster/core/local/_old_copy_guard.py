@@ -8,6 +8,7 @@ from mdcluster.core.local.departures import Departures, Rejoin
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.read_lease import ReadLeases
 from mdcluster.core.local.replica import Replica
+from mdcluster.core.model._foreign_writes import ForeignWriteKind
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.rules._copies import views
 
@@ -21,17 +22,17 @@ class OldCopyGuard:
     read_leases: ReadLeases
 
     def on_members_overwritten(self, ev: MembersOverwritten) -> None:
-        state, found = self.replica.newest_state(ev.array), dict(ev.members)
-        old = frozenset(device for device, why in ev.members if isinstance(why, views.OldCopy))
+        state, found = self.replica.newest_state(ev.array), ev.verdicts()
+        old = frozenset(x for x, one in found.items() if one.kind is ForeignWriteKind.OLD_COPY)
         self.read_leases.note_old_copies(ev.array, old)
-        if state is not None and (why := views.must_stop(state, found)):
-            self.leave(ev.array, why)
+        if state is not None and (needed := views.must_stop(state, found)):
+            self.leave(ev.array, needed.text)
         else:
             self.departures.members_overwritten(ev)
 
-    def leave(self, array: ArrayId, why: views.OldCopy) -> None:
+    def leave(self, array: ArrayId, why: str) -> None:
         """Leave without failing a member. The writer refuses a join while the copy is old."""
         state = self.replica.newest_state(array)
         if state is not None and self.env.me in state.running and array not in self.departures.left:
             self.proposer.fail_starts(array, f"{state.name} cannot run on {self.env.name}: {why}")
-            self.departures.leave(array, str(why), rejoin=Rejoin.AT_ONCE)
+            self.departures.leave(array, why, rejoin=Rejoin.AT_ONCE)

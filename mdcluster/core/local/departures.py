@@ -42,6 +42,7 @@ from mdcluster.core.env import Env
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
+from mdcluster.core.model._foreign_writes import ForeignWrite
 from mdcluster.core.model.array import ArrayState, LeaveRecord, MemberState
 from mdcluster.core.model.changes import EndIncarnation, FailMember, FailureKind, RemoveRunningNode
 from mdcluster.core.model.cures import Hint, mdcadm, start_arguments
@@ -57,12 +58,7 @@ FAILURE_RETRY_TIMER = "failed"
 DEPARTURE_RETRY_TIMER = "left"
 SHUTDOWN_TIMER = "shutdown"
 
-
-class _VoteLost(str):
-    """A reason to leave an array that ends when this node has its vote again."""
-
-
-NO_VOTER = _VoteLost("this node is no longer a voter")
+NO_VOTER = "this node is no longer a voter"
 SHUTTING_DOWN = "this node is shutting down"
 
 DAEMON_STOPPING = "the daemon is stopping"
@@ -89,6 +85,7 @@ class Rejoin(Enum):
     ON_REQUEST = auto()
     AT_ONCE = auto()
     IF_STOPPED_EVERYWHERE = auto()  # if others still run the array, this node is likely at fault
+    WITH_VOTE = auto()  # when this node is a voter again
 
 
 class _RefusedDeparture(NamedTuple):
@@ -141,7 +138,7 @@ class Departures:
         self.leave_records = {one.array: one for one in leave_records if one.incarnation == env.me}
         # For each array, the last I/O request that a member rejected, and the time in ms.
         self._last_io_errors: dict[ArrayId, tuple[events.MemberFailed, int]] = {}
-        self._overwritten: dict[ArrayId, dict[DeviceId, str]] = {}  # signs of writes by outsiders
+        self._overwritten: dict[ArrayId, dict[DeviceId, ForeignWrite]] = {}
         self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # for a member's `FailMember`
         self.may_save_leave_records = may_save_leave_records
         self.shutting_down = False
@@ -172,15 +169,17 @@ class Departures:
         ):
             return
         found = {
-            device: why for device, why in ev.members if state.member(device) in state.writable
+            device: one
+            for device, one in ev.verdicts().items()
+            if state.member(device) in state.writable
         }
         if found:
             self._overwritten[ev.array] = found
-        for device, why in found.items():
+        for device, write in found.items():
             if is_dispensable(state, device, found):
                 if device not in known:
-                    self._env.notify("member_failed", array=ev.array, device=device, why=why)
-                failure = FailMember(ev.array, device, str(why), rewritten=True, io_error=True)
+                    self._env.notify("member_failed", array=ev.array, device=device, why=write.text)
+                failure = FailMember(ev.array, device, write.text, rewritten=True, io_error=True)
                 self._proposer.propose_internal(failure, lambda *_: None)
 
     def propose_failure(
@@ -275,9 +274,9 @@ class Departures:
         runs = applied is not None and self._replica.runs(applied)
         return runs or array in self._replica.inherited
 
-    def leave_all(self, why: str) -> None:
+    def leave_all(self, why: str, *, rejoin: Rejoin = Rejoin.ON_REQUEST) -> None:
         for array in self._replica.running:
-            self.leave(array, why)
+            self.leave(array, why, rejoin=rejoin)
 
     def report_crashed_array(self, array: ArrayId) -> None:
         """Propose an unclean departure from an array that lists this node but is not running."""
@@ -316,6 +315,7 @@ class Departures:
         """Cancel the departure from an array that is in use, so that it outlives the daemon."""
         self.leaving.discard(ev.array)
         self.left.pop(ev.array, None)
+        self._rejoin_policies.pop(ev.array, None)
         self.kept_running[ev.array] = ev.why
         self._replica.on_stop_cancelled(ev.array)
         self._env.notify("array_kept", array=ev.array, why=ev.why)
@@ -357,9 +357,10 @@ class Departures:
                 self.left.pop(state.uuid, None)  # this node may now join the array again
 
     def on_vote_restored(self) -> None:
-        for array, why in list(self.left.items()):
-            if isinstance(why, _VoteLost) and array in self._departure_committed:
-                del self.left[array]
+        for array, rejoin in list(self._rejoin_policies.items()):
+            if rejoin is Rejoin.WITH_VOTE and array in self._departure_committed:
+                del self._rejoin_policies[array]
+                self.left.pop(array, None)
 
     def forget(self, array: ArrayId) -> None:
         self.left.pop(array, None)
@@ -390,10 +391,10 @@ class Departures:
     def _overwritten_member_waits(self) -> Iterator[Wait]:
         for array, found in self._overwritten.items():
             state = self._replica.newest_state(array)
-            for device, why in found.items():
+            for device, write in found.items():
                 if state is not None and not is_dispensable(state, device, found):
-                    text = f"a member may return wrong data, and has no intact copy: {why}"
-                    ends = overwritten.advice(state, device, why)
+                    text = f"a member may return wrong data, and has no intact copy: {write.text}"
+                    ends = overwritten.advice(state, device, write.kind)
                     yield Wait(array, WaitCause.MEMBER, text, (device,), ends)
 
     def _io_error_wait(self, ev: events.MemberFailed) -> Wait:

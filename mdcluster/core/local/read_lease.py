@@ -242,11 +242,10 @@ class ReadLeases:
             replica.apply_again(lease.entry)
 
     def waiting(self) -> list[Wait]:
-        errors = self._replica.apply_errors
         return [
             Wait(array, WaitCause.LEASE, *self._why_reads_fail(array, lease))
             for array, lease in sorted(self._leases.items())
-            if (self._is_blocked(lease) or isinstance(errors.get(array), views.OldCopy))
+            if (self._is_blocked(lease) or self._replica.is_held_up_by_old_copy(array))
             and array not in self._departures.left
         ]
 

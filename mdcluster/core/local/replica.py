@@ -66,6 +66,7 @@ class Replica:
         self.states: dict[str, ArrayState] = {}  # the states that the local driver has applied
         self._changed: list[str] = []  # the keys of `states` that changed since `take_changed_keys`
         self.apply_errors: dict[str, str] = {}
+        self._old_copy_errors: set[str] = set()  # the keys whose last result was an old copy
         self._applying: dict[str, Entry] = {}  # the newest entry handed to the driver
         self._blocking_members: dict[str, set[DeviceId]] = {}  # failed members that block writes
         self._may_unblock_up_to: dict[str, CommitVersion] = {}
@@ -197,6 +198,7 @@ class Replica:
         for versions in (self.applied, self.unblocked_versions, self._may_unblock_up_to):
             versions.pop(array, None)
         self.apply_errors.pop(array, None)
+        self._old_copy_errors.discard(array)
         self._members_of_superseded.pop(array, None)
         self._applying.pop(array, None)
         self.on_stopped(array)
@@ -213,6 +215,9 @@ class Replica:
             del self.apply_errors[key]
             self._begin_apply(entry)
 
+    def is_held_up_by_old_copy(self, key: str) -> bool:
+        return key in self.apply_errors and key in self._old_copy_errors
+
     def is_applying(self, key: str) -> bool:
         return key in self._applying
 
@@ -224,6 +229,10 @@ class Replica:
         entry = self._applying.get(ev.key)
         if entry is None or entry.version != ev.version:
             return  # a newer entry is being applied, and only its result matters
+        if ev.found_old_copy:
+            self._old_copy_errors.add(ev.key)
+        else:
+            self._old_copy_errors.discard(ev.key)
         if ev.problem:
             self.apply_errors[ev.key] = ev.problem
             return

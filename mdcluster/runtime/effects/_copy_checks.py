@@ -6,13 +6,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
+from mdcluster.core.model._foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Reason
 from mdcluster.core.rules._copies import survivors, views
 from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
 from mdcluster.md._interface import Driver
-from mdcluster.members.foreign_writes import ExpectedMetadata, find_foreign_write
+from mdcluster.members.foreign_writes import ExpectedMetadata, find_foreign_write, judge_metadata
 from mdcluster.members.members import MemberDisks
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.superblock import BLOCK, ROLE_MAX, SECTOR
@@ -29,19 +30,19 @@ class CopyChecks:
 
     async def find_old_copy(
         self, state: ArrayState, commit: CommitVersion, on_members: CommitVersion
-    ) -> views.OldCopy | None:
+    ) -> ForeignWrite | None:
         """Look at each member that md has yet to open. A read that hangs raises an error."""
         paths, opened = await self.disks.paths_of(state), self.driver.in_use_by(state.uuid)
 
-        async def check(member: Member, path: str) -> views.OldCopy | None:
+        async def check(member: Member, path: str) -> ForeignWrite | None:
             least = views.version_to_find(state, member, commit, on_members)
             expected = ExpectedMetadata(state.uuid, member.device, least, None)
-            read = partial(find_foreign_write, path, expected)
+            read = partial(judge_metadata, path, expected)
             found = await self.disks.workers.run(path, self.disks.registry.deadline_ms, read)
-            if not isinstance(found, views.OldCopy):
+            if not isinstance(found, ForeignWrite) or found.kind is not ForeignWriteKind.OLD_COPY:
                 return None
             cause = f"{path} is an old copy, without the writer's commit (events {least.events})"
-            return views.OldCopy(f"{cause}; {views.REMAP_ADVICE}")
+            return ForeignWrite(found.kind, f"{cause}; {views.REMAP_ADVICE}")
 
         new = (m for m in state.writable if m.device in paths and m.device not in opened)
         results = await asyncio.gather(*(check(m, paths[m.device]) for m in new))

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from mdcluster.blockdev import DiskIdentity
+from mdcluster.core.model._foreign_writes import ForeignWrite
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules._copies.records import Evidence, Finding
 from mdcluster.md._interface import Driver
@@ -22,7 +23,7 @@ from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.errors import AdoptedByOtherClusterError, MembersError
 from mdcluster.members.foreign_writes import (
     ExpectedMetadata,
-    find_foreign_write,
+    judge_metadata,
     read_superblock_and_headers,
 )
 from mdcluster.members.ownership import Ownership
@@ -37,13 +38,13 @@ POLL_S: Final = 1.0
 ARRAYS_PER_POLL: Final = 16
 BATCH_TIMEOUT_MS: Final = 250
 _BATCH_KEY: Final = "ownership poll"
-_OverwriteReasons = dict[DeviceId, str]
+_ForeignWrites = dict[DeviceId, ForeignWrite]
 
 
 class _PollResults(NamedTuple):
     """The results of reading one array's member headers, filled in by the reading threads."""
 
-    overwritten: _OverwriteReasons
+    overwritten: _ForeignWrites
     header_reads: dict[DeviceId, SuperblockProbe]
     evidence: dict[DeviceId, Evidence]  # lacks the disks whose read was inconclusive
 
@@ -85,14 +86,14 @@ class HeaderPoller:
         self.expected_metadata: Callable[[ArrayId], Mapping[DeviceId, ExpectedMetadata]] = (
             lambda _array: {}
         )
-        self.on_overwritten: Callable[[ArrayId, _OverwriteReasons], None] = lambda _array, _found: (
-            None
-        )
+        self.on_foreign_writes: Callable[[ArrayId, _ForeignWrites], None] = lambda *_: None
+        # Programs that were written for earlier releases get the same reports here, as texts.
+        self.on_overwritten: Callable[[ArrayId, dict[DeviceId, str]], None] = lambda *_: None
         self.on_polled: Callable[[Sequence[ArrayId]], None] = lambda _arrays: None
         was_used = health_sampler.was_used if health_sampler else lambda _array: False
         self._schedule = PollSchedule(POLL_S, ARRAYS_PER_POLL, was_used)
         self._slow_arrays: set[ArrayId] = set()  # an earlier poll still waits for their members
-        self._overwritten_arrays: set[ArrayId] = set()  # as last reported to `on_overwritten`
+        self._overwritten_arrays: set[ArrayId] = set()  # as last reported to `on_foreign_writes`
         self._loop = asyncio.get_running_loop()
         ownership.on_write_refused = self._report_adopted_soon
 
@@ -155,7 +156,7 @@ class HeaderPoller:
             for device in sources
             if (seen := results.evidence.get(device)) is None or seen.finding is not Finding.INTACT
         )
-        return next(iter(results.overwritten.values()), "") or next(unproven, "")
+        return next((one.text for one in results.overwritten.values()), "") or next(unproven, "")
 
     async def _check_open_members(self, array: ArrayId) -> _PollResults:
         results = _PollResults({}, {}, {})
@@ -164,9 +165,10 @@ class HeaderPoller:
         self._report_overwritten(array, results.overwritten)
         return results
 
-    def _report_overwritten(self, array: ArrayId, found: _OverwriteReasons) -> None:
+    def _report_overwritten(self, array: ArrayId, found: _ForeignWrites) -> None:
         if found or array in self._overwritten_arrays:
-            self.on_overwritten(array, dict(found))
+            self.on_foreign_writes(array, dict(found))
+            self.on_overwritten(array, {device: one.text for device, one in found.items()})
         (self._overwritten_arrays.add if found else self._overwritten_arrays.discard)(array)
 
     def _members(self, array: ArrayId, results: _PollResults) -> Iterator[_PolledMember]:
@@ -228,15 +230,15 @@ class HeaderPoller:
         is_open = member.identity is not None
         if self._is_adopted(member, headers[1]):
             return Finding.OVERWRITTEN, "" if is_open else "another cluster has adopted it"
-        why = find_foreign_write(member.path, member.expected, headers) if member.expected else None
-        if why and is_open:
-            member.results.overwritten[member.device] = why
+        verdict = judge_metadata(member.path, member.expected, headers) if member.expected else None
+        if isinstance(verdict, ForeignWrite) and is_open:
+            member.results.overwritten[member.device] = verdict
         if is_open and identity_of(member.path) != member.identity:
             return Finding.UNREACHABLE, "another device has its name now"
-        if why:
-            return Finding.OVERWRITTEN, "" if is_open else why
+        if isinstance(verdict, ForeignWrite):
+            return Finding.OVERWRITTEN, "" if is_open else verdict.text
         problem = "" if headers[0] else "its superblock has a bad sector"
-        return None if why is None else Finding.INTACT, problem
+        return verdict, problem
 
     def _is_adopted(self, member: _PolledMember, headers: list[bytes] | None = None) -> bool:
         try:

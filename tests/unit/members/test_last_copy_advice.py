@@ -7,11 +7,12 @@ import pytest
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.verbs import AdoptArgs, Verb
+from mdcluster.core.model._foreign_writes import ForeignWriteKind
 from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.ids import ZERO_VERSION
 from mdcluster.core.rules._copies import overwritten
 from mdcluster.core.rules.arrays import apply_change
-from mdcluster.members.foreign_writes import ExpectedMetadata, find_foreign_write
+from mdcluster.members.foreign_writes import ExpectedMetadata, judge_metadata
 from mdcluster.requests.requests import RequestBuilder
 from mdcluster.status.health import HealthAssessment
 from tests.unit.members import kit
@@ -34,10 +35,11 @@ async def test_the_cures_depend_on_the_metadata_that_is_left(tmp_path, kib, opti
     state, device = replace(state, running=(view().me,)), state.members[0].device
     with Path(path).open("r+b") as disk:
         disk.write(bytes(kib * 1024))
-    why = find_foreign_write(
+    found = judge_metadata(
         path, ExpectedMetadata(state.uuid, device, min_version=ZERO_VERSION, identity=None)
     )
-    wait = WaitInfo(state.name, why, 0, "member", (device,), overwritten.advice(state, device, why))
+    advice = overwritten.advice(state, device, found.kind)
+    wait = WaitInfo(state.name, found.text, 0, "member", (device,), advice)
     assert wait.ends.startswith("you copy the data off")
     problems = HealthAssessment(view(state), (wait,), {}).rate_array(state).problems
     assert [cure.commands[-1][1] for x in problems for cure in x.cures] == [option, "--adopt"]
@@ -49,7 +51,7 @@ async def test_the_cures_depend_on_the_metadata_that_is_left(tmp_path, kib, opti
 async def test_a_raid10_is_never_created_anew_around_one_wiped_member(tmp_path):
     _, state, _ = await single_copy(tmp_path)
     state, device = replace(state, level=10), state.members[0].device
-    advice = overwritten.advice(state, device, overwritten.Wiped("no superblock"))
+    advice = overwritten.advice(state, device, ForeignWriteKind.WIPED)
     assert [cure.commands[-1][1] for cure in advice.cures] == ["--forget", "--adopt"]
     assert "restore the data to a new array" in advice
 

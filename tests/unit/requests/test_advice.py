@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.control.verbs import GrowArgs, Verb
+from mdcluster.core.model._foreign_writes import ForeignWriteKind
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.changes import FailMember
 from mdcluster.core.rules._copies import overwritten
@@ -45,7 +46,9 @@ def test_the_way_back_to_an_older_copy_keeps_an_array_exclusive(exclusive):
 
 
 def test_an_overwritten_array_without_an_older_copy_is_not_adopted():
-    assert "--adopt" not in overwritten.advice(mirror(), mirror().members[0].device, "a label")
+    assert "--adopt" not in overwritten.advice(
+        mirror(), mirror().members[0].device, ForeignWriteKind.CHANGED
+    )
 
 
 def test_a_spare_at_the_wrong_site_is_named_with_the_site_that_needs_a_disk():

@@ -42,6 +42,14 @@ class Node:
         return [wait.cause for wait in self.waits]
 
 
+def test_only_the_drivers_flag_makes_a_refusal_advise_a_restart():
+    for needs_restart in (False, True):
+        evidence = ArrayMeasurements()
+        evidence.sample(STATE, {}, ActivitySample(RequestCounts(), {}, "broken", needs_restart), 0)
+        (wait,) = evidence.waits(STATE, "a", ())
+        assert ("--stop" in wait.ends) is needs_restart
+
+
 def test_a_failure_counts_until_requests_succeed_again():
     node = Node()
     assert node.sample_after(1000, completed=[1, 0], failed=1) == ["requests"]

@@ -6,6 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from mdcluster.core.model._foreign_writes import ForeignWrite, ForeignWriteKind
+from mdcluster.core.rules._copies.records import Finding
 from mdcluster.members.errors import AdoptedByOtherClusterError
 from mdcluster.runtime.effects import header_poll
 from mdcluster.runtime.effects.header_poll import HeaderPoller
@@ -79,10 +81,10 @@ async def test_a_check_reports_before_it_returns():
 @pytest.mark.parametrize("fault", ["hung", "unreadable", "failed", "unexpected", "replaced"])
 async def test_only_a_source_of_a_sync_must_be_proven_intact(monkeypatch, fault):
     source = "r0c" if fault == "failed" else "r0a"
-    verdicts = {"r0a": None if fault == "unreadable" else "", "r0b": ""}
+    verdicts = {"r0a": None if fault == "unreadable" else Finding.INTACT, "r0b": Finding.INTACT}
     identities = {"r0a": "other" if fault == "replaced" else "r0a", "r0b": "r0b"}
     monkeypatch.setattr(header_poll, "read_superblock_and_headers", lambda path: (b"", []))
-    monkeypatch.setattr(header_poll, "find_foreign_write", lambda path, *_: verdicts[path])
+    monkeypatch.setattr(header_poll, "judge_metadata", lambda path, *_: verdicts[path])
     monkeypatch.setattr(header_poll, "identity_of", identities.get)
     disks = Disks(adopted=None, hung="r0a" if fault == "hung" else None)
     watch, _ = watch_of(disks, deadline_ms=50 if disks.hung else LIMIT_S * 1000)
@@ -93,3 +95,17 @@ async def test_only_a_source_of_a_sync_must_be_proven_intact(monkeypatch, fault)
         assert await watch.find_foreign_write("r0") == ""
     finally:
         disks.release.set()
+
+
+async def test_a_foreign_write_is_reported_as_a_record_and_as_the_released_text(monkeypatch):
+    old_copy = ForeignWrite(ForeignWriteKind.OLD_COPY, "r0a is old")
+    verdicts = {"r0a": old_copy, "r0b": Finding.INTACT}
+    monkeypatch.setattr(header_poll, "read_superblock_and_headers", lambda path: (b"", []))
+    monkeypatch.setattr(header_poll, "judge_metadata", lambda path, *_: verdicts[path])
+    monkeypatch.setattr(header_poll, "identity_of", str)
+    watch, _ = watch_of(Disks(adopted=None))
+    watch.expected_metadata = lambda array: {"r0a": True, "r0b": True}
+    records, texts = {}, {}
+    watch.on_foreign_writes, watch.on_overwritten = records.__setitem__, texts.__setitem__
+    assert await watch.find_foreign_write("r0") == "r0a is old"
+    assert (records, texts) == ({"r0": {"r0a": old_copy}}, {"r0": {"r0a": "r0a is old"}})

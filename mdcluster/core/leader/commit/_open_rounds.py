@@ -30,7 +30,8 @@ def open_and_compare(
             for x, (device, peer) in views.misplaced_nodes(seen, round_.on_members).items():
                 if x in round_.replies:
                     cause = f"it sees an old copy of {device}, unlike {name_of(peer.node)}"
-                    round_.replies[x] = RoundReply(views.OldCopy(f"{cause}; {views.REMAP_ADVICE}"))
+                    problem = f"{cause}; {views.REMAP_ADVICE}"
+                    round_.replies[x] = RoundReply(problem, is_misplaced=True)
             done(round_, why)
 
         shown = (version for reply in round_.replies.values() for _, version in reply.found)

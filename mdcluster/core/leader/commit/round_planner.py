@@ -50,10 +50,10 @@ from mdcluster.core.model.changes import (
     TrustBitmap,
 )
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
-from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
+from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Reason, ReplyState, prefixed
 from mdcluster.core.quorum.stable_state import StableState
-from mdcluster.core.rules._copies import survivors, views
+from mdcluster.core.rules._copies import survivors
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.exclusive import nodes_to_stop
@@ -87,6 +87,10 @@ class RoundPlanner:
         former_writers: FormerWriters,
         note_missing: Callable[[str, Incarnation, MissingDevices, str], None],
         memory: WriterMemory,
+        *,
+        note_old_copies: Callable[[ArrayId, Incarnation, frozenset[DeviceId]], None] = lambda *_: (
+            None
+        ),
     ) -> None:
         self._env = env
         self._stable_state = stable_state
@@ -95,6 +99,7 @@ class RoundPlanner:
         self._commits = commits
         self._former_writers = former_writers
         self._note_missing = note_missing
+        self._note_old_copies = note_old_copies
         self._tie_breaker = SiteTieBreaker(env, rounds, memory.site_outages)
         self._degraded_start_waits = memory.degraded_start_waits
 
@@ -360,6 +365,9 @@ class RoundPlanner:
                 self._note_missing(
                     round_.array, incarnation, missing.get(incarnation, {}), reply.problem
                 )
+                if not reply.problem:
+                    old = _refused_old_copies(round_, reply, proposal.force)
+                    self._note_old_copies(round_.array, incarnation, frozenset(old))
             found = self._plan_start(proposal.change, state, round_, why, proposal.force)
             if isinstance(found, StartPlan) and (waits := self._why_await_members(proposal, found)):
                 self._rounds.abandon(round_)
@@ -427,8 +435,7 @@ class RoundPlanner:
         if unlisted and gone == unlisted:
             text = f"members not among the devices given: {', '.join(unlisted)}"
         text = text or "the node is not connected to the writer"
-        problems = (reply.problem for reply in round_.replies.values())
-        is_misplaced = not found and any(isinstance(one, views.OldCopy) for one in problems)
+        is_misplaced = not found and any(reply.is_misplaced for reply in round_.replies.values())
         if (
             is_misplaced
             or not isinstance(change, StartArray)
@@ -495,12 +502,11 @@ class RoundPlanner:
 
     def _unusable_members(self, round_: Round, reply: RoundReply, force: bool) -> MissingDevices:
         missing = dict(reply.missing)
-        for device, version in reply.found:
-            if version < round_.on_members and not force:
-                missing[device] = views.OldCopy(
-                    f"it is an old copy: its superblock has events {version.events}, expected at "
-                    f"least {round_.on_members.events}"
-                )
+        for device, version in _refused_old_copies(round_, reply, force).items():
+            missing[device] = (
+                f"it is an old copy: its superblock has events {version.events}, expected at "
+                f"least {round_.on_members.events}"
+            )
         return missing
 
     # --- stop, read-only, split and reshape rounds ----------------------------------------
@@ -648,6 +654,13 @@ def _as_new_member(state: ArrayState, change: ReAddMember) -> NewMember:
     return NewMember(
         change.device, change.path, member.data_offset_sectors, member.data_size_sectors
     )
+
+
+def _refused_old_copies(
+    round_: Round, reply: RoundReply, force: bool
+) -> dict[DeviceId, CommitVersion]:
+    """Return the members that a node has found, but may not use because they lack a commit."""
+    return {} if force else {device: at for device, at in reply.found if at < round_.on_members}
 
 
 def _missing_everywhere(all_missing: list[MissingDevices]) -> MissingDevices:

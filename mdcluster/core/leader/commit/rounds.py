@@ -61,6 +61,7 @@ class RoundReply:
     found: tuple[tuple[DeviceId, CommitVersion], ...] = ()
     missing: tuple[tuple[DeviceId, str], ...] = ()
     pause_ms: int = 0
+    is_misplaced: bool = False  # `problem` is that the node sees an old copy, unlike another node
 
 
 @dataclass(slots=True)

@@ -1,7 +1,8 @@
 """The advice for a last copy that another program has overwritten."""
 
-from typing import Final, final
+from typing import Final
 
+from mdcluster.core.model._foreign_writes import ForeignWriteKind
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cures import DEVICE, Cure, Hint, mdcadm, size_option, stop_arguments
 from mdcluster.core.model.ids import DeviceId
@@ -12,20 +13,13 @@ SEE_MANUAL: Final = 'if it was overwritten, see "Keep its data" in docs/guide/DI
 """For a last copy that is not found, which may be either wiped or out of reach."""
 
 
-@final
-class Wiped(str):
-    """The finding that no metadata names the member any more, so `--assemble` refuses its disk."""
-
-    __slots__ = ()
-
-
-def advice(state: ArrayState, device: DeviceId, finding: str) -> Hint:
+def advice(state: ArrayState, device: DeviceId, kind: ForeignWriteKind) -> Hint:
     """Complete "this ends when" for a running array, with the harmless step first."""
     rescue = "you copy the data off while the array still runs, and then "
     go_back = ""
     if has_older_copy(state):
         go_back = Hint("; or you go back to an older copy: ", go_back_command(state))
-    if not isinstance(finding, Wiped):
+    if kind is not ForeignWriteKind.WIPED:
         stop = mdcadm(*stop_arguments(state.name), risky=True)
         keep = stop.then("--assemble", "--force", state.name, DEVICE)
         return Hint(rescue, "you accept this member: ", keep, go_back)

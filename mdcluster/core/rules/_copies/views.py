@@ -10,21 +10,14 @@
 """
 
 from collections.abc import Container, Mapping
-from typing import final
 
+from mdcluster.core.model._foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.ids import CommitVersion, DeviceId, Incarnation
 from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
 from mdcluster.core.rules.old_copies import min_current_version
 
 REMAP_ADVICE = "map the same LUNs to all hosts"
-
-
-@final
-class OldCopy(str):
-    """The finding that a disk lacks a commit which the writer has written to the member."""
-
-    __slots__ = ()
 
 
 def version_to_find(
@@ -49,8 +42,8 @@ def misplaced_nodes(
     return {x: (d, current[d]) for x, d, at in views if at < on_members and d in current}
 
 
-def must_stop(state: ArrayState, found: Mapping[DeviceId, str]) -> OldCopy | None:
+def must_stop(state: ArrayState, found: Mapping[DeviceId, ForeignWrite]) -> ForeignWrite | None:
     """Return the old copy, among the overwritten members, that md cannot do without."""
     copies = Copies(state, dict.fromkeys(found, Evidence(Finding.OVERWRITTEN, 0)))
-    needed = (why for device, why in found.items() if not copies.can_spare(device))
-    return next((why for why in needed if isinstance(why, OldCopy)), None)
+    needed = (one for device, one in found.items() if not copies.can_spare(device))
+    return next((one for one in needed if one.kind is ForeignWriteKind.OLD_COPY), None)

@@ -8,7 +8,6 @@ from typing import Final
 from mdcluster.core._backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.md import driver as md
-from mdcluster.md._interface import NeedsRestart
 from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.io_counters import disk_counters
 from mdcluster.md.kernel._driver.calls import Calls, Threads, log
@@ -27,8 +26,8 @@ MARKS_DELAY_S: Final = 1.0
 MARKS_DELAY_MAX_S: Final = 60.0
 _WRITE_REFUSED_MESSAGE: Final = "the last copy has refused a write"
 _READ_FAILED_MESSAGE: Final = "the last copy has a bad sector"
-_STALE_BAD_BLOCKS_MESSAGE: Final = NeedsRestart("md hides sectors that are readable again")
-_ARRAY_BROKEN_MESSAGE: Final = NeedsRestart("md has given up on the last copy")
+_STALE_BAD_BLOCKS_MESSAGE: Final = "md hides sectors that are readable again"
+_ARRAY_BROKEN_MESSAGE: Final = "md has given up on the last copy"
 
 
 class RunningArray:
@@ -162,4 +161,4 @@ class RunningArray:
         ):
             refusal = _STALE_BAD_BLOCKS_MESSAGE
         counters = {m.device: disk_counters(m.disk_number, 0) for m in members if not m.failed}
-        return ActivitySample(counts, counters, refusal)
+        return ActivitySample(counts, counters, refusal, needs_restart=bool(refusal))

@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from mdcluster.core import effects, events
+from mdcluster.core.model._foreign_writes import ForeignWrite
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
-from mdcluster.core.rules._copies import views
 from mdcluster.md import driver as md
 from mdcluster.md._interface import Driver
 from mdcluster.members.errors import AdoptedByOtherClusterError
@@ -54,7 +54,9 @@ class CommitEffects:
         await self._ownership.before_apply(array)
         try:
             if old := await self._find_old_copy(effect):
-                self._run.feed(events.Applied(entry.key, entry.version, old))
+                self._run.feed(
+                    events.Applied(entry.key, entry.version, old.text, found_old_copy=True)
+                )
                 return
             await self._run.arrays.apply(entry)
             if self._run.is_running(array):
@@ -84,7 +86,7 @@ class CommitEffects:
             with logging_errors("add error gates", array):
                 await self._driver.add_gates(array)
 
-    async def _find_old_copy(self, effect: effects.Apply) -> views.OldCopy | None:
+    async def _find_old_copy(self, effect: effects.Apply) -> ForeignWrite | None:
         state, version = effect.entry.state, effect.entry.version
         if effect.on_members == ZERO_VERSION or not isinstance(state, ArrayState):
             return None

@@ -5,6 +5,7 @@ from contextlib import suppress
 from functools import partial
 
 from mdcluster.core import effects, events
+from mdcluster.core.model._foreign_writes import ForeignWrite
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.md._interface import Driver
 from mdcluster.runtime.effects._executor.runner import Handlers, Runner, logging_errors
@@ -29,7 +30,7 @@ class OwnershipGuard:
         self._adopted_elsewhere: set[ArrayId] = set()
         if header_poller is not None:
             header_poller.on_adopted = self.on_adopted
-            header_poller.on_overwritten = self._on_overwritten
+            header_poller.on_foreign_writes = self._on_overwritten
             header_poller.on_polled = self._count_writes
             run.put(("ownership",), header_poller.poll)
             driver.check_sources_with(header_poller.find_foreign_write)
@@ -40,7 +41,7 @@ class OwnershipGuard:
     def close(self) -> None:
         if self._header_poller is not None:
             self._header_poller.on_adopted = lambda _array, _why: None
-            self._header_poller.on_overwritten = lambda _array, _found: None
+            self._header_poller.on_foreign_writes = lambda _array, _found: None
 
     async def before_apply(self, array: ArrayId) -> None:
         if array in self._unchecked:
@@ -76,8 +77,10 @@ class OwnershipGuard:
             self._queue_suspend_array(array)
         self._run.feed(events.AdoptedElsewhere(array, why))
 
-    def _on_overwritten(self, array: ArrayId, found: dict[DeviceId, str]) -> None:
-        self._run.feed(events.MembersOverwritten(array, tuple(sorted(found.items()))))
+    def _on_overwritten(self, array: ArrayId, found: dict[DeviceId, ForeignWrite]) -> None:
+        texts = tuple((device, found[device].text) for device in sorted(found))
+        kinds = tuple((device, found[device].kind) for device in sorted(found))
+        self._run.feed(events.MembersOverwritten(array, texts, kinds))
 
     def _count_writes(self, arrays: Iterable[ArrayId]) -> None:
         counts: dict[ArrayId, int | None] = {}
