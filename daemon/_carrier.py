@@ -33,6 +33,9 @@ async def report_carrier(hosts: Collection[str], feed: Callable[[Event], None]) 
     except OSError as error:
         log.warning("cannot watch the network link, so it counts as up: %s", error)
         feed(CarrierChanged(has_carrier=True))
+    except Exception:
+        feed(CarrierChanged(has_carrier=True))  # The next start assumes that the core knows this.
+        raise
 
 
 async def _until_changed(changes: socket.socket) -> None:

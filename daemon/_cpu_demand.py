@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from mdcluster._timers import sleep_aligned
+from mdcluster._tasks import every
 
 SMALL_HOST_CPUS: Final = 3
 """CPU demand is watched only up to this many CPUs. The daemon and md's sync need about one."""
@@ -51,9 +51,12 @@ async def watch_cpu_demand(on_change: Callable[[bool], None]) -> None:
     if (os.cpu_count() or 1) > SMALL_HOST_CPUS:
         return
     before, was_scarce = read_ticks(), False
-    while True:
-        await sleep_aligned(SAMPLE_INTERVAL_S)
-        now = read_ticks()
-        if now.was_scarce_since(before) != was_scarce:
-            on_change(was_scarce := not was_scarce)
-        before = now
+    try:
+        async for _ in every(SAMPLE_INTERVAL_S):
+            now = read_ticks()
+            if now.was_scarce_since(before) != was_scarce:
+                on_change(was_scarce := not was_scarce)
+            before = now
+    except Exception:
+        on_change(False)  # The next start assumes that CPU time does not count as scarce.
+        raise

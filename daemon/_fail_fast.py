@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
+from mdcluster._tasks import start_monitor
 from mdcluster.blockdev import read_attribute, sysfs_dir
 from mdcluster.config.settings import Settings
 from mdcluster.core.quorum.stable_state import StableState
@@ -60,7 +61,7 @@ async def failing_fast(
                 await update([*member_paths(), str(settings.quorum.disk or "")])
                 await asyncio.sleep(budget.period_s(PAUSE_MIN_S, PAUSE_MAX_S))
 
-    task = asyncio.create_task(run())
+    task = start_monitor("queueing limits", run)
     try:
         yield
     finally:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 
+from mdcluster._tasks import every, start_vital
 from mdcluster.config.address import Address
 from mdcluster.config.settings import Settings
 from mdcluster.core.effects import Fence
@@ -93,7 +94,7 @@ class ReloadableFenceChain(FenceChain):
                 lambda: node.stable_state.term,
                 partial(_watched_names, node),
             )
-            self._agent_monitor_task = asyncio.create_task(monitor)
+            self._agent_monitor_task = start_vital("fence agent monitor", monitor)
         self.set_providers(chain)
 
     @property
@@ -167,8 +168,9 @@ async def start_fencing(
         keeping = reservations.keep_reserved(
             partial(members_to_reserve, node), partial(users_of, node), with_lease
         )
-        owned.callback(asyncio.create_task(keeping).cancel)
-        owned.callback(asyncio.create_task(_report_preemption(node, reservations, feed)).cancel)
+        owned.callback(start_vital("reservation upkeep", keeping).cancel)
+        polling = _report_preemption(node, reservations, feed)
+        owned.callback(start_vital("preemption poll", polling).cancel)
         run_dir, paths_of = settings.paths.run_dir, reservations.paths_of
         for admission in (
             registering_new_paths(run_dir, registrations, lambda: paths_of(with_lease())),
@@ -185,8 +187,9 @@ async def _report_preemption(
     node: Node, reservations: MemberReservations, feed: Callable[[Event], None]
 ) -> None:
     """Poll for the loss of this node's reservation key, which an idle node would not notice."""
-    while not (node.io_lease.reboot_reason or node.election.spectator):
-        await asyncio.sleep(POLL_S)
+    async for _ in every(POLL_S, aligned=False):
+        if node.io_lease.reboot_reason or node.election.spectator:
+            return
         in_doubt = node.io_lease.all_suspended or reservations.problems
         if in_doubt and (path := await reservations.find_preempted_member()):
             feed(Preempted(path))

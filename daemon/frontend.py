@@ -1,12 +1,12 @@
 """The last stage of start-up: the control socket, the mdstat copy, metrics and periodic checks."""
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, suppress
 from datetime import datetime
 from functools import partial
 from typing import Protocol
 
+from mdcluster._tasks import failing_monitors, start_monitor
 from mdcluster.control.access import group_id
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
@@ -101,7 +101,14 @@ class Frontend:
         failures = MemberFailures(runtime.remote_calls, view, _all_entries(history))
         forecast, lookout = self._start_forecast(owned, access)
         monitor = HealthMonitor(
-            access, peers.mesh.links, disk_waits, sampler, forks, states, forecast
+            access,
+            peers.mesh.links,
+            disk_waits,
+            sampler,
+            forks,
+            states,
+            forecast,
+            failing_monitors,
         )
         runtime.wait_exchange.local_waits = monitor.local_waits
         mesh = PeerInfoSources(peers.mesh.links, live.spectators, self._add_mesh_status)
@@ -169,15 +176,22 @@ class Frontend:
         owned.push_async_callback(peers.stop)
         await server.start()
         owned.push_async_callback(server.close)
-        refreshing = asyncio.create_task(mdstat.run())
         owned.push_async_callback(mdstat.close)
-        owned.callback(refreshing.cancel)
-        sites = report_member_sites(lambda: live.settings.sites, disks, runtime.feed)
-        shared = report_shared_disks(disks, runtime.feed)
-        carrier = report_carrier([host for host, _ in peers.mesh.addresses], runtime.feed)
-        jobs = forks.run(), space.run(), sampler.rescan(), monitor.run(), sites, shared, carrier
-        for job in (*jobs, log_clones(disks, name), self._nvme.run()):
-            owned.callback(asyncio.create_task(job).cancel)
+        hosts, feed = [host for host, _ in peers.mesh.addresses], runtime.feed
+        monitors: dict[str, Callable[[], Awaitable[None]]] = {
+            "mdstat copy": mdstat.run,
+            "fork monitor": forks.run,
+            "free space monitor": space.run,
+            "member rescan": sampler.rescan,
+            "health monitor": monitor.run,
+            "site monitor": partial(report_member_sites, lambda: live.settings.sites, disks, feed),
+            "shared disk monitor": partial(report_shared_disks, disks, feed),
+            "carrier monitor": partial(report_carrier, hosts, feed),
+            "clone monitor": partial(log_clones, disks, name),
+            "NVMe monitor": self._nvme.run,
+        }
+        for task_name, work in monitors.items():
+            owned.callback(start_monitor(task_name, work).cancel)
         return mdstat
 
     def _start_forecast(
@@ -188,8 +202,8 @@ class Frontend:
         env = self._core.node.env
         exchange = FactExchange(access.runtime, access.view_without_waits, self._facts)
         forecast = ForecastMonitor(access, exchange, lambda: (env.config, env.timing))
-        for job in (exchange.run(), forecast.run()):
-            owned.callback(asyncio.create_task(job).cancel)
+        owned.callback(start_monitor("forecast exchange", exchange.run).cancel)
+        owned.callback(start_monitor("forecast monitor", forecast.run).cancel)
         return forecast, Lookout(access, forecast)
 
     def _live_findings(self) -> list[Finding]:

@@ -1,11 +1,11 @@
 """Start-up of a node's Prometheus endpoint."""
 
-import asyncio
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
 
 from prometheus_client import Metric, ProcessCollector
 
+from mdcluster._tasks import start_monitor
 from mdcluster.config.address import Address
 from mdcluster.core.node import Node
 from mdcluster.daemon.node_verbs import member_counters
@@ -40,5 +40,5 @@ def start_metrics(
         yield from metric_families(*queries.metrics_snapshot(), suspended_s, counters)
         yield from recorder.registry.collect()
 
-    serving = asyncio.create_task(MetricsServer(listen.host, listen.port, collect).run())
+    serving = start_monitor("metrics server", MetricsServer(listen.host, listen.port, collect).run)
     owned.callback(serving.cancel)

@@ -6,7 +6,9 @@ import dataclasses
 import logging
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from functools import partial
 
+from mdcluster._tasks import every, start_job, start_monitor
 from mdcluster.config.clusterips import ClusterFile, NodeLine
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.flat_settings import changed_keys
@@ -69,8 +71,10 @@ class Service:
             self._notifier.notify(
                 "READY=1", f"STATUS=node {self._live_config.config.own_node.name}"
             )
-            feeding = asyncio.create_task(self._feed_systemd_watchdog(runtime))
-            warning = asyncio.create_task(self._log_config_warnings())
+            feeding = start_monitor(
+                "systemd watchdog", partial(self._feed_systemd_watchdog, runtime)
+            )
+            warning = start_job("configuration check", self._log_config_warnings())
             await self._until_stopped(runtime, view)
             _log_arrays_left_running(runtime, view)
             feeding.cancel()
@@ -100,7 +104,8 @@ class Service:
         self._storage_tests.start(core.disks.registry)
         core.runtime.start()
         if core.driver.outlives_daemon:
-            owned.callback(asyncio.create_task(watch_cpu_demand(self._on_cpu_demand)).cancel)
+            watch = partial(watch_cpu_demand, self._on_cpu_demand)
+            owned.callback(start_monitor("CPU demand monitor", watch).cancel)
         network.revocations.revoke(revoked_names_in(live.config.cluster_file))
         for text in network.revocations.warnings():
             log.warning("%s", text)
@@ -139,18 +144,17 @@ class Service:
         because an isolated non-voter has no events of its own."""
         if not self._notifier.watchdog_timeout_s:
             return
-        while True:
+        async for _ in every(self._notifier.watchdog_timeout_s / 3, at_once=True, aligned=False):
             steps = runtime.steps
             runtime.feed(events.Tick())
             if runtime.steps != steps:
                 self._notifier.notify("WATCHDOG=1")
-            await asyncio.sleep(self._notifier.watchdog_timeout_s / 3)
 
     def request_reload(self) -> None:
         self._reload_deferred = not self._can_reload
         if self._reload_deferred:
             return
-        task = asyncio.create_task(self._reload_on_signal())
+        task = start_job("reload", self._reload_on_signal())
         self._reload_tasks.add(task)
         task.add_done_callback(self._reload_tasks.discard)
 

@@ -4,7 +4,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 
-from mdcluster._timers import sleep_aligned
+from mdcluster._tasks import every
 from mdcluster.blockdev import disks_below, sysfs_dir
 from mdcluster.core.events import Event, SharedDisksFound
 from mdcluster.core.model.ids import ArrayId, DeviceId
@@ -18,16 +18,15 @@ _Members = Mapping[DeviceId, tuple[ArrayId, str]]
 async def report_shared_disks(disks: MemberDisks, feed: Callable[[Event], None]) -> None:
     """Tell the core which members share a disk, whenever members or their paths change."""
     known: _Members = {}
-    reported = SharedDisksFound(())
-    while True:
+    reported: SharedDisksFound | None = None  # After a crash, the core has an earlier report.
+    async for _ in every(POLL_S, at_once=True):
         paths = disks.paths
-        every = ((state.uuid, m.device) for state in disks.arrays() for m in state.members)
-        members = {device: (array, paths[device]) for array, device in every if device in paths}
+        listed = ((state.uuid, m.device) for state in disks.arrays() for m in state.members)
+        members = {device: (array, paths[device]) for array, device in listed if device in paths}
         if members != known:
             known = members
             if (found := await asyncio.to_thread(_find_shared, members)) != reported:
                 feed(reported := found)
-        await sleep_aligned(POLL_S)
 
 
 def _find_shared(members: _Members) -> SharedDisksFound:

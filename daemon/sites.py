@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable, Iterator
 from urllib.parse import urlsplit
 
-from mdcluster._timers import sleep_aligned
+from mdcluster._tasks import every
 from mdcluster.config.clusterips import ClusterFile
 from mdcluster.config.settings import Settings
 from mdcluster.config.sites import SiteSettings
@@ -23,14 +23,13 @@ async def report_member_sites(
 ) -> None:
     """Report the members' sites to the core until cancelled. A vanished device keeps its site."""
     reported = SitesFound(())
-    while True:
+    async for _ in every(POLL_S, at_once=True):
         known = [member for state in disks.arrays() for member in state.members]
         if sites().devices or any(member.site for member in known):
             paths = disks.paths
             mine = {m.device: paths[m.device] for m in known if m.device in paths}
             if (found := await asyncio.to_thread(_sites_of, sites(), mine)) != reported:
                 feed(reported := found)
-        await sleep_aligned(POLL_S)
 
 
 def _sites_of(settings: SiteSettings, paths: dict[DeviceId, str]) -> SitesFound:

@@ -14,6 +14,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
 
+from mdcluster._tasks import reporting_task_crashes
 from mdcluster.config.errors import IdentityError
 from mdcluster.config.identity import StateLock, finalize_identity, load_or_create_identity
 from mdcluster.config.keystore import load_key_pair
@@ -176,6 +177,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
         runtime.remote_calls.methods[MARK_METHOD] = disks.mark_member
         owned.callback(disks.stop_marking)
     owned.enter_context(reporting_thread_crashes(runtime.broken))
+    owned.enter_context(reporting_task_crashes(runtime.broken))
     history = History(settings.paths.state_dir, lambda: node.stable_state.term)
     owned.callback(history.close)
     parts = node, runtime, journal, history, driver, disks, ownership

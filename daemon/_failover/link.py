@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from typing import Any, Final
 
+from mdcluster._tasks import start_monitor
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.control.json_records import from_json, to_json
@@ -85,7 +86,7 @@ class AgentLink:
         runtime.route(RebootHost, self._on_reboot)
         self.publish()
         self._tell_core()
-        self._task = asyncio.create_task(self._stay_connected())
+        self._task = start_monitor("failover agent link", self._stay_connected)
 
     async def close(self) -> None:
         self._task.cancel()

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from mdcluster._tasks import start_job
 from mdcluster.config.settings import Settings
 from mdcluster.control._storage_test import HostInfo, Op, Step, StorageTestError, decode_step
 from mdcluster.core.model.ids import NodeId
@@ -106,7 +107,7 @@ class StorageTests:
         return Context(run, state_dir, str(self._socket), members, settings.fence.preempt_abort)
 
     def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        self._tasks.add(task := asyncio.create_task(work))
+        self._tasks.add(task := start_job("storage test", work))
         task.add_done_callback(self._tasks.discard)
         return task
 

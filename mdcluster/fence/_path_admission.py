@@ -22,7 +22,7 @@ from typing import Final
 from tenacity import AsyncRetrying, retry_if_exception_type, stop_after_delay, wait_random
 
 from mdcluster import _multipathd
-from mdcluster._timers import sleep_aligned
+from mdcluster._tasks import every, start_job, start_monitor
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.registrations import Registrations
 from mdcluster.workers import IoTimeoutError, Workers
@@ -65,7 +65,7 @@ async def registering_new_paths(
         with suppress(BlockingIOError):
             os.read(fd, 4096)
         for request in {*folder.glob("sd*")} - tasks.keys():
-            tasks[request] = asyncio.create_task(register(request))
+            tasks[request] = start_job("path registration", register(request))
 
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(0o700, parents=True, exist_ok=True)
@@ -122,11 +122,10 @@ async def holding_keyless_paths(
                 log.error("a path without a reservation key may get I/O: %s", error)
 
     async def run() -> None:
-        while True:
-            await sleep_aligned(POLL_S)
+        async for _ in every(POLL_S):
             await poll()
 
-    task = asyncio.create_task(run())
+    task = start_monitor("keyless path monitor", run)
     try:
         yield
     finally:

@@ -26,6 +26,7 @@ from typing import Any
 
 from tenacity import AsyncRetrying, retry_if_result, stop_after_delay, wait_exponential
 
+from mdcluster._tasks import start_job
 from mdcluster.config.fencing import AgentSettings
 from mdcluster.config.flat_settings import secret_options, without_secrets
 from mdcluster.core._backoff import doubled
@@ -189,8 +190,8 @@ class AgentFence:
         _evict_oldest(self._power_offs)
         self._power_offs[ask.incarnation] = _PowerOff(self._clock_ms(), ask.last_request_ms)
         if self._agent.action == "reboot":  # The fence is valid even if the power-on fails.
-            self._power_on_tasks[ask.name] = asyncio.create_task(
-                self._run_agent_logged(ask.name, "on")
+            self._power_on_tasks[ask.name] = start_job(
+                "power-on", self._run_agent_logged(ask.name, "on")
             )
         return self._confirm_when_settled(ask)
 

@@ -14,7 +14,7 @@ import random
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 
-from mdcluster._timers import sleep_aligned
+from mdcluster._tasks import every
 from mdcluster.core.effects import Fence
 from mdcluster.fence.program import RunResult
 
@@ -69,8 +69,7 @@ class AgentMonitor:
         self._due: set[str] = set()
 
     async def run(self) -> None:
-        while True:
-            await sleep_aligned(POLL_S)
+        async for _ in every(POLL_S):
             await self.check()
 
     async def check(self) -> None:

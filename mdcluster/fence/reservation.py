@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 
+from mdcluster._tasks import start_job
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.liveness.reservations import PreemptionTargets
 from mdcluster.core.model.ids import DeviceId, Incarnation
@@ -114,7 +115,7 @@ class ReservationFence:
         if obstacle := self._targets(ask.incarnation).obstacle:
             return NotConfirmed(obstacle)
         for device in () if results else targets.optional:
-            task = asyncio.create_task(self._preempt(ask, device))
+            task = start_job("preemption", self._preempt(ask, device))
             self._background_preemptions.add(task)
             task.add_done_callback(self._background_preemptions.discard)
         results |= await self._lock_out(ask, targets.without_arrays_of(results))

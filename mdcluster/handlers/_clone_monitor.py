@@ -8,7 +8,7 @@ import logging
 from collections.abc import Iterator
 from typing import Final
 
-from mdcluster._timers import sleep_aligned
+from mdcluster._tasks import every
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.members.members import MemberDisks
@@ -45,8 +45,7 @@ def clone_warnings(disks: MemberDisks, node: str) -> set[str]:
 
 async def log_clones(disks: MemberDisks, node: str) -> None:
     logged: set[str] = set()
-    while True:
-        await sleep_aligned(INTERVAL_S)
+    async for _ in every(INTERVAL_S):
         if clone_warnings(disks, node):
             await disks.registry.scan(only=())
         elif disks.arrays():

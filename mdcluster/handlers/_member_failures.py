@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final, NamedTuple
 
+from mdcluster._tasks import start_job
 from mdcluster.control.arrays import FailureInfo
 from mdcluster.control.history import HistoryEntry
 from mdcluster.core.model.array import ArrayState, Member, MemberState
@@ -93,7 +94,7 @@ class MemberFailures:
         if cause:
             _announce(failure, member)
             return
-        task = asyncio.create_task(self._ask_peers(failure, member))
+        task = start_job("search for a failure's cause", self._ask_peers(failure, member))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

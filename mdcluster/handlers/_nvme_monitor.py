@@ -14,7 +14,7 @@ from typing import Final
 
 from mdcluster import blockdev
 from mdcluster._nvme import Fabrics, Namespace, read_fabrics
-from mdcluster._timers import sleep_aligned
+from mdcluster._tasks import every
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.cures import Cure, Hint
@@ -45,12 +45,14 @@ class NvmeMonitor:
         self._cost_s = 0.0
 
     async def run(self) -> None:
-        while True:
+        async for _ in every(self._period_s, at_once=True):
             with suppress(OSError, IoTimeoutError):  # A controller is being deleted.
                 await self.refresh()
-            period_s = min(INTERVAL_MIN_S + int(self._cost_s / CPU_SHARE), INTERVAL_MAX_S)
-            has_nvme = self._fabrics.subsystems or self._disks
-            await sleep_aligned(period_s if has_nvme else INTERVAL_MAX_S)
+
+    def _period_s(self) -> float:
+        period_s = min(INTERVAL_MIN_S + int(self._cost_s / CPU_SHARE), INTERVAL_MAX_S)
+        has_nvme = self._fabrics.subsystems or self._disks
+        return period_s if has_nvme else INTERVAL_MAX_S
 
     async def refresh(self) -> None:
         known = self._registry.former_paths | self._registry.paths

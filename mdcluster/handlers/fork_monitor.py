@@ -4,7 +4,7 @@ import logging
 from collections.abc import Iterator
 from typing import Final
 
-from mdcluster._timers import sleep_aligned
+from mdcluster._tasks import every
 from mdcluster.control.arrays import ArrayDetail, WaitInfo
 from mdcluster.core._backoff import doubled
 from mdcluster.core.model.array import ArrayState
@@ -35,8 +35,7 @@ class ForkMonitor:
     async def run(self) -> None:
         """Scan for diverged members at start-up, then with backoff while a member is absent."""
         before, pause_s, left_s = None, TICK_S, 0
-        while True:
-            await sleep_aligned(TICK_S)
+        async for _ in every(TICK_S):
             watched, left_s = self._members_to_check(), left_s - TICK_S
             if watched != before or (left_s <= 0 and (watched or self._forked_members)):
                 pause_s = TICK_S if watched != before else doubled(pause_s, RESCAN_MAX_S)

@@ -1,16 +1,17 @@
 """This node's waits (the reasons that `--why` lists) and the health of each array."""
 
-import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, TypeVar
 
+from mdcluster._tasks import every
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import ClusterStatus, WhyData
 from mdcluster.control.verbs import NoArgs
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
 from mdcluster.handlers._forecast.monitor import ForecastMonitor
 from mdcluster.handlers.error_gate_waits import error_gate_waits
@@ -48,8 +49,9 @@ class HealthMonitor:
         forks: ForkMonitor | None,
         node_states: NodeStates | None = None,
         forecast: ForecastMonitor | None = None,
+        failing_monitors: Callable[[], Sequence[str]] = tuple,
     ) -> None:
-        self._forecast = forecast
+        self._forecast, self._failing_monitors = forecast, failing_monitors
         self._node_states = node_states or NodeStates()
         self._node, self._links, self._state_disk_waits = node, links, state_disk_waits
         self._sampler, self._forks = sampler, forks
@@ -59,9 +61,11 @@ class HealthMonitor:
     async def run(self) -> None:
         """Reassess health periodically, because a wait can become a problem by its age alone."""
         cost_s = 0.0
-        while True:
-            pause_s = HEALTH_INTERVAL_S + cost_s / HEALTH_CHECK_CPU_SHARE
-            await asyncio.sleep(min(pause_s, HEALTH_INTERVAL_MAX_S))
+
+        def pause_s() -> float:
+            return min(HEALTH_INTERVAL_S + cost_s / HEALTH_CHECK_CPU_SHARE, HEALTH_INTERVAL_MAX_S)
+
+        async for _ in every(pause_s, aligned=False):
             began_s = time.thread_time()
             self.refresh()
             cost_s = time.thread_time() - began_s
@@ -137,6 +141,8 @@ class HealthMonitor:
         waits = tuple(w._replace(reason=reasons[w.reason]) for w in found.waiting)
         if not problem:
             waits += self._state_disk_waits(view.name)
+        if names := self._failing_monitors():
+            waits += (_crashing_wait(view.name, names),)
         if self._forks:
             waits += tuple(self._forks.waiting())
         waits = tuple(adapt_wait(wait, view) for wait in waits)
@@ -148,6 +154,13 @@ class HealthMonitor:
         linked = {link.name for link in links if link.state is LinkState.UP}
         found = {x.name: x for x in links if x.refusal is not None and x.name not in linked}
         return tuple(found.values())
+
+
+def _crashing_wait(node: str, monitors: Sequence[str]) -> WaitInfo:
+    """Return one wait for all `monitors`, since waits with the same key count as duplicates."""
+    text = f"a part of the daemon keeps crashing: {', '.join(monitors)}"
+    ends = "that part has run for a minute; report this bug with the traceback in the daemon's log"
+    return WaitInfo(node, text, 0, WaitCause.CRASHING.value, (node,), ends)
 
 
 def _ratings(reports: Mapping[ArrayId, health.HealthReport]) -> dict[ArrayId, Health]:

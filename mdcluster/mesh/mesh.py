@@ -13,10 +13,12 @@ import dataclasses
 import errno
 import logging
 import secrets
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 
 import zmq
 
+from mdcluster._tasks import every, start_monitor
 from mdcluster.config.keystore import KeyPair
 from mdcluster.core.model._feature_table import Feature
 from mdcluster.mesh import hello as frames
@@ -109,8 +111,8 @@ class Mesh:
             raise
         self._started = True
         self.reload(self._configured_peers)
-        self._spawn(self._keep_pinging(), "pings")
-        self._spawn(self._close_silent_links(), "silence")
+        self._spawn(self._keep_pinging, "pings")
+        self._spawn(self._close_silent_links, "silence check")
 
     async def _bind_listener(self, index: int, host: str, port: int) -> Listener:
         try:
@@ -210,16 +212,16 @@ class Mesh:
         return known
 
     async def _keep_pinging(self) -> None:
-        while True:
-            await asyncio.sleep(self.limits.ping_ms / 1000)
+        async for _ in every(lambda: self.limits.ping_ms / 1000, aligned=False):
             for session in self.roster.sessions():
                 self._ping(session)
 
     async def _close_silent_links(self) -> None:
         """Close connections with too many unanswered pings. Counting pings instead of time keeps
         a stall of this process from closing them."""
-        while True:
-            await asyncio.sleep(self.limits.link_timeout_ms / UNANSWERED_PINGS_MAX / 1000)
+        async for _ in every(
+            lambda: self.limits.link_timeout_ms / UNANSWERED_PINGS_MAX / 1000, aligned=False
+        ):
             for session in list(self.roster.sessions()):
                 link = session.link
                 if link.unanswered_pings > UNANSWERED_PINGS_MAX:
@@ -237,12 +239,14 @@ class Mesh:
         peer = Peer(spec, min(len(spec.addresses), len(self._listeners)))
         self.roster.peers[spec.name] = peer
         self._dial_tasks[spec.name] = [
-            self._spawn(keep_dialling(self, link, self._source_address(link.index)), spec.name)
+            self._spawn(
+                partial(keep_dialling, self, link, self._source_address(link.index)), "dialling"
+            )
             for link in peer.links
         ]
 
-    def _spawn(self, work: Coroutine[None, None, None], name: str) -> "asyncio.Task[None]":
-        task = asyncio.get_running_loop().create_task(work, name=f"mesh {name}")
+    def _spawn(self, work: Callable[[], Awaitable[None]], name: str) -> "asyncio.Task[None]":
+        task = start_monitor(f"mesh {name}", work)
         self._running_tasks.add(task)
         task.add_done_callback(self._running_tasks.discard)
         return task
@@ -418,7 +422,7 @@ class Mesh:
         name = f"{peer.spec.name} look-up"
         busy = any(task.get_name() == f"mesh {name}" for task in self._running_tasks)
         if peer.host_names() and not busy and not self._stopped:
-            self._spawn(self._resolve_peer(peer), name)
+            self._spawn(partial(self._resolve_peer, peer), name)
 
     async def _resolve_peer(self, peer: Peer) -> None:
         for host in peer.host_names():

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
+from mdcluster._tasks import start_job
 from mdcluster.control.json_records import to_json
 from mdcluster.control.protocol import LINE_MAX_BYTES
 from mdcluster.core.model._feature_table import Feature
@@ -90,7 +91,7 @@ class RemoteCalls:
             if reply is not None and not reply.done():
                 reply.set_result(message)
         elif len(tasks := self._serving_tasks.setdefault(node, set())) < CONCURRENT_CALLS_MAX:
-            task = asyncio.create_task(self._serve(node, message))
+            task = start_job("call from a node", self._serve(node, message))
             tasks.add(task)
             task.add_done_callback(tasks.discard)
 

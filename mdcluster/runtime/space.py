@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from mdcluster._timers import sleep_aligned
+from mdcluster._tasks import every
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.workers import IoTimeoutError, Workers
@@ -33,7 +33,7 @@ class FreeSpaceMonitor:
         self._full = False
 
     async def run(self) -> None:
-        while True:
+        async for _ in every(CHECK_INTERVAL_S, at_once=True):
             with suppress(OSError, IoTimeoutError):  # A failing disk shows in journal writes.
                 call = partial(os.statvfs, self._path)
                 found = await self._workers.run(str(self._path), int(CHECK_INTERVAL_S * 1000), call)
@@ -41,7 +41,6 @@ class FreeSpaceMonitor:
                 if full and not self._full:
                     log.warning("%s", self._warning_text)
                 self._full = full
-            await sleep_aligned(CHECK_INTERVAL_S)
 
     @property
     def _warning_text(self) -> str:

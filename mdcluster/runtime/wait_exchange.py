@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar
 
+from mdcluster._tasks import start_job
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.protocol import LINE_MAX_BYTES
 from mdcluster.control.status import WhyData
@@ -144,7 +145,7 @@ class WaitExchange:
         if isinstance(message, WhyRequest):
             self._reply(node, message.token, self.local_waits())
         elif isinstance(message, ShutdownRequest):
-            task = asyncio.create_task(self._answer_shutdown(node, message))
+            task = start_job("shutdown request", self._answer_shutdown(node, message))
             self._reply_tasks.add(task)
             task.add_done_callback(self._reply_tasks.discard)
         elif message.token == ANNOUNCEMENT_TOKEN:

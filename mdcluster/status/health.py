@@ -67,7 +67,7 @@ _DEGRADING_CAUSES: Final = frozenset(
         WaitCause.NOT_RUNNING,
         WaitCause.RETRY,
     }
-    | {WaitCause.STATE_DIRECTORY, WaitCause.VOTE, WaitCause.IO_ERROR}
+    | {WaitCause.STATE_DIRECTORY, WaitCause.VOTE, WaitCause.IO_ERROR, WaitCause.CRASHING}
 )
 _DEGRADING_CAUSES_IF_LONG: Final = frozenset(
     {
@@ -315,7 +315,7 @@ class HealthAssessment:
 
     def _findings_about(self, array: str) -> list[_Finding]:
         """Return the problems of an array, excluding those of a node with the same name."""
-        of_nodes = (WaitCause.STATE_DIRECTORY, WaitCause.VOTE)
+        of_nodes = (WaitCause.STATE_DIRECTORY, WaitCause.VOTE, WaitCause.CRASHING)
         return [
             one for one in self._findings_by_name.get(array, ()) if one[1].cause not in of_nodes
         ]

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
-from mdcluster._timers import sleep_aligned
+from mdcluster._tasks import every, start_vital
 from mdcluster.config.quorum import QuorumSettings
 from mdcluster.core.effects import AccessWitness
 from mdcluster.core.events import Event, WitnessAccessed, WitnessConfigured
@@ -52,27 +52,22 @@ class WitnessService:
             self._poll_task.cancel()
         pending = f"{settings.location} has not been read yet" if settings.location else ""
         self._post_event(WitnessConfigured(None, pending))
-        self._poll_task = self._spawn(self._poll_witness(settings))
+        self._poll_task = self._spawn("witness poll", self._poll_witness(settings))
 
     def start(self, effect: AccessWitness) -> None:
         if not self._closed:
-            self._spawn(self._access(effect))
+            self._spawn("witness access", self._access(effect))
 
     def close(self) -> None:
         self._closed = True
         for task in self._tasks:
             task.cancel()
 
-    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        task = asyncio.create_task(work)
+    def _spawn(self, name: str, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        task = start_vital(name, work, self._on_fatal_error)
         self._tasks.add(task)
-        task.add_done_callback(self._on_task_done)
+        task.add_done_callback(self._tasks.discard)
         return task
-
-    def _on_task_done(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._on_fatal_error(error)
 
     async def _run_in_thread(self, location: str, call: Callable[[], T]) -> T:
         """Run `call` in a thread without a deadline, so that no write overtakes a hanging write."""
@@ -93,16 +88,17 @@ class WitnessService:
 
     async def _poll_witness(self, settings: QuorumSettings) -> None:
         quota_due_s, reported = 0.0, None
-        while settings.location or self._clients:
+        async for _ in every(ID_POLL_INTERVAL_S, at_once=True):
+            if not (settings.location or self._clients):
+                return
             if settings.location and self._cluster().uuid:
                 found = await self._read_witness_id(settings)
                 if found != reported:
                     self._post_event(reported := found)
             if settings.etcd and time.monotonic() >= quota_due_s:
                 quota_due_s = time.monotonic() + QUOTA_CHECK_INTERVAL_S
-                self._spawn(self._check_quota(settings))
+                self._spawn("witness quota check", self._check_quota(settings))
             self._close_unused_clients(settings)
-            await sleep_aligned(ID_POLL_INTERVAL_S)
 
     async def _check_quota(self, settings: QuorumSettings) -> None:
         if warning := await self._run_in_thread("quota", partial(quota_warning, settings)):
@@ -125,7 +121,8 @@ class WitnessService:
             needed = committed is not None and client.id == committed.id and not superseded
             if client is not current and not needed:
                 del self._clients[key]
-                self._spawn(self._run_in_thread(client.backend.location, client.backend.close))
+                closing = self._run_in_thread(client.backend.location, client.backend.close)
+                self._spawn("witness closing", closing)
 
     async def _access(self, effect: AccessWitness) -> None:
         try:

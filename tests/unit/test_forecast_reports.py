@@ -138,7 +138,7 @@ async def test_500_arrays_are_assessed_outside_the_event_loop(monkeypatch):
 
     watching = monitor.ForecastMonitor(None, None, None)
     watching.situation, watching.words = lambda: situation, words
-    monkeypatch.setattr(monitor, "sleep_aligned", lambda _: asyncio.sleep(0))
+    monkeypatch.setattr("mdcluster._tasks.sleep_aligned", lambda _: asyncio.sleep(0))
     monkeypatch.setattr(risks, "assess", assess)
     assert watching.problems() == () and not threads
     running = asyncio.create_task(watching.run())

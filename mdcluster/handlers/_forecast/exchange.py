@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NamedTuple, Protocol
 
-from mdcluster._timers import sleep_aligned
+from mdcluster._tasks import every
 from mdcluster.control.json_records import from_json
 from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.ids import Incarnation, NodeId
@@ -79,8 +79,7 @@ class FactExchange:
         return copy if copy and copy.incarnation == self._runtime.incarnations.get(node) else None
 
     async def run(self) -> None:
-        while True:
-            await sleep_aligned(TICK_S)
+        async for _ in every(TICK_S):
             if self._is_checking:
                 self.source.start_due_checks()
             await asyncio.gather(self._announce(), *map(self._fetch, self._due_voters()))

@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
-from mdcluster._timers import sleep_aligned
+from mdcluster._tasks import every
 from mdcluster.control._forecast import ForecastState, ForecastStatus, WhatIfData
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.server import ReplySink
@@ -112,8 +112,7 @@ class ForecastMonitor:
         sink.done("", data._replace(is_example=is_example))
 
     async def run(self) -> None:
-        while True:
-            await sleep_aligned(_INTERVAL_S)
+        async for _ in every(_INTERVAL_S):
             situation = self.situation()
             if situation and self._is_assessment_due(situation):
                 assess = partial(_assess, situation, self.words(situation))

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
 from typing import Final
 
+from mdcluster._tasks import start_monitor
 from mdcluster.metadata import bitmap as raw
 
 PAGE_BYTES: Final = 4096
@@ -186,7 +187,7 @@ class SlotBitmap:
 
     def _schedule_clear(self) -> None:
         if self._clear_task is None or self._clear_task.done():
-            self._clear_task = asyncio.create_task(self._clear_periodically())
+            self._clear_task = start_monitor("bitmap clearing", self._clear_periodically)
 
     async def _clear_periodically(self) -> None:
         while self._last_write_s or raw.count_set_bits(self._clearable_bits()):

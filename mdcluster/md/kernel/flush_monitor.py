@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from mdcluster._tasks import start_job, start_monitor
 from mdcluster._timers import sleep_aligned
 from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId, DeviceId
 from mdcluster.md.driver import DriverError
@@ -49,7 +50,7 @@ class FlushMonitor:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        self._task = self._task or asyncio.create_task(self._run())
+        self._task = self._task or start_monitor("flush monitor", self._run)
 
     def stop(self) -> None:
         for task in filter(None, (self._task, *self._flush_tasks.values())):
@@ -72,7 +73,7 @@ class FlushMonitor:
                 is_due = sectors is None or sectors != self._sectors_written_at_flush[member]
                 if is_due and member not in self._flush_tasks:
                     check = self._flush_member(members[member], member, sectors or 0)
-                    self._flush_tasks[member] = asyncio.create_task(check)
+                    self._flush_tasks[member] = start_job("flush of a member", check)
 
     async def _flush_member(self, array: KernelArray, member: AttachedMember, sectors: int) -> None:
         try:

@@ -27,6 +27,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from mdcluster._tasks import start_monitor
 from mdcluster.errors import MdclusterError
 from mdcluster.md.activity import RequestCounts
 from mdcluster.md.buffers import pooled_buffer
@@ -268,7 +269,7 @@ class NbdServer:
             listener.close()
             raise NbdServerError(f"cannot serve NBD on {self.path}: {error}") from error
         self._listener, self._socket_inode = listener, (status.st_dev, status.st_ino)
-        self._accept_task = asyncio.create_task(self._accept(listener))
+        self._accept_task = start_monitor("NBD listener", lambda: self._accept(listener))
         _LOG.info("NBD %s: serving on %s", self._export.name, self.path)
 
     async def stop(self, drain_s: float = 5.0) -> None:

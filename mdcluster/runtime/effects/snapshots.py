@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from mdcluster._tasks import start_job
 from mdcluster.control.arrays import SnapshotInfo, StartResult
 from mdcluster.control.verbs import Args, SplitArgs, Verb
 from mdcluster.core.model.array import ArrayState, Snapshot
@@ -84,7 +85,7 @@ class LocalSnapshots:
         for array in self._running - self._assembled_here() if self._running else ():
             log.warning("snapshot %s has ended: stopping it; discard what was read from it", array)
             self._running.discard(array)
-            task = asyncio.create_task(self._force_stop(array))
+            task = start_job("stop of a snapshot", self._force_stop(array))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 

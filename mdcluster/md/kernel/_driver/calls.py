@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
+from mdcluster._tasks import start_job
 from mdcluster.core.model.ids import ARRAYS_MAX
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S, poll_delays_s
@@ -34,7 +35,7 @@ class Threads:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def run_in_background(self, work: Coroutine[None, None, None]) -> None:
-        task = asyncio.create_task(work)
+        task = start_job("late call to md", work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

@@ -5,6 +5,7 @@ import time
 from functools import partial
 from typing import Final
 
+from mdcluster._tasks import start_monitor
 from mdcluster.core._backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.md import driver as md
@@ -45,7 +46,7 @@ class RunningArray:
         self._marks_delay_s = MARKS_DELAY_S
         is_idle = self._marks_task is None or self._marks_task.done()
         if is_idle and self.array.stale_marks.are_suspected:
-            self._marks_task = asyncio.create_task(self._drop_stale_marks())
+            self._marks_task = start_monitor("bitmap clearing", self._drop_stale_marks)
 
     async def _drop_stale_marks(self) -> None:
         marks = self.array.stale_marks
