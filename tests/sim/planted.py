@@ -313,7 +313,7 @@ def _ignores_prepare(self: Departures, array: ArrayId) -> None:
     return None
 
 
-def _leaves_nothing(self: Departures, why: str) -> None:
+def _leaves_nothing(self: Departures, why: str, **_: object) -> None:
     return None
 
 
