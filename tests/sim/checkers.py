@@ -150,6 +150,8 @@ class Checkers:
         held_level = self.world.quirks.level_held_by_last_host
         if held_level and entry.key == CLUSTER_KEY and entry.state.level > held_level:
             self.fail(f"the feature level is {entry.state.level}, but a host holds it")
+        if self.world.held_level:
+            self.world.held_level.check_entry(entry)
         newest = self.newest_seen.get(entry.key)
         if newest is None or newest.version < entry.version:
             self._check_stays_released(entry, newest)
@@ -774,7 +776,7 @@ class Checkers:
             for array in arrays
             if array
             for leg in array.members
-            if len(leg.bad_blocks) < BLOCKS
+            if not leg.faulty and len(leg.bad_blocks) < BLOCKS
         }
         kept = read | {m.device for m in newest.writable}
         if not (any(arrays) or newest.released) or all(m.device in kept for m in state.in_sync):

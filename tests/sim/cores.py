@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.model.array import SyncLimits
-from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.node import Node
 from tests.sim.disks import BLOCK_SECTORS
 from tests.sim.sync_budget import AllOnOneDisk
@@ -32,7 +31,7 @@ def node_core(host: Host) -> Node:
         host.world.timing,
         seed=host.world.seed * 64 + host.index * 8 + host.starts,
         cluster_name=CLUSTER_NAME,
-        feature_level_max=held_level or MAX_FEATURE_LEVEL,
+        feature_level_max=held_level or host.feature_level_max,
         configured_timing=host.configured_timing,
         local_fault=quirks.local_fault,
         serial_suspend=quirks.serial_suspend,

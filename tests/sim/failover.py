@@ -10,6 +10,7 @@ from random import Random
 from mdcluster.core.effects import AllowServices
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import Mode, Readiness, Stage
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.changes import (
     MoveFailover,
     SetDrained,
@@ -19,7 +20,7 @@ from mdcluster.core.model.changes import (
     SetReadonly,
 )
 from mdcluster.core.model.ids import CLUSTER_KEY
-from tests.sim import site_worlds, ties
+from tests.sim import held_levels, site_worlds, ties
 from tests.sim.faults import SECOND_US
 from tests.sim.reservations import WRITE_SETTLE_US
 from tests.sim.swarm import random_config
@@ -27,6 +28,7 @@ from tests.support.service_agent import ServiceAgent
 
 SEED_MODULUS = 7
 """Seeds divisible by this number have failovers, unless another kind of run takes them first."""
+TIE_SHARE, SITES_SHARE = 0.15, 0.2
 POLL_US = 20_000
 COMMANDS = ("configure", "move", "move", "drain", "set_mode")
 FAULTS = ("fail_units", *["block_stops"] * 2, "reboot_cleanly", "lose_agent", "lose_storage")
@@ -113,7 +115,7 @@ class Failovers:
 
     def _may_be_writable(self):
         changes = (one.change for one in self.world.workload.commands.values())
-        return self.cluster.level < 8 or any(
+        return not self.cluster.supports(Feature.FAILOVER_RETRIES) or any(
             type(x) is SetFailoverMode or (type(x) is SetReadonly and not x.on) for x in changes
         )
 
@@ -285,11 +287,19 @@ def with_sites(config, *kinds):
     return config
 
 
+def hold_of(seed):
+    """Return the held level for `failover_config`. Its ties and site losses follow a script."""
+    if Random(f"tie {seed}").random() < TIE_SHARE:
+        return held_levels.draw(seed, Feature.TIE_BREAK_BIDS, may_restart=False)
+    has_sites = Random(f"failover {seed}").random() < SITES_SHARE
+    return held_levels.draw(seed, Feature.FAILOVER, may_restart=not has_sites)
+
+
 def failover_config(seed):
-    if (tie_rng := Random(f"tie {seed}")).random() < 0.15:
+    if (tie_rng := Random(f"tie {seed}")).random() < TIE_SHARE:
         return ties.tie_config(partial(Failovers, ()), tie_rng)
     rng = Random(f"failover {seed}")
-    if rng.random() < 0.2:
+    if rng.random() < SITES_SHARE:
         config = with_sites(site_worlds.site_config(seed), "power", "cut", "cut", "storage_cut")
     else:
         config = _with_random_actions(random_config(seed), rng)

@@ -55,6 +55,7 @@ from mdcluster.core.events import (
 from mdcluster.core.local.departures import SHUTDOWN_TIMEOUT_MS
 from mdcluster.core.messages import ApplyAck, ApplyEntry, Replicate, ReplicateAck
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import CommitVersion, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import without_released
 from mdcluster.core.view import NodeView
@@ -147,6 +148,7 @@ class Host:
         self.arrays_outlive_daemon = False
         self.starts = 0
         self.configured_timing = world.timing
+        self.feature_level_max = MAX_FEATURE_LEVEL  # the setting, which a daemon reads at its start
         self.up = False
         self.md_up = False
         self.frozen = False

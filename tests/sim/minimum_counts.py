@@ -64,6 +64,9 @@ EVENT_MINIMUMS = {
     "gates released early": 0.005,
     "last copies waited for": 0.001,
     "daemon starts with I/O at a gate": 0.008,
+    "held worlds": 0.12,
+    "levels raised": 0.03,
+    "levels held by one host": 0.005,
 }
 COMMAND_MINIMUMS = {
     "CreateArray": 1.0,

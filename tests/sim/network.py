@@ -14,6 +14,7 @@ from mdcluster.core.events import PeerDown, PeerUp, Received
 from mdcluster.core.messages import Message
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.upgrade import offered_level
+from tests.sim import held_levels
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
@@ -39,6 +40,7 @@ class Conn:
     source_process: tuple[Incarnation, int]
     target: Host
     target_process: tuple[Incarnation, int]
+    level: int  # the feature level that the target has offered
     last_us: int = 0
     open: bool = True
 
@@ -61,6 +63,8 @@ class Network:
         self.sent += 1
         if conn is None or conn.source_process != source.process:
             self.lost += 1
+            return
+        if (message := held_levels.as_received(message, conn.level)) is None:
             return
         network_quality, rng = self.quality, self.world.rng
         pair = (source.index, conn.target.index)
@@ -145,11 +149,12 @@ class Network:
                 return
             self._close(a, b, old)
         for source, target in ((a, b), (b, a)):
-            conn = Conn(source, source.process, target, target.process)
+            level = offered_level(target.core.config, target.core.stable_state.cluster)
+            conn = Conn(source, source.process, target, target.process, level)
             self.conns[source.index, target.index] = conn
             self.by_node[source.index, target.incarnation.node] = conn
         for source, target in ((a, b), (b, a)):
-            level = offered_level(target.core.config, target.core.stable_state.cluster)
+            level = self.conns[source.index, target.index].level
             source.deliver(PeerUp(target.incarnation, target.name, target.starts, level))
 
     def _close_if_broken(self, a: Host, b: Host, conn: Conn) -> None:

@@ -1,7 +1,7 @@
 """Run the simulator on many seeds, or replay one seed with a log of its events.
 
     python -m tests.sim.run --seeds 1000 [--first 1|random] [--jobs 2]
-                            [--witness|--sites|--failover]
+                            [--witness|--sites|--failover] [--held]
     python -m tests.sim.run --replay SEED [--everything]
 
 The report shows the simulated time, the speed and the counts of faults and commands. The run fails
@@ -22,13 +22,22 @@ import time
 from collections import Counter
 from collections.abc import Iterable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
-from tests.sim import failover, gate_worlds, hiccups, shutdown_worlds, site_worlds, witness_worlds
+from mdcluster.core.model._feature_table import Feature
+from tests.sim import (
+    failover,
+    gate_worlds,
+    held_levels,
+    hiccups,
+    shutdown_worlds,
+    site_worlds,
+    witness_worlds,
+)
 from tests.sim.cores import node_core
 from tests.sim.minimum_counts import MINIMUM_COUNTS
 from tests.sim.replay_log import ReplayLog
-from tests.sim.swarm import run_seed
+from tests.sim.swarm import random_config, run_seed
 from tests.sim.trace import Trace
 from tests.sim.witness_worlds import SEED_MODULUS, witness_config
 
@@ -51,6 +60,27 @@ class Result:
 
 
 def config_for_seed(seed):
+    return replace(config_without_hold(seed), hold=hold_of(seed))
+
+
+def hold_of(seed):
+    """Return the seed's held feature level, if any. The cases are those of the function below."""
+    if seed % SEED_MODULUS == 0:
+        return held_levels.draw(seed, Feature.WITNESS)
+    if seed % hiccups.SEED_MODULUS == 0:
+        return held_levels.draw(seed, may_restart=False)
+    if seed % site_worlds.SEED_MODULUS == 0:
+        return held_levels.draw(seed, Feature.SITES, may_restart=False)
+    if seed % gate_worlds.SEED_MODULUS == 0:
+        return held_levels.draw(seed, Feature.ERROR_GATES, may_restart=False)
+    if has_failovers(seed):
+        return failover.hold_of(seed)
+    if seed % shutdown_worlds.SEED_MODULUS == 0:
+        return held_levels.draw(seed, Feature.LEAVE_RECORDS, may_restart=False)
+    return held_levels.draw(seed)
+
+
+def config_without_hold(seed):
     if seed % SEED_MODULUS == 0:
         return witness_config(seed)
     if seed % hiccups.SEED_MODULUS == 0:
@@ -61,7 +91,9 @@ def config_for_seed(seed):
         return gate_worlds.error_gate_config(seed)
     if has_failovers(seed):
         return failover.failover_config(seed)
-    return None if seed % shutdown_worlds.SEED_MODULUS else shutdown_worlds.shutdown_config()
+    if seed % shutdown_worlds.SEED_MODULUS == 0:
+        return shutdown_worlds.shutdown_config()
+    return random_config(seed)
 
 
 def has_failovers(seed):
@@ -69,9 +101,9 @@ def has_failovers(seed):
     return seed % failover.SEED_MODULUS == 0 and all(seed % one.SEED_MODULUS for one in earlier)
 
 
-def run_one(seed: int) -> Result:
+def run_one(seed: int, make_config=config_for_seed) -> Result:
     try:
-        world, violation = run_seed(seed, node_core, config_for_seed(seed))
+        world, violation = run_seed(seed, node_core, make_config(seed))
     except Exception as error:  # noqa: BLE001 - report the seed; a replay shows the traceback
         return Result(seed, f"the simulator raised {error!r}", 0)
     load = Counter(world.event_counts)
@@ -126,7 +158,9 @@ def counts_below_minimum(load: Counter[str], seeds: int) -> list[str]:
     """Describe each event count whose average per seed is below its minimum."""
     judged_min = JUDGED_COUNT_MIN if seeds < ALL_MINIMUMS_SEEDS else 0
     wanted = witness_worlds.MINIMUM_COUNTS if load["witness worlds"] == seeds else MINIMUM_COUNTS
-    if load["site worlds"] == seeds:
+    if load["held worlds"] == seeds:
+        wanted = held_levels.MINIMUM_COUNTS
+    elif load["site worlds"] == seeds:
         wanted = site_worlds.MINIMUM_COUNTS
     elif load["failover worlds"] == seeds:
         wanted = failover.MINIMUM_COUNTS
@@ -163,6 +197,7 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--witness", action="store_true", help="only worlds with a witness")
     parser.add_argument("--sites", action="store_true", help="only worlds with two sites")
     parser.add_argument("--failover", action="store_true", help="only worlds with failovers")
+    parser.add_argument("--held", action="store_true", help="only seeds that hold a feature level")
     parser.add_argument("--no-floors", action="store_true", help="too few seeds to judge the load")
     parser.add_argument("--replay", type=int)
     parser.add_argument("--everything", action="store_true", help="heartbeats and ticks, too")
@@ -182,6 +217,8 @@ def main(argv: list[str] | None = None) -> int:
         seeds = (seed for seed in seeds if seed % SEED_MODULUS and seed % hiccups.SEED_MODULUS)
     if args.failover:
         seeds = filter(has_failovers, seeds)
+    if args.held:
+        seeds = filter(hold_of, seeds)
     chosen = list(itertools.islice(seeds, args.seeds))
     print(f"seeds {chosen[0]} to {chosen[-1]}", flush=True)
     return run_batch(chosen, args.jobs, floors=not args.no_floors)

@@ -8,14 +8,15 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from mdcluster.core.events import ClusteripsChanged, NodeSpec
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model._syncs import ScrubPhase
-from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.rules.sync.unowned import is_sync_due
 from mdcluster.core.timing import WATCHDOG_TIMEOUTS_TO_RESET, Timing
 from tests.sim import large_clusters, retiming
 from tests.sim.checkers import Violation
 from tests.sim.disks import BLOCKS
 from tests.sim.faults import FAULTS, SECOND_US, Faults
+from tests.sim.held_levels import HeldLevel, Hold
 from tests.sim.hosts import RESTART_MS, Core, Host
 from tests.sim.network import NetworkQuality
 from tests.sim.verbs import CHANGE_VOTERS, VERBS, draw_verbs
@@ -63,6 +64,7 @@ class RunConfig:
         None  # the random seed for bad sectors, or None for no bad sectors
     )
     crash_loses_bits: bool = False  # a host crash loses the newest bitmap bits
+    hold: Hold | None = None
     script: Callable[[Run], None] | None = None
     setup: Callable[[Run], None] | None = None  # called before the first host starts
 
@@ -172,6 +174,8 @@ class Run:
             list  # a script's additions to `unsettled_reasons`
         )
         self._add_hosts()
+        if self.config.hold is not None:
+            self.world.held_level = HeldLevel(self.world, self.config.hold)
         if self.config.setup is not None:
             self.config.setup(self)
 
@@ -218,6 +222,8 @@ class Run:
         world.in_fault_phase = True
         if config.script is not None:
             config.script(self)
+        if world.held_level:
+            world.held_level.begin_upgrade()
         if config.bad_sector_seed is not None:
             world.check.bad_sectors.start(self, config.bad_sector_seed)
         self._next_fault()
@@ -326,6 +332,8 @@ class Run:
         world = self.world
         waits = [f"{h.name} is down" for h in world.hosts if not h.up]
         waits += world.witnesses.unsettled_reasons() + self.extra_unsettled_reasons()
+        if world.held_level:
+            waits += world.held_level.unsettled_reasons()
         if not any(h.up and h.is_write_gate_open() for h in world.hosts):
             waits.append("no writer")
         waits += [
@@ -343,7 +351,7 @@ class Run:
         state = self.world.array(uuid)
         if state is not None and state.released:
             return self.world.check.release_leftovers(uuid)
-        if state is not None and (state.sync_only or is_sync_due(state, MAX_FEATURE_LEVEL)):
+        if state is not None and (state.sync_only or is_sync_due(state, self.world.feature_level)):
             return [f"{uuid} is to be synced without an owner: {state}"]
         if state is None or not state.active:
             return []
@@ -355,6 +363,7 @@ class Run:
             is_due and 1 < len(state.in_sync) == state.raid_disks
         )
         unrecorded = state.block_bytes != self.world.quirks.block_bytes
+        unrecorded &= self.world.supports(Feature.BLOCK_SIZES)
         waits += [f"{uuid} has not recorded its block size"] * unrecorded
         waits += [f"{uuid} is to be repaired"] * (
             state.repair_sectors is not None or bool(state.suspect_ranges)

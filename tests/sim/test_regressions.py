@@ -16,6 +16,7 @@ from tests.sim.lost_bits import LostBits
 from tests.sim.mdmodel import MdArray, Sync
 from tests.sim.network import NetworkQuality
 from tests.sim.planted import PlantedBug
+from tests.sim.run import config_without_hold
 from tests.sim.run import run_one as run_as_make_sim
 from tests.sim.scenes import _both_ways, _others, _writer, config_factory
 from tests.sim.shell import ArrayShell
@@ -317,4 +318,4 @@ def test_violation_returns_only_without_its_fix(name):
     ],
 )
 def test_seed_settles(seed):
-    assert run_as_make_sim(seed).violation == ""
+    assert run_as_make_sim(seed, config_without_hold).violation == ""

@@ -27,8 +27,10 @@ from mdcluster.core.effects import (
     ZeroSlot,
 )
 from mdcluster.core.events import Event, NodeSpec, PeerUp
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.ids import DeviceId, Incarnation
+from mdcluster.core.model.features import FIRST_FEATURE_LEVEL
+from mdcluster.core.model.ids import CLUSTER_KEY, DeviceId, Incarnation
 from mdcluster.core.timing import Timing
 from tests.sim.assembling import Assembler
 from tests.sim.checkers import Checkers
@@ -158,6 +160,7 @@ class World:
         self.manual_fencing = False
         self.reservations = None  # a `Reservations` if SCSI reservations fence hosts
         self.failovers = None  # a `failover.Failovers` if the hosts have agents
+        self.held_level = None  # a `held_levels.HeldLevel` if the hosts begin with a hold
         self.must_stay_up = False  # if set, fencing a running host is a violation
         self.fence_slow_us = 0  # extra delay before a fence provider answers
         self.manually_fenced: set[Incarnation] = set()
@@ -171,6 +174,15 @@ class World:
         self.in_fault_phase = False  # True during the phase that injects faults and commands
         self._heap: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._seq = 0
+
+    @property
+    def feature_level(self) -> int:
+        """The cluster's committed feature level."""
+        entry = self.check.committed_newest.get(CLUSTER_KEY)
+        return entry.state.level if entry else FIRST_FEATURE_LEVEL
+
+    def supports(self, feature: Feature) -> bool:
+        return feature.exists_at(self.feature_level)
 
     def add_host(self, name: str, *, spectator: bool = False) -> Host:
         host = Host(self, len(self.hosts), name, spectator=spectator)

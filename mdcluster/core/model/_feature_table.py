@@ -33,6 +33,7 @@ class Feature(Enum):
     SKIPPED_WITNESS_RENEWALS = 5, "The writer may skip lease renewals on an unneeded witness."
     ERROR_GATES = 5, "Members are behind error gates. Earlier releases cannot take those over."
     LEAVE_RECORDS = 5, "A node that stops without a quorum records that it has left its arrays."
+    BLOCK_SIZES = 5, "The state records an array's logical block size, which every start keeps."
     REMOTE_CALLS = 5, "A daemon runs control verbs for its peers."
     CLUSTER_SHUTDOWN = 5, "One command stops all daemons."
 

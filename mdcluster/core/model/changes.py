@@ -373,7 +373,7 @@ class CancelRepair:
 
 @dataclass(frozen=True, slots=True)
 class RaiseBlockSize:
-    SINCE: ClassVar[int] = 5
+    SINCE: ClassVar[int] = Feature.BLOCK_SIZES.level
     array: ArrayId
     block_bytes: int
 
