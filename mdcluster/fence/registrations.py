@@ -403,7 +403,11 @@ class Registrations:
 
     async def _run_on_lun(self, path: str, call: Callable[[Lun], T]) -> T:
         deadline_ms = self._timing.probe_deadline_ms
-        return await self._workers.run(path, deadline_ms, partial(call, self._make_lun(path)))
+        try:
+            return await self._workers.run(path, deadline_ms, partial(call, self._make_lun(path)))
+        except OSError as error:
+            # A path can vanish while sysfs is read. That is no bug, so it must not stop the node.
+            raise ReservationError(f"{path}: {error}") from None
 
 
 def _touch(marker: Path | None) -> None:

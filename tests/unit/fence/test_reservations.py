@@ -241,6 +241,20 @@ async def test_a_target_that_forgot_its_keys_is_reserved_once_all_users_are_back
     assert disk.reserved and disk.keys == {"a": key_of("a"), "b": key_of("b")}
 
 
+async def test_a_path_that_vanishes_from_sysfs_is_a_fault_of_the_member(san, monkeypatch):
+    """Any other error would end the upkeep or the poll for preemption, and so stop the node."""
+
+    def paths(_):
+        raise FileNotFoundError(2, "No such file or directory", "/sys/block/dm-0/slaves/sdc")
+
+    node = san.daemon("a", in_use=[san.d1])
+    monkeypatch.setattr(FakeLun, "paths", paths)
+    for upkeep in (lambda: node.refresh(san.d1), lambda: node.keep_reserved(san.d1, "ab")):
+        with pytest.raises(ReservationError, match="slaves/sdc"):
+            await upkeep()
+    assert await node.preempted_member() == ""
+
+
 async def test_paths_that_share_one_registration_join_at_the_first_attempt(tmp_path):
     san = San(tmp_path)
     san.disks[san.d1] = disk = Disk(ports=("1", "2"), shared_registration=True)
