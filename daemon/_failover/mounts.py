@@ -35,6 +35,15 @@ class Mount(Part):
     def _has_read_only_device(self) -> bool:
         return read_attribute(self._host.block_dir(self._device), "ro") == "1"
 
+    def _inner_mount_of_other_group(self) -> str:
+        """Return a mount point below this one on which another group has its file system, or ''."""
+        groups = (
+            {x.mount_point for x in job.spec.volumes} for job in self._host.mailbox.plan().jobs
+        )
+        theirs = {point for points in groups if self._point not in points for point in points}
+        mounted = theirs & self._host.mount_points(self._device)[1]
+        return min((point for point in mounted if point.startswith(f"{self._point}/")), default="")
+
     async def start(self) -> None:
         own, others = self._host.mount_points(self._device)
         if self._point in others:
@@ -45,6 +54,13 @@ class Mount(Part):
         try:
             if not self._had_read_only_device:  # mount(8) falls back to `ro` by itself.
                 await self._check()
+            # The other group's services would go on writing, but into this file system. That group
+            # may have started during fsck, so this check comes last.
+            if inner := self._inner_mount_of_other_group():
+                raise PartError(
+                    f"mounting {self._point} would hide {inner}, which another failover uses; "
+                    "give them separate --candidates"
+                )
             self.step = f"mounting {self._point}, which may recover its log"
             done = await self._mount()
         finally:
@@ -85,7 +101,9 @@ class Mount(Part):
 
     async def stop(self) -> None:
         await self._commands.interrupt()  # After SIGKILL, e2fsck would leave its MMP mark behind.
-        if self._point not in self._host.mount_points(self._device)[1]:
+        # A stop of this mount's unit would also stop the inner mount, even after a refused start.
+        spares_inner = not self.is_mounted and self._inner_mount_of_other_group()
+        if not spares_inner and self._point not in self._host.mount_points(self._device)[1]:
             await self._unmount()
         if left := self._host.mount_points(self._device)[0]:
             raise PartError(f"{min(left)} is still mounted; find its users with fuser -vm")

@@ -15,7 +15,9 @@ from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.network import Assignment
 from mdcluster.daemon._failover.records import Job, Spec, Volume, json_line
 from tests.support.failover_host import DB_GROUP, MOUNT_LINE
-from tests.support.failover_rig import PROGRAMS, SPEC, STOP_STEPS, running_rig, until
+from tests.support.failover_rig import PROGRAMS, SPEC, STOP_STEPS, SYSTEMD, running_rig, until
+
+NESTED_LINE = "31 1 9:513 / /srv/data/logs rw - ext4 /dev/md_logs rw\n"
 
 
 @pytest.fixture
@@ -342,6 +344,28 @@ async def test_a_nested_failover_is_no_other_user(rig):
     (rig.root / "proc/10/fd").mkdir()
     (rig.root / "proc/10/fd/3").symlink_to("/srv/data/logs/file")
     assert await other_users(rig) == []
+
+
+@pytest.mark.parametrize("setup", [SYSTEMD, PROGRAMS], ids=["systemd", "programs"])
+async def test_a_mount_does_not_hide_that_of_another_failover(rig, setup):
+    rig.setup = setup
+    nested = Job("h", 1, Action.RUN, Spec((Volume("logs", "/srv/data/logs"),)))
+    rig.write("proc/self/mountinfo", NESTED_LINE)
+
+    def outer():
+        return next((x for x in rig.mailbox.report().runs if x.job.group == "g"), None)
+
+    rig.plan(jobs=(Job("g", 1, Action.RUN, SPEC), nested))
+    await until(lambda: outer() and outer().state in ("failed", "up"))
+    assert outer().detail.startswith("mounting /srv/data would hide /srv/data/logs")
+    rig.plan(jobs=(Job("g", 1, Action.STOP, SPEC), nested))
+    await until(lambda: outer().state == "down")
+    assert not [step for step in rig.steps if "mount" in step]
+
+
+async def test_a_mount_may_hide_one_that_no_failover_has_made(rig):
+    rig.write("proc/self/mountinfo", NESTED_LINE)
+    assert "start srv-data.mount" in await rig.up()
 
 
 async def test_a_mount_that_covers_the_file_system_is_named(rig):
