@@ -362,6 +362,10 @@ class Host(Md):
     def _preempt(self, ask):
         targets = preemption_targets(self.core, ask.incarnation)
         disks = targets.deferred if ask.deferred else targets.required
+        if not ask.deferred and any(
+            (ask.incarnation, d) not in self.world.preempted for d in disks
+        ):
+            self.event(ev.FenceStarted(ask.incarnation, "its keys are being preempted"))
         lost = tuple(d for d in disks if self.world.disks[d].fails_for & {self.name, "*"})
         if lost:
             up = self.world.hosts[ask.name].runs_md and self.world.hosts[ask.name].frozen

@@ -40,6 +40,18 @@ def _resumes_too_late(state, member, change, level):
     return replace(member, full_recovery=False, resume_sectors=0)
 
 
+def _claim_gates(run):
+    """Tell the cores of error gates, since without them no failed member's bits are trusted."""
+    make_core = run.world.make_core
+
+    def core(host):
+        node = make_core(host)
+        node.reconfigure(path_retry_ms=0)
+        return node
+
+    run.world.make_core = core
+
+
 def site_config_factory(*kinds, **options):
     return partial(config_with, *kinds, **{"fault_phase_us": 8_000_000, **options})
 
@@ -95,7 +107,7 @@ PLANTED_SITES = {
     ),
     "every_failure_counts_as_unseen": PlantedBug(
         ((Pipeline, "unsent_failures", lambda self, incarnation: tuple(self.failure_versions)),),
-        config_with_lost_bits(lost_bits.crashes_while_a_member_is_out, disks=3),
+        config_with_lost_bits(lost_bits.crashes_while_a_member_is_out, disks=3, setup=_claim_gates),
         "acknowledged was",
     ),
     "interrupted_recovery_counts_as_done": PlantedBug(

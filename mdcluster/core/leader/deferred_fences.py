@@ -18,7 +18,7 @@ lost member must do no harm (docs/adr/fencing.md).
 from dataclasses import dataclass
 
 from mdcluster.core.env import Env
-from mdcluster.core.events import Fenced, FencePending
+from mdcluster.core.events import Fenced, FencePending, FenceStarted
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.pipeline import Pipeline
 from mdcluster.core.leader.commit.rounds import Rounds
@@ -69,7 +69,17 @@ class DeferredFences:
         # For each incarnation: the time of the next fence attempt, and the last error.
         self._fence_attempts: dict[Incarnation, tuple[int, str]] = {}
 
+    def on_fence_started(self, ev: FenceStarted) -> None:
+        """Note the members whose fence is not deferred, since the node may now lose them first."""
+        for pipeline, state in self._commits.committed_arrays():
+            if self._env.config.uses_reservations and ev.incarnation in state.running:
+                deferred = unfenced_devices(state, ev.incarnation)
+                targets = members_at_risk(self._replica, state) - deferred
+                pipeline.dropped_members.on_preemption_started(ev.incarnation, targets)
+
     def on_fence_pending(self, ev: FencePending) -> None:
+        for pipeline, _ in self._commits.committed_arrays():
+            pipeline.dropped_members.on_fence_pending(ev.incarnation, ev.unreachable)
         if ev.incarnation in self._fence_attempts:
             self._fence_attempts[ev.incarnation] = self._fence_attempts[ev.incarnation][0], ev.why
         if not self._is_current(ev) or not self._stable_state.cluster.supports(Feature.SITES):

@@ -138,7 +138,7 @@ class WriterTerm:
         """Return the handlers that take precedence over those of `Node` during this term."""
         detector, commits, rounds, syncs = self.detector, self.commits, self.rounds, self.syncs
         return {
-            events.FenceStarted: detector.on_fence_started,
+            events.FenceStarted: self._on_fence_started,
             events.FencePending: self.on_fence_pending,
             events.Fenced: self.on_fenced,
             events.SuperblocksWritten: commits.on_superblocks_written,
@@ -317,6 +317,10 @@ class WriterTerm:
         if incarnation != self._env.me:
             self.former_writers.on_confirmed_dead(incarnation)
 
+    def _on_fence_started(self, ev: events.FenceStarted) -> None:
+        self.detector.on_fence_started(ev)
+        self.deferred_fences.on_fence_started(ev)
+
     def on_fence_pending(self, ev: events.FencePending) -> None:
         self.detector.on_fence_pending(ev)
         self.deferred_fences.on_fence_pending(ev)
@@ -361,6 +365,10 @@ class WriterTerm:
     def on_propose(self, sender: Incarnation, msg: messages.Propose) -> None:
         change, fenced = msg.change, self.detector.is_fenced_or_preempted(sender)
         cut_off = fenced or self._connections.has_fence_action(sender.node)
+        if isinstance(change, changes.FailMember):
+            for pipeline, state in self.commits.committed_arrays():
+                if state.uuid == change.array:
+                    pipeline.dropped_members.on_failure_reported(sender, change)
         if cut_off and isinstance(change, changes.FailMember):
             return  # the fence itself may have caused the sender's I/O errors
         if self._is_revoked_peer(sender):

@@ -9,6 +9,7 @@ from dataclasses import asdict, replace
 
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commit._blank_slots import BlankSlots
+from mdcluster.core.leader.commit._dropped_members import with_full_recoveries
 from mdcluster.core.leader.commit.activation import activation_wait
 from mdcluster.core.leader.commit.pipeline import (
     FailoverProposal,
@@ -114,6 +115,7 @@ class ProposalEvaluator:
         self._pipelines = pipelines
         self._lagging_nodes = lagging_nodes
         self._progress = progress
+        self._previous_writers = stable_state.cluster.writers[-1:]
 
     def evaluate(
         self,
@@ -246,6 +248,7 @@ class ProposalEvaluator:
         endings = self._changes_ending_fenced_nodes(state)
         for step in (*self._checkpoints_before(state, (*endings, change)), *endings, *before):
             judged = self._with_crash_details(pipeline, step)
+            state = self._without_trust_in_dropped(pipeline, state, judged)
             result = apply_change(
                 state, judged, others=others, on_members=on_members, level=cluster.level
             )
@@ -260,9 +263,10 @@ class ProposalEvaluator:
             state = result
         if state is not None and (why := start_refusal(state, change, self._env.name_of)):
             return Refused(why)
+        judged = self._with_crash_details(pipeline, change)
         return apply_change(
-            state,
-            _full_stop_if_last_node(self._with_crash_details(pipeline, change), state, cluster),
+            self._without_trust_in_dropped(pipeline, state, judged),
+            _full_stop_if_last_node(judged, state, cluster),
             others=others,
             prepared=running_nodes,
             force=force,
@@ -282,6 +286,25 @@ class ProposalEvaluator:
             lost_bits=lost_bits,
             unsent_failures=pipeline.unsent_failures(change.incarnation),
         )
+
+    def _without_trust_in_dropped(
+        self, pipeline: Pipeline, state: ArrayState | None, change: ArrayChange
+    ) -> ArrayState | None:
+        """Give a full recovery to the failed members that a crashed host may have dropped.
+
+        They stay in `unsent_failures`, which also decides on their automatic re-add.
+        """
+        if state is None or not (isinstance(change, EndIncarnation) and change.lost_bits):
+            return state
+        host, config = change.incarnation, self._env.config
+        slot = state.slot_of(host)
+        if host not in state.running or change.join_epoch not in (0, slot and slot.join_epoch):
+            return state  # the change is late, and has no effect
+        # No writer preempts itself, and a host that has answered since could report its errors.
+        has_known_past = host in pipeline.applied_by or host in self._previous_writers
+        if config.path_retry_ms is None or (config.uses_reservations and not has_known_past):
+            return with_full_recoveries(state, change.unsent_failures)
+        return with_full_recoveries(state, pipeline.dropped_members.of(host))
 
     def refusal(self, pipeline: Pipeline, proposal: Proposal) -> str:
         result = self.evaluate(pipeline, proposal, ())

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from mdcluster.core.leader.commit._dropped_members import DroppedMembers
 from mdcluster.core.model.array import ArrayState, LeaveRecord
 from mdcluster.core.model.changes import BumpEventCount, Change
 from mdcluster.core.model.cluster import ClusterState, Entry
@@ -91,6 +92,7 @@ class Pipeline:
     sent_versions: dict[Incarnation, CommitVersion] = field(default_factory=dict)  # newest per node
     leave_records: dict[Incarnation, LeaveRecord] = field(default_factory=dict)
     superblock_errors: tuple[tuple[DeviceId, str], ...] = ()  # from the latest superblock write
+    dropped_members: DroppedMembers = field(default_factory=DroppedMembers)
 
     def must_apply_on(self, incarnation: Incarnation, state: ArrayState) -> bool:
         """Return whether the node must apply `state`. It need not if it has stopped and exited."""
@@ -111,6 +113,7 @@ class Pipeline:
             m.device: entry.version for m in before.in_sync if m.device in known & was
         }
         self.sent_versions = {x: at for x, at in self.sent_versions.items() if x in before.running}
+        self.dropped_members.on_committed(entry.state, now - was)
 
     @property
     def is_sent_to_all(self) -> bool:

@@ -21,7 +21,8 @@ from mdcluster.core.rules.geometry import has_redundancy, may_scrub, sync_end_se
 def after_bitmap_loss(state: ArrayState, unsent_failures: Container[DeviceId] = ()) -> ArrayState:
     """Return the state after a crash that may have lost bitmap bits.
 
-    The crashed host never dropped the members in `unsent_failures`, so they have its acked writes.
+    No commit made the crashed host drop the members in `unsent_failures`. If its md may have done
+    so by itself, the writer has already given them a full recovery (`_dropped_members.py`).
     """
     return replace(
         state,
