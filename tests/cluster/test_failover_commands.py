@@ -63,10 +63,9 @@ def test_daily_work(admin):
 
 
 def test_commands_that_0_7_accepted_run_with_a_warning(admin):
-    legs, outer = (
-        [admin.cluster.image(name, 13) for name in ("s0", "s1")],
-        admin.cluster.base / "srv",
-    )
+    legs = [admin.cluster.image(name, 13) for name in ("s0", "s1")]
+    # Nothing is mounted here. The cluster's directory may be under /dev, where mounts are refused.
+    outer = "/srv/mdcluster-test"
     admin("a", "-CR", "s", "-l1", "-n2", "--assume-clean", "--exclusive", *legs)
     said = admin("a", "--failover", "r", "--mount=/var/log", "--address=192.0.2.10/24", "--dry-run")
     assert "the host itself uses /var/log" in said
