@@ -10,16 +10,20 @@ A spare that was away too first gives the member `_MEMBER_HEAD_START_MS` to retu
 
 Each attempt is an ordinary `ReAddMember`, with the usual checks. The backoff is not replicated, so
 a new writer starts with the shortest delay.
+
+Members that fail together are tried together, so that one scan of the disks serves them all. The
+first attempt waits until no further member has failed for a while, and so does not compete with the
+commits of those failures. Once one member has returned, the others are tried at once.
 """
 
-from collections.abc import Container
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 
 from mdcluster.core._backoff import doubled
 from mdcluster.core.env import Env
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import FailMember, ReAddMember, ReplaceMember
-from mdcluster.core.model.ids import CommitVersion, DeviceId
+from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.core.rules._copies import returns
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.arrays import Refused, apply_change
@@ -31,6 +35,8 @@ USE_SPARE_AFTER_MS = 16_000
 _MEMBER_HEAD_START_MS = 30_000
 """The disks of a restarted storage box, and the nodes' paths to them, return one by one."""
 _HEAD_START_RETRY_MS = 5000
+_BURST_MAX_MS = 30_000
+"""Further failures postpone a first attempt by at most this long."""
 RETRY_MAX_MS = 60_000  # between re-add attempts while a member is unreachable
 RE_ADD_DELAY_MAX_MS = 3_600_000
 """Longest delay for a flapping member. The delay resets once the member has worked this long."""
@@ -43,6 +49,9 @@ class _Backoff:
     retry_ms: int  # between later attempts
     due_ms: int | None  # None means no further attempts
     last_faulty_ms: int
+    began_ms: int = 0
+    is_tried: bool = False
+    is_back: bool = False
 
 
 def first_re_add_delay_ms(
@@ -59,6 +68,7 @@ class ReAdder:
     def __init__(self, env: Env) -> None:
         self._env = env
         self._backoffs: dict[DeviceId, _Backoff] = {}
+        self._next_hastening_ms = 0
         self._spares_away_ms: dict[DeviceId, int] = {}  # when each was last found unreachable
 
     def next_takeover(
@@ -95,11 +105,16 @@ class ReAdder:
             backoff.due_ms = min(backoff.due_ms, soon_ms)
 
     def next_attempt(
-        self, state: ArrayState, *, unowned: bool = False
+        self,
+        state: ArrayState,
+        *,
+        unowned: bool = False,
+        admit: Callable[[ArrayId], bool] = lambda _: True,
     ) -> ReAddMember | FailMember | None:
         """Return the re-add or replacement that is due now, if any, and count it as an attempt."""
         if state.sync_blocked or not (state.running or unowned):
             return None
+        self._note_returns(state)
         now_ms, config = self._env.now_ms, self._env.config
         policy = config.re_add_delay_ms, config.re_add_only_after_site_loss
         for member, verdict in returns.failed_by_errors(Copies(state)):
@@ -115,12 +130,31 @@ class ReAdder:
             spare = any(m.state is MemberState.SPARE for m in state.members)
             if overdue and spare and awaits_bad_sector_re_add(member):
                 return FailMember(state.uuid, member.device, "a spare replaces it")
-            if backoff.due_ms is not None and now_ms >= backoff.due_ms:
+            if backoff.due_ms is not None and now_ms >= backoff.due_ms and admit(state.uuid):
+                backoff.is_tried = True
                 backoff.retry_ms = doubled(backoff.retry_ms, RETRY_MAX_MS)
                 # Without a bitmap the re-add is refused. Try it once, for the refusal's advice.
                 backoff.due_ms = now_ms + backoff.retry_ms if may_return else None
                 return ReAddMember(state.uuid, member.device, "", automatic=True)
         return None
+
+    def _note_returns(self, state: ArrayState) -> None:
+        """Hasten the members that have been unreachable, if a member of this array is back."""
+        known = (self._backoffs.get(member.device) for member in state.writable)
+        for returned in [one for one in known if one and one.is_tried and not one.is_back]:
+            returned.is_back, now_ms = True, self._env.now_ms
+            if now_ms < self._next_hastening_ms:
+                continue
+            self._next_hastening_ms = now_ms + _HEAD_START_RETRY_MS
+            for other in self._backoffs.values():
+                if other.is_tried and not other.is_back and other.due_ms is not None:
+                    other.due_ms = min(other.due_ms, now_ms + other.delay_ms)
+
+    def _postpone_first_attempts(self, due_ms: int) -> None:
+        for one in self._backoffs.values():
+            if not one.is_tried and one.due_ms is not None:
+                latest_ms = one.began_ms + one.delay_ms + _BURST_MAX_MS
+                one.due_ms = max(one.due_ms, min(due_ms, latest_ms))
 
     def _start_backoff(self, state: ArrayState, member: Member, first_ms: int) -> _Backoff:
         now_ms = self._env.now_ms
@@ -132,6 +166,8 @@ class ReAdder:
         before = self._backoffs.get(member.device)
         delay_ms = first_ms if before is None else doubled(before.delay_ms, RE_ADD_DELAY_MAX_MS)
         backoff = _Backoff(member.version_at_failure, delay_ms, first_ms, now_ms + delay_ms, now_ms)
+        backoff.began_ms = now_ms
+        self._postpone_first_attempts(now_ms + first_ms)
         self._backoffs[member.device] = backoff
         if member.bitmap_covered or returns.is_failed_spare(member):
             self._env.notify(

@@ -6,10 +6,12 @@
 * A resize is completed once every node has the new size, and before any sync starts.
 """
 
+from collections import deque
 from collections.abc import Container
 
 from mdcluster.core.env import Env
 from mdcluster.core.leader._failover.reconciler import FailoverReconciler
+from mdcluster.core.leader._pacer import RE_ADDS_MAX, SYNCS_MAX, Pacer
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.pipeline import Pipeline, Stage
 from mdcluster.core.leader.joins import Joins
@@ -66,6 +68,8 @@ class Reconciler:
         self._memory = memory
         self._next_transfer_ms = env.now_ms + WRITER_TRANSFER_WAIT_MS
         self._next_writer_search_ms = 0
+        self._transfer_due_ms: int | None = None
+        self._sync_starts, self._re_adds = Pacer(env, SYNCS_MAX), Pacer(env, RE_ADDS_MAX)
         self._stuck_syncs = _stuck.StuckSyncs(env)
         # These arrays need no action until their state or the set of nodes changes.
         self._settled_arrays: dict[str, ArrayState] = {}
@@ -85,13 +89,28 @@ class Reconciler:
             self._settled_arrays, self._last_node_sets = {}, nodes
             self._read_fenced_slots()
         one = self._commits.pipelines.get(key)
-        for pipeline in self._pipelines_to_check() if key == CLUSTER_KEY else filter(None, [one]):
+        due = deque(self._pipelines_to_check() if key == CLUSTER_KEY else filter(None, [one]))
+        while due:
+            pipeline = due.popleft()
             state = pipeline.committed.state if pipeline.committed else None
             if isinstance(state, ArrayState):
                 self._settled_arrays.pop(pipeline.key, None)
                 self._reconcile_array(pipeline, state, able)
                 if self._needs_no_action(state, able):
                     self._settled_arrays[pipeline.key] = state
+                due.extend(self._pass_on_places(pipeline, state))
+
+    def _pass_on_places(self, pipeline: Pipeline, state: ArrayState) -> list[Pipeline]:
+        """Return the arrays that may begin, now that this one has finished its re-add or sync."""
+        successors = []
+        if not self._commits.has_pending(pipeline, changes.ReAddMember):
+            successors.append(self._re_adds.release(state.uuid))
+        if not (state.sync or needs_sync(state) or pipeline.unapplied):
+            successors.append(self._sync_starts.release(state.uuid))
+        pipelines = self._commits.pipelines
+        return [
+            pipelines[array] for array in successors if array is not None and array in pipelines
+        ]
 
     def _pipelines_to_check(self) -> list[Pipeline]:
         """Return the pipelines to check. Large clusters skip those with a commit in flight."""
@@ -169,7 +188,7 @@ class Reconciler:
                 return
             self._propose_reshape_or_sync(state)
             if attempt := self._memory.re_adder.next_attempt(
-                state, unowned=is_unowned(state, level)
+                state, unowned=is_unowned(state, level), admit=self._re_adds.admit
             ):
                 self._commits.propose_internal(attempt)
 
@@ -228,6 +247,8 @@ class Reconciler:
                 self._transfer_writer_for_sync(state)
             return
         if state.sync is None and kind is not None and state.active and not state.sync_blocked:
+            if not self._sync_starts.admit(state.uuid):
+                return
             self._syncs.begun.add((state.uuid, state.last_sync_serial + 1))
             self._commits.propose_internal(changes.BeginSync(state.uuid, kind))
         elif state.sync is None and _scrubs.may_resume(state):
@@ -271,6 +292,10 @@ class Reconciler:
         )
         target = self._detector.successor(self._stable_state.cluster, able)
         if target is None or (self._failovers and self._failovers.is_placing):
+            self._transfer_due_ms = None
+            return
+        self._transfer_due_ms = now_ms if self._transfer_due_ms is None else self._transfer_due_ms
+        if now_ms - self._transfer_due_ms < WRITER_TRANSFER_WAIT_MS and self._has_work_to_finish():
             return
         if marks := [mark for s in states if s.uuid in stuck and (mark := self._stuck_mark(s))]:
             self._next_writer_search_ms = now_ms + self._env.timing.heartbeat_ms
@@ -279,6 +304,16 @@ class Reconciler:
         else:
             self._next_transfer_ms = self._env.now_ms + WRITER_TRANSFER_WAIT_MS
             self._commits.propose_internal(changes.TransferWriter(target))
+
+    def _has_work_to_finish(self) -> bool:
+        """Return whether a transfer would cut short a re-add, or the last step of a sync. The next
+        writer would repeat the re-add after its delay, and the sync's writes would wait for it."""
+        for pipeline, state in self._commits.committed_arrays():
+            job = self._syncs.jobs.get(state.uuid)
+            is_ending = job is not None and not job.done and state.sync is None
+            if is_ending or self._commits.has_pending(pipeline, changes.ReAddMember):
+                return True
+        return False
 
     def _stuck_mark(self, state: ArrayState) -> changes.MarkSyncStuck | None:
         """Return the change that keeps the next writer from handing the role straight back."""

@@ -296,6 +296,8 @@ class WriterTerm:
         self.reconciler.recheck()
         self.syncs.on_report(incarnation)
         self.joins.on_report(incarnation)
+        ranges = self.detector.reports[incarnation].suspended_ranges
+        self.commits.put_first(x.array for x in ranges if x.lo_sectors < x.hi_sectors)
         self.commits.rewrite_all_superblocks()
         self.reconcile()
 

@@ -12,6 +12,9 @@ from mdcluster.core.model.ids import (
     NodeId,
 )
 
+_FEW_ARRAYS_MAX = 8
+_BUSY_PAUSE_MS = 3000
+
 
 class CatchUp(Part):
     def __init__(self, shared: Shared, resends: Resends, unblocking: Unblocking) -> None:
@@ -19,6 +22,7 @@ class CatchUp(Part):
         self._resends = resends
         self._unblocking = unblocking
         self._next_catch_up_ms: dict[NodeId, int] = {}
+        self._last_digests: dict[NodeId, int] = {}
         self._unblocked_versions: dict[str, CommitVersion] = {}  # the input of the cached digest
         # This holds `_unblocked_versions` as of each node's last up-to-date heartbeat.
         self._unblocked_by_node: dict[NodeId, dict[str, CommitVersion]] = {}
@@ -45,9 +49,20 @@ class CatchUp(Part):
 
     def on_digest(self, node: NodeId, reported: int) -> None:
         if reported != self.expected_digest():
-            self.catch_up(node)
-        elif len(self.pipelines) > ARRAYS_PER_MESSAGE_MAX:
+            if not self._is_keeping_up(node, reported):
+                self.catch_up(node)
+            return
+        self._last_digests.pop(node, None)
+        if len(self.pipelines) > ARRAYS_PER_MESSAGE_MAX:
             self._unblocked_by_node[node] = self._unblocked_versions
+
+    def _is_keeping_up(self, node: NodeId, reported: int) -> bool:
+        """Return whether resending can wait. While many arrays have commits, every heartbeat is
+        outdated on arrival. A node whose hash stands still, however, is missing something."""
+        before, self._last_digests[node] = self._last_digests.get(node), reported
+        is_recent = self.env.now_ms < self._next_catch_up_ms.get(node, 0) + _BUSY_PAUSE_MS
+        is_large = len(self.pipelines) > _FEW_ARRAYS_MAX
+        return is_large and is_recent and before not in (None, reported)
 
     def catch_up(self, node: NodeId) -> None:
         """Resend the commits and `UnblockWrites` that a node may lack, at a limited rate."""

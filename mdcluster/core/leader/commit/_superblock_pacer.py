@@ -3,11 +3,12 @@
 A change of writer or a dead node causes commits for every array. Started all together, they would
 queue up in the daemons for seconds, ahead of any command or member failure. Every commit of an
 array passes the superblock writes, so a limit there keeps all those queues short. It only delays
-these writes, as a slow disk would. Arrays on which a dead node has left dirty chunks go first.
+these writes, as a slow disk would. Arrays on which a dead node has left dirty chunks go first, and
+so do those whose writes may be waiting for this commit.
 While the writer still reads the slots to find those arrays, the others are written one at a time.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commit.pipeline import Pipeline
@@ -34,7 +35,7 @@ class SuperblockPacer:
         if arrays <= UNPACED_ARRAYS_MAX:
             self._waiting.pop(pipeline.key, None)  # The cluster may just have shrunk.
             return True
-        goes_first = _goes_first(pipeline)
+        goes_first = _goes_first(pipeline) or self._waiting.get(pipeline.key, False)
         if self._has_room(goes_first=goes_first) or _is_urgent(pipeline):
             self._waiting.pop(pipeline.key, None)
             self._started_ms[pipeline.key] = self._env.now_ms
@@ -42,6 +43,9 @@ class SuperblockPacer:
         self._waiting[pipeline.key] = goes_first
         self._set_timer()
         return False
+
+    def put_first(self, keys: Iterable[str]) -> None:
+        self._waiting |= {key: True for key in keys if key in self._waiting}
 
     def is_waiting(self, key: str) -> bool:
         return key in self._waiting
@@ -72,6 +76,9 @@ def _goes_first(pipeline: Pipeline) -> bool:
     state = pipeline.entry.state if pipeline.entry else None
     if isinstance(state, ArrayState) and any(slot.dirty for slot in state.slots):
         return True
+    is_recommit = any(commit.proposal is None for commit in pipeline.unapplied)
+    if is_recommit and isinstance(state, ArrayState) and (state.degraded or state.sync):
+        return True  # The former writer may have left a failure or a window unfinished.
     return any(x.proposal and isinstance(x.proposal.change, EndSync) for x in pipeline.unapplied)
 
 

@@ -1,5 +1,6 @@
 """The stage in which the writer records a commit on the members, before any node applies it."""
 
+from collections.abc import Iterable
 from dataclasses import replace
 
 from mdcluster.core.effects import WriteSuperblocks
@@ -117,6 +118,9 @@ class SuperblockWrites(Part):
         for pipeline in list(self.pipelines.values()):
             if pipeline.stage is Stage.WRITING_SUPERBLOCKS:
                 self.write(pipeline)
+
+    def put_first(self, keys: Iterable[str]) -> None:
+        self._pacer.put_first(keys)
 
     def start_paced_writes(self) -> None:
         for key in self._pacer.due_keys():

@@ -181,6 +181,10 @@ class Commits:
     def on_gate_opened(self) -> None:
         self._superblocks.on_gate_opened()
 
+    def put_first(self, arrays: Iterable[ArrayId]) -> None:
+        """Let the commits of these arrays overtake others, because writes wait for them."""
+        self._superblocks.put_first(arrays)
+
     def start_paced_writes(self) -> None:
         self._superblocks.start_paced_writes()
 
