@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
+from mdcluster._scheduler import Urgency
 from mdcluster._tasks import start_monitor
 from mdcluster.blockdev import read_attribute, sysfs_dir
 from mdcluster.config.settings import Settings
@@ -34,7 +35,7 @@ async def failing_fast(
     settings: Settings, stored: StableState, registry: DeviceRegistry
 ) -> AsyncIterator[None]:
     """Limit the queueing. On exit, the limits stay only below arrays that keep running."""
-    workers, last_error = Workers(), ""
+    workers, last_error = Workers(urgency=Urgency.WRITES), ""
 
     def member_paths() -> list[str]:
         arrays = [one for one in map(stored.array, stored.entries) if one and not one.released]

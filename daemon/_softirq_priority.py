@@ -1,10 +1,15 @@
-"""Lends real-time priority to ksoftirqd while the daemon keeps a host's only CPU busy.
+"""Keeps a busy real-time daemon from starving the kernel's threads on a host with one CPU.
 
+Each write to an array passes several kernel threads of normal priority. So a busy daemon stands
+still for a fifth of the time, in pauses that are too short to matter for its leases.
+
+It also lends its priority to ksoftirqd, which could lose those pauses to the other threads.
 Before Linux 6.5, all network traffic waits while that thread waits for the CPU (softirq.c,
 ksoftirqd_running), and so does RCU, which md needs to suspend writes. The work that follows a lost
 lease would then cost the next lease, again and again.
 """
 
+import ctypes
 import os
 import threading
 import time
@@ -15,7 +20,9 @@ from typing import Final
 
 from mdcluster.daemon.resources import REALTIME_PRIORITY
 
-PERIOD_S: Final = 0.5
+PERIOD_S: Final = 0.25
+RUN_S: Final = 0.04
+PAUSE_S: Final = 0.01
 BUSY_SHARE: Final = 0.4
 """A busy daemon uses this much of the CPU. Its helper process may use the rest."""
 LOAN_S: Final = 10.0
@@ -52,8 +59,13 @@ def find_ksoftirqd(proc: Path) -> int | None:
 
 def _watch(pid: int, ended: threading.Event) -> None:
     loan = PriorityLoan(pid, time.monotonic(), time.process_time())
-    while not ended.wait(PERIOD_S):
+    with suppress(PermissionError):  # This thread must interrupt the others.
+        os.sched_setparam(0, os.sched_param(REALTIME_PRIORITY + 1))
+    libc = ctypes.PyDLL(None)  # Its calls keep the global lock, so all of Python stands still.
+    while not ended.wait(RUN_S if loan.is_busy else PERIOD_S):
         loan.update(time.monotonic(), time.process_time())
+        if loan.is_busy:
+            libc.usleep(round(PAUSE_S * 1e6))
     loan.end()
 
 
@@ -61,10 +73,12 @@ class PriorityLoan:
     def __init__(self, pid: int, now_s: float, cpu_s: float) -> None:
         self._pid, self._sample = pid, (now_s, cpu_s)
         self._until_s: float | None = now_s  # A killed daemon may have left a loan.
+        self.is_busy = True  # The daemon is starting.
 
     def update(self, now_s: float, cpu_s: float) -> None:
         (before_s, cpu_before_s), self._sample = self._sample, (now_s, cpu_s)
-        if cpu_s - cpu_before_s >= BUSY_SHARE * (now_s - before_s):
+        self.is_busy = cpu_s - cpu_before_s >= BUSY_SHARE * (now_s - before_s)
+        if self.is_busy:
             self._until_s = now_s + LOAN_S
             self._change(_NORMAL, _LENT)
         elif self._until_s is not None and now_s >= self._until_s:

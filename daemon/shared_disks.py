@@ -13,11 +13,13 @@ from mdcluster.members.members import MemberDisks
 POLL_S = 2.0
 _Members = Mapping[DeviceId, tuple[ArrayId, str]]
 """The array and the path of each member."""
+_DisksByMember = dict[tuple[DeviceId, str], list[str]]
 
 
 async def report_shared_disks(disks: MemberDisks, feed: Callable[[Event], None]) -> None:
     """Tell the core which members share a disk, whenever members or their paths change."""
     known: _Members = {}
+    disks_of: _DisksByMember = {}
     reported: SharedDisksFound | None = None  # After a crash, the core has an earlier report.
     async for _ in every(POLL_S, at_once=True):
         paths = disks.paths
@@ -25,15 +27,21 @@ async def report_shared_disks(disks: MemberDisks, feed: Callable[[Event], None])
         members = {device: (array, paths[device]) for array, device in listed if device in paths}
         if members != known:
             known = members
-            if (found := await asyncio.to_thread(_find_shared, members)) != reported:
+            if (found := await asyncio.to_thread(_find_shared, members, disks_of)) != reported:
                 feed(reported := found)
 
 
-def _find_shared(members: _Members) -> SharedDisksFound:
+def _find_shared(members: _Members, disks_of: _DisksByMember) -> SharedDisksFound:
+    """`disks_of` keeps the findings, so that a new array costs a look at its own members only."""
+    for device, path in [*disks_of]:
+        if device not in members or members[device][1] != path:
+            del disks_of[device, path]
     users: defaultdict[str, list[DeviceId]] = defaultdict(list)
     for device, (_, path) in sorted(members.items()):
-        folder = sysfs_dir(path)  # An image file counts as a disk of its own.
-        for disk in disks_below(folder) if folder else ():
-            users[disk.name].append(device)
+        if (device, path) not in disks_of:
+            folder = sysfs_dir(path)  # An image file counts as a disk of its own.
+            disks_of[device, path] = [disk.name for disk in disks_below(folder)] if folder else []
+        for name in disks_of[device, path]:
+            users[name].append(device)
     shared = (x for x in sorted(users.items()) if len({members[d][0] for d in x[1]}) > 1)
     return SharedDisksFound(tuple((device, disk) for disk, devices in shared for device in devices))

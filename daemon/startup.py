@@ -125,6 +125,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     entries = [record.entry for record in store.contents.entries.values()]
     _refuse_cloned_state(live.config, me.node, entries)
     known = [e.state for e in entries if isinstance(e.state, ArrayState)]
+    driver.spare_steady_arrays()
     inherited = await inherit_arrays(driver, known)
     _refuse_unknown_arrays(settings, driver)
     config = _node_config(live, me, store, opened_driver, inherited, lambda: disks.is_writing())  # noqa: PLW0108
@@ -342,6 +343,7 @@ def _node_config(
         serial_suspend=opened.driver.serial_holds,
         arrays_outlive_daemon=opened.driver.outlives_daemon,
         inherited=inherited,
+        steady=[array for array in inherited if opened.driver.was_inherited_steady(array)],
         may_lose_bits=may_lose_bits,
         has_metadata_write=has_metadata_write,
         node_specs=live.node_specs(),

@@ -14,11 +14,13 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
+from contextvars import copy_context
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, Final, Self, TypeVar
 from weakref import WeakKeyDictionary
 
+from mdcluster._scheduler import PRIORITIES, Urgency, current_priority
 from mdcluster._timers import sleep_aligned
 from mdcluster.core._backoff import doubled
 
@@ -113,7 +115,10 @@ def _start(
                 if on_crash is not None:
                     on_crash(error)
 
-    task = asyncio.create_task(work, name=name)
+    # The task must not inherit the priority of whatever happened to start it.
+    context, urgency = copy_context(), Urgency.BACKGROUND if kind is Kind.MONITOR else Urgency.START
+    context.run(current_priority.set, PRIORITIES[urgency])
+    task = asyncio.create_task(work, name=name, context=context)
     tasks[task] = kind
     task.add_done_callback(on_done)
     return task

@@ -1,21 +1,24 @@
-"""Worker threads for device I/O that may hang, with deadlines and one call per device at a time.
+"""Device I/O that may hang, in threads, with deadlines and one call per device at a time.
 
-A thread that hangs in the kernel can be neither killed nor joined. Each call therefore has its own
-daemon thread, which is reused if the call returns. The caller gives up at the deadline, but the
-device stays locked until the call has really returned. A newer write thus never overtakes a late
-write, and a hanging device is refused at once instead of using up another thread.
+A thread that hangs in the kernel can be neither killed nor joined. The caller gives up at the
+deadline, but the device stays locked until the call has really returned. A newer write thus never
+overtakes a late write, and a hanging device is refused at once instead of using up another thread.
+
+The threads are those of `_scheduler.py`. The time that a call waits there for its turn counts
+against no deadline, so a busy daemon takes no disk for hung.
 """
 
 import asyncio
 import contextlib
-import queue
 import threading
 import time
-import weakref
+from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import Any, TypeVar
 
+from mdcluster import _scheduler
+from mdcluster._scheduler import PRIORITIES, SCHEDULER, Job, Priority, Quota, Urgency
 from mdcluster.errors import MdclusterError
 
 
@@ -24,45 +27,54 @@ class IoTimeoutError(MdclusterError):
 
 
 THREADS_MAX = 128
-IDLE_THREADS_MAX = 8
-"""The number of idle threads to keep. Starting a thread takes longer than a write of 4 KiB."""
-THREAD_START_PAUSE_S = 0.02
-"""At most `IDLE_THREADS_MAX` new threads start within this time."""
-THREAD_START_PAUSE_MAX_S = 2.0
-"""The longest pause between thread starts under CPU load, when they could starve the event loop."""
+IDLE_THREADS_MAX = _scheduler.IDLE_THREADS_MAX
+THREAD_START_PAUSE_S = _scheduler.TICK_S
+THREAD_START_PAUSE_MAX_S = _scheduler.TURN_MAX_S
 T = TypeVar("T")
-_Jobs = queue.SimpleQueue[Callable[[], None] | None]
+
+
+@dataclass(slots=True, eq=False)
+class _Call:
+    function: Callable[[], Any]
+    priority: Priority
+    result: "asyncio.Future[Any]"
 
 
 @dataclass(slots=True, eq=False)
 class _DeviceQueue:
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    callers: int = 0  # the calls that are running or waiting for the device
-    overdue: bool = False  # A call has passed its deadline and is still running.
+    """The calls for one device. Only the first is with the scheduler, as `job`."""
+
+    calls: deque[_Call] = field(default_factory=deque)
+    job: Job | None = None
+    earlier_jobs_s: float = 0.0
+    overdue: bool = False  # The first call has passed its deadline and is still running.
+
+    def busy_s(self) -> float:
+        """Return the time on a clock that runs only while a thread is calling the device."""
+        started_s = self.job.started_s if self.job else None
+        return self.earlier_jobs_s + (0.0 if started_s is None else time.monotonic() - started_s)
 
 
 class Workers:
-    """A thread pool for one event loop. Calls with the same key (a device path) never overlap."""
+    """Blocking calls for one event loop. Calls with the same key (a device path) never overlap.
+    Without `urgency`, a call has the priority of the task that makes it."""
 
-    def __init__(self, threads_max: int = THREADS_MAX) -> None:
+    def __init__(self, threads_max: int = THREADS_MAX, *, urgency: Urgency | None = None) -> None:
         self._queues: dict[str, _DeviceQueue] = {}
-        self._busy_threads = 0
-        self._last_start_s = 0.0  # when a thread last began a call
-        self._threads_max = threads_max
-        self._idle_threads = 0
-        self._thread_start_limiter = asyncio.Semaphore(IDLE_THREADS_MAX)
-        self._jobs: _Jobs = queue.SimpleQueue()
+        self._quota = Quota(threads_max)
+        self._priority = None if urgency is None else PRIORITIES[urgency]
         self._idle = asyncio.Event()
         self._idle.set()
-        weakref.finalize(self, _stop_idle_threads, self._jobs)
 
     @property
     def running_calls(self) -> int:
         """The number of calls still running in threads, even if their deadline has passed."""
-        return self._busy_threads
+        jobs = [queue.job for queue in [*self._queues.values()]]
+        started = sum(job is not None and job.started_s is not None for job in jobs)
+        return min(started, self._quota.threads)
 
     async def wait_idle(self) -> None:
-        """Wait until no call is running in a thread, not even a call past its deadline."""
+        """Wait until no call is queued or running in a thread, not even one past its deadline."""
         await self._idle.wait()
 
     def is_overdue(self, key: str) -> bool:
@@ -84,136 +96,86 @@ class Workers:
                 f"{key}: an earlier I/O request timed out and is still pending; the device hangs, "
                 "see the kernel log"
             )
-        queue.callers += 1
-        loop = asyncio.get_running_loop()
-        end_s = loop.time() + deadline_ms / 1000
+        result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        own = _Call(call, self._priority or _scheduler.current_priority.get(), result)
+        deadline_s = left_s = deadline_ms / 1000
+        end_s = queue.busy_s() + deadline_s
+        self._enqueue(key, queue, own)
         try:
-            while not await _try_acquire(queue.lock, end_s):
-                if not keep_waiting():
-                    raise _timeout_error(key, deadline_ms)
-                end_s += deadline_ms / 1000
-        except BaseException:
-            self._leave_queue(key, queue)
-            raise
-        future: asyncio.Future[T] | None = None
-        queued_s = loop.time()
-        try:
-            async with self._thread_start_limiter:
-                await self._wait_for_thread(key, deadline_ms)
-                end_s += loop.time() - queued_s  # The wait for a thread extends the deadline.
-                future = self._start_call(key, queue, call)
-                # A lone call holds up no other, so watching it closely would only cost CPU time.
-                is_alone = self._busy_threads == 1
-                await _wait_until_done_or_in_io(
-                    future,
-                    min(loop.time() + THREAD_START_PAUSE_MAX_S, end_s),
-                    THREAD_START_PAUSE_MAX_S if is_alone else THREAD_START_PAUSE_S,
-                )
+            while not (await asyncio.wait({result}, timeout=left_s))[0]:
+                self._raise_if_all_threads_hang(key, queue, deadline_s)
+                if queue.busy_s() >= end_s:
+                    if not keep_waiting():
+                        queue.overdue |= queue.calls[0] is own and _has_started(queue.job)
+                        raise _timeout_error(key, deadline_ms)
+                    end_s += deadline_s
+                left_s = max(end_s - queue.busy_s(), min(deadline_s, _scheduler.TICK_S))
         finally:
-            if future is None:
-                queue.lock.release()
-                self._leave_queue(key, queue)
-        while not future.done():
-            done, _ = await asyncio.wait({future}, timeout=max(end_s - loop.time(), 0))
-            if not done and not keep_waiting():
-                queue.overdue = True
-                raise _timeout_error(key, deadline_ms)
-            end_s += deadline_ms / 1000
-        return future.result()
+            if not result.done():
+                self._withdraw(key, queue, own)
+        return result.result()
 
-    async def _wait_for_thread(self, key: str, deadline_ms: int) -> None:
-        """Wait for a free thread. Raising at once could get a healthy member marked as faulty."""
-        while self._busy_threads >= self._threads_max:
-            if (time.monotonic() - self._last_start_s) * 1000 >= deadline_ms:
-                raise IoTimeoutError(f"{key}: {self._busy_threads} device I/O requests are hung")
-            await asyncio.sleep(THREAD_START_PAUSE_S)
+    def _raise_if_all_threads_hang(self, key: str, queue: _DeviceQueue, deadline_s: float) -> None:
+        """Raising as soon as no thread is free could get a healthy member marked as faulty."""
+        quota = self._quota
+        is_shut_out = not _has_started(queue.job) and quota.threads >= quota.threads_max
+        if is_shut_out and time.monotonic() - quota.last_start_s >= deadline_s:
+            raise IoTimeoutError(f"{key}: {quota.threads} device I/O requests are hung")
 
-    def _leave_queue(self, key: str, queue: _DeviceQueue) -> None:
-        queue.callers -= 1
-        if not queue.callers:
-            self._queues.pop(key, None)
+    def _enqueue(self, key: str, queue: _DeviceQueue, call: _Call) -> None:
+        queue.calls.append(call)
+        self._idle.clear()
+        if queue.job is None:
+            self._submit_first(key, queue)
+        elif call.priority.urgency < queue.job.priority.urgency:
+            queue.job.priority = call.priority  # The earlier call now holds up an urgent one.
 
-    def _start_call(
-        self, key: str, queue: _DeviceQueue, call: Callable[[], T]
-    ) -> "asyncio.Future[T]":
-        loop = asyncio.get_running_loop()
-        future: asyncio.Future[T] = loop.create_future()
+    def _withdraw(self, key: str, queue: _DeviceQueue, call: _Call) -> None:
+        """Drop the call of a caller that has given up, unless it has started."""
+        if queue.calls[0] is not call:
+            queue.calls.remove(call)
+        elif queue.job and SCHEDULER.cancel(queue.job):
+            self._advance(key, queue)
 
-        def returned(result: T | None, error: BaseException | None) -> None:
-            self._busy_threads -= 1
-            self._recycle_thread()
-            if not self._busy_threads:
-                self._idle.set()
-            queue.overdue = False
-            queue.lock.release()
-            self._leave_queue(key, queue)
+    def _advance(self, key: str, queue: _DeviceQueue) -> None:
+        queue.calls.popleft()
+        queue.job, queue.overdue = None, False
+        if queue.calls:
+            self._submit_first(key, queue)
+            return
+        del self._queues[key]
+        if not self._queues:
+            self._idle.set()
+
+    def _submit_first(self, key: str, queue: _DeviceQueue) -> None:
+        call = queue.calls[0]
+
+        def returned(result: object, error: BaseException | None, busy_s: float) -> None:
+            queue.earlier_jobs_s = busy_s
+            self._advance(key, queue)
             if error is None:
-                future.set_result(result)  # type: ignore[arg-type]
+                call.result.set_result(result)
             else:
-                future.set_exception(error)
-                future.exception()  # Mark the exception as retrieved, as the caller may be gone.
+                call.result.set_exception(error)
+                call.result.exception()  # This marks it as retrieved, as the caller may be gone.
 
         def work() -> None:
-            result: T | None = None
-            error: BaseException | None = None
+            result, error = None, None
             try:
-                result = call()
+                result = call.function()
             except BaseException as raised:  # noqa: BLE001 - The caller gets the exception.
                 error = raised
+            loop = call.result.get_loop()
             with contextlib.suppress(RuntimeError):  # The loop is closed, so no caller is waiting.
-                loop.call_soon_threadsafe(returned, result, error)
+                loop.call_soon_threadsafe(returned, result, error, queue.busy_s())
 
-        self._busy_threads += 1
-        self._last_start_s = time.monotonic()
-        self._idle.clear()
-        self._dispatch(work)
-        return future
-
-    def _dispatch(self, work: Callable[[], None]) -> None:
-        self._jobs.put(work)
-        if self._idle_threads:
-            self._idle_threads -= 1
-        else:
-            threading.Thread(
-                target=_run_jobs, args=(self._jobs,), name="member", daemon=True
-            ).start()
-
-    def _recycle_thread(self) -> None:
-        if self._idle_threads < IDLE_THREADS_MAX:
-            self._idle_threads += 1
-        else:
-            self._jobs.put(None)
+        priority = min((one.priority for one in queue.calls), key=lambda one: one.urgency)
+        queue.job = Job(work, priority, self._quota)
+        SCHEDULER.submit(queue.job)
 
 
-async def _wait_until_done_or_in_io(
-    access: "asyncio.Future[T]", end_s: float, poll_s: float
-) -> None:
-    """Wait until `access` is done, or is waiting for its device rather than for the CPU."""
-    clock_s = asyncio.get_running_loop().time
-    while not access.done() and (began_s := clock_s()) < end_s:
-        cpu_s = time.process_time()
-        await asyncio.wait({access}, timeout=min(poll_s, end_s - began_s))
-        if time.process_time() - cpu_s < (clock_s() - began_s) / 2:
-            return
-
-
-async def _try_acquire(lock: asyncio.Lock, end_s: float) -> bool:
-    try:
-        async with asyncio.timeout_at(end_s):
-            return await lock.acquire()
-    except TimeoutError:
-        return False
-
-
-def _run_jobs(jobs: _Jobs) -> None:
-    while (work := jobs.get()) is not None:
-        work()
-        del work  # An idle thread must not keep the last call's result and caller alive.
-
-
-def _stop_idle_threads(jobs: _Jobs) -> None:
-    for _ in range(IDLE_THREADS_MAX):
-        jobs.put(None)
+def _has_started(job: Job | None) -> bool:
+    return job is not None and job.started_s is not None
 
 
 def _timeout_error(key: str, deadline_ms: int) -> IoTimeoutError:

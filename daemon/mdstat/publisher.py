@@ -20,6 +20,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from mdcluster._scheduler import Urgency
 from mdcluster.control.arrays import MdstatData
 from mdcluster.control.mdstat_text import MdstatRenderer
 from mdcluster.core.model.array import ArrayState
@@ -58,7 +59,7 @@ class MdstatCopy:
         self._mount = None if bind is None else BindMount(run_dir / "mdstat.bound", bind)
         own = None if self._mount is None else self._mount.file
         self._kernel_mdstat = _KernelFile(bind or KERNEL_FILE, own, reads_in_child=has_error_gates)
-        self._workers = Workers()  # A read of the kernel's file can hang.
+        self._workers = Workers(urgency=Urgency.BACKGROUND)  # A read of the kernel's file can hang.
         self._text = ""
         self._renderer = MdstatRenderer()
         self._refresh_cpu_time_s = 0.0

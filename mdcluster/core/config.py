@@ -32,6 +32,7 @@ class NodeConfig:
     serial_suspend: bool = False  # nodes must move suspended ranges in turn, or md can hang
     arrays_outlive_daemon: bool = False
     inherited: Collection[ArrayId] = ()  # arrays taken over running, with all writes suspended
+    steady: Collection[ArrayId] = ()  # those of `inherited` whose writes were not suspended
     # Says whether an incarnation's writes can reach the disks before their write-intent bits.
     may_lose_bits: Callable[[Incarnation], bool] = lambda _: False
     # Says whether this node has a metadata write in flight, even one past its deadline.

@@ -264,6 +264,7 @@ class SuspendAllWrites:
     """Suspend all writes of all arrays when the node loses its I/O lease, or resume them."""
 
     on: bool
+    spared: tuple[ArrayId, ...] = ()  # These keep writing, unless they are stopped and started.
 
 
 @dataclass(frozen=True, slots=True)

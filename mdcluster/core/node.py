@@ -306,8 +306,10 @@ class Node:
             assert self.term is None, f"no handler for {key}"
 
     def _inherit_arrays(self, arrays: frozenset[ArrayId]) -> None:
-        self.replica.inherit(arrays)
-        for array in sorted(arrays):
+        steady = arrays.intersection(self.config.steady)
+        self.replica.inherit(arrays, steady)
+        self.io_lease.grace.begin(steady)
+        for array in sorted(arrays - steady):
             self.suspensions.inherit(array)
         states = (self.stable_state.array(key) for key in sorted(self.stable_state.entries))
         self._not_running = [
@@ -409,7 +411,13 @@ class Node:
     def _try_complete_transfer(self) -> None:
         if self.election.transfer_target is not None and not self.is_writing:
             self.env.timers.cancel(("handover",))
+            self._begin_write_grace()
             self.election.complete_transfer()
+
+    def _begin_write_grace(self) -> None:
+        """Keep the arrays writing after this writer has given up its role, and so its lease."""
+        if self.election.has_lease and not self.io_lease.all_suspended:
+            self.io_lease.grace.begin(self.replica.running)
 
     def _on_late_round_reply(
         self, sender: Incarnation, msg: messages.PrepareReply | messages.ProbeReply
@@ -764,6 +772,7 @@ class Node:
         self._has_quiesced = True
         self._update_eligibility()
         if self.election.is_writer:
+            self._begin_write_grace()
             self.election.step_down(DAEMON_STOPPING)
         return not self.gated_in_flight
 

@@ -67,11 +67,14 @@ def waits(node: NodeComponents) -> list[Wait]:
     out.extend(node.read_leases.waiting())
     if writer not in (None, node.env.me.node):
         out.extend(_not_running_waits(node, *by))
-    if node.io_lease.all_suspended and node.replica.states and node.role != "spectator":
+    is_held = node.io_lease.all_suspended and node.role != "spectator"
+    if is_held and _has_unspared_array(node):
         text = "all writes are suspended: this node has no I/O lease"
         out.append(Wait(node.env.me.node, WaitCause.LEASE, text, by, "the writer grants one"))
     for array in node.replica.arrays_catching_up:
         text = "writes are suspended while the restarted daemon catches up"
+        if node.replica.is_steady(array) and (not is_held or array in node.io_lease.spared):
+            text = "changes wait while the restarted daemon catches up"
         ends = "this node has applied the latest commit"
         out.append(Wait(array, WaitCause.CATCHING_UP, text, by, ends))
     for array in node.replica.unknown_arrays:
@@ -79,6 +82,11 @@ def waits(node: NodeComponents) -> list[Wait]:
         ends = "the writer sends the array's state, or you stop it with mdadm --stop"
         out.append(Wait(array, WaitCause.UNKNOWN, text, me, ends))
     return out
+
+
+def _has_unspared_array(node: NodeComponents) -> bool:
+    spared = node.io_lease.spared
+    return bool(set(node.replica.running).difference(spared) if spared else node.replica.states)
 
 
 def no_writer_wait(node: NodeComponents) -> Wait:

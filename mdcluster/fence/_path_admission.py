@@ -22,6 +22,7 @@ from typing import Final
 from tenacity import AsyncRetrying, retry_if_exception_type, stop_after_delay, wait_random
 
 from mdcluster import _multipathd
+from mdcluster._scheduler import Urgency
 from mdcluster._tasks import every, start_job, start_monitor
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.registrations import Registrations
@@ -90,7 +91,7 @@ async def holding_keyless_paths(
     folder = run_dir / "held-paths"
     folder.mkdir(parents=True, exist_ok=True)
     held = {record.name: record.read_text() for record in folder.iterdir()}
-    workers, repeat_at_s = Workers(), dict[str, float]()
+    workers, repeat_at_s = Workers(urgency=Urgency.WRITES), dict[str, float]()
 
     def update(keyless: dict[str, frozenset[str]], members: Collection[str]) -> None:
         maps = {*map(os.path.realpath, members)}

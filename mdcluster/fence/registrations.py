@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from mdcluster import _multipathd, blockdev
+from mdcluster._scheduler import Urgency
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
@@ -73,7 +74,7 @@ class Registrations:
         self._members_in_use = members_in_use
         self._knows_writer = knows_writer
         self._make_lun = make_lun
-        self._workers = Workers()
+        self._workers = Workers(urgency=Urgency.WRITES)
         self._cached_devices: dict[str, str] = {}
         self._cached_patterns: tuple[str, ...] = ()
         # For each device, the `Lun.instance_id` of each I/O path that has this host's key.

@@ -14,6 +14,7 @@ from typing import Final
 
 from mdcluster import blockdev
 from mdcluster._nvme import Fabrics, Namespace, read_fabrics
+from mdcluster._scheduler import Urgency
 from mdcluster._tasks import every
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.array import ArrayState, Member
@@ -38,7 +39,11 @@ _Disks = dict[DeviceId, tuple[str, Namespace]]
 
 class NvmeMonitor:
     def __init__(self, registry: DeviceRegistry, arrays: Callable[[], Iterable[ArrayState]]):
-        self._registry, self._arrays, self._workers = registry, arrays, Workers()
+        self._registry, self._arrays, self._workers = (
+            registry,
+            arrays,
+            Workers(urgency=Urgency.BACKGROUND),
+        )
         self._fabrics = Fabrics(frozenset(), {})
         self._disks: _Disks = {}
         self._unusable: set[DeviceId] = set()

@@ -90,10 +90,16 @@ class Driver(Protocol):
     def member_on(self, disk: DiskIdentity) -> DeviceId | None:
         """Return the member, even a faulty one, as which md has this disk attached on this host."""
 
+    def spare_steady_arrays(self) -> None:
+        """Let `inherit` leave the writes of steady arrays alone (`_write_grace.py`). Such an array
+        also counts as activated, and its reads are pinned only if its copies may differ."""
+
+    def was_inherited_steady(self, array: ArrayId) -> bool: ...
+
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
         """Take over the arrays that an earlier daemon left running, and return their IDs.
 
-        Call this once, before any other method. `states` are the known arrays of this cluster. All
+        Call this once, before any other work. `states` are the known arrays of this cluster. All
         of them that are running are returned, as the caller treats the rest as stopped. An unknown
         running array is taken over if possible, or listed in `strangers`. On return, in each array:
 

@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from mdcluster._scheduler import Urgency
 from mdcluster.core.model.array import ArrayState, LeaveRecord
 from mdcluster.core.model.ids import DeviceId, Incarnation
 from mdcluster.errors import MdclusterError
@@ -79,7 +80,7 @@ class LeaveRecordStore:
 
     def __init__(self, path_of: Callable[[DeviceId], str | None]) -> None:
         self._path_of = path_of
-        self._workers = Workers()
+        self._workers = Workers(urgency=Urgency.WRITES)
 
     async def write(self, state: ArrayState, record: LeaveRecord) -> bool:
         """Write the record to all in-sync members, and return whether any write succeeded."""

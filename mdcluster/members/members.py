@@ -16,6 +16,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import AdoptArray, DeviceClaim, NewMember
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import (
+    ARRAYS_MAX,
     ZERO_VERSION,
     ArrayId,
     CommitVersion,
@@ -71,7 +72,7 @@ class MemberDisks:
         call_node: CallNode | None = None,
     ) -> None:
         self.md_raises_block_size = md_raises_block_size
-        self.workers = Workers()
+        self.workers = Workers(4 * ARRAYS_MAX)  # A dead box can hang a member of every array.
         self.registry = DeviceRegistry(
             patterns, self.workers, timing.probe_deadline_ms, in_use, path_cache, self._is_written
         )

@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from mdcluster._scheduler import Urgency
 from mdcluster._tasks import every
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.waits import WaitCause
@@ -29,7 +30,7 @@ def preallocate(fd: int, length_bytes: int) -> None:
 class FreeSpaceMonitor:
     def __init__(self, state_dir: Path) -> None:
         self._path = state_dir
-        self._workers = Workers()
+        self._workers = Workers(urgency=Urgency.BACKGROUND)
         self._full = False
 
     async def run(self) -> None:

@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
+from mdcluster._scheduler import Urgency
 from mdcluster._tasks import every, start_vital
 from mdcluster.config.quorum import QuorumSettings
 from mdcluster.core.effects import AccessWitness
@@ -37,7 +38,7 @@ class WitnessService:
         self._cluster = cluster
         self._post_event = post_event
         self._on_fatal_error = on_fatal_error
-        self._workers = Workers()
+        self._workers = Workers(urgency=Urgency.LEASE)
         self._settings: QuorumSettings | None = None
         self._clients: dict[QuorumSettings, WitnessClient] = {}
         self._tasks: set[asyncio.Task[None]] = set()

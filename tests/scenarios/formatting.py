@@ -180,7 +180,9 @@ _EFFECTS: dict[type, Callable[[Any], str]] = {
     fx.ResumeWrites: lambda e: e.array,
     fx.SetSuspendedRange: _suspended_range,
     fx.FailEarly: lambda e: " ".join([e.array, *e.failed]) + ", free" * e.applied_everywhere,
-    fx.SuspendAllWrites: lambda e: "on" if e.on else "off",
+    fx.SuspendAllWrites: lambda e: (
+        f"on, except {' '.join(e.spared)}" if e.spared else "on" if e.on else "off"
+    ),
     fx.AllowReads: lambda e: f"{e.array} {'on' if e.until_ms else 'off'}",
     fx.PinReads: lambda e: (
         f"{e.array} {'on' if e.on else 'off'}{' avoid ' * bool(e.avoid)}{' '.join(e.avoid)}"

@@ -132,6 +132,7 @@ class Host(Md):
             limits=self.limits,
             serial_suspend=self.serial_suspend,
             inherited=inherited,
+            steady=self.steady,
             arrays_outlive_daemon=self.arrays_outlive_daemon,
             may_lose_bits=lambda _: self.world.crash_may_lose_bits,
         )
@@ -301,7 +302,7 @@ class Host(Md):
         if isinstance(effect, fx.Send):
             self._send(effect)
         elif isinstance(effect, fx.SuspendAllWrites):
-            self.all_suspended = effect.on
+            self.all_suspended, self.spared = effect.on, effect.spared
             self._note(effect)
         elif isinstance(effect, fx.DropNonces | fx.ForgetPrepared | fx.ClientReply):
             self._note(effect)

@@ -9,6 +9,7 @@ from typing import Any
 
 from mdcluster.core import effects as fx
 from mdcluster.core import events as ev
+from mdcluster.core.liveness._write_grace import is_steady
 from mdcluster.core.local.suspensions import ALL_SECTORS
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, MemberState, Mismatch, SyncKind
@@ -34,6 +35,8 @@ class Md(HostBase):
         self.md = {}
         self.suspended_ranges = {}
         self.all_suspended = False
+        self.spared: tuple[ArrayId, ...] = ()  # These arrays write despite `all_suspended`.
+        self.steady: list[ArrayId] = []
         self.blocked: dict[ArrayId, set[DeviceId]] = {}
         self.dropped: dict[ArrayId, set[DeviceId]] = {}  # members unusable until the array stops
         self.room_sectors = 0  # the member size that this host sees after disks were enlarged
@@ -52,11 +55,20 @@ class Md(HostBase):
         ] = {}  # by round ID: the array that it has made read-only
 
     def inherit(self) -> tuple[ArrayId, ...]:
-        """Suspend all writes and stop all syncs for a new daemon. Return the running arrays."""
-        for array in self.md:
+        """Suspend the arrays that are not steady, and stop all syncs. Return the running arrays."""
+        self.steady = [array for array in self.md if self._is_steady(array)]
+        for array in self.md.keys() - self.steady:
             self.suspended_ranges[array] = (0, ALL_SECTORS)
         self.syncing.clear()
         return tuple(self.md)
+
+    def _is_steady(self, array):
+        lo, hi = self.suspended_ranges.get(array, (0, 0))
+        in_use = {m.device: m.state is MemberState.IN_SYNC for m in self.md[array].writable}
+        is_busy = array in self.syncing or array in self.prepared_readonly.values()
+        is_writing = self.clean(array) and array not in self.write_pending and lo >= hi
+        is_known = array in self.entries and is_steady(self.entries[array].state, in_use)
+        return is_known and is_writing and not (is_busy or self.holds_all_of(array))
 
     def still_blocked(self) -> list[tuple[ArrayId, DeviceId]]:
         """Return the failed members that still block writes. md reports them to a new daemon."""

@@ -16,6 +16,7 @@ from mdcluster.core.events import (
     RestartRequested,
     ShutdownRequested,
 )
+from mdcluster.core.local.suspensions import ALL_SECTORS
 from mdcluster.core.model import changes as m
 from mdcluster.core.model.array import ArrayState, SyncLimits
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, NodeId
@@ -157,6 +158,12 @@ class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands, WitnessComm
         """`kill a` kills the daemon. With `md=kernel`, the host's arrays keep running."""
         self._live(name).kill()
 
+    def do_kill_suspended(self, name: str) -> None:
+        """`kill-suspended a` kills the daemon in a step for which it has suspended its arrays."""
+        host = self._live(name)
+        host.suspended_ranges.update(dict.fromkeys(host.md, (0, ALL_SECTORS)))
+        host.kill()
+
     def do_power_off(self, name: str) -> None:
         """`power-off a` stops the whole host, whether or not its daemon is running."""
         self._host(name).power_off()
@@ -254,7 +261,7 @@ class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands, WitnessComm
             out.append("gate open" if host.gate_open else "gate shut")
         elif view.writer is not None:
             out[0] += f" of {view.writer}, term {view.term}"
-        if host.all_suspended:
+        if host.all_suspended and not host.spared:
             out.append("holds all")
         return ", ".join(out)
 
@@ -331,7 +338,7 @@ class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands, WitnessComm
         """`holds r0 a` is true if host a suspends any writes to the array, for any reason."""
         host = self._host(name)
         lo, hi = host.suspended_ranges.get(ArrayId(array), (0, 0))
-        return host.all_suspended or lo < hi or ArrayId(array) in host.write_pending
+        return host.holds_all_of(array) or lo < hi or ArrayId(array) in host.write_pending
 
     def is_writable(self, array: str, name: str) -> bool:
         """`writable r0 a` is true if host a runs the array and it is not read-only there."""

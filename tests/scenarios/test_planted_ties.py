@@ -4,7 +4,7 @@ import pytest
 
 from mdcluster.core.leader.term import WriterTerm
 from mdcluster.core.liveness.failure_detector import FailureDetector
-from mdcluster.core.model.witness import Bid
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.quorum import _tie_break
 from mdcluster.core.quorum._tie_break import TieBreak
 from mdcluster.core.quorum.election import Election
@@ -81,7 +81,7 @@ BUGS = {
         lambda *_: "",
         "transfer-electable",
     ),
-    "bids_at_level_7": (Bid, "SINCE", 7, "tie-level-7"),
+    "bids_at_level_7": (Feature.TIE_BREAK_BIDS, "level", 7, "tie-level-7"),
 }
 
 

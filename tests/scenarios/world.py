@@ -80,6 +80,10 @@ class HostBase:
     md: dict[ArrayId, ArrayState]
     suspended_ranges: dict[ArrayId, tuple[int, int]]
     all_suspended: bool
+    spared: tuple[ArrayId, ...]
+
+    def holds_all_of(self, array: ArrayId) -> bool:
+        return self.all_suspended and array not in self.spared
 
     def event(self, event: object) -> None:
         raise NotImplementedError
@@ -206,7 +210,7 @@ class World:
             if host is writer or not host.runs_md or array not in host.md:
                 continue
             held_lo, held_hi = host.suspended_ranges.get(array, (0, 0))
-            if not host.all_suspended and not held_lo <= lo < hi <= held_hi:
+            if not host.holds_all_of(array) and not held_lo <= lo < hi <= held_hi:
                 raise ScenarioError(
                     f"{self.now_ms} ms: {writer.name} copies {array} {formatting.span(lo, hi)}, "
                     f"{host.name} holds only {formatting.span(held_lo, held_hi)}"

@@ -574,7 +574,7 @@ class Checkers:
     def _is_suspended(array: MdArray, block: int) -> bool:
         lo, hi = array.suspended_range
         inside = lo <= block * BLOCK_SECTORS and (block + 1) * BLOCK_SECTORS <= hi
-        return inside or array.host.md.all_suspended or not array.started
+        return inside or array.is_held or not array.started
 
     def range_moves(self, array: MdArray) -> None:
         """With `serial_holds`, check that no two hosts move a suspended range at the same time."""

@@ -37,6 +37,7 @@ def node_core(host: Host) -> Node:
         serial_suspend=quirks.serial_suspend,
         arrays_outlive_daemon=host.arrays_outlive_daemon,
         inherited=tuple(host.md.arrays),
+        steady=[array.uuid for array in host.md.arrays.values() if array.steady],
         may_lose_bits=lambda _: host.world.check.lost_bits.enabled,
         node_specs=host.node_specs,
         clusterips_digest=host.clusterips_digest,

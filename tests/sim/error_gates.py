@@ -54,13 +54,13 @@ class GatedArray(MdArray):
         return conflict
 
     def may_read(self, leg, block):
-        held = self.host.md.all_suspended or self.host.incarnation in leg.disk.preempted
+        held = self.is_held or self.host.incarnation in leg.disk.preempted
         return super().may_read(leg, block) and not held
 
     def _gate_holds_request(self, leg):
         """Send a request to the member's error gate, and return whether the gate holds it."""
         gate = self.gates[leg]
-        if self.host.md.all_suspended:
+        if self.is_held:
             return True
         if not self._has_path(leg) and gate.apply(GateEvent.PATH_ERROR, self.host.clock_ms()):
             self.host.world.log(self.host, "closes the gate of", leg.device)
@@ -115,7 +115,7 @@ class GatedArray(MdArray):
 
     def resubmit(self):
         super().resubmit()
-        if not self.host.md.all_suspended:
+        if not self.is_held:
             self._retry()
 
     def _retry(self):
@@ -142,7 +142,7 @@ class GatedArray(MdArray):
 
     def _tick(self, leg, seen):
         gate, now_ms = self.gates[leg], self.host.clock_ms()
-        gate.paused = self.host.md.all_suspended
+        gate.paused = self.is_held
         if gate.phase is GatePhase.RETRYING:
             gate.apply(GateEvent.RETRY_SUCCEEDED, now_ms)
         elif gate.phase is GatePhase.OUTAGE:
@@ -174,6 +174,11 @@ class GatedArray(MdArray):
     def _is_preempted(self):
         """Whether this host is preempted. The executor checks that before it reports a failure."""
         return any(self._has_path(leg) and self._conflicts(leg) for leg in self.members)
+
+    def was_left_steady(self):
+        at_rest = {True: GatePhase.RELEASED, False: GatePhase.IN_USE}
+        are_at_rest = all(self.gates[leg].phase is at_rest[leg.faulty] for leg in self.members)
+        return are_at_rest and super().was_left_steady()
 
     def adopt_gates(self):
         """Rebuild each error gate's state from its position, as a new daemon has to."""

@@ -30,7 +30,7 @@ class HealthCheck:
             (host, host.starts, array.uuid, array.activations)
             for host in hosts
             for array in host.md.arrays.values()
-            if host.md.all_suspended or not array.started or not array.clean
+            if array.is_held or not array.started or not array.clean
         ]
         self._blocked_us = {key: self._blocked_us.get(key, world.now_us) for key in blocked}
         for key, since_us in self._blocked_us.items():

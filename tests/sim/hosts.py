@@ -515,7 +515,7 @@ class Host:
             self.later(1000, leave_records.read_records, self, effect.incarnation)
         elif isinstance(effect, SuspendAllWrites):
             self.world.on_effect(self, effect)
-            self.md.set_all_suspended(effect.on)
+            self.md.set_all_suspended(effect.on, effect.spared)
         elif isinstance(effect, ShutdownComplete):
             self.world.on_effect(self, effect)
             self._stopped(effect)

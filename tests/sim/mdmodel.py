@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from mdcluster.core.events import MemberFailed
+from mdcluster.core.liveness._write_grace import is_steady
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
@@ -125,6 +126,8 @@ class MdArray:
             False  # by commit; `readonly_rounds` has the prepare rounds that also forbid writes
         )
         self.readonly_rounds: set[int] = set()
+        self.spared = False  # the array keeps writing although all writes are suspended
+        self.steady = False  # the current daemon has inherited it without suspending it
         self.caught_up = True  # the current daemon has applied a commit to this array
         self.apply_failed = False  # the last commit could not be applied, so writes wait
         self.in_flight: list[Write] = []
@@ -173,6 +176,26 @@ class MdArray:
         return self.readonly or bool(self.readonly_rounds)
 
     @property
+    def is_held(self) -> bool:
+        """Whether all I/O waits because the host has no I/O lease."""
+        return self.host.md.all_suspended and not self.spared
+
+    def was_left_steady(self) -> bool:
+        entry = self.host.store.entries.get(self.uuid)
+        in_use = {leg.device: leg.in_sync for leg in self.members if not leg.faulty}
+        lo, hi = self.suspended_range
+        is_changing = self.sync or self.is_moving_range or self.closing or self.apply_failed
+        return (
+            entry is not None
+            and is_steady(entry.state, in_use)
+            and entry.state.used_sectors == self.size_blocks * BLOCK_SECTORS
+            and self.started
+            and self.clean
+            and lo >= hi
+            and not (is_changing or self.is_held or self.rejects_writes or self.host.spectator)
+        )
+
+    @property
     def is_blocked_by_failure(self) -> bool:
         return bool(self.blocked_writes) or any(leg.blocked for leg in self.members)
 
@@ -218,7 +241,7 @@ class MdArray:
         first, after = block * BLOCK_SECTORS, (block + 1) * BLOCK_SECTORS
         kernel = self.host.world.quirks.kernel_md
         return (
-            self.host.md.all_suspended
+            self.is_held
             or self.write_pending
             or self.closing
             or self.apply_failed
@@ -746,8 +769,10 @@ class Md:
         self.arrays: dict[ArrayId, MdArray] = {}
         self.all_suspended = False
 
-    def set_all_suspended(self, on: bool) -> None:
+    def set_all_suspended(self, on: bool, spared: Collection[ArrayId] = ()) -> None:
         self.all_suspended = on
+        for array in self.arrays.values():
+            array.spared = array.uuid in spared
         if not on:
             for array in list(self.arrays.values()):
                 array.resubmit()
@@ -762,9 +787,12 @@ class Md:
         )
 
     def inherit(self) -> tuple[ArrayId, ...]:
-        """Hand the arrays to a new daemon, with writes suspended, reads pinned and no sync."""
+        """Hand the arrays to a new daemon, pinned, without a sync, and suspended unless steady."""
         for array in self.arrays.values():
-            array.suspended_range = (0, array.size_blocks * BLOCK_SECTORS)
+            array.steady = array.was_left_steady()
+            self.host.world.event_counts["inherited steady"] += array.steady
+            if not array.steady:
+                array.suspended_range = (0, array.size_blocks * BLOCK_SECTORS)
             array.pinned, array.sync, array.closing = True, None, False
             array.caught_up = array.is_moving_range = False
             array.readonly = array.rejects_writes

@@ -56,7 +56,8 @@ PASSED_WHERE_NEEDED = {
         KernelSync.scrub MapPolicy.is_enabled Scrub.copies Scrub.maps Scrub.policy Scrub.save""",
     "only some decisions have read the disks": "Copies.evidence",
     "the request for an agent's metadata has no secrets": "run_bounded.redact",
-    "some callers poll for the result": "Survey.on_complete _Probe.on_done",
+    "some callers poll for the result": "Survey.on_complete Probe.on_done",
+    "most calls have the urgency of their task": "Workers.urgency",
     "a verb that changes nothing has no dry run": "VerbHandlers.dry_run",
     "it changes only a report or its frequency": "HealthAssessment.paths PeriodicCheck.period_ms",
 }

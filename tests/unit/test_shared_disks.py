@@ -16,4 +16,4 @@ def test_partitions_and_volumes_share_their_disk_but_members_of_one_array_do_not
     monkeypatch.setattr(shared_disks, "sysfs_dir", (folders | {"lv": tmp_path / "dm-0"}).get)
     members = {"1": ("r", "sda1"), "2": ("s", "lv"), "3": ("r", "sdb1"), "4": ("r", "sdb2")}
     images = {"5": ("r", "a.img"), "6": ("s", "b.img")}
-    assert shared_disks._find_shared(members | images).disks == (("1", "sda"), ("2", "sda"))
+    assert shared_disks._find_shared(members | images, {}).disks == (("1", "sda"), ("2", "sda"))

@@ -1,17 +1,16 @@
 """Worker threads for device I/O: deadlines, one access per device at a time, and hung threads."""
 
 import asyncio
-import gc
 import threading
-import time
-from itertools import count
-from types import SimpleNamespace
 
 import pytest
 
-from mdcluster import workers as module
-from mdcluster.workers import IDLE_THREADS_MAX, IoTimeoutError, Workers, reporting_thread_crashes
+from mdcluster._scheduler import PRIORITIES, Urgency, current_priority
+from mdcluster.workers import IoTimeoutError, Workers, reporting_thread_crashes
+from tests.support.scheduling import one_turn
 from tests.unit.limits import LIMIT_MS, LIMIT_S
+
+__all__ = ["one_turn"]
 
 
 async def test_results_and_errors_come_back() -> None:
@@ -88,16 +87,6 @@ async def test_hung_threads_are_bounded() -> None:
     assert await workers.run("c", LIMIT_MS, lambda: 4) == 4
 
 
-async def test_idle_threads_are_reused_and_end_with_their_owner() -> None:
-    workers = Workers()
-    first = await workers.run("a", LIMIT_MS, threading.current_thread)
-    assert await workers.run("b", LIMIT_MS, threading.current_thread) is first
-    del workers
-    gc.collect()
-    await asyncio.to_thread(first.join, LIMIT_S)
-    assert not first.is_alive()
-
-
 async def test_an_uncaught_exception_in_a_thread_is_reported() -> None:
     broken: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
     before = threading.excepthook
@@ -107,41 +96,42 @@ async def test_an_uncaught_exception_in_a_thread_is_reported() -> None:
     assert threading.excepthook is before
 
 
-async def test_slow_accesses_take_more_threads_only_while_there_is_cpu_time(monkeypatch) -> None:
-    clocks = SimpleNamespace(monotonic=time.monotonic, process_time=lambda: 1e6 * time.monotonic())
-    monkeypatch.setattr(module, "time", clocks)
-    monkeypatch.setattr(module, "THREAD_START_PAUSE_MAX_S", 10 * LIMIT_S)
-    workers, go, entered = Workers(), threading.Event(), threading.Semaphore(0)
-
-    def access() -> None:
-        entered.release()
-        go.wait()
-
-    runs = asyncio.gather(*(workers.run(str(key), LIMIT_MS, access) for key in range(40)))
-    try:
-        await asyncio.sleep(10 * module.THREAD_START_PAUSE_S)
-        assert workers.running_calls <= IDLE_THREADS_MAX
-        clocks.process_time = lambda: 0
-        for _ in range(40):
-            assert await asyncio.to_thread(entered.acquire, timeout=LIMIT_S)
-    finally:
-        go.set()
-        await runs
-
-
-async def test_a_lone_access_is_not_polled_in_a_busy_process(monkeypatch) -> None:
-    readings = count(step=1000)
-    clocks = SimpleNamespace(monotonic=time.monotonic, process_time=lambda: next(readings))
-    monkeypatch.setattr(module, "time", clocks)
-    monkeypatch.setattr(module, "THREAD_START_PAUSE_MAX_S", 10 * LIMIT_S)
-    await Workers().run("a", LIMIT_MS, lambda: time.sleep(10 * module.THREAD_START_PAUSE_S))
-    assert next(readings) == 2000  # one reading before the access, and one after it
-
-
-async def test_hung_devices_do_not_shut_out_a_healthy_one_in_a_busy_process(monkeypatch) -> None:
-    clocks = SimpleNamespace(monotonic=time.monotonic, process_time=lambda: 1e6 * time.monotonic())
-    monkeypatch.setattr(module, "time", clocks)
-    monkeypatch.setattr(module, "THREAD_START_PAUSE_MAX_S", 0.05)
+async def test_the_wait_for_a_turn_counts_against_no_deadline(one_turn) -> None:
     workers, go = Workers(), threading.Event()
-    hung = [workers.run(str(key), LIMIT_MS, go.wait) for key in range(2 * IDLE_THREADS_MAX)]
-    assert await asyncio.gather(*hung, workers.run("healthy", LIMIT_MS, go.set))
+    busy = asyncio.create_task(workers.run("busy", LIMIT_MS, go.wait))
+    queued = [asyncio.create_task(workers.run("a", 200, lambda n=n: n)) for n in range(2)]
+    done, _ = await asyncio.wait(queued, timeout=0.5)
+    assert not done and not workers.is_overdue("a")
+    go.set()
+    assert await asyncio.gather(busy, *queued) == [True, 0, 1]
+
+
+async def test_a_cancelled_call_that_has_not_started_never_runs(one_turn) -> None:
+    workers, go, ran = Workers(), threading.Event(), []
+    busy = asyncio.create_task(workers.run("busy", LIMIT_MS, go.wait))
+    calls = [
+        asyncio.create_task(workers.run("a", LIMIT_MS, lambda n=n: ran.append(n))) for n in range(3)
+    ]
+    await asyncio.sleep(0)
+    calls[0].cancel()
+    calls[2].cancel()
+    await asyncio.wait([calls[0], calls[2]])
+    go.set()
+    await asyncio.gather(busy, calls[1], workers.wait_idle())
+    assert ran == [1]
+
+
+async def test_an_urgent_call_speeds_up_the_one_before_it_on_its_device(one_turn) -> None:
+    workers, go, ran = Workers(), threading.Event(), []
+
+    async def run(key, urgency):
+        current_priority.set(PRIORITIES[urgency])
+        await workers.run(key, LIMIT_MS, lambda: ran.append((key, urgency)))
+
+    busy = asyncio.create_task(workers.run("busy", LIMIT_MS, go.wait))
+    order = [("a", Urgency.BACKGROUND), ("b", Urgency.REPAIR), ("a", Urgency.WRITES)]
+    calls = [asyncio.create_task(run(*one)) for one in order]
+    await asyncio.sleep(0)
+    go.set()
+    await asyncio.gather(busy, *calls)
+    assert ran[0] == order[0]

@@ -2,13 +2,15 @@
 
 Each heartbeat acknowledgement requests a lease, which the *next* heartbeat grants. The lease counts
 from when this node sent the request. `failure_detector.py` explains how fencing relies on that.
+After a restart or a handover, the suspension comes a little later (`_write_grace.py`).
 """
 
 from mdcluster.core.effects import SuspendAllWrites
 from mdcluster.core.env import Env
 from mdcluster.core.events import Preempted
+from mdcluster.core.liveness._write_grace import WriteGrace
 from mdcluster.core.messages import Heartbeat, HeartbeatAck
-from mdcluster.core.model.ids import Incarnation
+from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
 
@@ -23,7 +25,10 @@ class IoLease:
         self._last_request_number = 0
         self._request_sent_ms: dict[int, int] = {}
         self._granted_until_ms = 0
-        self.all_suspended = False
+        self.all_suspended = False  # no lease; only the arrays in `spared` may still write
+        self.grace = WriteGrace(env)
+        self.spared: tuple[ArrayId, ...] = ()
+        self._has_reported_hold = False
         self.storage_error = ""  # why this node cannot write its state directory
         self.reboot_reason = ""  # why this node needs a reboot; if set, it requests no more leases
 
@@ -63,16 +68,21 @@ class IoLease:
     def check(self) -> None:
         """Suspend all writes if this node has no I/O lease, and resume them when it has one."""
         until_ms = self.until_ms
-        out = bool(self.reboot_reason) or self._env.now_ms >= until_ms
-        out = out or self._stable_state.has_deferred_fence(self._env.me)
-        if out != self.all_suspended:
-            self.all_suspended = out
-            self._env.emit(SuspendAllWrites(out))
-            self._env.notify("io_held" if out else "io_resumed", node=self._env.me.node)
-        if out:
+        is_barred = bool(self.reboot_reason) or self._stable_state.has_deferred_fence(self._env.me)
+        if is_barred:
+            self.grace.end()
+        out = is_barred or self._env.now_ms >= until_ms
+        spared = self.grace.arrays if out else ()
+        if (out, spared) != (self.all_suspended, self.spared):
+            self.all_suspended, self.spared = out, spared
+            self._env.emit(SuspendAllWrites(out, spared))
+        if (is_held := out and not spared) != self._has_reported_hold:
+            self._has_reported_hold = is_held
+            self._env.notify("io_held" if is_held else "io_resumed", node=self._env.me.node)
+        if is_held:
             self._env.timers.cancel(("io",))
         else:
-            self._env.timers.set(("io",), until_ms)
+            self._env.timers.set(("io",), self.grace.until_ms if out else until_ms)
 
     def on_preempted(self, ev: Preempted) -> None:
         """Suspend all writes and leave the cluster until a reboot, as this node is locked out."""

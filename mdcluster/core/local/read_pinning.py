@@ -4,7 +4,8 @@ A dead node's last writes may have reached only some members, and balanced reads
 changing data. So every node reads from the first in-sync member that is not passed over for a
 better one (`_copies/reads.py`), which is also the resync source. That lasts from the first
 suspicion until the dead node's dirty chunks are resynced. Reads are also pinned while any part of
-the array may differ, and while this node hears no writer.
+the array may differ, and while this node hears no writer and shares the array. A node that has
+joined unnoticed cannot have written, because its writes wait until this node has applied the join.
 
 Balanced reads avoid distrusted members, write-mostly members and members at another site.
 """
@@ -47,7 +48,7 @@ class ReadPinning:
                 continue
             wanted = PinReads(
                 state.uuid,
-                without_writer or must_pin(state, suspects),
+                (without_writer and len(state.running) > 1) or must_pin(state, suspects),
                 reads.members_to_avoid(Copies(state), site),
             )
             if self._last_emitted.get(key) != wanted:

@@ -15,7 +15,8 @@ node has stopped using that member:
 * md may complete blocked writes earlier only if all other nodes have applied the failure
   (`FailEarly`). While md moves a suspended range, it can do nothing else until they complete.
 * An array from an earlier daemon is in an unknown state. Until the first `UnblockWrites`, it counts
-  as newly started, and every faulty member is assumed to block writes.
+  as newly started, and every faulty member is assumed to block writes. A steady array is
+  the exception: md blocks nothing there, and uses the stored state's members (`_write_grace.py`).
 """
 
 import hashlib
@@ -79,14 +80,22 @@ class Replica:
         self._newly_started_arrays: set[str] = set()  # their writes wait for `UnblockWrites`
         self._inherited: set[str] = set()  # inherited arrays, until a commit is applied to them
         self._blocked_inherited_arrays: set[str] = set()  # until their first `UnblockWrites`
+        # For the steady ones among those arrays: the members that md used when this daemon started.
+        self._steady_members: dict[str, set[DeviceId]] = {}
         self._blocked_since_ms: dict[str, int] = {}  # when each array's writes began to block
         self._digest: int | None = None
         # For each released array, the commit version up to which its entries are ignored.
         self._tombstones: dict[str, CommitVersion] = {}
 
-    def inherit(self, arrays: Iterable[ArrayId]) -> None:
+    def inherit(self, arrays: Iterable[ArrayId], steady: Iterable[ArrayId] = ()) -> None:
         self._inherited.update(arrays)
         self._blocked_inherited_arrays.update(arrays)
+        for state in filter(None, map(self._stable_state.array, steady)):
+            self._steady_members[state.uuid] = _non_faulty_devices(state)
+
+    def is_steady(self, array: str) -> bool:
+        """Return whether the array was inherited steady, and has had no `UnblockWrites` since."""
+        return array in self._steady_members
 
     @property
     def inherited(self) -> frozenset[ArrayId]:
@@ -285,7 +294,8 @@ class Replica:
         if self._env.me not in new.running:
             self._newly_started_arrays.discard(new.uuid)
             self._blocked_inherited_arrays.discard(new.uuid)
-        elif old is None or self._env.me not in old.running:
+            self._steady_members.pop(new.uuid, None)
+        elif not self.is_steady(new.uuid) and (old is None or self._env.me not in old.running):
             self._newly_started_arrays.add(new.uuid)
 
     def _note_failures(self, new: ArrayState) -> None:
@@ -298,7 +308,7 @@ class Replica:
             _non_faulty_devices(old) if old is not None else set()
         )
         if new.uuid in self._inherited:
-            was_good |= {m.device for m in new.members}
+            was_good |= self._steady_members.get(new.uuid, {m.device for m in new.members})
         for device in was_good - _non_faulty_devices(new):
             self._blocking_members.setdefault(new.uuid, set()).add(device)
 
@@ -344,6 +354,7 @@ class Replica:
         self._newly_started_arrays.discard(array)
         self._inherited.discard(array)
         self._blocked_inherited_arrays.discard(array)
+        self._steady_members.pop(array, None)
         self._resume_applying(array)
 
     def on_stop_cancelled(self, array: ArrayId) -> None:
@@ -371,9 +382,12 @@ class Replica:
 
     def failures_pending(self, array: ArrayId) -> bool:
         """Return whether a member failure may be blocking the array's writes on this node."""
-        if array in self._clean_samples or array in self._blocked_inherited_arrays:
+        if array in self._clean_samples or self._may_block_since_takeover(array):
             return True
         return bool(self._blocking_members.get(array))
+
+    def _may_block_since_takeover(self, array: str) -> bool:
+        return array in self._blocked_inherited_arrays and not self.is_steady(array)
 
     def _has_blocked_writes(self, array: str) -> bool:
         pending = array in self._newly_started_arrays or self.failures_pending(ArrayId(array))
@@ -475,7 +489,8 @@ class Replica:
             if (m := state.member(device)) is None or m.state is MemberState.FAULTY
         }
         started = key in self._newly_started_arrays
-        unsure = key in self._blocked_inherited_arrays
+        unsure = self._may_block_since_takeover(key)
+        self._steady_members.pop(key, None)
         self._newly_started_arrays.discard(key)
         self._blocked_inherited_arrays.discard(key)
         if done or unsure or (started and blocking):

@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
+from mdcluster._scheduler import after_rush
 from mdcluster._tasks import every
 from mdcluster.control._forecast import ForecastState, ForecastStatus, WhatIfData
 from mdcluster.control.arrays import Health, WaitInfo
@@ -113,6 +114,7 @@ class ForecastMonitor:
 
     async def run(self) -> None:
         async for _ in every(_INTERVAL_S):
+            await after_rush()
             situation = self.situation()
             if situation and self._is_assessment_due(situation):
                 assess = partial(_assess, situation, self.words(situation))

@@ -29,10 +29,9 @@ _NO_TIMEOUT: Final = {"recovery_tmo": "off", "fast_io_fail_tmo": "-1"}
 
 def limit_queueing(records: Path, own: Collection[str]) -> None:
     """Make and undo the changes. `own` has the cluster's devices, as MAJOR:MINOR."""
-    for device in blockdev.SYS.glob("block/dm-*"):
-        if _multipathd.is_map(device):
-            with suppress(DmError):  # The map has just been removed.
-                _update_map(device, records, own)
+    for device in _multipathd.maps(blockdev.SYS):
+        with suppress(DmError):  # The map has just been removed.
+            _update_map(device, records, own)
     for attribute, disks in _transports():
         with suppress(OSError):  # The connection is down. The doctor reports a lasting failure.
             is_ours = bool(disks) and all(_only_serves_cluster(disk, own) for disk in disks)

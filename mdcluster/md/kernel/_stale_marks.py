@@ -91,6 +91,18 @@ class StaleMarks:
         slot.forget_marks()
         shape.takeover.forget_growth()
 
+    def hand_over(self) -> None:
+        """Spare the next daemon a needless `drop`, which would suspend the array's writes."""
+        slot, md = self._shape.bitmap.slot, self._shape.md
+        if slot is not None and not (slot.may_have_marks or md.is_stopped):
+            with suppress(DriverError):
+                self._shape.takeover.save_without_marks()
+
+    def take_over(self, *, has_no_marks: bool) -> None:
+        if has_no_marks and (slot := self._shape.bitmap.slot):
+            slot.may_have_marks = bool(self._shape.table.vacant_roles)
+            self._shape.takeover.save()  # This daemon may be killed after it has made marks.
+
     def note_missing_bitmap(self) -> None:
         """Keep all writes suspended if md lacks its bitmap. `bitmap/location` cannot tell, as it
         stays set if md runs out of memory (md-bitmap.c, location_store)."""

@@ -31,7 +31,13 @@ from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel import _deletion, _helper, _syscalls
 from mdcluster.md.kernel._stale_marks import StaleMarks
-from mdcluster.md.kernel.device.array_device import DEV, WRITE_BLOCKING_STATES, ArrayDevice
+from mdcluster.md.kernel._steady import was_left_steady
+from mdcluster.md.kernel.device.array_device import (
+    DEV,
+    WRITE_BLOCKING_STATES,
+    ArrayDevice,
+    poll_delays_s,
+)
 from mdcluster.md.kernel.device.attached_member import AttachedMember, flush_disk
 from mdcluster.md.kernel.device.block_size import start_readonly
 from mdcluster.md.kernel.device.link import NameLink
@@ -122,6 +128,7 @@ class KernelArray:
         self.thin_devices: set[DeviceId] = set()
         # After `inherit`, this is False until `quiesce` has suspended writes and stopped the sync.
         self.quiesced = True
+        self.was_inherited_steady = False
 
     def assemble(self, paths: Mapping[DeviceId, str], slot_offset_sectors: int) -> None:
         """Create and configure the array without starting it. Remove it again on DriverError."""
@@ -406,7 +413,7 @@ class KernelArray:
         """Retry `step` while the array is open, as udev probes it whenever a program that wrote
         closes it. Programs can still write between attempts. Like mdadm's Manage_stop, give up at
         once if the array is mounted or otherwise open exclusively."""
-        end_s = time.monotonic() + timeout_s
+        end_s, delays_s = time.monotonic() + timeout_s, poll_delays_s(CLOSE_RETRY_S)
         while True:
             try:
                 with self.freezer.expecting_unfreeze():
@@ -418,7 +425,7 @@ class KernelArray:
                         f"array {self.md.name} is in use on this node (mounted, or open by a "
                         f"program): {error}"
                     ) from None
-            time.sleep(CLOSE_RETRY_S)
+            time.sleep(max(CLOSE_RETRY_S, min(next(delays_s), end_s - time.monotonic())))
 
     def _is_open_exclusively(self) -> bool:
         try:
@@ -474,6 +481,7 @@ class KernelArray:
         self.bad_blocks.inherit()
         self.table.was_degraded = True  # The array's history is unknown, so assume the worst.
         self.takeover.full_sync = notes.full_sync
+        self.stale_marks.take_over(has_no_marks=notes.has_no_marks and not notes.full_sync)
         self.md.rejects_writes = not self.md.read_only and self.md.dir.state == "readonly"
         self.ranges.requested_sectors = (0, self.md.geometry.array_sectors)
         self.table.inherited_suspension = self.ranges.is_request_applied
@@ -487,14 +495,26 @@ class KernelArray:
             self.link.create()
         self.md.should_run = True
 
+    def keep_writing_if_steady(self, stored: ArrayState) -> None:
+        """Call this after `inherit`. If the array is steady, it then needs no `quiesce`."""
+        if not was_left_steady(self, stored):
+            return
+        self.ranges.requested_sectors = (0, 0)
+        self.admission.writes_allowed = self.was_inherited_steady = True
+        self.freezer.adopt_frozen()
+        # Without another node or a repair, the copies are equal, and the reads need no pinning.
+        self.quiesced = len(stored.running) == 1 and not must_pin(stored, frozenset())
+
     def quiesce(self) -> None:
         """Suspend an inherited array's writes and stop its sync. Failed writes stay blocked."""
-        if not self.md.read_only and self.md.dir.state not in WRITE_BLOCKING_STATES:
+        may_suspend = not (self.md.read_only or self.was_inherited_steady)
+        if may_suspend and self.md.dir.state not in WRITE_BLOCKING_STATES:
             # Skip this if md is blocking writes: `activate` suspends them before it unblocks them.
             with suppress(WritesBlockedError):
                 # Suspend before freezing, because md can enter write-pending when its sync ends.
                 self.ranges.suspend_unless_blocked()
-        self.freezer.freeze()
+        if not self.was_inherited_steady:
+            self.freezer.freeze()
         self.stale_marks.restore_bitmap()
         self.reads.apply()
         self.quiesced = True

@@ -1,7 +1,7 @@
 """Watching one kernel array for member failures and blocked writes.
 
 `PollThread` reads the array's sysfs files when they may have changed. Reacting can block for a long
-time, so each of these jobs has its own thread while it has work:
+time, so each of these is a separate job of the scheduler:
 
 * `_failure_job` reads each member's `state`, `unacknowledged_bad_blocks` and `errors`, checks that
   the device exists, and reports each failure once.
@@ -23,6 +23,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from mdcluster._scheduler import Routine, Urgency
 from mdcluster.core._backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
@@ -75,29 +76,29 @@ class ArrayWatcher:
         self._report_bad_sectors = report_bad_sectors
         self._last_bad_blocks: list[tuple[tuple[int, int], ...]] = []
         self._report_failure = report_failure
-        self._reported_failures: dict[DeviceId, tuple[FailureKind, int]] = {}
+        self._reported_failures: dict[DeviceId, tuple[AttachedMember, FailureKind, int]] = {}
         self._closing = threading.Event()
         self._had_first_write = False
         self._poll_thread = thread or PollThread()
         self._health_files = _HealthFiles(array)
-        self._failure_job = _Job(f"watch {array.md.dir.name}", self._check_members)
-        self._write_pending_job = _Job(f"answer {array.md.dir.name}", self._handle_write_pending)
-        self._refreeze_job = _Job(f"refreeze {array.md.dir.name}", self._refreeze)
-        self._bad_sector_job = _Job(f"sectors {array.md.dir.name}", self._follow_up_reads)
+        self._failure_job = Routine(self._check_members)
+        self._write_pending_job = Routine(self._handle_write_pending)
+        self._refreeze_job = Routine(self._refreeze)
+        self._bad_sector_job = Routine(self._follow_up_reads)
         self._rewrites = Rewrites(array, lambda found: report_bad_sectors(found, None))
         self._rewrite_probe = RewriteProbe(array)
         self._hidden_data = HiddenDataProbe(array.bad_blocks)
-        self._probe_job = _Job(f"probe {array.md.dir.name}", self._probe_listed_sectors)
+        self._probe_job = Routine(self._probe_listed_sectors, Urgency.BACKGROUND)
         self._rewrite_reports = RewriteReports(array.md.state)
         self._broken_check = BrokenCheck(array, self._poll_thread.failed_bitmap_writes)
-        self._broken_job = _Job(f"broken {array.md.dir.name}", self._broken_check.attempt)
+        self._broken_job = Routine(self._broken_check.attempt)
         self._last_failed_read_s = self._poll_until_s = 0.0
         self._on_foreign_stop = on_foreign_stop
 
     def start(self) -> None:
         """Start watching the array. Calling this again only makes `PollThread` check it now."""
         self._array.table.on_members_changed = self._array.table.on_member_failing = self.wake
-        self._poll_thread.add(self)
+        self._poll_thread.add(self, self._array.md.dir.name)
         if self._closing.is_set():
             self._poll_thread.remove(self)
 
@@ -112,6 +113,7 @@ class ArrayWatcher:
     def check(self, subscribe: Subscribe) -> bool:
         """Start the jobs that are due. Return True to be polled again, even if md is silent."""
         array = self._array
+        array.md.note_change()
         members = array.table.members
         is_unhealthy = self._health_files.may_have_failed(members, subscribe)
         may_have_failed = (
@@ -137,10 +139,13 @@ class ArrayWatcher:
             state = self._health_files.read_state()
             pending, unfrozen = state == "write-pending", array.freezer.was_unfrozen
             unfrozen |= state == "readonly" and not (array.md.read_only or array.md.rejects_writes)
-        if may_have_failed:
+        # An error gate announces its own changes, so a failure that it holds needs no polling.
+        if is_unhealthy or array.bad_blocks.unreadable or array.link.is_name_taken:
             self._poll_until_s = time.monotonic() + _POLL_AFTER_FAILURE_S
+        if may_have_failed:
             self._failure_job.run()
-        if pending and array.admission.writes_allowed:
+        pending = pending and array.admission.writes_allowed  # `activate` wakes this watcher.
+        if pending:
             self._write_pending_job.run()
         if unfrozen:
             self._refreeze_job.run()
@@ -150,7 +155,12 @@ class ArrayWatcher:
         # md sends no notification when it counts a read error of its own sync.
         unannounced = array.freezer.md_is_syncing or not self._health_files.has_notifications
         is_timed = time.monotonic() < self._poll_until_s or self._hidden_data.is_watching
+        is_timed |= any(map(self._awaits_report, members.values()))
         return is_timed or pending or unfrozen or unannounced
+
+    def _awaits_report(self, member: AttachedMember) -> bool:
+        is_reported = member.failed or member.device in self._reported_failures
+        return member.gate_holds_io and not is_reported
 
     def close(self) -> None:
         self._health_files.close()
@@ -217,7 +227,7 @@ class ArrayWatcher:
         for member in members.values():
             count = member.unblock_count + (member.gate.failure_report_count if member.gate else 0)
             why, kind = self._why_failed(member)
-            report = (kind, count)
+            report = (member, kind, count)
             if not why:
                 self._reported_failures.pop(member.device, None)
             elif self._reported_failures.get(member.device) != report:
@@ -312,32 +322,6 @@ class ArrayWatcher:
                 return False
             self._closing.wait(wait_s)
         return True
-
-
-class _Job:
-    """A job that runs `work` in a thread, and repeats it if `run` was called meanwhile."""
-
-    def __init__(self, name: str, work: Callable[[], None]) -> None:
-        self._name, self._work = name, work
-        self._lock = threading.Lock()
-        self._run_requested = self._running = False
-
-    def run(self) -> None:
-        with self._lock:
-            self._run_requested = True
-            if not self._running:
-                self._running = True
-                threading.Thread(
-                    target=self._run_while_requested, name=self._name, daemon=True
-                ).start()
-
-    def _run_while_requested(self) -> None:
-        while True:
-            with self._lock:
-                self._running, self._run_requested = self._run_requested, False
-                if not self._running:
-                    return
-            self._work()
 
 
 class _HealthFiles:

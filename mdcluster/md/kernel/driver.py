@@ -84,6 +84,12 @@ class KernelDriver:
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
         return await self._arrays.inherit(states)
 
+    def spare_steady_arrays(self) -> None:
+        self._arrays.spares_steady = True
+
+    def was_inherited_steady(self, array: ArrayId) -> bool:
+        return self._arrays[array].array.was_inherited_steady
+
     async def assemble(
         self,
         state: ArrayState,
@@ -144,10 +150,16 @@ class KernelDriver:
         await self._arrays[array].members.hasten(frozenset(failed), free=free)
 
     async def unblock(self, array: ArrayId, device: DeviceId) -> None:
-        await self._call(array, lambda it: it.failures.unblock(device))
+        try:
+            await self._call(array, lambda it: it.failures.unblock(device))
+        finally:
+            self._arrays.wake_watcher(array)  # A failure that is left must be reported again.
 
     async def activate(self, array: ArrayId) -> None:
-        await self._arrays[array].members.activate()
+        try:
+            await self._arrays[array].members.activate()
+        finally:
+            self._arrays.wake_watcher(array)
         await self.add_gates(array)
 
     async def add_gates(self, array: ArrayId) -> None:

@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from mdcluster._scheduler import Urgency
 from mdcluster._tasks import start_job, start_monitor
 from mdcluster._timers import sleep_aligned
 from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId, DeviceId
@@ -43,7 +44,7 @@ class FlushMonitor:
         self._arrays = arrays
         self._report_failure = report_failure
         self._deadline_ms = deadline_ms
-        self._workers = Workers(2 * ARRAYS_MAX)
+        self._workers = Workers(2 * ARRAYS_MAX, urgency=Urgency.FLUSH)
         self._write_counters = _WriteCounters()
         self._sectors_written_at_flush: dict[AttachedMember, int] = {}
         self._flush_tasks: dict[AttachedMember, asyncio.Task[None]] = {}
@@ -77,9 +78,10 @@ class FlushMonitor:
 
     async def _flush_member(self, array: KernelArray, member: AttachedMember, sectors: int) -> None:
         try:
-            why = await self._workers.run(member.path, self._deadline_ms, partial(_flush, member))
-            if not why:
-                await self._reload_gate_if_stale(array, member)
+            flush = partial(_flush_and_check_gate, member)
+            why, is_stale = await self._workers.run(member.path, self._deadline_ms, flush)
+            if is_stale and not why:
+                await self._reload_gate(array, member)
         except IoTimeoutError:
             return  # A timeout does not prove that the member has failed.
         finally:
@@ -91,18 +93,19 @@ class FlushMonitor:
         if array in self._arrays() and not (status.faulty or status.blocked):
             self._report_failure(array.md.state.uuid, member.device, why)
 
-    async def _reload_gate_if_stale(self, array: KernelArray, member: AttachedMember) -> None:
-        gate, reload = member.gate, self._reload_gates
-        if not (gate and reload) or array.table.io_waits_at_gate:
+    async def _reload_gate(self, array: KernelArray, member: AttachedMember) -> None:
+        if self._reload_gates is None or array.table.io_waits_at_gate:
             return
-        if await self._workers.run(
-            member.path, self._deadline_ms, lambda: gate.device.drops_flushes
-        ):
-            log.warning("%s has turned its write cache on; reloading its error gate", member.path)
-            try:
-                await reload(array)
-            except DriverError as error:  # The reload is retried after the member's next write.
-                log.error("%s does not get the array's flushes yet: %s", member.path, error)
+        log.warning("%s has turned its write cache on; reloading its error gate", member.path)
+        try:
+            await self._reload_gates(array)
+        except DriverError as error:  # The reload is retried after the member's next write.
+            log.error("%s does not get the array's flushes yet: %s", member.path, error)
+
+
+def _flush_and_check_gate(member: AttachedMember) -> tuple[str, bool]:
+    """Return why the flush failed or '', and whether the member's error gate drops flushes."""
+    return _flush(member), member.gate is not None and member.gate.device.drops_flushes
 
 
 def _in_use(member: AttachedMember) -> bool:

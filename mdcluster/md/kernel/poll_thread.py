@@ -1,8 +1,8 @@
 """One thread that waits for changes in all kernel arrays, so that idle arrays cost nothing.
 
 md signals most changes on its sysfs files. A bad sector shows only in the kernel log, and a
-removed disk only in a uevent. Either event triggers a check of every array. A slow round-robin
-check of all arrays finds the changes that were not announced at all.
+removed disk only in a uevent. An event that names no array triggers a check of every array. A slow
+round-robin check of all arrays finds the changes that were not announced at all.
 """
 
 import os
@@ -12,7 +12,7 @@ import socket
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from typing import Final, NamedTuple, Protocol
 
@@ -21,6 +21,9 @@ from mdcluster.workers import monotonic_ms
 
 POLL_MS: Final = 200
 """The time between two checks of an array whose changes md may not signal."""
+_ARRAYS_AT_FULL_PACE: Final = 8
+"""More arrays than this share the rate of polls, up to `_POLL_MAX_MS` between two checks of one."""
+_POLL_MAX_MS: Final = 2000
 ROUND_ROBIN_INTERVAL_MS: Final = 1000
 ROUND_ROBIN_BATCH_SIZE: Final = 4
 MD_LOG_PREFIX: Final = b";md/raid"
@@ -32,6 +35,7 @@ _FAILED_CHECKSUM: Final = re.compile(
     rb"[0-7],[^;]*;.*: (\S+): Checksum failed at sector (0x[0-9a-f]+)"
 )
 _FAILED_BITMAP_WRITE: Final = re.compile(rb"[0-7],[^;]*;md: super_written gets error=-?(\d+)")
+_MD_MESSAGE: Final = re.compile(rb"[0-7],[^;]*;md/raid\d*:(\S+?): ")
 _FAILED_READS_MAX: Final = 64
 
 Subscribe = Callable[[int], bool]
@@ -69,11 +73,14 @@ class PollThread:
         self._arrays_to_check: set[WatchedArray] = set()
         self.failed_reads: deque[FailedRead] = deque(maxlen=_FAILED_READS_MAX)
         self.failed_bitmap_writes: deque[FailedBitmapWrite] = deque(maxlen=_FAILED_READS_MAX)
+        self._arrays_by_name: dict[bytes, WatchedArray] = {}
         self._arrays_to_close: list[WatchedArray] = []
         self._wake_fd: int | None = None  # an eventfd; None while the thread is not running
 
-    def add(self, one: WatchedArray) -> None:
+    def add(self, one: WatchedArray, kernel_name: str = "") -> None:
         with self._lock:
+            if kernel_name:
+                self._arrays_by_name[kernel_name.encode()] = one
             if one not in self._arrays:
                 self._arrays.append(one)
             if self._wake_fd is None:
@@ -85,6 +92,8 @@ class PollThread:
         with self._lock:
             if self._wake_fd is not None and one in self._arrays:
                 self._arrays.remove(one)
+                for name in [k for k, named in self._arrays_by_name.items() if named is one]:
+                    del self._arrays_by_name[name]
                 self._arrays_to_close.append(one)
                 os.eventfd_write(self._wake_fd, 1)
 
@@ -97,7 +106,7 @@ class PollThread:
     def _run(self, wake_fd: int) -> None:
         with ExitStack() as stack:
             stack.callback(os.close, wake_fd)
-            poller = _Poller(stack, wake_fd, self)
+            poller = _Poller(stack, wake_fd, self, self._arrays_by_name)
             notified: set[WatchedArray] = set()
             polled: set[WatchedArray] = set()
             poll_at_ms = round_ms = 0
@@ -105,13 +114,15 @@ class PollThread:
             while (watched := self._collect_woken_arrays(notified)) is not None:
                 now_ms = monotonic_ms()
                 if now_ms >= poll_at_ms and (polled or sweeps):
-                    notified |= watched if sweeps else polled
-                    poll_at_ms, sweeps = now_ms + POLL_MS, max(sweeps - 1, 0)
+                    due = watched if sweeps else polled
+                    notified |= due
+                    poll_at_ms, sweeps = now_ms + _poll_period_ms(len(due)), max(sweeps - 1, 0)
                 if now_ms >= round_ms:
                     notified.update(self._next_round_robin())
                     round_ms = now_ms + ROUND_ROBIN_INTERVAL_MS
                 polled = (polled - notified) & watched
                 polled |= {one for one in notified & watched if poller.check(one)}
+                polled |= poller.take_named() & watched  # These get a second check, as in a sweep.
                 if not poller.has_kernel_events:
                     sweeps = 1
                 until_ms = min(poll_at_ms, round_ms) if polled or sweeps else round_ms
@@ -136,9 +147,20 @@ class PollThread:
             return list(self._arrays)[:ROUND_ROBIN_BATCH_SIZE]
 
 
+def _poll_period_ms(arrays: int) -> int:
+    return min(POLL_MS * max(arrays, _ARRAYS_AT_FULL_PACE) // _ARRAYS_AT_FULL_PACE, _POLL_MAX_MS)
+
+
 class _Poller:
-    def __init__(self, stack: ExitStack, wake_fd: int, thread: PollThread) -> None:
-        self._thread = thread
+    def __init__(
+        self,
+        stack: ExitStack,
+        wake_fd: int,
+        thread: PollThread,
+        arrays_by_name: Mapping[bytes, WatchedArray],
+    ) -> None:
+        self._thread, self._arrays_by_name = thread, arrays_by_name
+        self._named: set[WatchedArray] = set()  # the arrays that md has just logged something about
         self._epoll = stack.enter_context(select.epoll())
         self._wake_fd = wake_fd
         self._epoll.register(wake_fd, select.EPOLLIN)
@@ -181,7 +203,11 @@ class _Poller:
                 had_event |= self._has_matching_event(fd)
             else:
                 notified.add(self._arrays_by_fd[fd])
-        return notified, had_event
+        return notified | self._named, had_event
+
+    def take_named(self) -> set[WatchedArray]:
+        named, self._named = self._named, set()
+        return named
 
     def _has_matching_event(self, fd: int) -> bool:
         try:
@@ -198,4 +224,7 @@ class _Poller:
             self._thread.failed_bitmap_writes.append(
                 FailedBitmapWrite(time.monotonic(), int(write[1]))
             )
+        if (message := _MD_MESSAGE.match(event)) and (one := self._arrays_by_name.get(message[1])):
+            self._named.add(one)
+            return False
         return bool(read or write) or self._event_streams[fd] in event

@@ -193,13 +193,13 @@ class Claims:
         arrays = self._disks.arrays()
         if not any(a.member(member.device) or a.removed_member(member.device) for a in arrays):
             return member
-        path = self._disks.registry.path_of(member.device)
-        if (
-            path is None
-            or (await self._disks.registry.scan_device(path, probe=False)).device != member.device
-        ):
-            await self._disks.registry.scan()  # A returning disk may have a new name.
-            path = self._disks.registry.path_of(member.device)
+        registry, device = self._disks.registry, member.device
+        path = registry.path_of(device) or registry.former_paths.get(device)
+        if path is None or (await registry.scan_device(path, probe=False)).device != device:
+            # A returning disk may have a new name. Automatic re-adds give no path, and share scans.
+            if member.path or not registry.has_recent_scan:
+                await registry.scan(only=[device])
+            path = registry.path_of(device)
         return member if path is None else replace(member, path=path)
 
     async def _claim_disk(

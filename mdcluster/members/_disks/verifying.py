@@ -77,8 +77,7 @@ class Verifier:
         for claim in claims:
             if claim.path:
                 self._disks.registry.add_path_hint(claim.device, claim.path)
-        hints = [claim.path for claim in claims if claim.path]
-        scans = await self._disks.registry.scan(hints, only=[claim.device for claim in claims])
+        scans = await self._scan_for(claims)
         if adopted := _missing_if_adopted_elsewhere(claims, scans):
             return FoundDevices("", (), adopted)
         if why := await self._why_in_sync_member_forked(claims, scans):
@@ -117,6 +116,17 @@ class Verifier:
                 missing.append((claim.device, str(error)))
         await self._disks.registry.save_paths()
         return FoundDevices("", tuple(found), tuple(missing))
+
+    async def _scan_for(self, claims: Sequence[DeviceClaim]) -> tuple[DeviceScan, ...]:
+        """A nonce proves which disk is meant. So the members of other arrays, which may be
+        hundreds, are read again only if a nonce is not found elsewhere."""
+        hints = [claim.path for claim in claims if claim.path]
+        scan = partial(self._disks.registry.scan, hints, only=[claim.device for claim in claims])
+        if claims and all(claim.nonce for claim in claims):
+            scans = await scan(skips_known=True)
+            if all(any(_matches_claim(one, claim) for one in scans) for claim in claims):
+                return scans
+        return await scan()
 
     async def size_problem(self, array: ArrayId, size_sectors: int) -> str:
         """Return an error if a member is too small for this component size on this host, or ''."""

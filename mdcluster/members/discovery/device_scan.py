@@ -6,6 +6,7 @@ import re
 import stat
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
+from functools import cache
 from glob import iglob
 from itertools import islice
 from uuid import UUID
@@ -285,7 +286,7 @@ def candidate_paths(
     Each device appears once. Devices that multipath or other device-mapper targets use are omitted.
     """
     found: dict[DiskIdentity, str] = {}
-    names, wwids = [*hints], disks.multipath_wwids()
+    names, wwids = [*hints], cache(disks.multipath_wwids)
     for pattern in patterns:
         names += islice(_expand_pattern(pattern), MAX_DEVICES)
     for name in dict.fromkeys(names):
@@ -299,7 +300,7 @@ def candidate_paths(
             continue
         if identity[0] != 0 or not (
             disks.is_hidden_by_device_mapper(identity[1])
-            or disks.is_multipath_path(wwids, identity[1])
+            or (not disks.is_mapped(identity[1]) and disks.is_multipath_path(wwids(), identity[1]))
         ):
             found[identity] = name
     return tuple(found.values())

@@ -90,6 +90,10 @@ def is_hidden_by_device_mapper(number: int, sys: Path = SYS, udev: Path = UDEV) 
         return False
 
 
+def is_mapped(number: int, sys: Path = SYS) -> bool:
+    return os.path.exists(f"{sys}/dev/block/{os.major(number)}:{os.minor(number)}/dm")
+
+
 def multipath_wwids(sys: Path = SYS) -> frozenset[str]:
     """Return the WWIDs of this host's multipath maps, including maps without any path."""
     uuids = (read_attribute(device, "dm/uuid") for device in sys.glob("block/dm-*"))

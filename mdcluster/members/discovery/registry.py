@@ -8,7 +8,7 @@ in parallel. A hung device delays only one scan, and only until its timeout.
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -17,6 +17,7 @@ from pathlib import Path
 
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
+from mdcluster.members.discovery._scan_turns import ScanTurns
 from mdcluster.members.discovery._substitutes import Substitutes
 from mdcluster.members.discovery.device_scan import DeviceScan, candidate_paths, scan_device
 from mdcluster.members.discovery.path_cache import load_path_cache, save_path_cache
@@ -39,6 +40,7 @@ _Image = tuple[DeviceId | None, DiskIdentity | None, CommitVersion | None]
 
 PARALLEL_SCANS = 16
 RESCAN_MIN_INTERVAL_MS = 1000
+_RECENT_SCAN_MS = 2000
 KNOWN_PATHS_MAX = 4096
 _REPORT_DELAY_MAX_S = 0.2
 _DEVICE_LISTING_TASK_NAME = "scan of the member directories"
@@ -91,7 +93,8 @@ class DeviceRegistry:
         self._scans_begun = 0
         self._last_scan: tuple[int, tuple[DeviceScan, ...]] = (0, ())
         self._skipped_members: dict[DeviceId, DiskIdentity] = {}  # not read by the last scan
-        self._scan_lock = asyncio.Lock()
+        self._has_skipped_known = False
+        self._scan_turns = ScanTurns()
         self._wanted_devices: set[DeviceId] = set()  # devices that the next scan must look for
         self._save_lock = asyncio.Lock()
         self._scan_semaphore = asyncio.Semaphore(PARALLEL_SCANS)
@@ -210,38 +213,55 @@ class DeviceRegistry:
         return tuple(await asyncio.gather(*(self.scan_device(path, probe=probe) for path in paths)))
 
     async def scan(
-        self, hints: Iterable[str] = (), *, only: Collection[DeviceId] | None = None
+        self,
+        hints: Iterable[str] = (),
+        *,
+        only: Collection[DeviceId] | None = None,
+        skips_known: bool = False,
     ) -> tuple[DeviceScan, ...]:
         """Scan all candidate devices and record their paths. Only one scan runs at a time.
 
         Concurrent callers share any scan that starts after their call, since a node starts all its
         arrays at once. `only` names the wanted devices. Other members that md has open are then
-        skipped, because they can be neither the wanted devices nor clones of them.
+        skipped, because they can be neither the wanted devices nor clones of them. `skips_known`
+        also skips the disks that were other devices at the last look, and may miss a replaced one.
         """
         hints, begun_before = tuple(hints), self._scans_begun
         self._wanted_devices.update(only or ())
-        async with self._scan_lock:
+        async with self._scan_turns.turn():
             number, scans = self._last_scan
             covers = not self._skipped_members or (
-                only is not None and self._skipped_members.keys().isdisjoint(only)
+                only is not None
+                and self._skipped_members.keys().isdisjoint(only)
+                and (skips_known or not self._has_skipped_known)
             )
             if number > begun_before and covers and {one.path for one in scans}.issuperset(hints):
                 return scans
             wanted, self._wanted_devices = self._wanted_devices, set()
-            skipped = {} if only is None else self._open_members_to_skip({*wanted, *only}, hints)
-            skip = set(skipped.values())
+            skipped: dict[DeviceId, DiskIdentity] = {}
+            if only is not None:
+                skippable = dict(self._identities) if skips_known else self.disks_in_use()
+                skipped = self._members_to_skip(skippable, {*wanted, *only}, hints)
             self._scans_begun += 1
-            named = (*hints, *self._path_hints.values(), *self._paths.values())
-            try:
-                search = partial(candidate_paths, self._patterns, named, skip)
-                paths = await self._workers.run(_DEVICE_LISTING_TASK_NAME, self.deadline_ms, search)
-            except IoTimeoutError:
-                paths = tuple(dict.fromkeys(named))  # Listing devices hung, so use the known paths.
-            scans = await self.scan_devices(paths, probe=False)
-            self._scanned_at_ms = _now_ms()
-            self._record_scan(scans)
+            with self._scan_turns.scanning():
+                scans = await self._read_all(hints, set(skipped.values()))
+            if not skips_known:
+                self._scanned_at_ms = _now_ms()
+            self._record_scan(scans, skipped.keys() if skips_known else ())
             self._last_scan, self._skipped_members = (self._scans_begun, scans), skipped
+            self._has_skipped_known = skips_known
             return scans
+
+    async def _read_all(
+        self, hints: Iterable[str], skip: Container[DiskIdentity]
+    ) -> tuple[DeviceScan, ...]:
+        named = (*hints, *self._path_hints.values(), *self._paths.values())
+        try:
+            search = partial(candidate_paths, self._patterns, named, skip)
+            paths = await self._workers.run(_DEVICE_LISTING_TASK_NAME, self.deadline_ms, search)
+        except IoTimeoutError:
+            paths = tuple(dict.fromkeys(named))  # Listing devices hung, so use the known paths.
+        return await self.scan_devices(paths, probe=False)
 
     async def scan_if_disks_changed(self) -> None:
         """Scan if a disk has come or gone, so that an idle node reads no foreign disk."""
@@ -257,23 +277,28 @@ class DeviceRegistry:
         paths = {*awaited.values()} - {*self._paths.values()}
         return any(one.device in awaited for one in await self.scan_devices(paths, probe=False))
 
-    def _open_members_to_skip(
-        self, devices: Collection[DeviceId], paths: Collection[str]
+    def _members_to_skip(
+        self,
+        skippable: Mapping[DeviceId, DiskIdentity],
+        devices: Collection[DeviceId],
+        paths: Collection[str],
     ) -> dict[DeviceId, DiskIdentity]:
-        """Return the members that md has open at a known path, except `devices` and `paths`."""
+        """Return those of `skippable` that are at a known path, except `devices` and `paths`."""
         # A member has a clone, rather than a new name, only if both disks can be read.
         devices = {*devices, *self.twins, *self.reappeared_members}
         return {
             device: identity
-            for device, identity in self.disks_in_use().items()
+            for device, identity in skippable.items()
             if device not in devices
             and self._identities.get(device) == identity
             and self._paths.get(device) not in paths
         }
 
-    def _record_scan(self, scans: Iterable[DeviceScan]) -> None:
-        self._cluster_members = tuple(
-            member for one in scans if (member := _cluster_member_of(one)) is not None
+    def _record_scan(self, scans: Iterable[DeviceScan], unread: Collection[DeviceId]) -> None:
+        """The earlier findings about the `unread` devices stay."""
+        self._cluster_members = (
+            *(member for member in self._cluster_members if member.device in unread),
+            *(member for one in scans if (member := _cluster_member_of(one)) is not None),
         )
         seen: dict[DeviceId, list[DeviceScan]] = {}
         whole = {one.device for one in scans}
@@ -286,7 +311,8 @@ class DeviceRegistry:
         paths = {d: [one.path for one in same if one.device == d] for d, same in seen.items()}
         self.twins = {device: same for device, same in paths.items() if len(same) > 1}
         in_use = self.disks_in_use()
-        self.absent = {*self._paths, *self._cached_paths} - seen.keys() - in_use.keys()
+        present = {*seen, *in_use, *(device for device in unread if device not in self.absent)}
+        self.absent = {*self._paths, *self._cached_paths} - present
         self.reappeared_members = frozenset(
             device
             for device in seen.keys() & in_use.keys()
@@ -361,6 +387,11 @@ class DeviceRegistry:
                     has_returned = await self._has_original_returned()
         if has_returned:
             await self.scan()
+
+    @property
+    def has_recent_scan(self) -> bool:
+        """Whether all disks but md's own have just been read."""
+        return self._scanned_at_ms is not None and _now_ms() - self._scanned_at_ms < _RECENT_SCAN_MS
 
     async def refresh(self) -> None:
         last = self._scanned_at_ms

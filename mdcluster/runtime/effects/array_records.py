@@ -3,7 +3,8 @@
 The daemon may restart an array after a cancelled stop or a failed attempt to apply a state.
 
 * Suspended ranges and pinned reads (reads from one member only) are restored before applications
-  can use the array. An inherited array stays wholly suspended until the core sets another range.
+  can use the array. An inherited array that is not steady stays wholly suspended until the core
+  sets another range.
 * Writes are unblocked after a restart only if they were before, and no member has failed since.
 * A round may stop an array, or make it read-only, ahead of the commit. This "prepared stop" lasts
   until its writer commits it, cancels it or prepares new devices, or a later term commits anything.
@@ -93,9 +94,18 @@ class ArrayRecords:
         self._records: dict[ArrayId, _ArrayRecord] = {}
         self._prepared_stops: dict[int, ArrayId] = {}  # the array that each round stops
         self.all_suspended = False
+        self.spared: set[ArrayId] = set()  # These arrays keep writing despite `all_suspended`.
 
     def inherit(self, array: ArrayId) -> None:
-        self._records[array] = _ArrayRecord(suspended_sectors=None, takeover_done=False)
+        is_steady = self._driver.was_inherited_steady(array)
+        self._records[array] = _ArrayRecord(
+            suspended_sectors=(0, 0) if is_steady else None,
+            writes_unblocked=is_steady,
+            takeover_done=False,
+        )
+
+    def must_hold(self, array: ArrayId) -> bool:
+        return self.all_suspended and array not in self.spared
 
     def close(self) -> None:
         for array in list(self._records):
@@ -184,6 +194,7 @@ class ArrayRecords:
         self._driver.pass_over(array, one.passed_over)
         await self._driver.pin_reads(array, one.reads_pinned)
         await self._driver.hold(array, lo_sectors, hi_sectors)
+        self.spared.discard(array)
         await self._driver.hold_all(array, self.all_suspended)
 
     async def leave(self, array: ArrayId, *, force: bool) -> bool:

@@ -84,7 +84,7 @@ class Executor:
         starter = self._effect_handlers.get(type(effect))
         if starter is None:
             raise TypeError(f"no effect for the executor: {effect!r}")
-        starter(effect)
+        self._run.start(starter, effect)
 
     async def close(self) -> None:
         self._ownership.close()

@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
+from mdcluster._scheduler import PRIORITIES, Urgency, current_priority
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model._foreign_writes import ForeignWrite
 from mdcluster.core.model.ids import ArrayId, DeviceId
@@ -80,7 +81,7 @@ class HeaderPoller:
         self._driver = driver
         self._registry = registry
         self._deadline_ms = deadline_ms
-        # The poll has its own threads, so that a slow read cannot make a superblock write time out.
+        # The poll has its own locks, so that a slow read cannot make a superblock write time out.
         self._workers = Workers()
         self.on_adopted: Callable[[ArrayId, str], None] = lambda _array, _why: None
         self.expected_metadata: Callable[[ArrayId], Mapping[DeviceId, ExpectedMetadata]] = (
@@ -99,6 +100,7 @@ class HeaderPoller:
 
     async def poll(self) -> None:
         """Check a batch of arrays per period, forever."""
+        current_priority.set(PRIORITIES[Urgency.BACKGROUND])
         async with asyncio.TaskGroup() as slow_polls:
             while True:
                 await asyncio.sleep(POLL_S)

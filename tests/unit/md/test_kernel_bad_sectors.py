@@ -278,7 +278,7 @@ def test_failed_reads_are_taken_from_the_kernel_s_own_records():
     )
     with ExitStack() as stack:
         kernel, log = map(stack.enter_context, socket.socketpair())
-        poller = _Poller(stack, kernel.fileno(), thread)
+        poller = _Poller(stack, kernel.fileno(), thread, {})
         poller._listen(log.fileno(), b"md")
         for record in records:
             kernel.send(record)

@@ -74,6 +74,17 @@ def test_a_message_of_md_has_all_checked_twice_by_one_thread(watched):
     assert len({thread for _, thread in found}) == 1
 
 
+def test_a_message_that_names_an_array_has_only_that_one_checked(watched):
+    checks = queue.SimpleQueue()
+    other, named = FakeArray(checks), FakeArray(checks)
+    one = watched(other, named)
+    one.add(named, "md_data")
+    assert checks.get(timeout=TIMEOUT_S)[0] is named
+    for _ in range(3):
+        os.write(watched.log, b"6,512,9000,-;md/raid1:md_data: read error corrected (8 sectors)\n")
+        assert [checks.get(timeout=TIMEOUT_S)[0] for _ in range(2)] == [named, named]
+
+
 def test_the_slow_round_reaches_every_array(watched, monkeypatch):
     checks = queue.SimpleQueue()
     arrays = [FakeArray(checks) for _ in range(7)]

@@ -48,12 +48,11 @@ def test_only_other_nodes_pass_on_the_writers_advice_to_fence_a_node(scenario):
     assert not fencing["b",].cures and "--fence-ack" not in fencing["b",].ends
 
 
-async def test_a_former_writer_lacks_a_lease_until_the_second_heartbeat(scenario):
+async def test_a_former_writer_keeps_writing_until_it_has_a_lease(scenario):
     cluster = scenario(f"{MIRROR}propose a p1 hand-over b; until done p1")
     status = await ask(cluster, "a", Verb.STATUS)
-    assert status.health is Health.BLOCKED
+    assert (status.health, status.io_lease_ms_left) == (Health.DEGRADED, 0)
     assert [(wait.subject, wait.reason) for wait in status.problems] == [
-        ("a", "all writes are suspended: this node has no I/O lease"),
         ("c", "the node is connected, but has not answered the writer"),
     ]
     cluster.do_advance(str(cluster.world.timing.heartbeat_ms + 10))

@@ -19,7 +19,7 @@ from mdcluster.md.kernel._driver.calls import Lane, Threads, log
 from mdcluster.md.kernel._driver.running import RunningArray
 from mdcluster.md.kernel.array import METADATA_TYPE, KernelArray
 from mdcluster.md.kernel.array_watcher import ArrayWatcher
-from mdcluster.md.kernel.device.takeover_file import read_takeover_file
+from mdcluster.md.kernel.device.takeover_file import TakeoverFile, read_takeover_file
 from mdcluster.md.kernel.error_gates.device import remove_unused_gates
 from mdcluster.md.kernel.error_gates.gates import ErrorGates
 from mdcluster.md.kernel.flush_monitor import FlushMonitor
@@ -38,6 +38,7 @@ class Arrays:
         self._threads, self._gates = threads, gates
         self._takeover_dir, self._sysfs_root = takeover_dir, sysfs_root
         self.running: dict[ArrayId, RunningArray] = {}
+        self.spares_steady = False
         self._discarding: set[ArrayId] = set()  # arrays whose assembly has timed out
         self._commits_before_start: dict[ArrayId, ArrayState] = {}
         self._unknown_arrays: tuple[ArrayDir, ...] = ()
@@ -96,13 +97,18 @@ class Arrays:
                 # The previous daemon died before adding the bitmap, so the array had no writes.
                 await running.calls.run_to_end(running.array.stop)
                 continue
-            await running.calls.run_to_end(partial(running.array.inherit, notes))
+            await running.calls.run_to_end(partial(self._inherit, running.array, notes, state))
             self._unstarted_watchers.append(self._add(running))
             self._flush_monitor.start()
         if self._gates.enabled:
             await asyncio.to_thread(remove_unused_gates)
         await asyncio.gather(*(running.syncs.try_quiesce() for running in self.running.values()))
         return tuple(self.running)
+
+    def _inherit(self, array: KernelArray, notes: TakeoverFile, stored: ArrayState) -> None:
+        array.inherit(notes)
+        if self.spares_steady:
+            array.keep_writing_if_steady(stored)
 
     async def assemble(
         self,
@@ -225,13 +231,15 @@ class Arrays:
             self._commits_before_start[state.uuid] = state
 
     def wake_watcher(self, array: ArrayId) -> None:
-        self._watchers[self[array]].wake()
+        if running := self.running.get(array):
+            self._watchers[running].wake()
 
     async def close(self) -> None:
         """Stop managing the arrays, which keep running. On a spectator, reads fail from now on."""
         leased = [one for array, one in self.running.items() if array in self._read_leases]
         await asyncio.gather(*(one.holds.try_block_reads() for one in leased))
         for running in [*self.running.values()]:
+            running.array.stale_marks.hand_over()
             self.forget(running)
         self._flush_monitor.stop()
         self._gates.close()

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from mdcluster._scheduler import PRIORITIES, Urgency, current_priority
 from mdcluster.md import driver as md
 from mdcluster.md.kernel._driver.calls import Calls, log
 from mdcluster.md.kernel.array import KernelArray
@@ -113,6 +114,7 @@ class Holds:
 
     def _finish_suspend_in_background(self, suspending: Awaitable[None]) -> None:
         async def logged() -> None:
+            current_priority.set(PRIORITIES[Urgency.WRITES])
             try:
                 await suspending
             except md.DriverError as error:

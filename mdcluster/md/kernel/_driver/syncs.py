@@ -150,6 +150,8 @@ class Syncs:
     async def try_quiesce(self) -> None:
         """Suspend an inherited array's writes and stop its sync. If a slow disk causes a timeout,
         leave the rest to `stop_sync`: a long wait at startup could get this node fenced."""
+        if self._array.quiesced:
+            return
         lane, deadline_ms = self._calls.lane("taking over"), self._calls.threads.suspend_deadline_ms
         if self._array.table.has_closed_gate:  # Its I/O cannot drain before the daemon is up.
             deadline_ms = min(deadline_ms, _HELD_QUIESCE_MS)

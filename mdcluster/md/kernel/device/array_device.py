@@ -12,6 +12,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
+from mdcluster._scheduler import start_at_once
 from mdcluster.core.model.array import ArrayState
 from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import ArrayBusyError, DriverError
@@ -24,6 +25,9 @@ DEV: Final = Path("/dev")
 _KERNEL_THREADS: Final = KernelThreads()
 POLL_S: Final = 0.005
 _POLL_MAX_S: Final = 0.1
+_LOOPS_AT_FULL_PACE: Final = 4
+_CROWDED_POLL_MAX_S: Final = 1.0
+_polling_loops: set[object] = set()
 RECHECK_DELAY_S: Final = 0.1
 """The gap between two checks that must both show no failing member before writes are unblocked."""
 MD_TIMEOUT_S: Final = 10.0
@@ -65,6 +69,7 @@ class ArrayDevice:
         self.geometry: Geometry = geometry_of(self.state)
         self.raid_thread: Path | None = None  # the /proc directory of md's raid thread
         self.should_run = False
+        self._changed = threading.Condition()
 
     @property
     def name(self) -> str:
@@ -136,6 +141,15 @@ class ArrayDevice:
     def is_linux_6_1(self) -> bool:
         return kernel_version() == OLDEST_KERNEL_SERIES
 
+    def note_change(self) -> None:
+        with self._changed:
+            self._changed.notify_all()
+
+    def wait_for_change(self, timeout_s: float) -> None:
+        """Sleep, but wake up early if md announces a change of the array or of a member."""
+        with self._changed:
+            self._changed.wait(timeout_s)
+
     def wait_until(
         self, condition: Callable[[], bool], problem: str, timeout_s: float = MD_TIMEOUT_S
     ) -> None:
@@ -143,7 +157,7 @@ class ArrayDevice:
         while not condition():
             if time.monotonic() >= end_s:
                 raise DriverError(f"array {self.name}: {problem} within {timeout_s:g} s")
-            time.sleep(next(delays_s))
+            self.wait_for_change(next(delays_s))
 
     def set_faulty(self, number: tuple[int, int]) -> None:
         """Fail a member, preferably by ioctl, which needs no md lock. If the array cannot be opened
@@ -173,15 +187,16 @@ class ArrayDevice:
                 has_tried.set()
                 is_done.wait()
             has_tried.set()
+            is_closed.set()
 
-        thread = threading.Thread(target=hold, name="md open", daemon=True)
-        thread.start()
+        is_closed = threading.Event()
+        start_at_once(hold)
         has_tried.wait(_OPEN_WAIT_S)
         try:
             yield next(iter(devices), None)
         finally:
             is_done.set()
-            thread.join(_OPEN_WAIT_S if devices else 0)
+            is_closed.wait(_OPEN_WAIT_S if devices else 0)
 
     def member_dir(self, number: tuple[int, int]) -> MemberDir:
         return self.dir.member(block_name(number, self.root).replace("/", "!"))
@@ -189,10 +204,17 @@ class ArrayDevice:
 
 def poll_delays_s(delay_s: float = POLL_S) -> Iterator[float]:
     """Yield growing delays for a polling loop. The daemon has real-time priority, so fast polling
-    in a long wait could starve the kernel threads that it waits for."""
-    while True:
-        yield delay_s
-        delay_s = min(delay_s * 1.1, _POLL_MAX_S)
+    in a long wait could starve the kernel threads that it waits for. Many loops at once
+    slow down further, so that together they cost about as much as `_LOOPS_AT_FULL_PACE`."""
+    _polling_loops.add(loop := object())
+    try:
+        while True:
+            yield delay_s
+            crowding = max(len(_polling_loops) / _LOOPS_AT_FULL_PACE, 1)
+            growth = min(1 + crowding / 10, 2)
+            delay_s = min(delay_s * growth, _POLL_MAX_S * crowding, _CROWDED_POLL_MAX_S)
+    finally:
+        _polling_loops.discard(loop)
 
 
 def run_in_thread(step: Callable[[], None], poll: Callable[[], None]) -> None:
@@ -207,7 +229,7 @@ def run_in_thread(step: Callable[[], None], poll: Callable[[], None]) -> None:
         finally:
             ended.set()
 
-    threading.Thread(target=work, name="md step", daemon=True).start()
+    start_at_once(work)
     delays_s = poll_delays_s()
     while not ended.wait(next(delays_s)):
         poll()

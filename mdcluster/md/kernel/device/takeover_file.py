@@ -31,6 +31,7 @@ class TakeoverFile:
     gate_names: tuple[str, ...] = ()
     failed_since_unblock: tuple[DeviceId, ...] = ()
     blocked_for_other: tuple[DeviceId, ...] = ()
+    has_no_marks: bool = False  # Only an exiting daemon sets this (`_stale_marks.py`).
 
 
 def write_takeover_file(path: Path, notes: TakeoverFile) -> None:
@@ -47,6 +48,7 @@ def write_takeover_file(path: Path, notes: TakeoverFile) -> None:
             "just_failed": notes.failed_since_unblock,
             "standing_in": notes.blocked_for_other,
         }
+        | ({"unmarked": True} if notes.has_no_marks else {})
     )
     fresh = path.with_name(path.name + ".new")
     try:
@@ -86,4 +88,5 @@ def _from_json(raw: Any) -> TakeoverFile:
         tuple(map(str, raw.get("gated", ()))),
         tuple(DeviceId(str(device)) for device in raw.get("just_failed", ())),
         tuple(DeviceId(str(device)) for device in raw.get("standing_in", ())),
+        bool(raw.get("unmarked", False)),
     )

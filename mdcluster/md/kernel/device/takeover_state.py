@@ -1,7 +1,7 @@
 """The state of a running kernel array that is saved for the next daemon (`takeover_file.py`)."""
 
 import threading
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from mdcluster.md.kernel.device.array_device import ArrayDevice
@@ -30,6 +30,11 @@ class TakeoverState:
         with self._write_lock:  # The lock keeps older contents from overwriting newer ones.
             write_takeover_file(self.path, self._snapshot())
         self.table.on_members_changed()
+
+    def save_without_marks(self) -> None:
+        """Tell the next daemon that md has no stale marks. Any later `save` takes that back."""
+        with self._write_lock:
+            write_takeover_file(self.path, replace(self._snapshot(), has_no_marks=True))
 
     def _snapshot(self) -> TakeoverFile:
         members = [*self.table.members.values()]

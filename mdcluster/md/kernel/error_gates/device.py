@@ -66,6 +66,10 @@ class GateDevice:
         self._shim_lock = threading.Lock()  # A reload must not bring back a redirect that ends.
 
     @property
+    def name(self) -> str:
+        return self._gate.name
+
+    @property
     def path(self) -> str:
         return f"/dev/dm-{self.major_minor[1]}"
 
@@ -343,11 +347,10 @@ class GateDevice:
     def drops_flushes(self) -> bool:
         """Whether the error gate drops flushes that the disk needs. A device-mapper device keeps
         the cache mode that its disk had when the table was loaded."""
-        modes = [
-            write_cache_mode(_sysfs_dir(_major_minor(number)))
-            for number in (self.disk_major_minor, self.major_minor)
-        ]
-        return modes == ["write back", "write through"]
+        gate_mode = read_attribute(_sysfs_dir(_major_minor(self.major_minor)), "queue/write_cache")
+        if gate_mode != "write through":
+            return False
+        return write_cache_mode(_sysfs_dir(_major_minor(self.disk_major_minor))) == "write back"
 
     def reload(self) -> None:
         """Pick up the disk's size and cache mode. The error gate must be open, with no writes."""

@@ -1,23 +1,27 @@
-"""The threads that run the error gates' state machines and probe disks during an outage.
+"""The running of the error gates' state machines.
 
 `state.py` has the states and the safety argument. One thread per host waits for device-mapper
-events. A gate has its own threads only during an outage.
+events. During an outage, a gate takes its steps as jobs of the scheduler (`_probes.py`).
 """
 
 import logging
-import mmap
 import os
 import select
 import shutil
 import threading
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from queue import SimpleQueue
+from itertools import chain
 from typing import Final, NamedTuple
 
 from mdcluster._programs import run_program
+from mdcluster._scheduler import Routine
+from mdcluster.blockdev import ERROR_GATE_PREFIX
 from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.error_gates import _probes
+from mdcluster.md.kernel.error_gates._probes import WAITING_GATES, Probe
 from mdcluster.md.kernel.error_gates._read_errors import ReadErrorPasses
 from mdcluster.md.kernel.error_gates._redirect import Redirect, shared_reachability
 from mdcluster.md.kernel.error_gates.device import REMOVE_WAIT_S, GateDevice
@@ -31,18 +35,16 @@ from mdcluster.md.kernel.error_gates.state import (
     GateState,
     Reachability,
 )
-from mdcluster.md.kernel.linux import dm
+from mdcluster.md.kernel.linux import _dm_events, dm
 from mdcluster.md.kernel.linux.sysfs import SYS
-from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
 from mdcluster.workers import monotonic_ms
 
 log = logging.getLogger(__name__)
 
-PROBE_INTERVAL_S: Final = 0.25
-"""While an error gate is closed, the time between test reads of its disk, and between retries."""
-_TOTAL_OUTAGE_PROBE_INTERVAL_S: Final = 1.0
-"""Replaces `PROBE_INTERVAL_S` to save CPU time once no disk answers for `_TOTAL_OUTAGE_AFTER_S`."""
-_TOTAL_OUTAGE_AFTER_S: Final = 2.0
+PROBE_INTERVAL_S: Final = _probes.INTERVAL_MS / 1000
+"""While an error gate is closed, the least time between test reads of its disk, or retries."""
+_FRESH_PROBE_MS: Final = 2 * _probes.INTERVAL_MS
+_EVENT_PAUSE_PER_GATE_S: Final = 0.0005
 _PASS_END_WAIT_S: Final = 10.0
 _REPARK_INTERVAL_MS: Final = 1000
 _FAILED_REPARK_INTERVAL_MS: Final = 60_000
@@ -71,61 +73,7 @@ def _modprobe(*arguments: str) -> bool:
 
 
 def is_reachable(disk: Disk) -> bool:
-    with mmap.mmap(-1, BLOCK) as buffer:
-        return _can_read(disk, buffer)
-
-
-def _can_read(disk: Disk, buffer: mmap.mmap) -> bool:
-    try:
-        fd = os.open(disk.path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
-    except OSError:
-        return False
-    try:
-        for offset in (SUPER_OFFSET_BYTES, 0):  # One bad sector must not count as a lost path.
-            with suppress(OSError):
-                os.preadv(fd, [buffer], offset)
-                return os.fstat(fd).st_rdev == os.makedev(*disk.number)
-        return False
-    finally:
-        os.close(fd)
-
-
-class _Probe:
-    """A background test of whether a disk can be read, with one request at a time. It keeps its
-    thread and buffer until `close`, to save CPU time during a long outage."""
-
-    def __init__(
-        self, disk: Disk, retry_ms: int, on_done: Callable[[], None] = lambda: None
-    ) -> None:
-        self.reachability = Reachability()
-        self.disk, self._retry_ms, self._on_done = disk, retry_ms, on_done
-        self._is_reading = self._has_thread = False
-        self._requests: SimpleQueue[bool] = SimpleQueue()  # False ends the thread.
-
-    def poll(self) -> Reachability:
-        if not self._has_thread:
-            self._has_thread = True
-            threading.Thread(target=self._run, name="probe", daemon=True).start()
-        if not self._is_reading:
-            self._is_reading = True
-            self._requests.put(True)
-        return self.reachability
-
-    def close(self) -> None:
-        self._requests.put(False)
-
-    def _run(self) -> None:
-        with mmap.mmap(-1, BLOCK) as buffer:
-            while self._requests.get():
-                self._read(buffer)
-
-    def _read(self, buffer: mmap.mmap) -> None:
-        began_ms, answered = monotonic_ms(), _can_read(self.disk, buffer)
-        self.reachability.record(
-            began_ms, monotonic_ms(), answered=answered, retry_ms=self._retry_ms
-        )
-        self._is_reading = False
-        self._on_done()
+    return _probes.can_read(*disk)
 
 
 class ErrorGate:
@@ -147,11 +95,12 @@ class ErrorGate:
         self._parked = False  # I/O waits in the park device.
         self._park_path_failed = False  # Read-ahead has made the gate queue its I/O again.
         self._next_repark_ms = 0
-        self._probe = _Probe(disk, policy.retry_ms)
+        self._probe = self._new_own_probe()
+        self._other_probes: dict[Disk, Probe] = {}
         self._lock = threading.Lock()  # guards `state` and dm messages; never held across I/O
         self._dm_change_lock = threading.Lock()
-        self._wake = threading.Event()
-        self._has_thread = False
+        self._routine = Routine(self._step)
+        self._problem = ""  # the error of the last step
         self._in_total_outage = False
         self._read_passes = ReadErrorPasses()
         self._stopped_managing = False
@@ -225,11 +174,7 @@ class ErrorGate:
             self._close_if_required()
 
     def wake_thread(self) -> None:
-        with self._lock:
-            idle, self._has_thread = not self._has_thread, True
-        self._wake.set()
-        if idle:
-            threading.Thread(target=self._run, name="gate", daemon=True).start()
+        self._routine.run()
 
     def stop_reporting_failure(self) -> None:
         """Keep retrying I/O, but never ask to fail the member, as this node leaves the array."""
@@ -257,7 +202,7 @@ class ErrorGate:
                 self.device.prepare_for_no_daemon()
 
     def remove_device(self) -> None:
-        """Let the gate's thread end its change first, since dm refuses two table swaps at once.
+        """Let the gate's step end its change first, since dm refuses two table swaps at once.
         The wait is limited, because that change may wait for the I/O that a removal fails."""
         if self._dm_change_lock.acquire(timeout=REMOVE_WAIT_S):
             self._dm_change_lock.release()  # After `stop_managing`, no other change begins.
@@ -299,6 +244,8 @@ class ErrorGate:
     def on_failure_proposal_refused(self) -> None:
         with self._lock:
             self.state.on_failure_proposal_refused(monotonic_ms())
+        if self.state.in_outage:
+            self._routine.run_in(PROBE_INTERVAL_S)
 
     def _apply_position(self) -> None:
         """Make the device-mapper devices pass, delay or fail I/O, as `state.position` requires."""
@@ -398,49 +345,57 @@ class ErrorGate:
             self._dm_position, self._parked = position, False
         self.device.resume_parked_io()
 
-    def _run(self) -> None:
-        mirrors: dict[Disk, _Probe] = {}
-        problem = ""
-        self._probe = _Probe(self.disk, self.state.policy.retry_ms, self._on_probe_done)
-        while True:
-            self._probe.disk = self.probed_disk
-            self._wake.clear()
-            phase = self.phase
-            try:
-                self._apply_position()
-                self._probe_and_advance(mirrors)
-            except DriverError as error:
-                if str(error) != problem and not self._stopped_managing:
-                    problem = str(error)
-                    log.error("%s: its error gate: %s", self.disk.path, error)
-            else:
-                problem = ""
-            with self._lock:
-                if self._stopped_managing or (
-                    self.phase is phase and not problem and self._is_idle()
-                ):
-                    for probe in (self._probe, *mirrors.values()):
-                        probe.close()
-                    self._has_thread = False
-                    return
-            answered = any(
-                probe.reachability.has_answered_for(0) for probe in (self._probe, *mirrors.values())
+    def _step(self) -> None:
+        phase = self.phase
+        try:
+            self._apply_position()
+            self._probe_and_advance()
+        except DriverError as error:
+            if str(error) != self._problem and not self._stopped_managing:
+                self._problem = str(error)
+                log.error("%s: its error gate: %s", self.disk.path, error)
+        else:
+            self._problem = ""
+        with self._lock:
+            is_done = self._stopped_managing or (
+                self.phase is phase and not self._problem and self._is_idle()
             )
-            is_long = self.phase is GatePhase.OUTAGE and self.phase_age_s >= _TOTAL_OUTAGE_AFTER_S
-            self._in_total_outage = is_long and not answered
-            self._wake.wait(
-                _TOTAL_OUTAGE_PROBE_INTERVAL_S if self._in_total_outage else PROBE_INTERVAL_S
-            )
+        if is_done:
+            WAITING_GATES.note(self._routine, is_waiting=False)
+            self._probe, self._other_probes = self._new_own_probe(), {}
+        else:
+            self._routine.run_in(self._pause_s())
+
+    def _pause_s(self) -> float:
+        own, now_ms = self._probe.reachability, monotonic_ms()
+        others = [probe.reachability for probe in self._other_probes.values()]
+        self._in_total_outage = _probes.is_total_outage(self.state, (own, *others), now_ms)
+        is_probing = self.phase in (GatePhase.OUTAGE, GatePhase.FAILING) and not self._problem
+        is_waiting = is_probing and not own.has_answered_for(0)
+        WAITING_GATES.note(self._routine, is_waiting=is_waiting)
+        if not is_waiting:
+            return PROBE_INTERVAL_S
+        return _probes.pause_ms(self.state, others, len(WAITING_GATES), now_ms) / 1000
+
+    def _new_own_probe(self) -> Probe:
+        retry_ms = self.state.policy.retry_ms
+        return Probe(lambda: is_reachable(self.probed_disk), retry_ms, self._on_probe_done)
+
+    def _poll(self, disk: Disk) -> Reachability:
+        if disk not in self._other_probes:
+            read = partial(is_reachable, disk)
+            self._other_probes[disk] = Probe(read, self.state.policy.retry_ms)
+        return self._other_probes[disk].poll()
 
     def _on_probe_done(self) -> None:
         """Retry I/O at once if the disk answers after a total outage, or if errors now go to md."""
+        if self.state.paused or not self._probe.reachability.has_answered_for(0):
+            return
         errors_pass = monotonic_ms() < self.state.pass_errors_until_ms and self.is_last_copy()
-        if (
-            (errors_pass or self._in_total_outage)
-            and self._probe.reachability.has_answered_for(0)
-            and not self.state.paused
-        ):
-            self._wake.set()
+        if errors_pass or self._in_total_outage:
+            self._routine.run()
+        else:
+            self._routine.run_in(PROBE_INTERVAL_S)
 
     def _is_idle(self) -> bool:
         if self.state.in_outage or self.phase is GatePhase.FAILING:
@@ -449,10 +404,10 @@ class ErrorGate:
         parked = self._parked and not self._park_path_failed
         return self._dm_position is self.state.position and (parked or not closed)
 
-    def _probe_and_advance(self, mirrors: dict[Disk, _Probe]) -> None:
+    def _probe_and_advance(self) -> None:
         if self.phase in (GatePhase.OUTAGE, GatePhase.FAILING):
             needed = own = self._probe.poll()
-            gone, source = self.device.member_is_gone, self._poll_redirect_source(mirrors)
+            gone, source = self.device.member_is_gone, self._poll_redirect_source()
             if source:
                 needed = shared_reachability(own, source)
                 with self._lock:  # A retry that may have failed for the source proves nothing.
@@ -460,7 +415,7 @@ class ErrorGate:
             if not needed.has_answered_for(0):
                 self._read_passes.on_probe_failed()
             if not source or source.has_answered_for(self.state.policy.retry_ms):
-                self._report_failure_if_due(own, mirrors)
+                self._report_failure_if_due(own)
             event = self.state.event_after_probe(
                 monotonic_ms(), needed, is_last=self.is_last_copy(), gone=gone
             )
@@ -479,28 +434,28 @@ class ErrorGate:
         else:
             self.check_paths()  # A path error may have been missed during the dm table swap.
 
-    def _poll_redirect_source(self, probes: dict[Disk, _Probe]) -> Reachability | None:
+    def _poll_redirect_source(self) -> Reachability | None:
         """Probe the other disk that held reads wait for, if any."""
         if not self.device.redirects_reads:
             return None
         found = self.device.redirect_source()
         disk = Disk(*found) if found else _DELETED_DISK
-        if not found and disk not in probes and self.device.redirects_reads:
+        if not found and disk not in self._other_probes and self.device.redirects_reads:
             log.error(
                 "%s: its reads wait for a trusted mirror that this host has lost;"
                 " reboot this host, or fail that mirror",
                 self.disk.path,
             )
-        return probes.setdefault(disk, _Probe(disk, self.state.policy.retry_ms)).poll()
+        return self._poll(disk)
 
-    def _report_failure_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
-        retry_ms = self.state.policy.retry_ms
-        mirrors = [
-            [probes.setdefault(disk, _Probe(disk, retry_ms)).poll() for disk in group]
-            for group in self.list_mirrors()
-        ]
+    def _report_failure_if_due(self, own: Reachability) -> None:
+        mirrors = [[self._poll(disk) for disk in group] for group in self.list_mirrors()]
         with self._lock:
             if not self.state.should_propose_failure(monotonic_ms(), own, mirrors):
+                return
+            # With many gates the last probe may be old, and the disk may have returned since.
+            due_ms = _probes.failure_due_ms(self.state, chain(*mirrors), monotonic_ms())
+            if not self._probe.has_looked_since(min(due_ms, monotonic_ms()) - _FRESH_PROBE_MS):
                 return
             answers = (now_ms := monotonic_ms()) - own.last_probe_ms < SLOW_PROBE_MS
             if answers and self._read_passes.may_help(now_ms) and self.device.holds_reads:
@@ -566,13 +521,18 @@ class ErrorGates:
         poller = select.poll()
         poller.register(control, select.POLLIN)
         poller.register(stop, select.POLLIN)
+        seen: dict[ErrorGate, int | None] = {}
         while stop not in dict(poller.poll(0)):
             dm.arm_poll(control)
+            counts = _dm_events.event_counts(control, ERROR_GATE_PREFIX)
             with self._lock:
-                gates = list(self._gates.values())
-            for gate in gates:
-                with suppress(DriverError):  # The error gate is being removed.
-                    gate.check_paths()
+                before, seen = seen, {x: counts.get(x.device.name) for x in self._gates.values()}
+            for gate, count in seen.items():
+                if count is None or count != before.get(gate):
+                    with suppress(DriverError):  # The error gate is being removed.
+                        gate.check_paths()
+            # One listing then serves all the events that arrive in a burst.
+            time.sleep(len(seen) * _EVENT_PAUSE_PER_GATE_S)
             poller.poll()
         os.close(control)
         os.close(stop)

@@ -53,6 +53,10 @@ class Freezer:
             self.table.retry_while_busy(partial(self.md.dir.write, "sync_max", 0))
         self._frozen = True
 
+    def adopt_frozen(self) -> None:
+        """Take charge of an array that an earlier daemon has left frozen, with `sync_max` at 0."""
+        self._frozen = True
+
     @property
     def md_is_syncing(self) -> bool:
         """Whether md itself runs the sync. The array stays frozen during a user-space copy."""

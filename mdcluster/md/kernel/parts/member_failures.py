@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 
+from mdcluster._scheduler import SCHEDULER, start_at_once
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.driver import DriverError, MemberLostError
@@ -283,13 +284,16 @@ def _releasing_gates_if_stalled(failed: Iterable[AttachedMember]) -> Iterator[No
     ended = threading.Event()
 
     def release() -> None:
-        if not ended.wait(_LOCK_WAIT_S):
-            for gate in gates:
-                with suppress(DriverError):  # The error gate is being removed.
-                    gate.fail_io_for_good()
+        for gate in gates:
+            with suppress(DriverError):  # The error gate is being removed.
+                gate.fail_io_for_good()
+
+    def release_if_stalled() -> None:
+        if not ended.is_set():
+            start_at_once(release)
 
     if gates:
-        threading.Thread(target=release, name="release gates", daemon=True).start()
+        SCHEDULER.call_at(time.monotonic() + _LOCK_WAIT_S, release_if_stalled)
     try:
         yield
     finally:

@@ -71,7 +71,8 @@ class SuspendedRanges:
         while self._may_be_retrying_read() and time.monotonic() < end_s:
             time.sleep(next(delays_s))
         while self.table.has_path_outage and not self.table.pending_failure():
-            time.sleep(next(delays_s))  # Linux 6.1 would await the gate's held I/O under md's lock.
+            # Linux 6.1 would await the gate's held I/O under md's lock.
+            self.md.wait_for_change(next(delays_s))
         problem = "failure pending: not every node has applied it"
         self.md.wait_until(lambda: not self.table.pending_failure(), problem, timeout_s)
 

@@ -93,8 +93,12 @@ class OwnershipGuard:
 
     def _suspend_all(self, effect: effects.SuspendAllWrites) -> None:
         """Suspend or resume the writes of every array, without waiting for the arrays' queues."""
-        self._run.arrays.all_suspended = effect.on
+        records = self._run.arrays
+        was_spared = records.spared
+        records.all_suspended, records.spared = effect.on, set(effect.spared)
         for array in self._driver.arrays():
+            if array in records.spared or (array in was_spared and not effect.on):
+                continue  # Its writes have not stopped, and need not.
             if effect.on or self._header_poller is None:
                 self._queue_suspend_array(array)
             else:
@@ -112,5 +116,5 @@ class OwnershipGuard:
         """Apply the latest `SuspendAllWrites`, also to an array that has started meanwhile."""
         with logging_errors("suspend all writes", array):
             if self._run.is_running(array):
-                on = self._run.arrays.all_suspended or array in self._adopted_elsewhere
+                on = self._run.arrays.must_hold(array) or array in self._adopted_elsewhere
                 await self._driver.hold_all(array, on)

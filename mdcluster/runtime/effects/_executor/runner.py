@@ -4,13 +4,16 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, TypeVar
 
+from mdcluster._scheduler import Urgency, current_priority
 from mdcluster.core import effects, events
 from mdcluster.core._backoff import doubled
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.md._interface import Driver
+from mdcluster.runtime.effects._executor.priorities import Cause, Priorities
 from mdcluster.runtime.effects.array_records import EXPECTED_ERRORS, ArrayRecords, error_text
 from mdcluster.runtime.effects.work_queues import Work, WorkQueues
 from mdcluster.runtime.interfaces import Applier
@@ -21,6 +24,8 @@ log = logging.getLogger("mdcluster.runtime.effects.executor")
 EventCallback = Callable[[events.Event], None]
 EffectT = TypeVar("EffectT")
 Handlers = dict[type[effects.Effect], Callable[[Any], None]]
+
+_cause: ContextVar[Cause] = ContextVar("cause", default=Cause(None, Urgency.START))  # noqa: B039
 
 RETRY_MIN_S = 0.05
 RETRY_MAX_S = 2.0
@@ -36,8 +41,31 @@ class Runner(WorkQueues):
     ) -> None:
         super().__init__(on_fatal_error)
         self.feed = feed
+        self._priorities = Priorities()
         self.arrays = ArrayRecords(driver, applier, self.put)
         self.is_running = self.arrays.is_running
+
+    def start(self, starter: Callable[[Any], None], effect: effects.Effect) -> None:
+        """Call `starter`, so that the work which it queues has the urgency of `effect`."""
+        token = _cause.set(self._priorities.cause_of(effect))
+        try:
+            starter(effect)
+        finally:
+            _cause.reset(token)
+
+    def put(self, key: Hashable, work: Work) -> None:
+        cause = _cause.get()
+        priority, note_end = self._priorities.begin(cause)
+
+        async def prioritized() -> None:
+            _cause.set(cause)  # Work that this work queues is for the same effect.
+            current_priority.set(priority)
+            try:
+                await work()
+            finally:
+                note_end()
+
+        super().put(key, prioritized)
 
     def in_array_queue(self, work: Callable[[EffectT], Awaitable[None]]) -> Callable[[Any], None]:
         def put(effect: Any) -> None:

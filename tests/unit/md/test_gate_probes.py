@@ -1,0 +1,72 @@
+"""The pace of the probes of many waiting error gates, and the listing of their events."""
+
+import struct
+from unittest.mock import Mock
+
+import pytest
+
+from mdcluster.md.kernel.error_gates import _probes
+from mdcluster.md.kernel.error_gates.state import GateEvent, GatePolicy, GateState, Reachability
+from mdcluster.md.kernel.linux import _dm_events
+
+RETRY_MS = 5000
+
+
+def looks_ms(gates, mirror, until_ms, *, reported=False):
+    """Return when a gate looks at its dead disk, if `gates` gates are waiting."""
+    state, times = GateState(GatePolicy(RETRY_MS), failure_reported=reported), [0]
+    state.apply(GateEvent.PATH_ERROR, 0)
+    while times[-1] < until_ms:
+        times.append(times[-1] + _probes.pause_ms(state, [mirror], gates, times[-1]))
+    return times
+
+
+@pytest.mark.parametrize("gates", [1, 5, 16, 512])
+@pytest.mark.parametrize("mirror_since_ms", [0, 3000])
+def test_a_failure_is_reported_as_early_with_many_gates_as_with_one(gates, mirror_since_ms):
+    due_ms = mirror_since_ms + RETRY_MS
+    times = looks_ms(gates, Reachability(mirror_since_ms, mirror_since_ms), due_ms + 250)
+    assert times[-2:] == [due_ms, due_ms + 250]
+
+
+@pytest.mark.parametrize(
+    ("mirror", "reported"), [(Reachability(), False), (Reachability(0, 0), True)]
+)
+def test_waiting_gates_share_their_probes(mirror, reported):
+    few, many = (
+        gates * len(looks_ms(gates, mirror, 600_000, reported=reported)) for gates in (4, 16)
+    )
+    assert many < 1.5 * few
+
+
+def test_a_disk_that_returns_wakes_all_waiting_gates(monkeypatch):
+    monkeypatch.setattr(_probes, "WAITING_GATES", waiting := _probes.WaitingGates())
+    routines = [Mock() for _ in range(20)]
+    for routine in routines:
+        waiting.note(routine, is_waiting=True)
+    probe = _probes.Probe(Mock(side_effect=[True, False, False, True, False, True]), RETRY_MS)
+    woken = []
+    for _ in range(6):
+        probe._read()
+        woken.append({routine.run.call_count for routine in routines})
+    assert woken == [{0}, {0}, {0}, {1}, {1}, {1}]
+
+
+def test_a_probe_that_is_only_queued_proves_nothing(monkeypatch):
+    monkeypatch.setattr(_probes, "Routine", Mock())
+    probe = _probes.Probe(lambda: False, RETRY_MS)
+    probe.poll()
+    assert not probe.has_looked_since(1)
+    probe._read()
+    assert probe.has_looked_since(1)
+
+
+def test_the_event_counters_follow_names_of_any_length():
+    counts = {"m" * length: 1000 + length for length in range(1, 18)}
+    reply = _dm_events._HEADER.pack(4, 0, 0, 0, _dm_events._HEADER.size, *[0] * 6, b"", b"")
+    assert _dm_events.parse(reply + bytes(16)) == {}
+    for name, count in counts.items():
+        padded = (name.encode() + b"\0").ljust(-(-(13 + len(name)) // 8) * 8 - 12, b"\0")
+        next_bytes = 0 if name == max(counts) else 12 + len(padded) + 8
+        reply += struct.pack("=QI", 0xFD00, next_bytes) + padded + struct.pack("=II", count, 0)
+    assert _dm_events.parse(reply) == counts
