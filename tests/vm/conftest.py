@@ -78,7 +78,8 @@ def pytest_collection_modifyitems(
         item.add_marker(pytest.mark.proof)
     for item in smoke.sample_tests([item for item in items if HERE in item.path.parents], SEED):
         item.add_marker(pytest.mark.smoke)
-    missing = not uses_uml() and shutil.which(PROGRAM, path=TOOLS_PATH) is None
+    needs_qemu = not uses_uml() and "LAB_GUEST" not in os.environ
+    missing = needs_qemu and shutil.which(PROGRAM, path=TOOLS_PATH) is None
     for item in items:
         if HERE in item.path.parents:
             item.add_marker(pytest.mark.vm)
