@@ -1,4 +1,4 @@
-"""The parts of the forecast that no simulated loss checks: old facts, moves and promises."""
+"""The parts of the forecast that no simulated loss checks: old facts, moves, promises, counts."""
 
 from dataclasses import replace
 
@@ -21,6 +21,11 @@ from mdcluster.core.rules._forecast.facts import (
 from mdcluster.core.rules._forecast.forecast import forecast, planned_move
 from mdcluster.core.rules._forecast.outcomes import Cause, Loss, LossKind, Obstacle, Verdict
 from mdcluster.core.rules._forecast.promise import shortfalls
+from mdcluster.core.rules._forecast.queues import (
+    FAILURE_PER_ARRAY_MS,
+    NOTICEABLE_PAUSE_MS,
+    TAKEOVER_PER_ARRAY_MS,
+)
 from mdcluster.core.timing import Timing
 from tests.unit.core.samples import ARRAY, N1, N2, N3, A, B, running_array
 
@@ -177,3 +182,87 @@ def test_maintenance_is_told_from_a_defect():
     assert broken_promises(situation(drained=("b",), b=lacking(A, B))) == {
         (Obstacle.DRAINED, False)
     }
+
+
+BOX_LOST = Loss(LossKind.SITE_DISKS, "east")
+
+
+def mirror(name, sites=("east", "west"), owner=N1):
+    state = running_array(owner)
+    members = tuple(
+        replace(member, device=f"{name}-{at}", site=site)
+        for at, (member, site) in enumerate(zip(state.members, sites, strict=True))
+    )
+    return replace(state, uuid=name, name=name, members=members, exclusive=True)
+
+
+def mirrors(count):
+    return [mirror(f"r{number}") for number in range(count)]
+
+
+def failover(*states, successor="b"):
+    services = model.Services(tuple(model.Volume(state.uuid) for state in states))
+    ownership = model.Ownership(states[0].running[0], (1,) * len(states), model.Stage.RUNNING)
+    owner = next(name for name, one in NODES.items() if one == ownership.owner)
+    config = model.FailoverConfig(services, tuple(dict.fromkeys((owner, successor))))
+    return model.Group(config, model.Mode.AUTOMATIC, ownership)
+
+
+def outcomes_of(loss, states, *groups, **changes):
+    given = situation()
+    cluster = replace(given.cluster, failovers=groups)
+    given = replace(given, cluster=cluster, arrays={x.uuid: x for x in states}, **changes)
+    return forecast(given, [loss])[loss]
+
+
+@pytest.mark.parametrize("count", [1, 2, 128])
+def test_each_further_array_that_loses_a_member_lengthens_the_pause_of_all(count):
+    times = {one.time_ms for one in outcomes_of(BOX_LOST, mirrors(count)).values()}
+    assert times == {5000 + (count - 1) * FAILURE_PER_ARRAY_MS}
+
+
+def test_arrays_without_a_failure_to_commit_lengthen_no_pause():
+    elsewhere, stranded = mirror("elsewhere", ("west", "west")), mirror("gone", ("east", "east"))
+    stopped = replace(mirror("stopped"), running=())
+    row = outcomes_of(BOX_LOST, [mirror("hit"), elsewhere, stranded, stopped])
+    assert (row["hit"].time_ms, row["elsewhere"].verdict) == (5000, Verdict.CONTINUES)
+
+
+def test_the_loss_of_one_disk_takes_no_longer_among_many_arrays():
+    assert outcomes_of(Loss(LossKind.DISK, "r0-0"), mirrors(32))["r0"].time_ms == 5000
+
+
+def test_without_a_retry_time_only_many_failures_make_a_pause():
+    few, many = (outcomes_of(BOX_LOST, mirrors(n), path_retry_ms=None)["r0"] for n in (2, 128))
+    assert (few.verdict, few.time_ms) == (Verdict.CONTINUES, 0)
+    assert many.verdict is Verdict.PAUSES
+    assert many.time_ms == 127 * FAILURE_PER_ARRAY_MS >= NOTICEABLE_PAUSE_MS
+
+
+def takeover_delays(states, *groups):
+    """Return how much later than a lone array each array moves after the loss of a."""
+    lone_ms = after_owners_loss(situation()).time_ms
+    row = outcomes_of(OWNER_LOST, states, *groups)
+    return {x: one.time_ms - lone_ms for x, one in row.items() if one.verdict is Verdict.MOVES}
+
+
+@pytest.mark.parametrize("count", [1, 2, 32])
+def test_a_successor_starts_its_failovers_in_turn(count):
+    states = mirrors(count)
+    delays = takeover_delays(states, *map(failover, states))
+    assert [*delays.values()] == [(count - 1) * TAKEOVER_PER_ARRAY_MS] * count
+
+
+def test_each_successor_waits_only_for_its_own_arrays():
+    states = first, second, third, other = mirrors(4)
+    groups = failover(first, second), failover(third), failover(other, successor="c")
+    expected = dict.fromkeys(["r0", "r1", "r2"], 2 * TAKEOVER_PER_ARRAY_MS) | {"r3": 0}
+    assert takeover_delays(states, *groups) == expected
+
+
+def test_arrays_that_do_not_move_delay_no_takeover():
+    moving, without_candidate, without_failover = mirrors(3)
+    staying = mirror("staying", owner=N2)
+    groups = failover(moving), failover(without_candidate, successor="a"), failover(staying)
+    states = [moving, without_candidate, without_failover, staying]
+    assert takeover_delays(states, *groups) == {"r0": 0}

@@ -8,17 +8,20 @@ only with a quorum (`quorum.py`), every fence that its writes wait for (`fences.
 * A survivor without fresh facts is taken to be flawless. A stop then remains a stop, and any other
   outcome becomes `UNKNOWN`.
 
-The times leave out the start of the services, and the time in which a transport reports an error.
+The times grow with the number of arrays that a loss hits (`queues.py`). They leave out the start of
+the services, and the time in which a transport reports an error.
 """
 
+from collections import Counter
 from collections.abc import Hashable, Iterable
 from dataclasses import replace
+from functools import cached_property
 
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules._failover import is_candidate
-from mdcluster.core.rules._forecast import copies, quorum
+from mdcluster.core.rules._forecast import copies, queues, quorum
 from mdcluster.core.rules._forecast.facts import Situation
 from mdcluster.core.rules._forecast.fences import Fences, released_ms
 from mdcluster.core.rules._forecast.index import Index
@@ -159,6 +162,26 @@ class _Future:
         self._loses_quorum = not quorum.outlasts(index, loss, term.side, self._stranded.keys())
 
     def outcomes(self, states: list[ArrayState]) -> list[Outcome] | Cause:
+        outcomes = self._before_other_takeovers(states)
+        if isinstance(outcomes, Cause) or outcomes[0].verdict is not Verdict.MOVES:
+            return outcomes
+        queue_ms = queues.takeovers_ms(self._arrays_by_successor[outcomes[0].nodes[0]])
+        return [replace(one, time_ms=one.time_ms + queue_ms) for one in outcomes]
+
+    @cached_property
+    def _arrays_by_successor(self) -> Counter[str]:
+        index, counts = self._index, Counter[str]()
+        for arrays in {group.arrays for group in index.groups.values()}:
+            outcomes = self._before_other_takeovers([index.in_use[array] for array in arrays])
+            if not isinstance(outcomes, Cause):
+                counts.update(one.nodes[0] for one in outcomes if one.verdict is Verdict.MOVES)
+        return counts
+
+    @cached_property
+    def _other_failures_ms(self) -> int:
+        return queues.failures_ms(self._index, self._term.side.nodes, self._term.side.lost)
+
+    def _before_other_takeovers(self, states: list[ArrayState]) -> list[Outcome] | Cause:
         index, side = self._index, self._term.side
         devices = {member.device for state in states for member in state.writable}
         lost = devices & side.lost
@@ -210,6 +233,8 @@ class _Future:
         since_ms = elected_ms if gone and gone <= self._term.side.given_up else 0
         if fails and not since_ms:
             pause_ms = max(pause_ms, elected_ms, situation.path_retry_ms or 0)
+            if pause_ms or self._other_failures_ms >= queues.NOTICEABLE_PAUSE_MS:
+                pause_ms += self._other_failures_ms
         for node in silent if fails or state.sync else ():
             # The range that a sync has suspended waits for the full fence.
             fence = self._fences.of(node)

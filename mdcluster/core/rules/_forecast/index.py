@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from functools import cached_property
 
-from mdcluster.core.model.ids import DeviceId, Incarnation
+from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.rules._forecast.facts import (
     FACTS_EXPIRE_MS,
     Flaw,
@@ -48,6 +48,12 @@ class Index:
         if not (known := self._defects[node]):
             return []
         return [one for device in devices for one in known.get(device, ()) if one.flaw in flaws]
+
+    @cached_property
+    def array_of_active(self) -> dict[DeviceId, ArrayId]:
+        """The array of each member that has a role, among the arrays in use."""
+        states = self.in_use.values()
+        return {m.device: state.uuid for state in states for m in state.writable if m.role >= 0}
 
     @cached_property
     def disks_by_site(self) -> dict[str, set[DeviceId]]:

@@ -1,0 +1,35 @@
+"""The time that a loss costs because it hits many arrays at once.
+
+The daemons work through the arrays in an order that cannot be foreseen, so each array is given the
+time of the last one. The figures are for slow hosts with one CPU.
+"""
+
+from collections.abc import Set
+from typing import Final
+
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.rules._forecast import copies
+from mdcluster.core.rules._forecast.index import Index
+
+FAILURE_PER_ARRAY_MS: Final = 75
+"""Writes wait this much longer for each further array that loses a member at the same time."""
+TAKEOVER_PER_ARRAY_MS: Final = 250
+"""A takeover ends this much later for each further array that the same successor must start."""
+NOTICEABLE_PAUSE_MS: Final = 1000
+"""An array that waits only for the failures of other arrays continues, if that wait is shorter."""
+
+
+def failures_ms(index: Index, nodes: Set[str], lost: Set[DeviceId]) -> int:
+    """Return the time for the further arrays that go on, on `nodes`, without an active member."""
+    hit = {index.array_of_active[device] for device in lost if device in index.array_of_active}
+    if len(hit) <= 1:
+        return 0
+    count = sum(
+        any(index.name_of(one) in nodes for one in state.running) and copies.has_copy(state, lost)
+        for state in (index.in_use[array] for array in hit)
+    )
+    return max(count - 1, 0) * FAILURE_PER_ARRAY_MS
+
+
+def takeovers_ms(arrays: int) -> int:
+    return max(arrays - 1, 0) * TAKEOVER_PER_ARRAY_MS
