@@ -6,6 +6,7 @@ EVENT_MINIMUMS = {
     "deaths": 0.5,
     "daemons died": 0.3,
     "inherited": 0.3,
+    "inherited steady": 0.1,
     "fault_freeze": 0.1,
     "fault_partition": 0.1,
     "messages lost": 5.0,

@@ -553,7 +553,7 @@ class ArrayShell(SyncSteps):
         array = self.md(effect.array)
         if array is not None and not effect.force:
             busy = array.in_flight or array.blocked_writes or array.waiting
-            if busy or self.world.rng.random() < 0.5:
+            if busy or array.mounted or self.world.rng.random() < 0.5:
                 self.done(effect, ArrayInUse(effect.array, "it is in use"))
                 return
         stopped = self.stopped.get(effect.array, StoppedArray())
