@@ -229,6 +229,15 @@ class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands, WitnessComm
             verb = verb[end + 1 :]
         self._live(name).event(DryRunRequested(proposal, tuple(changes), "force" in what))
 
+    def do_keep_committing(self, name: str, array: str, ms: str) -> None:
+        """`keep-committing a r0 500` advances time, and silently commits to r0 every 50 ms."""
+        before = len(self.out)
+        for _ in range(int(ms) // 50):
+            change = m.BumpEventCount(ArrayId(array))
+            self._live(name).event(ChangeRequested(f"bump-{self.world.now_ms}", change))
+            self.do_advance("50")
+        self.out[before:] = [x for x in self.out[before:] if "ClientReply bump-" not in x]
+
     def do_retry(self, name: str, proposal: str) -> None:
         """`retry c p1` requests change p1 again on node c, with the same proposal ID."""
         self._live(name).event(ChangeRequested(proposal, self.proposals[proposal]))
