@@ -125,7 +125,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     entries = [record.entry for record in store.contents.entries.values()]
     _refuse_cloned_state(live.config, me.node, entries)
     known = [e.state for e in entries if isinstance(e.state, ArrayState)]
-    driver.spare_steady_arrays()
+    driver.spare_steady_arrays(me)
     inherited = await inherit_arrays(driver, known)
     _refuse_unknown_arrays(settings, driver)
     config = _node_config(live, me, store, opened_driver, inherited, lambda: disks.is_writing())  # noqa: PLW0108

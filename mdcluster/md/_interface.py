@@ -27,7 +27,7 @@ from typing import Protocol
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member, SyncKind
 from mdcluster.core.model.changes import FailureKind
-from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules._copies.reads import Demotions
 from mdcluster.md.activity import ActivitySample
@@ -90,9 +90,10 @@ class Driver(Protocol):
     def member_on(self, disk: DiskIdentity) -> DeviceId | None:
         """Return the member, even a faulty one, as which md has this disk attached on this host."""
 
-    def spare_steady_arrays(self) -> None:
+    def spare_steady_arrays(self, me: Incarnation) -> None:
         """Let `inherit` leave the writes of steady arrays alone (`_write_grace.py`). Such an array
-        also counts as activated, and its reads are pinned only if its copies may differ."""
+        also counts as activated, and its reads are pinned only if its copies may differ. An array
+        whose state does not list the incarnation `me` is never steady."""
 
     def was_inherited_steady(self, array: ArrayId) -> bool: ...
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection, Iterable
 
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.md._interface import Driver
 from mdcluster.md.driver import SyncStep
 
@@ -11,7 +11,7 @@ from mdcluster.md.driver import SyncStep
 class WithoutKernel:
     def postpone_gates(self, until: Callable[[], bool]) -> None: ...
 
-    def spare_steady_arrays(self) -> None: ...
+    def spare_steady_arrays(self, me: Incarnation) -> None: ...
 
     def was_inherited_steady(self, array: ArrayId) -> bool:
         return False

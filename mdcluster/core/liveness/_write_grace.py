@@ -16,7 +16,8 @@ therefore allows only writes that the protocol has to expect anyway:
 An array is steady if md was taking its writes, had nothing suspended and no failure pending, and
 `is_steady` holds. md keeps a suspended range without a daemon. So if the range is empty, the
 earlier daemon has left no promise to a sync, and the new daemon need not suspend everything to keep
-one. Any other inherited array stays suspended until the writer has dealt with it.
+one. The stored state must also list this incarnation, since another host may otherwise own the
+array by now. Any other inherited array stays suspended until the writer has dealt with it.
 
 The grace only postpones the suspension of all writes. A sync's range and a member failure block
 writes as usual. It ends early if this node learns that it is locked out of a disk.

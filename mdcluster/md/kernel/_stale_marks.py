@@ -99,9 +99,12 @@ class StaleMarks:
                 self._shape.takeover.save_without_marks()
 
     def take_over(self, *, has_no_marks: bool) -> None:
+        """Use the earlier daemon's word once, as this one may make marks and then be killed.
+        A full /run must not keep the daemon from starting, and stale marks only cost time."""
         if has_no_marks and (slot := self._shape.bitmap.slot):
-            slot.may_have_marks = bool(self._shape.table.vacant_roles)
-            self._shape.takeover.save()  # This daemon may be killed after it has made marks.
+            with suppress(DriverError):
+                self._shape.takeover.save()
+                slot.may_have_marks = bool(self._shape.table.vacant_roles)
 
     def note_missing_bitmap(self) -> None:
         """Keep all writes suspended if md lacks its bitmap. `bitmap/location` cannot tell, as it

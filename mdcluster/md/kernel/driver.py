@@ -10,7 +10,7 @@ from pathlib import Path
 
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, Member, SyncKind
-from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules._copies.reads import Demotions
 from mdcluster.md import driver as md
@@ -84,8 +84,8 @@ class KernelDriver:
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
         return await self._arrays.inherit(states)
 
-    def spare_steady_arrays(self) -> None:
-        self._arrays.spares_steady = True
+    def spare_steady_arrays(self, me: Incarnation) -> None:
+        self._arrays.spares_steady_of = me
 
     def was_inherited_steady(self, array: ArrayId) -> bool:
         return self._arrays[array].array.was_inherited_steady

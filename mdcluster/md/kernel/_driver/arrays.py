@@ -11,7 +11,7 @@ from typing import Final
 from mdcluster.blockdev import read_attribute
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
-from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.md import driver as md
 from mdcluster.md._interface import Listener
 from mdcluster.md.kernel._deletion import restore_parameter
@@ -38,7 +38,7 @@ class Arrays:
         self._threads, self._gates = threads, gates
         self._takeover_dir, self._sysfs_root = takeover_dir, sysfs_root
         self.running: dict[ArrayId, RunningArray] = {}
-        self.spares_steady = False
+        self.spares_steady_of: Incarnation | None = None
         self._discarding: set[ArrayId] = set()  # arrays whose assembly has timed out
         self._commits_before_start: dict[ArrayId, ArrayState] = {}
         self._unknown_arrays: tuple[ArrayDir, ...] = ()
@@ -107,7 +107,7 @@ class Arrays:
 
     def _inherit(self, array: KernelArray, notes: TakeoverFile, stored: ArrayState) -> None:
         array.inherit(notes)
-        if self.spares_steady:
+        if self.spares_steady_of in stored.running:
             array.keep_writing_if_steady(stored)
 
     async def assemble(
