@@ -61,6 +61,7 @@ class _ArrayRecord:
     avoid_reads_from: tuple[DeviceId, ...] = ()
     passed_over: Demotions | None = None  # None until the driver has been told
     writes_unblocked: bool = False
+    inherited_devices: frozenset[DeviceId] = frozenset()  # md's members before the first `state`
     takeover_done: bool = True  # False until any sync left by an earlier daemon has been stopped
     clean: bool = True  # False once a stop has left a write unfinished
     stop_rounds: set[int] = field(default_factory=set)  # rounds that keep the array stopped
@@ -70,7 +71,8 @@ class _ArrayRecord:
 
     def set_state(self, state: ArrayState) -> None:
         """Store the next state. If a member has failed in it, a restart leaves writes blocked."""
-        if self.state is not None and _writable_devices(self.state) - _writable_devices(state):
+        before = self.inherited_devices if self.state is None else _writable_devices(self.state)
+        if before - _writable_devices(state):
             self.writes_unblocked = False
         self.state = state
 
@@ -98,9 +100,11 @@ class ArrayRecords:
 
     def inherit(self, array: ArrayId) -> None:
         is_steady = self._driver.was_inherited_steady(array)
+        members = self._driver.status(array).members if is_steady else ()
         self._records[array] = _ArrayRecord(
             suspended_sectors=(0, 0) if is_steady else None,
             writes_unblocked=is_steady,
+            inherited_devices=frozenset(m.device for m in members if not m.faulty),
             takeover_done=False,
         )
 
