@@ -34,12 +34,16 @@ class ForkMonitor:
 
     async def run(self) -> None:
         """Scan for diverged members at start-up, then with backoff while a member is absent."""
-        before, pause_s, left_s = None, TICK_S, 0
+        before: set[object] | None = None
+        pause_s, left_s = TICK_S, 0
         async for _ in every(TICK_S):
             watched, left_s = self._members_to_check(), left_s - TICK_S
-            if watched != before or (left_s <= 0 and (watched or self._forked_members)):
-                pause_s = TICK_S if watched != before else doubled(pause_s, RESCAN_MAX_S)
-                before, left_s = watched, pause_s
+            # A return needs no scan. After a storage box's outage, there is one for every array.
+            is_new = before is None or bool(watched - before)
+            is_due = left_s <= 0 and bool(watched or self._forked_members)
+            has_changed, before = watched != before, watched
+            if is_new or is_due or (has_changed and self._forked_members):
+                left_s = pause_s = TICK_S if is_new else doubled(pause_s, RESCAN_MAX_S)
                 await self.refresh()
 
     def _array_states(self) -> list[ArrayState]:
@@ -49,12 +53,13 @@ class ForkMonitor:
     def _members_to_check(self) -> set[object]:
         """Return the members of every array that is incomplete or fails to start."""
         return {
-            (member.device, member.state)
+            (member.device, is_out)
             for state in self._array_states()
             if state.degraded
             or state.writable != state.members
             or state.active > bool(state.running)
             for member in state.members
+            for is_out in (False, member not in state.writable)
         }
 
     async def refresh(self) -> None:
