@@ -40,7 +40,7 @@ IDLE_S: Final = 3.0
 class Urgency(IntEnum):
     """The values are the seconds for which more urgent work may overtake."""
 
-    LEASE = -1  # Leases and fencing need no turn.
+    LEASE = -1  # Work that a lease depends on needs no turn.
     WRITES = 0  # An application's writes wait for this.
     FLUSH = 1  # The periodic flushes of the members.
     START = 2  # An array starts, or a command waits.

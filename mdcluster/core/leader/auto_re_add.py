@@ -13,7 +13,7 @@ a new writer starts with the shortest delay.
 
 Members that fail together are tried together, so that one scan of the disks serves them all. The
 first attempt waits until no further member has failed for a while, and so does not compete with the
-commits of those failures. Once one member has returned, the others are tried at once.
+commits of those failures. Once one member has returned, the others stop backing off.
 """
 
 from collections.abc import Callable, Container
@@ -150,9 +150,11 @@ class ReAdder:
                 if other.is_tried and not other.is_back and other.due_ms is not None:
                     other.due_ms = min(other.due_ms, now_ms + other.delay_ms)
 
-    def _postpone_first_attempts(self, due_ms: int) -> None:
+    def _postpone_first_attempts(self, delay_ms: int) -> None:
+        """A member with a shorter delay, which has a bad sector, does not wait for others."""
+        due_ms = self._env.now_ms + delay_ms
         for one in self._backoffs.values():
-            if not one.is_tried and one.due_ms is not None:
+            if not one.is_tried and one.due_ms is not None and one.delay_ms >= delay_ms:
                 latest_ms = one.began_ms + one.delay_ms + _BURST_MAX_MS
                 one.due_ms = max(one.due_ms, min(due_ms, latest_ms))
 
@@ -167,7 +169,7 @@ class ReAdder:
         delay_ms = first_ms if before is None else doubled(before.delay_ms, RE_ADD_DELAY_MAX_MS)
         backoff = _Backoff(member.version_at_failure, delay_ms, first_ms, now_ms + delay_ms, now_ms)
         backoff.began_ms = now_ms
-        self._postpone_first_attempts(now_ms + first_ms)
+        self._postpone_first_attempts(first_ms)
         self._backoffs[member.device] = backoff
         if member.bitmap_covered or returns.is_failed_spare(member):
             self._env.notify(

@@ -294,8 +294,10 @@ class Reconciler:
         if target is None or (self._failovers and self._failovers.is_placing):
             self._transfer_due_ms = None
             return
-        self._transfer_due_ms = now_ms if self._transfer_due_ms is None else self._transfer_due_ms
-        if now_ms - self._transfer_due_ms < WRITER_TRANSFER_WAIT_MS and self._has_work_to_finish():
+        due_ms = self._transfer_due_ms
+        if due_ms is None or now_ms - due_ms >= 2 * WRITER_TRANSFER_WAIT_MS:
+            due_ms = self._transfer_due_ms = now_ms  # An older time belongs to a need that passed.
+        if now_ms - due_ms < WRITER_TRANSFER_WAIT_MS and self._has_work_to_finish():
             return
         if marks := [mark for s in states if s.uuid in stuck and (mark := self._stuck_mark(s))]:
             self._next_writer_search_ms = now_ms + self._env.timing.heartbeat_ms
