@@ -15,7 +15,8 @@ import itertools
 import os
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -58,6 +59,15 @@ class Priority:
 PRIORITIES: Final = {urgency: Priority(urgency) for urgency in Urgency}
 current_priority: ContextVar[Priority] = ContextVar("priority", default=PRIORITIES[Urgency.START])
 """The priority of the jobs that the current task submits."""
+
+
+@contextmanager
+def with_urgency(urgency: Urgency) -> Iterator[None]:
+    token = current_priority.set(PRIORITIES[urgency])
+    try:
+        yield
+    finally:
+        current_priority.reset(token)
 
 
 @dataclass(slots=True, eq=False)
@@ -119,24 +129,27 @@ class Scheduler:
         """Call `call` at this time of `time.monotonic`. It must not block."""
         with self._lock:
             heapq.heappush(self._timers, (at_s, next(self._timer_numbers), call))
-            if self._timers[0][2] is call:
+            if self._timers[0][2] is call or not self._has_timer_thread:
                 self._wake_timer_thread()
 
     # --- with the lock held ------------------------------------------------------------------
 
     def _dispatch(self) -> None:
-        while job := self._start_next():
-            if self._idle:
-                self._idle.pop().put(job)
-            else:
-                first: SimpleQueue[Job] = SimpleQueue()
-                first.put(job)
-                threading.Thread(target=self._work, args=(first,), name="job", daemon=True).start()
+        while job := self._next_job():
+            # The job stays queued if the host refuses another thread.
+            inbox = self._idle.pop() if self._idle else self._start_thread()
+            self._note_start(job)
+            inbox.put(job)
         if self._ready and len(self._turns) >= TURNS_MAX and not self._is_ticking:
-            self._is_ticking = True
             self._wake_timer_thread()
+            self._is_ticking = True
 
-    def _start_next(self) -> Job | None:
+    def _start_thread(self) -> "SimpleQueue[Job]":
+        inbox: SimpleQueue[Job] = SimpleQueue()
+        threading.Thread(target=self._work, args=(inbox,), name="job", daemon=True).start()
+        return inbox
+
+    def _next_job(self) -> Job | None:
         has_turn = len(self._turns) < TURNS_MAX
         able = (
             job
@@ -144,9 +157,9 @@ class Scheduler:
             if (has_turn or job.priority.urgency is Urgency.LEASE)
             and (job.quota is None or job.quota.threads < job.quota.threads_max)
         )
-        job = min(able, key=_due_s, default=None)
-        if job is None:
-            return None
+        return min(able, key=_due_s, default=None)
+
+    def _note_start(self, job: Job) -> None:
         self._ready.remove(job)
         job.started_s = now_s = time.monotonic()
         if job.priority.urgency is not Urgency.LEASE:
@@ -157,14 +170,13 @@ class Scheduler:
         if job.quota:
             job.quota.threads += 1
             job.quota.last_start_s = now_s
-        return job
 
     def _wake_timer_thread(self) -> None:
         if self._has_timer_thread:
             self._timer_wakeup.notify()
         else:
-            self._has_timer_thread = True
             threading.Thread(target=self._keep_time, name="scheduler", daemon=True).start()
+            self._has_timer_thread = True
 
     def _end_turns_of_blocked_jobs(self, now_s: float, *, is_busy: bool) -> None:
         for job, turn in list(self._turns.items()):
@@ -265,28 +277,32 @@ class Routine:
         self._work, self._priority = work, PRIORITIES[urgency]
         self._lock = threading.Lock()
         self._is_submitted = self._is_requested = False
-        self._timer: object = None
+        self._due_s: float | None = None
 
     def run(self) -> None:
         with self._lock:
-            self._is_requested, self._timer = True, None
+            self._is_requested = True
             if self._is_submitted:
                 return
             self._is_submitted = True
         SCHEDULER.submit(Job(self._run_once, self._priority))
 
     def run_in(self, delay_s: float) -> None:
-        """Run after the delay, unless `run` or this method is called again before then."""
-        self._timer = timer = object()
-        SCHEDULER.call_at(time.monotonic() + delay_s, lambda: self._on_timer(timer))
+        """Run after the delay, unless another run begins before then."""
+        at_s = time.monotonic() + delay_s
+        with self._lock:
+            if self._due_s is not None and self._due_s <= at_s:
+                return
+            self._due_s = at_s
+        SCHEDULER.call_at(at_s, lambda: self._on_timer(at_s))
 
-    def _on_timer(self, timer: object) -> None:
-        if self._timer is timer:
+    def _on_timer(self, at_s: float) -> None:
+        if self._due_s == at_s:
             self.run()
 
     def _run_once(self) -> None:
         with self._lock:
-            self._is_requested = False
+            self._is_requested, self._due_s = False, None
         self._work()
         with self._lock:
             self._is_submitted = is_due_again = self._is_requested

@@ -100,8 +100,8 @@ class Workers:
         own = _Call(call, self._priority or _scheduler.current_priority.get(), result)
         deadline_s = left_s = deadline_ms / 1000
         end_s = queue.busy_s() + deadline_s
-        self._enqueue(key, queue, own)
         try:
+            self._enqueue(key, queue, own)
             while not (await asyncio.wait({result}, timeout=left_s))[0]:
                 self._raise_if_all_threads_hang(key, queue, deadline_s)
                 if queue.busy_s() >= end_s:

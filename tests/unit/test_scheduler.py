@@ -3,6 +3,7 @@
 import threading
 import time
 from queue import SimpleQueue
+from unittest.mock import Mock
 
 import pytest
 
@@ -103,12 +104,27 @@ def test_requests_during_a_run_cause_one_more_run(one_turn):
     assert take(runs, 1) == ["last"]
 
 
-def test_a_later_request_replaces_a_routine_s_timer(one_turn):
+@pytest.mark.parametrize("delays_s", [(10 * LIMIT_S, 0), (0.05, 10 * LIMIT_S)])
+def test_a_routine_runs_at_the_earliest_time_that_was_asked_for(one_turn, delays_s):
     runs = SimpleQueue()
     routine = Routine(lambda: runs.put("run"))
-    routine.run_in(10 * LIMIT_S)
-    routine.run_in(0)
-    assert take(runs, 1) == ["run"]
+    for _ in range(2):
+        for delay_s in delays_s:
+            routine.run_in(delay_s)
+        assert take(runs, 1) == ["run"]
+
+
+def test_no_job_or_timer_is_lost_when_the_host_refuses_a_thread(one_turn, monkeypatch):
+    ran = SimpleQueue()
+    with monkeypatch.context() as patches:
+        patches.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError))
+        with pytest.raises(RuntimeError):
+            one_turn.submit(Job(lambda: ran.put(1), PRIORITIES[Urgency.WRITES]))
+        with pytest.raises(RuntimeError):
+            one_turn.call_at(0, lambda: ran.put(2))
+    one_turn.submit(Job(lambda: ran.put(3), PRIORITIES[Urgency.WRITES]))
+    one_turn.call_at(1, lambda: ran.put(4))
+    assert sorted(take(ran, 4)) == [1, 2, 3, 4]
 
 
 def test_only_the_work_of_an_event_makes_a_rush(one_turn):

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from unittest.mock import Mock
 
 import pytest
 
@@ -135,3 +136,13 @@ async def test_an_urgent_call_speeds_up_the_one_before_it_on_its_device(one_turn
     go.set()
     await asyncio.gather(busy, *calls)
     assert ran[0] == order[0]
+
+
+async def test_a_call_that_got_no_thread_never_runs_and_frees_its_device(one_turn, monkeypatch):
+    workers, ran = Workers(), []
+    with monkeypatch.context() as patches:
+        patches.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError))
+        with pytest.raises(RuntimeError):
+            await workers.run("a", LIMIT_MS, lambda: ran.append(1))
+    await workers.run("a", LIMIT_MS, lambda: ran.append(2))
+    assert ran == [2]
