@@ -229,7 +229,8 @@ class ArrayWatcher:
             why, kind = self._why_failed(member)
             report = (member, kind, count)
             if not why:
-                self._reported_failures.pop(member.device, None)
+                if self._reported_failures.pop(member.device, None) and member.gate_holds_io:
+                    self.wake()  # The polls had ended, and a transition may hide a new failure.
             elif self._reported_failures.get(member.device) != report:
                 self._reported_failures[member.device] = report
                 # Behind an error gate, only a bad sector can make md fail a member by itself.

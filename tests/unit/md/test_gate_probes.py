@@ -1,12 +1,23 @@
 """The pace of the probes of many waiting error gates, and the listing of their events."""
 
+import os
 import struct
 from unittest.mock import Mock
 
 import pytest
 
+from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.error_gates import _probes
-from mdcluster.md.kernel.error_gates.state import GateEvent, GatePolicy, GateState, Reachability
+from mdcluster.md.kernel.error_gates import gates as gates_module
+from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGate, ErrorGates
+from mdcluster.md.kernel.error_gates.state import (
+    GateEvent,
+    GatePhase,
+    GatePolicy,
+    GatePosition,
+    GateState,
+    Reachability,
+)
 from mdcluster.md.kernel.linux import _dm_events
 
 RETRY_MS = 5000
@@ -59,6 +70,48 @@ def test_a_probe_that_is_only_queued_proves_nothing(monkeypatch):
     assert not probe.has_looked_since(1)
     probe._read()
     assert probe.has_looked_since(1)
+
+
+@pytest.mark.parametrize(
+    ("has_returned", "phase"), [(True, GatePhase.RETRYING), (False, GatePhase.FAILING)]
+)
+def test_an_old_probe_does_not_fail_the_io_of_a_last_copy(monkeypatch, has_returned, phase):
+    """With `no_path = fail`, the disk returns in time, between two of its gate's rare probes."""
+    clock_ms, answers = Mock(return_value=1), Mock(return_value=False)
+    for module in (_probes, gates_module):
+        monkeypatch.setattr(module, "Routine", Mock())
+        monkeypatch.setattr(module, "monotonic_ms", clock_ms)
+    monkeypatch.setattr(gates_module, "is_reachable", answers)
+    device = Mock(member_is_gone=False, redirects_reads=False)
+    policy = GatePolicy(RETRY_MS, queue_if_no_path=False)
+    gate = ErrorGate(Disk("/dev/x", (7, 1)), device, policy, GatePosition.OPEN)
+    gate.is_last_copy = lambda: True
+    gate.begin_outage()
+    for clock_ms.return_value in (1000, RETRY_MS + 1):
+        gate._probe_and_advance()
+        assert gate.phase is GatePhase.OUTAGE
+        gate._probe._read()
+        answers.return_value = has_returned
+    gate._probe_and_advance()
+    assert gate.phase is phase
+
+
+def test_a_gate_is_checked_after_its_own_events_and_after_a_check_that_failed(monkeypatch):
+    every, gate, counts = ErrorGates(GatePolicy()), Mock(), [1, 1, 1, 2]
+    every._gates[7, 1] = gate
+    gate.check_paths.side_effect = [DriverError("no memory"), None, None]
+    control = os.eventfd(1)  # It always shows an event.
+    stop, stop_writer = os.pipe()
+
+    def event_counts(*_):
+        if len(counts) == 1:
+            os.close(stop_writer)
+        return {gate.device.name: counts.pop(0)}
+
+    monkeypatch.setattr(gates_module.dm, "arm_poll", Mock())
+    monkeypatch.setattr(_dm_events, "event_counts", event_counts)
+    every._run(control, stop)
+    assert gate.check_paths.call_count == 3
 
 
 def test_the_event_counters_follow_names_of_any_length():

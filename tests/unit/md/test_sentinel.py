@@ -4,10 +4,11 @@ import os
 import queue
 import threading
 from contextlib import closing
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
+from mdcluster.core.model.changes import FailureKind
 from mdcluster.md.kernel import poll_thread
 from mdcluster.md.kernel.array_watcher import ArrayWatcher
 from tests.unit.md.driver_suite import TIMEOUT_S
@@ -108,3 +109,16 @@ def test_a_check_reads_array_state_once(tmp_path, monkeypatch):
     with closing(ArrayWatcher(array, Mock())) as watcher:
         assert not watcher.check(lambda _: True)
     assert pread.call_count == 1
+
+
+def test_polls_resume_if_a_transition_hides_a_gate_s_second_report():
+    array, thread = MagicMock(), MagicMock()
+    member = MagicMock(failed=False, in_transition=True, gate_holds_io=True)
+    array.table.members = {member.device: member}
+    watcher = ArrayWatcher(array, MagicMock(), thread=thread)
+    watcher._reported_failures[member.device] = member, FailureKind.UNREACHABLE, 1
+    assert not watcher._awaits_report(member)
+    for _ in range(2):
+        watcher.report_failures()
+    assert watcher._awaits_report(member)
+    thread.wake.assert_called_once_with(watcher)

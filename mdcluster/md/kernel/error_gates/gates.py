@@ -10,7 +10,7 @@ import select
 import shutil
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
@@ -420,6 +420,9 @@ class ErrorGate:
                 monotonic_ms(), needed, is_last=self.is_last_copy(), gone=gone
             )
             if event is GateEvent.LAST_COPY_UNREACHABLE:
+                if not (gone or self._has_fresh_probe()):
+                    self._routine.run_in(PROBE_INTERVAL_S)
+                    return
                 log.error("%s has the last copy and is unreachable; I/O fails", self.disk.path)
             is_early = event is GateEvent.PROBE_ANSWERED and self.phase_age_s < PROBE_INTERVAL_S
             if event is not None and not is_early:
@@ -433,6 +436,12 @@ class ErrorGate:
                 self.handle(GateEvent.RETRY_SUCCEEDED)
         else:
             self.check_paths()  # A path error may have been missed during the dm table swap.
+
+    def _has_fresh_probe(self, mirrors: Iterable[Reachability] = ()) -> bool:
+        """With many gates the last probe may be old, and the disk may have returned since."""
+        now_ms = monotonic_ms()
+        due_ms = _probes.failure_due_ms(self.state, mirrors, now_ms)
+        return self._probe.has_looked_since(min(due_ms, now_ms) - _FRESH_PROBE_MS)
 
     def _poll_redirect_source(self) -> Reachability | None:
         """Probe the other disk that held reads wait for, if any."""
@@ -453,9 +462,7 @@ class ErrorGate:
         with self._lock:
             if not self.state.should_propose_failure(monotonic_ms(), own, mirrors):
                 return
-            # With many gates the last probe may be old, and the disk may have returned since.
-            due_ms = _probes.failure_due_ms(self.state, chain(*mirrors), monotonic_ms())
-            if not self._probe.has_looked_since(min(due_ms, monotonic_ms()) - _FRESH_PROBE_MS):
+            if not self._has_fresh_probe(chain(*mirrors)):
                 return
             answers = (now_ms := monotonic_ms()) - own.last_probe_ms < SLOW_PROBE_MS
             if answers and self._read_passes.may_help(now_ms) and self.device.holds_reads:
@@ -529,8 +536,10 @@ class ErrorGates:
                 before, seen = seen, {x: counts.get(x.device.name) for x in self._gates.values()}
             for gate, count in seen.items():
                 if count is None or count != before.get(gate):
-                    with suppress(DriverError):  # The error gate is being removed.
+                    try:
                         gate.check_paths()
+                    except DriverError:  # Unless the gate is being removed, it is checked again.
+                        seen[gate] = None
             # One listing then serves all the events that arrive in a burst.
             time.sleep(len(seen) * _EVENT_PAUSE_PER_GATE_S)
             poller.poll()
