@@ -94,6 +94,7 @@ class DeviceRegistry:
         self._last_scan: tuple[int, tuple[DeviceScan, ...]] = (0, ())
         self._skipped_members: dict[DeviceId, DiskIdentity] = {}  # not read by the last scan
         self._has_skipped_known = False
+        self._displaced: set[DeviceId] = set()  # A scan found other contents on their last disks.
         self._scan_turns = ScanTurns()
         self._wanted_devices: set[DeviceId] = set()  # devices that the next scan must look for
         self._save_lock = asyncio.Lock()
@@ -133,6 +134,7 @@ class DeviceRegistry:
             self._evict_paths()
         self._paths[device] = path
         self.absent.discard(device)
+        self._displaced.discard(device)
         if identity is not None:
             self._identities[device] = identity
 
@@ -238,13 +240,19 @@ class DeviceRegistry:
             if number > begun_before and covers and {one.path for one in scans}.issuperset(hints):
                 return scans
             wanted, self._wanted_devices = self._wanted_devices, set()
-            skipped: dict[DeviceId, DiskIdentity] = {}
-            if only is not None:
-                skippable = dict(self._identities) if skips_known else self.disks_in_use()
-                skipped = self._members_to_skip(skippable, {*wanted, *only}, hints)
+            wanted.update(only or ())
+            skips_known &= only is not None
             self._scans_begun += 1
             with self._scan_turns.scanning():
-                scans = await self._read_all(hints, set(skipped.values()))
+                if skips_known:
+                    skipped = self._members_to_skip(self._known_disks(), wanted, hints)
+                    scans = await self._read_all(hints, set(skipped.values()))
+                    # A skipped device that shows up elsewhere has either moved or been cloned.
+                    skips_known = all(skipped.keys().isdisjoint(_ids_on(one)) for one in scans)
+                if not skips_known:
+                    in_use = {} if only is None else self.disks_in_use()
+                    skipped = self._members_to_skip(in_use, wanted, hints)
+                    scans = await self._read_all(hints, set(skipped.values()))
             if not skips_known:
                 self._scanned_at_ms = _now_ms()
             self._record_scan(scans, skipped.keys() if skips_known else ())
@@ -277,6 +285,9 @@ class DeviceRegistry:
         paths = {*awaited.values()} - {*self._paths.values()}
         return any(one.device in awaited for one in await self.scan_devices(paths, probe=False))
 
+    def _known_disks(self) -> dict[DeviceId, DiskIdentity]:
+        return {d: disk for d, disk in self._identities.items() if d not in self._displaced}
+
     def _members_to_skip(
         self,
         skippable: Mapping[DeviceId, DiskIdentity],
@@ -302,6 +313,12 @@ class DeviceRegistry:
         )
         seen: dict[DeviceId, list[DeviceScan]] = {}
         whole = {one.device for one in scans}
+        found = {one.identity: one.device for one in scans if not one.problem}
+        self._displaced = {
+            device
+            for device, identity in self._identities.items()
+            if (found[identity] != device if identity in found else device in self._displaced)
+        }
         for one in scans:
             for device in {one.device_id_if_superblock_torn, one.device_id_in_nonce} - whole | {
                 one.device
@@ -397,6 +414,10 @@ class DeviceRegistry:
         last = self._scanned_at_ms
         if last is None or _now_ms() - last >= RESCAN_MIN_INTERVAL_MS:
             await self.scan()
+
+
+def _ids_on(seen: DeviceScan) -> tuple[DeviceId | None, ...]:
+    return seen.device, seen.device_id_if_superblock_torn, seen.device_id_in_nonce
 
 
 def _image_of(seen: DeviceScan) -> _Image:
