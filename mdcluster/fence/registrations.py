@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from mdcluster import _multipathd, blockdev
-from mdcluster._scheduler import Urgency
+from mdcluster._scheduler import Urgency, with_urgency
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
@@ -74,7 +74,7 @@ class Registrations:
         self._members_in_use = members_in_use
         self._knows_writer = knows_writer
         self._make_lun = make_lun
-        self._workers = Workers(urgency=Urgency.WRITES)
+        self._workers = Workers()
         self._cached_devices: dict[str, str] = {}
         self._cached_patterns: tuple[str, ...] = ()
         # For each device, the `Lun.instance_id` of each I/O path that has this host's key.
@@ -165,7 +165,8 @@ class Registrations:
     async def _try_read(self, path: str) -> bool:
         """Return whether the read is locked out. It may hang on one path, so nothing awaits it."""
         read = self._make_lun(path).is_locked_out
-        return await self._workers.run(f"read of {path}", self._timing.probe_deadline_ms, read)
+        with with_urgency(Urgency.WRITES):
+            return await self._workers.run(f"read of {path}", self._timing.probe_deadline_ms, read)
 
     async def _is_preempted(self, path: str) -> bool:
         """Return whether the device is reserved and lacks this host's key.
@@ -358,12 +359,14 @@ class Registrations:
         await self.reserve(path)
         paths = await self._run_on_lun(path, lambda lun: self._queries.answering(lun.paths()))
         # Check for a reboot as late as possible. The victim's next boot uses the same key, and
-        # would not register again if that key were preempted.
+        # would not register again if that key were preempted. So the call waits for no turn.
         if rebooted(victim):
             raise ReservationError(f"{path}: the node has rebooted, so its key stays")
         keys = self._key, key_of(victim.node)
         tries = _results_by_path(paths, lambda one: one.preempt(*keys, abort=abort))
-        removed = await self._run_on_lun(path, lambda _: any(answer for _, answer in tries))
+        removed = await self._run_on_lun(
+            path, lambda _: any(answer for _, answer in tries), Urgency.LEASE
+        )
         await self.reserve(path)  # Raise if the preemption failed because this host lost its key.
         if keys[1] in (await self.status(path)).keys:
             raise ReservationError(f"{path}: the key of the node is still there")
@@ -402,10 +405,14 @@ class Registrations:
         paths = self._queries.answering(lun.paths())
         return any(answer for _, answer in _results_by_path(paths, call))
 
-    async def _run_on_lun(self, path: str, call: Callable[[Lun], T]) -> T:
+    async def _run_on_lun(
+        self, path: str, call: Callable[[Lun], T], urgency: Urgency = Urgency.WRITES
+    ) -> T:
         deadline_ms = self._timing.probe_deadline_ms
         try:
-            return await self._workers.run(path, deadline_ms, partial(call, self._make_lun(path)))
+            on_lun = partial(call, self._make_lun(path))
+            with with_urgency(urgency):
+                return await self._workers.run(path, deadline_ms, on_lun)
         except OSError as error:
             # A path can vanish while sysfs is read. That is no bug, so it must not stop the node.
             raise ReservationError(f"{path}: {error}") from None

@@ -1,9 +1,11 @@
 """Key registration and preemption on a fake LUN. `tests/vm/test_reservations.py` has a real LUN."""
 
+import threading
 from dataclasses import replace
 
 import pytest
 
+from mdcluster._scheduler import PRIORITIES, Job, Urgency
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.liveness.reservations import PreemptionTargets
 from mdcluster.core.model.ids import Incarnation
@@ -13,6 +15,10 @@ from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed
 from mdcluster.fence.reservation import ReservationFence
 from mdcluster.write_gate import boottime_ms
 from tests.support.fake_san import Disk, FakeLun, San
+from tests.support.scheduling import one_turn
+from tests.unit.limits import LIMIT_S
+
+__all__ = ["one_turn"]
 
 FENCE_B = Fence(Incarnation("b", "1"), "b", 0, NEVER)
 
@@ -162,6 +168,21 @@ async def test_an_attempt_that_outlasts_a_reboot_spares_the_new_boot(san, deferr
     assert san.registered() == ["ab", "ab"]
     assert isinstance(said, NotConfirmed)
     assert (said.locked_out, said.unreachable) == ((), ())
+
+
+async def test_no_other_work_comes_between_the_check_for_a_reboot_and_the_preemption(
+    san, one_turn, monkeypatch
+):
+    preempted, was_in_time, preempt = threading.Event(), [], FakeLun.preempt
+    monkeypatch.setattr(FakeLun, "preempt", lambda *x, **y: (preempted.set(), preempt(*x, **y))[1])
+
+    def take_the_turn(_victim):
+        job = Job(lambda: was_in_time.append(preempted.wait(LIMIT_S)), PRIORITIES[Urgency.WRITES])
+        one_turn.submit(job)
+        return False
+
+    assert await san.daemon("a").preempt(san.d1, FENCE_B.incarnation, rebooted=take_the_turn)
+    assert was_in_time == [True]
 
 
 async def test_two_nodes_cannot_share_an_initiator(san):

@@ -64,6 +64,8 @@ class Priorities:
             if state.uuid in self._suspended:
                 return Cause(state.uuid, Urgency.WRITES)
             return Cause(state.uuid, urgency_of_commit(before, state))
+        if isinstance(effect, effects.AllowReads) and not effect.until_ms:
+            return Cause(None, Urgency.LEASE)  # A spectator serves stale reads until this has run.
         array: ArrayId | None = getattr(effect, "array", None)
         if isinstance(effect, effects.SetSuspendedRange | effects.LeaveArray):
             self._suspended.discard(effect.array)
