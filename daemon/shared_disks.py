@@ -1,6 +1,7 @@
 """Detection of the disks that hold members of several arrays, whose syncs then take turns."""
 
 import asyncio
+import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 
@@ -11,6 +12,8 @@ from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.members.members import MemberDisks
 
 POLL_S = 2.0
+_KEEP_FINDINGS_S = 60.0
+"""The disks below a path can change, as when those of a multipath map return under new names."""
 _Members = Mapping[DeviceId, tuple[ArrayId, str]]
 """The array and the path of each member."""
 _DisksByMember = dict[tuple[DeviceId, str], list[str]]
@@ -20,6 +23,7 @@ async def report_shared_disks(disks: MemberDisks, feed: Callable[[Event], None])
     """Tell the core which members share a disk, whenever members or their paths change."""
     known: _Members = {}
     disks_of: _DisksByMember = {}
+    forget_at_s = 0.0
     reported: SharedDisksFound | None = None  # After a crash, the core has an earlier report.
     async for _ in every(POLL_S, at_once=True):
         paths = disks.paths
@@ -27,6 +31,8 @@ async def report_shared_disks(disks: MemberDisks, feed: Callable[[Event], None])
         members = {device: (array, paths[device]) for array, device in listed if device in paths}
         if members != known:
             known = members
+            if time.monotonic() >= forget_at_s:
+                disks_of, forget_at_s = {}, time.monotonic() + _KEEP_FINDINGS_S
             if (found := await asyncio.to_thread(_find_shared, members, disks_of)) != reported:
                 feed(reported := found)
 

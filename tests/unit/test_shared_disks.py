@@ -1,5 +1,8 @@
 """The detection of members that share a disk, in a made-up sysfs."""
 
+from pathlib import Path
+from unittest.mock import Mock
+
 from mdcluster.daemon import shared_disks
 
 
@@ -17,3 +20,21 @@ def test_partitions_and_volumes_share_their_disk_but_members_of_one_array_do_not
     members = {"1": ("r", "sda1"), "2": ("s", "lv"), "3": ("r", "sdb1"), "4": ("r", "sdb2")}
     images = {"5": ("r", "a.img"), "6": ("s", "b.img")}
     assert shared_disks._find_shared(members | images, {}).disks == (("1", "sda"), ("2", "sda"))
+
+
+async def test_a_disk_that_was_renamed_below_its_path_is_found_to_be_shared(monkeypatch):
+    first, second = (Mock(uuid=n, members=[Mock(device=n)]) for n in "12")
+    disks, reports = Mock(paths={"1": "map1", "2": "map2"}), []
+    disks.arrays.return_value, below = [first], [Path("sda")]
+
+    async def two_polls(*_, **__):
+        yield
+        disks.arrays.return_value, below[0] = [first, second], Path("sdb")
+        yield
+
+    monkeypatch.setattr(shared_disks, "every", two_polls)
+    monkeypatch.setattr(shared_disks, "sysfs_dir", Path)
+    monkeypatch.setattr(shared_disks, "disks_below", lambda _: below)
+    monkeypatch.setattr(shared_disks, "_KEEP_FINDINGS_S", 0)
+    await shared_disks.report_shared_disks(disks, reports.append)
+    assert reports[-1].disks == (("1", "sdb"), ("2", "sdb"))
