@@ -37,6 +37,7 @@ log = logging.getLogger("mdcluster.daemon")
 
 TICK_S: Final = 0.25
 """The longest sleep while anything runs, because timers stand still in a suspended host."""
+WAKE_DELAY_PER_GROUP_S: Final = 0.1
 SYSTEMD_WAIT_S: Final = 5.0
 FIRST_CONTACT_MS: Final = 5000
 REPLACEMENT_MS: Final = 3000
@@ -63,14 +64,14 @@ class Agent:
         self._workers: set[asyncio.Task[None]] = set()
         self._chores: set[asyncio.Task[None]] = set()  # These must end before the agent does.
         self._installed: tuple[list[Spec], HostSetup] | None = None
-        self._is_leaving = self._is_rebooting = self._wants_replacement = False
+        self._is_leaving = self._is_rebooting = self._wants_replacement = self._is_wake_due = False
 
     async def serve(self) -> Ending:
         for run in self._runs.values():
             self._spawn(self._workers, run.work())
         self._tick()
         if self._plan.setup.has_systemd:
-            systemd.watch_units(self._host.root, self._wake_runs)
+            systemd.watch_units(self._host.root, self._on_units_changed)
         server = await asyncio.start_unix_server(self._on_connection, self._host.mailbox.socket)
         self._host.mailbox.socket.chmod(0o600)
         try:
@@ -92,7 +93,16 @@ class Agent:
         tasks.add(task := asyncio.create_task(work))
         task.add_done_callback(lambda _: self._wake.set())
 
+    def _on_units_changed(self) -> None:
+        """Have every group check its units. The groups that start together would otherwise each
+        be checked once for every other."""
+        if not self._is_wake_due:
+            self._is_wake_due = True
+            delay_s = WAKE_DELAY_PER_GROUP_S * (len(self._live_runs) - 1)
+            asyncio.get_running_loop().call_later(delay_s, self._wake_runs)
+
     def _wake_runs(self) -> None:
+        self._is_wake_due = False
         for run in self._runs.values():
             if not run.stop_error:  # Each attempt to stop would otherwise cause the next.
                 run.wake.set()

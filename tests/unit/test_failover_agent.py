@@ -335,3 +335,18 @@ def test_the_doctor_gives_each_storage_its_time(aborts, seconds):
     settings = parse_settings(f'[driver]\nkind = "kernel"\n{fence}')
     assert f"about {seconds} s" in takeover_advice(settings, ["/dev/x"], 8)[0].text
     assert takeover_advice(settings, [], 8) == []
+
+
+async def test_units_that_change_together_cause_one_check(rig, monkeypatch):
+    callbacks, checks = [], []
+    monkeypatch.setattr(agent.systemd, "watch_units", lambda _, call: callbacks.append(call))
+    wake = agent.Agent._wake_runs
+    monkeypatch.setattr(agent.Agent, "_wake_runs", lambda self: checks.append(wake(self)))
+    await rig.up()
+    await rig.kill_agent()
+    await rig.start_agent()
+    for burst in (1, 2):
+        for _ in range(32):
+            callbacks[0]()
+        await until(lambda burst=burst: len(checks) >= burst)
+        assert len(checks) == burst
