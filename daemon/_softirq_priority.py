@@ -29,17 +29,19 @@ LOAN_S: Final = 10.0
 _LENT: Final = os.SCHED_RR, REALTIME_PRIORITY
 """With a higher priority, a flood of packets would keep the daemon from ending the loan."""
 _NORMAL: Final = os.SCHED_OTHER, 0
+_THREAD_NAME: Final = "softirq"
 _PF_KTHREAD: Final = 0x00200000  # linux/sched.h
 
 
 @contextmanager
 def lending_priority() -> Iterator[None]:
     is_alone = os.cpu_count() == 1 and os.sched_getscheduler(0) == os.SCHED_RR
-    if not (pid := is_alone and find_ksoftirqd(Path("/proc"))):
+    is_nested = any(thread.name == _THREAD_NAME for thread in threading.enumerate())
+    if is_nested or not (pid := is_alone and find_ksoftirqd(Path("/proc"))):
         yield
         return
     ended = threading.Event()
-    thread = threading.Thread(target=_watch, args=(pid, ended), name="softirq", daemon=True)
+    thread = threading.Thread(target=_watch, args=(pid, ended), name=_THREAD_NAME, daemon=True)
     thread.start()
     try:
         yield

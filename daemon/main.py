@@ -162,12 +162,11 @@ def _run_node(args: argparse.Namespace) -> int:
         return _report_error(error)
     if args.check:
         return _check(settings, file, line, args)
+    tune_process()
     # These imports are slow, so they come after configuration errors have been reported.
     from mdcluster.daemon.live_config import DaemonConfig  # noqa: PLC0415
     from mdcluster.daemon.service import Service  # noqa: PLC0415
 
-    # With real-time priority, the imports would keep a lone CPU from the running arrays' writes.
-    tune_process()
     log_to_stderr(line.name, args.log_format or settings.log.format, settings.log.level)
     config = DaemonConfig(
         settings,

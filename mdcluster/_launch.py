@@ -22,6 +22,9 @@ def mdclusterd() -> int:
         # Imports are most of a start. At normal priority, a busy host could be fenced meanwhile.
         compat.disable()
         import_module("mdcluster.daemon.resources").tune_process()
+        # The arrays of an earlier daemon are writing, and may share a lone CPU with these imports.
+        with import_module("mdcluster.daemon._softirq_priority").lending_priority():
+            return _run_entry_point("daemon.main")
     return _run_entry_point("daemon.main")
 
 
