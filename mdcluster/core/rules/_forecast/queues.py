@@ -11,9 +11,9 @@ from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules._forecast import copies
 from mdcluster.core.rules._forecast.index import Index
 
-FAILURE_PER_ARRAY_MS: Final = 75
+FAILURE_PER_ARRAY_MS: Final = 85
 """Writes wait this much longer for each further array that loses a member at the same time."""
-TAKEOVER_PER_ARRAY_MS: Final = 250
+TAKEOVER_PER_ARRAY_MS: Final = 500
 """A takeover ends this much later for each further array that the same successor must start."""
 NOTICEABLE_PAUSE_MS: Final = 1000
 """An array that waits only for the failures of other arrays continues, if that wait is shorter."""
