@@ -19,7 +19,7 @@ AREAS = {
         "test_kernel_port.py::test_a_sample_of_the_driver_suite[6.12]",
     ),
     "gates": Area(
-        "error_gate multipath dead_box nvme_box nvme_paths sites",
+        "error_gate multipath dead_box many_arrays nvme_box nvme_paths sites",
         "test_error_gate.py::test_nothing_is_acknowledged_early[6.12-raid1-600-writes]",
     ),
     "failover": Area(

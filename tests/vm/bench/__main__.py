@@ -29,6 +29,7 @@ from tests.vm.bench import (
     idle,
     layers,
     machine,
+    many_arrays,
     planned_move,
     sites,
     takeover,
@@ -76,6 +77,7 @@ FAMILIES = {
     "chunks": Family(chunks.measure, chunks.table),
     "idle": Family(idle.measure, idle.table),
     "arrays": Family(arrays.measure, arrays.table),
+    "many-arrays": Family(many_arrays.measure, many_arrays.table),
     "cpu-watchdog": Family(cpu.measure_with_watchdog, partial(cpu.table, "watchdog")),
     "cpu-reservations": Family(cpu.measure_with_reservations, partial(cpu.table, "reservations")),
 }

@@ -1,0 +1,61 @@
+"""`mdclusterd`, counting the work that could grow with the number of arrays.
+
+    python -m tests.vm.cluster.counted_daemon
+
+On SIGUSR2 and at its exit, it prints the counts since the last such line, as a log record.
+"""
+
+import atexit
+import json
+import os
+import signal
+import sys
+from collections import Counter
+from threading import Thread
+
+from mdcluster.core.effects import WriteSuperblocks
+from mdcluster.core.env import Env
+from mdcluster.daemon import main
+from mdcluster.members.discovery._scan_turns import ScanTurns
+
+KINDS = ("opens", "ioctls", "threads", "commits", "scans")
+_KIND_OF_AUDIT_EVENT = {
+    "open": "opens",
+    "os.listdir": "opens",
+    "os.scandir": "opens",
+    "fcntl.ioctl": "ioctls",
+}
+counts = Counter()
+
+
+def audit(event, _):
+    if kind := _KIND_OF_AUDIT_EVENT.get(event):
+        counts[kind] += 1
+
+
+def emit(self, *effects, plain=Env.emit):
+    counts["commits"] += sum(isinstance(effect, WriteSuperblocks) for effect in effects)
+    plain(self, *effects)
+
+
+def start(self, plain=Thread.start):
+    counts["threads"] += 1
+    plain(self)
+
+
+def scanning(self, plain=ScanTurns.scanning):
+    counts["scans"] += 1
+    return plain(self)
+
+
+def report(*_):
+    line = json.dumps({"event": "counts", **{kind: counts.pop(kind, 0) for kind in KINDS}})
+    os.write(sys.stderr.fileno(), f"{line}\n".encode())
+
+
+if __name__ == "__main__":
+    Env.emit, Thread.start, ScanTurns.scanning = emit, start, scanning
+    signal.signal(signal.SIGUSR2, report)
+    atexit.register(report)
+    sys.addaudithook(audit)
+    sys.exit(main.main())
