@@ -95,7 +95,16 @@ def rig(shared_rig, lab):
 def stop_the_daemon(rig, *, gated, level):
     rig.begin(gated, level)
     rig.wait(rig.submit("write", WRITTEN))
-    rig.cluster.freeze(rig.guest.name)
+
+    def is_stopped_with_writes_flowing():
+        # After the last test's recovery, the daemon suspends writes to drop md's stale marks.
+        rig.cluster.freeze(rig.guest.name)
+        is_flowing = rig.guest.run("cat /sys/block/md_data/md/suspend_hi").out == "0\n"
+        if not is_flowing:
+            continue_the_daemon(rig)
+        return is_flowing
+
+    rig.cluster.until(is_stopped_with_writes_flowing, "no write is suspended")
 
 
 def continue_the_daemon(rig):
