@@ -38,7 +38,7 @@ class ForkMonitor:
         pause_s, left_s = TICK_S, 0
         async for _ in every(TICK_S):
             watched, left_s = self._members_to_check(), left_s - TICK_S
-            # A return needs no scan. After a storage box's outage, there is one for every array.
+            # A member's return causes no scan, or a storage box would cause one for every array.
             is_new = before is None or bool(watched - before)
             is_due = left_s <= 0 and bool(watched or self._forked_members)
             has_changed, before = watched != before, watched
@@ -51,16 +51,17 @@ class ForkMonitor:
         return [state for state in states if isinstance(state, ArrayState)]
 
     def _members_to_check(self) -> set[object]:
-        """Return the members of every array that is incomplete or fails to start."""
-        return {
-            (member.device, is_out)
+        """Return the members of every array that is incomplete or fails to start. A member that
+        is out of use has a second item, so the set grows when one fails but not when it returns."""
+        watched = [
+            state
             for state in self._array_states()
             if state.degraded
             or state.writable != state.members
             or state.active > bool(state.running)
-            for member in state.members
-            for is_out in (False, member not in state.writable)
-        }
+        ]
+        unused = {(m.device, "unused") for s in watched for m in s.members if m not in s.writable}
+        return {member.device for state in watched for member in state.members} | unused
 
     async def refresh(self) -> None:
         """Scan for diverged members. A device that cannot be read keeps its previous result."""
