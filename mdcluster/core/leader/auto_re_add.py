@@ -49,9 +49,9 @@ class _Backoff:
     retry_ms: int  # between later attempts
     due_ms: int | None  # None means no further attempts
     last_faulty_ms: int
-    began_ms: int = 0
-    is_tried: bool = False
-    is_back: bool = False
+    began_ms: int = 0  # when the writer first saw this failure
+    is_tried: bool = False  # True after the first attempt
+    is_back: bool = False  # True once the member is in use again
 
 
 def first_re_add_delay_ms(
@@ -151,7 +151,8 @@ class ReAdder:
                     other.due_ms = min(other.due_ms, now_ms + other.delay_ms)
 
     def _postpone_first_attempts(self, delay_ms: int) -> None:
-        """A member with a shorter delay, which has a bad sector, does not wait for others."""
+        """Make the members that await their first attempt wait for one that has just failed.
+        A member with a bad sector has a shorter delay, and keeps it."""
         due_ms = self._env.now_ms + delay_ms
         for one in self._backoffs.values():
             if not one.is_tried and one.due_ms is not None and one.delay_ms >= delay_ms:

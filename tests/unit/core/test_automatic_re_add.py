@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from mdcluster.core.config import NodeConfig
-from mdcluster.core.leader.auto_re_add import ReAdder
+from mdcluster.core.leader.auto_re_add import BAD_SECTOR_RE_ADD_DELAY_MS, ReAdder
 from mdcluster.core.model import changes as m
 from mdcluster.core.model.ids import CommitVersion, Incarnation
 from mdcluster.core.rules.arrays import Refused, apply_change
@@ -83,3 +83,17 @@ def test_the_newest_copy_is_re_added_first():
     newer = replace(state.member("d1"), device="newer", version_at_failure=CommitVersion(1, 9))
     state = replace(state, members=(*state.members, newer))
     assert clock.adder.next_attempt(state).device == "newer"
+
+
+@pytest.mark.parametrize(("bad_sectors", "is_postponed"), [(False, True), (True, False)])
+def test_a_further_failure_postpones_all_but_a_bad_sector(bad_sectors, is_postponed):
+    clock, state = ReAddSchedule(), state_after(FAIL_BY_IO_ERROR)
+    good, failed = state.members
+    first = replace(state, members=(good, replace(failed, bad_sectors=bad_sectors)))
+    second = replace(state, members=(good, replace(failed, device="other")))
+    due_ms = BAD_SECTOR_RE_ADD_DELAY_MS if bad_sectors else 5000
+    assert clock.adder.next_attempt(first) is None
+    clock.env.now_ms = due_ms - 1
+    assert clock.adder.next_attempt(second) is None
+    clock.env.now_ms = due_ms
+    assert (clock.adder.next_attempt(first) is None) == is_postponed
