@@ -144,6 +144,8 @@ class Group:
     failed_move: str = added("", since=8)  # why the group went back; a drain is then not repeated
     restarts: int = added(0, since=8)  # the runs that have ended with an array still active
     readonly: tuple[int, ...] = added((), since=8)  # the read-only arrays, as indexes of `arrays`
+    # The nodes on which the latest start has failed. Unlike `failures`, these do not expire.
+    failed_starts: tuple[Failure, ...] = added((), since=9)
 
     @property
     def failure_count(self) -> int:

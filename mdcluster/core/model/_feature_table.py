@@ -54,6 +54,9 @@ class Feature(Enum):
     FAILOVER_RETRIES = 8, "A failover tries for longer, and records more about its failures."
     FORECAST = 8, "Nodes check themselves and exchange the facts that a forecast needs."
 
+    FITNESS_IN_TIES = 9, "A bid says what its node could not serve, and the fitter side wins."
+    REMEMBERED_FAILURES = 9, "The state lists failed starts and fences until one has succeeded."
+
     def __init__(self, level: int, purpose: str) -> None:
         self.level = level
         self.purpose = purpose

@@ -67,6 +67,17 @@ class SyncBudget:
 
 
 @dataclass(frozen=True, slots=True)
+class FailedFence:
+    """A fencing method has acted on a node without success, and has not succeeded there since."""
+
+    SINCE: ClassVar[int] = Feature.REMEMBERED_FAILURES.level
+
+    node: str  # the name of the node that was to be fenced
+    provider: str  # 'agent' or 'reservation'
+    detail: str
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterState:
     """The committed cluster configuration. It omits spectators, since nothing waits for them."""
 
@@ -84,6 +95,7 @@ class ClusterState:
     sync_budget: SyncBudget = added(SyncBudget(), since=6)
     failovers: tuple[_failover.Group, ...] = added((), since=7)
     drained: tuple[str, ...] = added((), since=7)  # the voters that take no failover group
+    failed_fences: tuple[FailedFence, ...] = added((), since=9)
 
     def supports(self, feature: Feature) -> bool:
         """Return whether the cluster has reached the feature level that `feature` needs."""

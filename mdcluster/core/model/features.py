@@ -11,7 +11,7 @@ from typing import TypeVar
 
 FIRST_FEATURE_LEVEL = 2
 """The feature level of the first release, whose records every later release can read."""
-MAX_FEATURE_LEVEL = 8
+MAX_FEATURE_LEVEL = 9
 """The highest feature level that this program supports."""
 
 T = TypeVar("T")

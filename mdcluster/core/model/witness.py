@@ -6,7 +6,7 @@ from typing import ClassVar
 from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.features import added
-from mdcluster.core.model.ids import U32, CommitVersion, NodeId
+from mdcluster.core.model.ids import U32, ArrayId, CommitVersion, DeviceId, NodeId
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,6 +17,10 @@ class Bid:
 
     boot_id: str
     has_carrier: bool
+    # The remaining fields are the bidder's `Condition` (`rules/_fitness.py`).
+    is_ready: bool = added(True, since=9)
+    doubtful: tuple[ArrayId, ...] = added((), since=9)
+    unreached: tuple[DeviceId, ...] = added((), since=9)
 
 
 @dataclass(frozen=True, slots=True)

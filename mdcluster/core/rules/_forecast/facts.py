@@ -65,6 +65,11 @@ class NodeFacts:
     agent_problem: Text = ""  # why the node takes no failover at all
     unfit: tuple[Unfitness, ...] = ()  # as in `ServicesObserved`: the writer tries this node last
     failing: tuple[Unfitness, ...] = ()  # the writer would try this node, and the start would fail
+    journal_problem: Text = ""  # why the node could store no vote and no commit
+    driver_problem: Text = ""  # why the node could start no array, whatever its members
+    unheard: tuple[str, ...] = ()  # the voters to which the node has no working link
+    has_cable: bool = False  # its cluster network can lose its carrier, which loopback cannot
+    on_cable: tuple[ArrayId, ...] = ()  # the failovers whose address would lose that carrier too
 
 
 @dataclass(frozen=True, slots=True)
