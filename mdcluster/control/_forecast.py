@@ -58,6 +58,7 @@ class WhatIfData(NamedTuple):
     rows: tuple[LossRow, ...]
     notes: tuple[Note, ...] = ()
     is_example: bool = False  # no array is in use, so the columns describe imaginary ones
+    double_rows: tuple[LossRow, ...] = ()  # two losses at once, which do not count for `verdict`
 
 
 def first_few(names: Sequence[str], conjunction: str = "and", limit: int = 3) -> str:

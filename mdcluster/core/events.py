@@ -6,6 +6,7 @@ from typing import NamedTuple
 from mdcluster.core.effects import ReadSlot
 from mdcluster.core.messages import Message
 from mdcluster.core.model import _failover
+from mdcluster.core.model._checks import Checks
 from mdcluster.core.model._foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.array import LeaveRecord, Mismatch, SyncLimits
 from mdcluster.core.model.changes import Change, FailureKind
@@ -76,6 +77,13 @@ class CarrierChanged:
     """Whether any of this node's addresses in clusterips is on an interface with a link."""
 
     has_carrier: bool
+
+
+@dataclass(frozen=True, slots=True)
+class SelfChecked:
+    """The node's periodic checks of itself have new results."""
+
+    checks: Checks
 
 
 @dataclass(frozen=True, slots=True)
@@ -451,6 +459,7 @@ Event = (
     | KeysRevoked
     | LimitsChanged
     | CarrierChanged
+    | SelfChecked
     | SitesFound
     | SharedDisksFound
     | LeaveRecordsRead

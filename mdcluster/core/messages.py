@@ -359,6 +359,7 @@ class ServiceReport:
     readiness: _failover.Readiness
     statuses: tuple[_failover.ServiceStatus, ...]
     unfit: tuple[_failover.Unfitness, ...] = added((), since=8, optional=True)
+    failing: tuple[ArrayId, ...] = added((), since=9, optional=True)  # their start would fail
 
 
 @dataclass(frozen=True, slots=True)

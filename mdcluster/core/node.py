@@ -204,7 +204,7 @@ class Node:
             env, self.replica, self.departures, self.proposer, self.read_leases
         )
         self.waiver = DeadPeerWaiver(*base, self.connections, lambda: self.term)
-        self._tie_break = TieBreak(*base)
+        self._tie_break = TieBreak(*base, self._services.condition)
         self.witness = WitnessVoter(
             *base,
             lambda: self.term,
@@ -238,7 +238,7 @@ class Node:
             events.PersistFailed: self.on_persist_failed,
             events.PersistRecovered: self.on_persist_recovered,
             events.Prepared: self.responder.on_prepared,
-            events.Probed: self.responder.on_probed,
+            events.Probed: self._on_probed,
             events.Applied: self.on_applied,
             events.AdoptedElsewhere: self.departures.on_adopted_elsewhere,
             events.MembersOverwritten: self._old_copies.on_members_overwritten,
@@ -275,6 +275,7 @@ class Node:
             messages.SuspendRange: self.on_suspend_range,
             messages.NodeProfile: self.upgrade.on_profile,
             events.ServicesObserved: self._services.on_observed,
+            events.SelfChecked: self._services.on_checked,
             messages.HostFenced: self._services.on_fenced,
             election.TIMER: lambda _: self.election.on_timer(),
             "lease": lambda _: self.election.on_lease_timer(),
@@ -399,6 +400,8 @@ class Node:
 
     def _on_elected(self, newest: dict[str, Entry], on_members: dict[str, CommitVersion]) -> None:
         self._reported_after_step_down.clear()
+        if self.env.now_ms < self.io_lease.until_ms and not self.io_lease.all_suspended:
+            self.io_lease.grace.begin(self.replica.running)
         self.term = self._new_term()
         self.term.begin(newest, on_members)
 
@@ -418,6 +421,10 @@ class Node:
         """Keep the arrays writing after this writer has given up its role, and so its lease."""
         if self.election.has_lease and not self.io_lease.all_suspended:
             self.io_lease.grace.begin(self.replica.running)
+
+    def _on_probed(self, ev: events.Probed) -> None:
+        self.responder.on_probed(ev)
+        self._tie_break.survey.on_probed(ev)
 
     def _on_late_round_reply(
         self, sender: Incarnation, msg: messages.PrepareReply | messages.ProbeReply
@@ -746,6 +753,8 @@ class Node:
         stopping = DAEMON_STOPPING if self._has_quiesced else ""
         lease = self.io_lease
         self.election.ineligible_reason = lease.reboot_reason or stopping or lease.storage_error
+        if self.election.ineligible_reason:
+            self.election.end_campaign()
 
     def on_shutdown(self, _: events.ShutdownRequested) -> None:
         if self.departures.shutting_down:

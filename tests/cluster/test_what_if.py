@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from itertools import product
 
 import pytest
 
@@ -181,3 +182,74 @@ def test_examples_names_and_errors(tmp_path):
         ran = mdcadm(cluster, "a", "--what-if", "b")
         assert ran.returncode == 1 and "no quorum would be left, with c down" in ran.stdout
         assert "c is down already" in mdcadm(cluster, "a", "--what-if", "c").stderr
+
+
+def problems_at(cluster, node):
+    return " ".join(wait.text for wait in cluster[node].status().problems)
+
+
+@pytest.mark.extended
+def test_work_on_a_drained_node_is_maintenance_until_it_is_undrained(tmp_path):
+    def maintenance():
+        return " ".join(wait.text for wait in cluster["a"].status().forecast.maintenance)
+
+    with Standbys(tmp_path) as cluster:
+        cluster.start_failover("--candidates=a,b")
+        cluster.command("--transfer", "a")
+        cluster.command("--drain", "b")
+        assert cluster["b"].stop() == 0
+        cluster.lun("b", "y").unlink()
+        cluster["b"].start()
+        cluster.until(lambda: "b cannot read" in maintenance(), "the lost LUN is named")
+        assert "b is drained" in maintenance() and not problems_at(cluster, "a")
+
+        cluster.command("--undrain", "b")
+        assert "b cannot read" in problems_at(cluster, "a")
+        assert mdcadm(cluster, "a", "--cluster", "--test").returncode == 1
+        cluster.map("y", "b")
+        cluster.until(lambda: cluster["a"].status().health == Health.HEALTHY, "b has passed")
+
+
+@pytest.mark.extended
+def test_a_node_that_returns_with_a_defect_is_never_healthy(tmp_path):
+    def has_reported():
+        status = cluster["a"].status()
+        assert status.health != Health.HEALTHY
+        return "b cannot read" in str(status.problems)
+
+    with Standbys(tmp_path) as cluster:
+        cluster.start_failover("--candidates=a,b")
+        cluster.command("--transfer", "a")
+        assert cluster["b"].stop() == 0
+        cluster.until(lambda: cluster["a"].status().health != Health.HEALTHY, "b is missed")
+        cluster.lun("b", "y").unlink()
+        cluster["b"].start()
+        cluster.until(has_reported, "the lost LUN is named")
+
+
+@pytest.mark.extended
+def test_a_failed_move_is_remembered_until_it_is_cleared(tmp_path):
+    with Standbys(tmp_path) as cluster:
+        cluster.start_failover("--candidates=a,b")
+        program = tmp_path / "service-b"
+        program.write_text(program.read_text() + 'test "$MDCLUSTER_ACTION" != start\n')
+        assert mdcadm(cluster, "a", "--failover-move", "r", "b").returncode == 1
+        cluster.until(lambda: cluster.running() == "a", "it is back")
+        outcome, reason = cluster.loss_of("a")
+        assert outcome["verdict"] == "stops" and "the last start on b has failed" in reason
+        cluster.until(lambda: "last start on b" in problems_at(cluster, "a"), "health shows it")
+        cluster.command("--clear-failures", "b")
+        assert cluster.loss_of("a")[0]["verdict"] == "moves"
+
+
+@pytest.mark.extended
+def test_an_array_without_a_failover_that_no_other_node_could_run(tmp_path):
+    with Standbys(tmp_path) as cluster:
+        cluster.start_failover()
+        cluster.command("--failover-remove", "r")
+        cluster.command("--activate", "r")
+        for node, name in product("bc", "xy"):
+            assert "by hand" not in cluster.loss_of("a")[1]
+            cluster.lun(node, name).unlink()
+        cluster.until(lambda: "not be moved by hand" in cluster.loss_of("a")[1], "it is named")
+        assert cluster["a"].status().forecast.state == "as_promised"

@@ -1,14 +1,20 @@
 """Planted bugs in the choice between two nodes that have lost each other."""
 
+from dataclasses import replace
+
 import pytest
 
 from mdcluster.core.leader.term import WriterTerm
+from mdcluster.core.liveness._write_grace import WriteGrace
 from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.local._services import LocalServices
 from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.quorum import _tie_break
+from mdcluster.core.quorum._storage_survey import StorageSurvey
 from mdcluster.core.quorum._tie_break import TieBreak
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.witness import WitnessVoter
+from mdcluster.core.rules import _fitness
 from tests.scenarios.planted import assert_caught
 
 _judge, _note_records = TieBreak.judge, WitnessVoter._note_records
@@ -22,6 +28,10 @@ def _forgets_having_yielded(self, *args):
 def _all_records_seem_new(self, link, records):
     _note_records(self, link, records)
     return records
+
+
+def _always_answers(self, ev, on_probed=StorageSurvey.on_probed):
+    on_probed(self, replace(ev, problem=""))
 
 
 def always(*_):
@@ -81,6 +91,24 @@ BUGS = {
         lambda *_: "",
         "transfer-electable",
     ),
+    "storage_is_ignored": (StorageSurvey, "on_probed", _always_answers, "tie-storage"),
+    "hung_probes_count_as_answers": (StorageSurvey, "lost", frozenset(), "tie-storage-hangs"),
+    "stranded_node_bids_at_level_8": (_tie_break, "may_bid", always, "tie-storage-level-8"),
+    "drained_node_counts_as_fit": (_fitness, "is_candidate", always, "tie-unfit"),
+    "checks_are_ignored": (LocalServices, "on_checked", lambda *_: None, "tie-unfit"),
+    "no_write_trial": (
+        WitnessVoter,
+        "_is_write_trial_due",
+        lambda *_: False,
+        "witness-write-trial",
+    ),
+    "candidate_keeps_the_witness": (
+        Election,
+        "end_campaign",
+        lambda _: None,
+        "candidate-without-journal",
+    ),
+    "new_writer_holds_its_writes": (WriteGrace, "begin", lambda *_: None, "elected-keeps-writing"),
     "bids_at_level_7": (Feature.TIE_BREAK_BIDS, "level", 7, "tie-level-7"),
 }
 

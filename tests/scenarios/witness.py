@@ -2,18 +2,27 @@
 
 from dataclasses import replace
 
-from mdcluster.core.events import CarrierChanged, KeysRevoked, WitnessAccessed, WitnessConfigured
+from mdcluster.core.events import (
+    CarrierChanged,
+    KeysRevoked,
+    SelfChecked,
+    WitnessAccessed,
+    WitnessConfigured,
+)
+from mdcluster.core.model._checks import Checks
 from mdcluster.core.model.cluster import Witness
 
 
 class WitnessStorage:
     def __init__(self):
         self.records, self.snapshots = {}, {}
-        self.unreachable_from = ()
+        self.unreachable_from = self.read_only_for = ()
 
     def access(self, name, effect):
         if name in self.unreachable_from:
             return WitnessAccessed(effect.witness, "no answer", (), None)
+        if effect.record and name in self.read_only_for:
+            return WitnessAccessed(effect.witness, "read-only", (), None)
         if record := effect.record:
             term = max(record.term, self.records.get(record.node, record).term)
             self.records[record.node] = replace(record, term=term)
@@ -42,6 +51,17 @@ class WitnessCommands:
         """`witness-fails a b`: only these nodes cannot reach the witness."""
         self.world.witness.unreachable_from = names
 
+    def do_witness_read_only(self, *names):
+        """`witness-read-only a b`: only these nodes cannot write to the witness."""
+        self.world.witness.read_only_for = names
+
+    def do_checks(self, name, *findings):
+        """`checks b [no-journal] [no-driver] [failing=r0] [unfenceable=a]` sets the results."""
+        named = dict(one.split("=") for one in findings if "=" in one)
+        failing, unfenceable = (tuple(named.get(x, "").split()) for x in ("failing", "unfenceable"))
+        can_store, can_start = (x not in findings for x in ("no-journal", "no-driver"))
+        self._live(name).event(SelfChecked(Checks(can_store, can_start, failing, unfenceable)))
+
     def do_carrier(self, state, *names):
         """`carrier off a b` tells these daemons about their links. It cuts no connection."""
         for name in names:
@@ -50,6 +70,10 @@ class WitnessCommands:
     def do_revoke(self, at, name):
         """`revoke a b` tells the daemon of a that the key of b is revoked."""
         self._live(at).event(KeysRevoked(frozenset({name})))
+
+    def is_witness_usable(self, name):
+        """`witness-usable b` is true if b knows of no reason why it could not use the witness."""
+        return not self._live(name).core.witness.problem
 
     def is_bid(self, name):
         """`bid b` is true if b's record on the witness has a bid."""

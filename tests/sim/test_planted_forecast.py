@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 
 from mdcluster.core.rules._forecast import copies, quorum, successor
+from mdcluster.core.rules._forecast.cables import VARIANTS
 from mdcluster.core.rules._forecast.fences import FenceResult, Fences
 from tests.sim.catching import HINTS
 from tests.sim.forecasts.judging import (
@@ -16,6 +17,7 @@ from tests.sim.forecasts.judging import (
     failures,
     score,
 )
+from tests.sim.forecasts.trial import LOSS_WEIGHTS, Draw
 
 BUGS = {
     "forecast_needs_no_quorum": (quorum, "has_quorum", lambda _, side, __: bool(side.nodes)),
@@ -36,6 +38,15 @@ def test_is_caught(name, monkeypatch):
     assert score(seed).errors == []
 
 
+FOUND_WITH = Draw(
+    (
+        *("lost_lun", "lost_luns", "lost_idle_lun", "twin", "clone", "failed_member"),
+        *("broken_agent", "broken_switch", "unreservable", "missing_method", "lost_witness"),
+        *("no_service_agent", "failing_unit", "no_carrier", "drained", "suspended"),
+    ),
+    tuple(kind for kind in LOSS_WEIGHTS if kind not in VARIANTS),
+)
+"""The choices with which the seeds of `FOUND` tell their stories."""
 FOUND = {
     "a new writer waits for an absent agent again": 200705535,
     "a handover to an unelectable owner pauses a shared array": 200706113,
@@ -60,7 +71,7 @@ FOUND = {
 
 @pytest.mark.parametrize("story", FOUND)
 def test_a_seed_that_once_failed(story):
-    assert score(FOUND[story]).errors == []
+    assert score(FOUND[story], FOUND_WITH).errors == []
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
 """Planted bugs that show that the check of a tie's winner can fire."""
 
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -15,6 +16,10 @@ def _resigns_for_good(self, ev):
     self._election.ineligible_reason = "" if ev.has_carrier else "no carrier"
 
 
+def _flawless_bid(self, bid=TieBreak.bid):
+    return (honest := bid(self)) and replace(honest, unreached=())
+
+
 def bug(method, replacement, fault, writer):
     config = partial(ties.config_with, partial(Failovers, ()), fault, writer)
     return PlantedBug(((TieBreak, method, replacement),), config, "does not win")
@@ -23,6 +28,7 @@ def bug(method, replacement, fault, writer):
 PLANTED_TIES = {
     "idle_writer_stays": bug("judge", lambda *_: None, "cut", "standby"),
     "carrier_is_ignored": bug("on_carrier_changed", lambda *_: None, "owner unplugged", "owner"),
+    "bid_hides_lost_storage": bug("bid", _flawless_bid, "owner loses its uplink", "standby"),
     "no_election_without_carrier": bug(
         "on_carrier_changed", _resigns_for_good, "owner dies on a direct cable", "owner"
     ),

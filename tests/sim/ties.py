@@ -6,9 +6,10 @@ timings apply, since the outcome depends on `fence_delay_ms`.
 
 from dataclasses import replace
 from functools import partial
+from typing import NamedTuple
 
 from mdcluster.core.events import CarrierChanged
-from mdcluster.core.model.changes import TransferWriter
+from mdcluster.core.model.changes import SetDrained, TransferWriter
 from mdcluster.core.timing import Timing
 from tests.sim.faults import SECOND_US
 from tests.sim.network import NetworkQuality
@@ -17,14 +18,26 @@ from tests.sim.swarm import RunConfig
 from tests.sim.witness_worlds import with_witness
 from tests.sim.world import Quirks
 
+
+class Fault(NamedTuple):
+    """The role that must serve after the cut, and the roles with each further trouble."""
+
+    winner: str
+    unplugged: tuple[str, ...] = ()
+    dead: tuple[str, ...] = ()
+    without_storage: tuple[str, ...] = ()
+    drained: tuple[str, ...] = ()
+
+
 FAULTS = {
-    # name: the roles that lose their carrier, those that die, and the role that must serve
-    "cut": ((), (), "owner"),
-    "standby unplugged": (("standby",), (), "owner"),
-    "owner unplugged": (("owner",), (), "standby"),
-    "direct cable pulled": (("owner", "standby"), (), "owner"),
-    "owner dies on a direct cable": (("standby",), ("owner",), "standby"),
-    "standby dies on a direct cable": (("owner",), ("standby",), "owner"),
+    "cut": Fault("owner"),
+    "standby unplugged": Fault("owner", unplugged=("standby",)),
+    "owner unplugged": Fault("standby", unplugged=("owner",)),
+    "direct cable pulled": Fault("owner", unplugged=("owner", "standby")),
+    "owner dies on a direct cable": Fault("standby", unplugged=("standby",), dead=("owner",)),
+    "standby dies on a direct cable": Fault("owner", unplugged=("owner",), dead=("standby",)),
+    "owner loses its uplink": Fault("standby", without_storage=("owner",)),
+    "owner unplugged, standby drained": Fault("owner", unplugged=("owner",), drained=("standby",)),
 }
 FENCING = ("agent", "reservations", "watchdog")
 WATCHDOG_TIMING = Timing(watchdog_ms=5000, write_deadline_ms=1400, device_timeout_ms=1500)
@@ -44,15 +57,21 @@ def _script(failovers, fault, writer):
         world.check.fail("(13) nobody serves before the cut")
     roles = {"owner": servers[0], "standby": world.hosts[1 - servers[0].index]}
     world.workload.submit_command(TransferWriter(roles[writer].node))
+    winning_role, unplugged, dead, without_storage, drained = FAULTS[fault]
+    for role in drained:
+        world.workload.submit_command(SetDrained(roles[role].name, on=True))
     yield 1 + world.rng.random()
 
-    unplugged, dead, winning_role = FAULTS[fault]
     winner, boots = roles[winning_role], roles[winning_role].boots
     world.event_counts["ties"] += 1
     world.log(None, "tie:", fault)
     world.network.cut_pairs({(0, 1), (1, 0)})
     for role in dead:
         roles[role].crash(power=True)
+    lost = [(disk, roles[role].index) for role in without_storage for disk in world.disks.values()]
+    for disk, index in lost:
+        disk.bad_reads.add(index)
+        disk.bad_writes.add(index)
     for role in unplugged:
         world.after_us(world.rng.randrange(SECOND_US), roles[role].deliver, CarrierChanged(False))
     for _ in range(10 * _takeover_s(world.timing)):
@@ -61,6 +80,9 @@ def _script(failovers, fault, writer):
             break
     if failovers._servers(key) != [winner] or winner.boots != boots:
         world.check.fail(f"(13) the {winning_role} does not win: {fault}, and the {writer} writes")
+    for disk, index in lost:
+        disk.bad_reads.discard(index)
+        disk.bad_writes.discard(index)
     for host in world.hosts:
         host.deliver(CarrierChanged(True))
         if any(host.incarnation in disk.preempted for disk in world.disks.values()):

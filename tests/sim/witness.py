@@ -21,6 +21,7 @@ class WitnessStorage:
 
     def clear_faults(self):
         self.unreachable_from = set()
+        self.read_only_for = set()
         self.hangs_until_us = Counter()
         self.slow_us = 0
         self.torn_probability = 0.0
@@ -42,6 +43,9 @@ class WitnessStorage:
 
     def _write(self, host, effect):
         if self._fails(host, effect):
+            return
+        if effect.record and host.index in self.read_only_for:
+            host.step_core(WitnessAccessed(effect.witness, "read-only"))
             return
         if record := effect.record:
             self.world.event_counts["witness writes"] += 1

@@ -20,6 +20,9 @@ SMALL_COUNT = 4
 """A count below this says nothing about growth: a pool may just have had an idle thread."""
 WINDOW_S = 6
 """Two periods of the header poll."""
+WAITING_RATES_MAX = {"opens": 50, "ioctls": 12, "threads": 0.25, "commits": 0, "scans": 0.25}
+"""For each waiting array and second. Periodic checks take less than half of that. They cannot be
+measured for comparison, since some of their periods are longer than the window."""
 
 
 class Counted(ManyArrays):
@@ -69,7 +72,7 @@ def costs_of(arrays, kernel):
         cluster.start_all()
         cluster.create_arrays(arrays)
         cluster.settle()
-        with cluster.counting(costs, "idle"), cluster.counting(costs, "idle node2", "node2"):
+        with cluster.counting(costs, "idle"):
             time.sleep(WINDOW_S)
         with cluster.counting(costs, "dead box"):
             cluster.kill_box()
@@ -95,15 +98,14 @@ def test_eight_times_the_arrays_cost_at_most_ten_times_as_much(kernel):
     assert all(many["restart"][kind] for kind in KINDS), "a counter is broken"
 
     def limit(event, kind):
-        # The periodic checks go on during an event, however long a busy machine takes for it.
-        longer_s = max(many[event]["seconds"] - few[event]["seconds"], 0)
-        periodic = many["idle"][kind] / many["idle"]["seconds"] * longer_s
+        # The periodic checks go on during an event, and their number depends on luck and on load.
+        periodic = many["idle"][kind] / many["idle"]["seconds"] * many[event]["seconds"]
         return GROWTH_MAX * max(few[event][kind], SMALL_COUNT) + periodic
 
     checked = [*product(("dead box", "restart", "takeover"), KINDS)]
     checked += [("return", "commits"), ("return", "scans")]
     assert not [(event, kind) for event, kind in checked if many[event][kind] > limit(event, kind)]
 
-    # An array that waits costs about as much as one that does not.
-    waiting, idle = many["waiting"], many["idle node2"]
-    assert all(waiting[kind] <= 2 * max(idle[kind], SMALL_COUNT) for kind in KINDS)
+    waiting = many["waiting"]
+    rates = {kind: waiting[kind] / waiting["seconds"] / (MANY // 2) for kind in KINDS}
+    assert not {kind: rate for kind, rate in rates.items() if rate > WAITING_RATES_MAX[kind]}

@@ -4,19 +4,25 @@ from collections.abc import Iterator
 from typing import Final
 
 from mdcluster.control._forecast import OutcomeInfo, WhatIfData, first_few
+from mdcluster.core.rules._forecast.outcomes import LossKind
 from mdcluster.tools._layout import message_lines, wrap
 from mdcluster.tools.output import one_line
 
 _CORNER: Final = "if this is lost"
+_NETWORK_NOTE: Final = "A host that loses its network keeps its carrier, unless the cable is lost."
+_DOUBLE_NOTE: Final = (
+    "Network and disks fail together if they share an uplink. That sets no exit code."
+)
 _GAP: Final = "   "
 _WIDTH_IN_A_PIPE: Final = 120
 
 
 def what_if_text(data: WhatIfData, width: int = 0) -> str:
     lines = ["No array is in use, so these are examples.", ""] if data.is_example else []
-    labels = [_CORNER, *(one_line(row.label) for row in data.rows)]
+    losses = (*data.rows, *data.double_rows)
+    labels = [_CORNER, *(one_line(row.label) for row in losses)]
     columns = [
-        [one_line(first_few(arrays, limit=2)), *(_cell(row.outcomes[at]) for row in data.rows)]
+        [one_line(first_few(arrays, limit=2)), *(_cell(row.outcomes[at]) for row in losses)]
         for at, arrays in enumerate(data.columns)
     ]
     for block in _blocks(labels, columns, width or _WIDTH_IN_A_PIPE):
@@ -29,9 +35,13 @@ def what_if_text(data: WhatIfData, width: int = 0) -> str:
         lines += wrap(one_line(note.reason), width, prefix, indent)
         ends = one_line(f"this ends when {note.ends}")
         lines += message_lines(ends, note.cures, width, indent, indent)
-    cells = [cell for row in data.rows for cell in row.outcomes if cell]
+    cells = [cell for row in losses for cell in row.outcomes if cell]
     if any(cell.is_worst_case for cell in cells):
         lines.append("* The worst case: the outcome depends on which node is elected.")
+    if data.double_rows or any(row.kind == LossKind.HOST_CABLE for row in losses):
+        lines += wrap(_NETWORK_NOTE, width, "", "")
+    if data.double_rows:
+        lines += wrap(_DOUBLE_NOTE, width, "", "")
     if any(cell.time_ms for cell in cells):
         lines.append("The times leave out the start of the services.")
     return "\n".join(lines).rstrip("\n") + "\n"

@@ -1,5 +1,5 @@
 """The short time in which arrays keep writing without an I/O lease, so that a restart of the daemon
-and a handover of the writer role are invisible.
+and a change of the writer are invisible.
 
 No fence relies on the suspension that follows the end of a lease, because a killed daemon suspends
 nothing. Fences rely on a reset, a power switch, a reservation or the end of the process. The
@@ -9,6 +9,9 @@ therefore allows only writes that the protocol has to expect anyway:
 * A writer that gives up its role with a valid lease keeps writing for one I/O lease. It could have
   granted a follower that lease at the same moment, and the next writer counts every lease from the
   start of its own term, which is later.
+* A node that is elected while it has an I/O lease keeps writing for one more. Its own lease counts
+  only once it has committed every entry again, and no array should wait for all the others. The
+  valid lease shows that no earlier writer has evicted it, and any later term begins later.
 * A restarted daemon leaves a *steady* array alone for one I/O lease. The array then does what it
   did while no daemon ran, as if this one had started later. The daemon confirms nothing in the
   meantime, so commits and syncs wait for it, as they do for an absent one.

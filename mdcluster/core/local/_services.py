@@ -14,12 +14,13 @@ from collections.abc import Callable
 
 from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.env import Env
-from mdcluster.core.events import ServicesObserved
+from mdcluster.core.events import SelfChecked, ServicesObserved
 from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.io_lease import IoLease
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.messages import HostFenced, ServiceReport
+from mdcluster.core.model._checks import Checks
 from mdcluster.core.model._failover import (
     Action,
     Cause,
@@ -37,6 +38,7 @@ from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_policy as policy
+from mdcluster.core.rules._fitness import Condition, doubtful_groups
 
 _URGENCY = {Action.RUN: 0, Action.STOP: 1, Action.ABORT: 2}
 
@@ -56,6 +58,7 @@ class LocalServices:
         self._readiness: Readiness | None = None  # None until the agent's state is known
         self._statuses: dict[ArrayId, ServiceStatus] = {}
         self._unfit: tuple[Unfitness, ...] = ()
+        self._checks = Checks()
         self._orders: dict[ArrayId, Order] = {}
         self._lease_until_ms = 0
         self._confirmed_io_lease_ms = 0  # the end of the I/O lease on which the service lease rests
@@ -67,6 +70,18 @@ class LocalServices:
     def on_observed(self, ev: ServicesObserved) -> None:
         self._readiness, self._unfit = ev.readiness, ev.unfit
         self._statuses = {status.group: status for status in ev.statuses}
+
+    def on_checked(self, ev: SelfChecked) -> None:
+        self._checks = ev.checks
+
+    def condition(self) -> Condition:
+        """Return this node's condition in a tie, apart from its storage."""
+        is_ready = self._readiness is Readiness.READY and not self._departures.shutting_down
+        unfit = [one.group for one in self._unfit]
+        doubtful = doubtful_groups(self._stable_state.cluster, self._env.name, self._checks, unfit)
+        return Condition(
+            is_ready and self._checks.can_start, doubtful, can_store=self._checks.can_store
+        )
 
     def on_heartbeat(self) -> None:
         self._last_report = None
@@ -236,7 +251,8 @@ class LocalServices:
         # The services of an embedded daemon can outlast its incarnation.
         mine = (x for x in groups if x.ownership and x.ownership.owner.node == self._env.me.node)
         statuses = tuple(self._statuses[one.key] for one in mine if one.key in self._statuses)
-        report = ServiceReport(self._stable_state.term, readiness, statuses, self._unfit)
+        failing = tuple(one.key for one in groups if self._checks.expects_failure(one.key))
+        report = ServiceReport(self._stable_state.term, readiness, statuses, self._unfit, failing)
         if report != self._last_report:
             self._last_report = report
             self._env.send(writer, report)

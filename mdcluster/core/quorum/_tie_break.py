@@ -8,21 +8,36 @@ down if the bidder has the greater standing (`rules/_standing.py`), and an elect
 * The two never fence each other: the writer stays once a provider may have acted on the bidder.
 * The decision lasts. Once a takeover is possible, only a long lack of carrier reverses it.
 * A bidder that cannot win costs one election: the writer yields once per loss of contact.
+* Both sides probe their storage. The bidder counts only the members that have answered, and the
+  writer all that have not failed yet. So it never yields because its own probes began later.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from dataclasses import replace
 from typing import Final
 
 from mdcluster.core.env import Env
 from mdcluster.core.events import CarrierChanged
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model._feature_table import Feature
-from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.model.witness import Bid, WitnessRecord
+from mdcluster.core.quorum._storage_survey import StorageSurvey
 from mdcluster.core.quorum.election import Election, Role
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules._failover import takeover_delay_ms
-from mdcluster.core.rules._standing import SiteRank, Standing, may_yield, site_ranks, standing
+from mdcluster.core.rules._fitness import Condition
+from mdcluster.core.rules._standing import (
+    Party,
+    SiteRank,
+    Standing,
+    may_bid,
+    may_yield,
+    site_ranks,
+    standing,
+    surveyed_arrays,
+)
 
 CARRIER_PATIENCE_MS: Final = 30_000
 """How long only the bidder must have a carrier to reverse a decision. The ports of a switch that
@@ -30,10 +45,20 @@ has restarted come up one by one."""
 
 
 class TieBreak:
-    def __init__(self, env: Env, stable_state: StableState, election: Election) -> None:
+    """`condition` returns this node's condition, to which the survey adds its storage."""
+
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        election: Election,
+        condition: Callable[[], Condition],
+    ) -> None:
         self._env = env
         self._stable_state = stable_state
         self._election = election
+        self._condition = condition
+        self.survey = StorageSurvey(env)
         self._has_carrier = True
         self._yielded_to: dict[NodeId, Incarnation] = {}
         # For each bidder that has a carrier while this node has none: its first and last such bid.
@@ -42,15 +67,42 @@ class TieBreak:
     def on_carrier_changed(self, ev: CarrierChanged) -> None:
         self._has_carrier = ev.has_carrier
 
-    def bid(self) -> Bid | None:
-        """Return this node's bid, if the witness's vote would make it the writer."""
+    def on_writer_seen(self) -> None:
+        """Probe the storage if the writer, which has renewed its lease on the witness, is silent.
+        The probes begin before the campaign, so that the first bid can have their results."""
+        heard_ms, timing = self._election.writer_heard_ms, self._env.timing
+        silent_ms = 0 if heard_ms is None else self._env.now_ms - heard_ms
+        if timing.suspect_ms < silent_ms < timing.election_max_ms or self._could_win:
+            self.survey.update(self._surveyed())
+
+    @property
+    def _could_win(self) -> bool:
+        """Whether the witness's vote would make this node the writer."""
         cluster, election = self._stable_state.cluster, self._election
         assert cluster.witness is not None
         is_campaigning = election.role is Role.PRE_CANDIDATE and not election.ineligible_reason
-        could_win = is_campaigning and election.could_win(cluster, cluster.witness.id)
-        if not could_win or not cluster.supports(Feature.TIE_BREAK_BIDS):
+        return (
+            is_campaigning
+            and election.could_win(cluster, cluster.witness.id)
+            and cluster.supports(Feature.TIE_BREAK_BIDS)
+            and self._condition().can_store
+        )
+
+    def bid(self) -> Bid | None:
+        if not self._could_win:
             return None
-        return Bid(self._env.me.boot_id, self._has_carrier)
+        bid, states = Bid(self._env.me.boot_id, self._has_carrier), self._surveyed()
+        unreached = {m.device for state in states for m in state.in_sync} - self.survey.reached
+        cluster = self._stable_state.cluster
+        if not cluster.supports(Feature.FITNESS_IN_TIES):
+            return bid if may_bid(cluster, states, unreached) else None
+        condition = self._condition()
+        return replace(
+            bid,
+            is_ready=condition.is_ready,
+            doubtful=tuple(sorted(condition.doubtful)),
+            unreached=tuple(sorted(unreached)),
+        )
 
     def judge(self, renewed: Iterable[WitnessRecord], detector: FailureDetector) -> None:
         """Step down if a record that has changed since the last access has a winning bid."""
@@ -61,8 +113,7 @@ class TieBreak:
             bidder = Incarnation(record.node, record.bid.boot_id)
             if not self._may_yield_to(bidder, detector):
                 continue
-            ours = self._standing(self._env.name, detector.candidates(), self._has_carrier)
-            theirs = self._standing(record.name, {bidder}, record.bid.has_carrier)
+            ours, theirs = self._standings(record.name, record.bid, detector)
             is_overdue = theirs.has_carrier > ours.has_carrier and self._note_carrier_bid(bidder)
             if theirs > ours and (is_overdue or self._is_undecided(bidder, detector)):
                 self._yielded_to[bidder.node] = bidder
@@ -97,14 +148,37 @@ class TieBreak:
         self._carrier_bids_ms[bidder.node] = first_ms, now_ms
         return now_ms - first_ms >= CARRIER_PATIENCE_MS
 
-    def _standing(self, name: str, side: set[Incarnation], has_carrier: bool) -> Standing:
+    def _states(self) -> dict[ArrayId, ArrayState]:
         stored = self._stable_state
-        states = filter(None, map(stored.array, stored.entries))
-        site = site_ranks(self._env.config.node_specs, states).get(name, SiteRank.ORDINARY)
-        return standing(stored.cluster, side, site, has_carrier=has_carrier)
+        return {state.uuid: state for state in filter(None, map(stored.array, stored.entries))}
+
+    def _surveyed(self) -> list[ArrayState]:
+        return surveyed_arrays(self._stable_state.cluster, self._states())
+
+    def _standings(self, name: str, bid: Bid, detector: FailureDetector) -> list[Standing]:
+        """Return the standing of this writer's side, and that of the bidder."""
+        env, cluster, surveyed = self._env, self._stable_state.cluster, self._surveyed()
+        own = Condition()
+        if cluster.supports(Feature.FITNESS_IN_TIES):
+            self.survey.update(surveyed)
+            own = replace(self._condition(), unreached=self.survey.lost)
+        ranks = site_ranks(env.config.node_specs, self._states().values())
+        side = [env.name_of(one.node) for one in detector.candidates()]
+        told = Condition(bid.is_ready, frozenset(bid.doubtful), frozenset(bid.unreached))
+        parties = (
+            Party(env.name, side, ranks.get(env.name, SiteRank.ORDINARY), self._has_carrier, own),
+            Party(name, (name,), ranks.get(name, SiteRank.ORDINARY), bid.has_carrier, told),
+        )
+        return [standing(cluster, surveyed, party) for party in parties]
 
 
 def _advantage(theirs: Standing, ours: Standing) -> str:
+    if not ours.can_store:
+        return "can write its journal"
+    if theirs.arrays > ours.arrays:
+        return "reaches more of the storage"
+    if (theirs.fit, theirs.able) != (ours.fit, ours.able):
+        return "could serve more failovers"
     if theirs.has_carrier != ours.has_carrier:
         return "still has a network link"
     if theirs.site is ours.site:

@@ -338,6 +338,11 @@ class Election:
         self._send_to_voters(request)
         self._env.set_timer_in((TIMER,), self._campaign_retry_ms())
 
+    def end_campaign(self) -> None:
+        """Stop being a candidate, whose lease on the witness would keep the other nodes out."""
+        if self.role is Role.CANDIDATE:
+            self.role = Role.FOLLOWER
+
     def _vote_refusal(self, candidate: NodeId, clusterips_digest: str, transfer: int) -> str:
         # This node votes even if it believes that it is no voter. A commit that it has not seen may
         # have admitted it, and the candidate's voter set decides (Ongaro 2014, section 4.1).

@@ -38,6 +38,7 @@ from mdcluster.core.quorum._tie_break import TieBreak
 from mdcluster.core.quorum.current_term import CurrentTerm
 from mdcluster.core.quorum.election import Election, Role
 from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules._fitness import Condition
 from mdcluster.core.rules.cluster._votes import is_quorum
 
 TIMER = "witness"
@@ -46,6 +47,8 @@ HEARTBEATS_PER_IDLE_ACCESS = 4
 LONG_LEASE_AFTER_MS = 6000
 HEARTBEATS_PER_IDLE_ETCD_ACCESS = 40
 """Heartbeats between two lease renewals on an etcd witness whose vote the writer does not need."""
+_WRITE_TRIAL_INTERVAL_MS = 50_000
+"""How often a follower writes its record, only to learn whether it could do so in an election."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +77,8 @@ class WitnessLink:
     long_lease: bool = False  # the latest access claims a lease that outlasts a path failover
     long_lease_until_ms: int = 0  # the end of the `witness_lease_ms` lease won in `acked_term`
     _acked_entries: tuple[Entry, ...] = ()
+    writes: bool = False  # the latest access also writes this node's record
+    written_ms: int | None = None  # when the latest write began; None if that write has failed
 
     def note_acked(self, entries: tuple[Entry, ...]) -> list[Entry]:
         """Record the entries that the witness has stored, and return those that are new."""
@@ -98,7 +103,7 @@ class WitnessVoter:
         self._election = election
         self._term = term
         self._all_see_writer_on_witness = all_see_writer_on_witness
-        self._tie_break = tie_break or TieBreak(env, stable_state, election)
+        self._tie_break = tie_break or TieBreak(env, stable_state, election, Condition)
         self._links: dict[NodeId, WitnessLink] = {}
         self._witness_is_failing = False
         self._witness_last_unneeded_ms = 0  # when this node last did not need the witness
@@ -140,6 +145,7 @@ class WitnessVoter:
                 self._record_to_write(link, context),
                 free or context.role is Role.CANDIDATE,
             )
+            link.writes = record is not None
             self._env.emit(
                 AccessWitness(
                     witness.id, record, self._snapshot_to_write(context), link.reads_snapshot
@@ -223,7 +229,15 @@ class WitnessVoter:
             return False  # the next heartbeat round will trigger an access
         if context.role is Role.FOLLOWER and heard_ms is not None and now_ms - heard_ms <= pause_ms:
             pause_ms *= HEARTBEATS_PER_IDLE_ACCESS
-        return now_ms - link.access_began_ms >= pause_ms
+        is_free = context.role is Role.PRE_CANDIDATE and not link.error
+        is_free = is_free and link.access_began_ms < self._free_ms(link) <= now_ms
+        return is_free or now_ms - link.access_began_ms >= pause_ms
+
+    @staticmethod
+    def _free_ms(link: WitnessLink) -> int:
+        """Return when the other nodes' leases end, unless one is renewed."""
+        leases = link.peer_records.values()
+        return max((since_ms + one.lease_ms for one, since_ms in leases if one.lease_ms), default=0)
 
     def _record_to_write(self, link: WitnessLink, context: AccessContext) -> WitnessRecord | None:
         env, lease_ms = self._env, 0
@@ -235,9 +249,18 @@ class WitnessVoter:
                 lease_ms = max(lease_ms, env.timing.lengthen_for_drift(env.timing.witness_lease_ms))
         elif not link.lease_until_ms:
             bid = self._tie_break.bid() if self._lease_holder(link) else None
-            # Term 0 keeps the record's term, so that a bid cannot depose the writer.
-            return WitnessRecord(env.me.node, env.name, 0, 0, env.now_ms, bid) if bid else None
+            if not (bid or self._is_write_trial_due(link)):
+                return None
+            # Term 0 keeps the record's term, so that this write cannot depose the writer.
+            return WitnessRecord(env.me.node, env.name, 0, 0, env.now_ms, bid)
         return WitnessRecord(env.me.node, env.name, context.term, lease_ms, env.now_ms)
+
+    def _is_write_trial_due(self, link: WitnessLink) -> bool:
+        """A trial that has failed is repeated with every access, so its error stays in view."""
+        election, written_ms = self._election, link.written_ms
+        is_due = written_ms is None or self._env.now_ms - written_ms >= _WRITE_TRIAL_INTERVAL_MS
+        is_following = election.role is Role.FOLLOWER and election.must_refuse_candidates
+        return is_due and is_following and election.writer in link.peer_records
 
     def _snapshot_to_write(self, context: AccessContext) -> WitnessSnapshot | None:
         if context.role is not Role.WRITER:
@@ -251,6 +274,8 @@ class WitnessVoter:
         assert context is not None
         link.access_in_flight, link.error = False, ev.problem
         link.slow = self._is_access_overdue(link)
+        if link.writes:
+            link.written_ms = None if ev.problem else link.access_began_ms
         if ev.problem:
             return
         if context.role not in (Role.WRITER, Role.CANDIDATE):
@@ -259,6 +284,8 @@ class WitnessVoter:
         role = self._election.role
         if link is not self._link or context.term != self._stable_state.term:
             return
+        if role is not Role.WRITER and any(record.lease_ms for record in renewed):
+            self._tie_break.on_writer_seen()
         if context.role is Role.CANDIDATE:
             self._vote(link, ev, context.term)  # the vote counts even after an election timeout
         elif role is Role.PRE_CANDIDATE:
@@ -309,7 +336,10 @@ class WitnessVoter:
         )
 
     def _pre_vote(self, link: WitnessLink, ev: WitnessAccessed) -> None:
-        stable_state = self._stable_state
+        stable_state, tick_ms = self._stable_state, self._env.timers.at_ms((TIMER,))
+        if tick_ms is not None and self._env.now_ms < self._free_ms(link) < tick_ms:
+            # This node's I/O lease is about to end, so it asks as soon as the witness is free.
+            self._env.timers.set((TIMER,), self._free_ms(link))
         if (
             not link.reads_snapshot
             or self._lease_holder(link) is not None

@@ -1,15 +1,24 @@
-"""Which side continues when the nodes lose each other, and the witness has the deciding vote."""
+"""Which side continues when the nodes lose each other, and the witness has the deciding vote.
 
-from collections.abc import Collection, Iterable
+A side that could serve never loses against one that could not (`_fitness.py`). The link, the site
+and the ownership decide only between sides that are equally fit.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from mdcluster.core.events import NodeSpec
-from mdcluster.core.model._failover import Stage
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.model.ids import Incarnation
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules._fitness import Condition, Fitness, fitness, owner_name, reaches_copy
 from mdcluster.core.rules.site_placement import sites_without_full_copy
+
+SURVEYED_MEMBERS_MAX: Final = 64
+"""A bid lists the members that its node cannot reach, and must fit into a block of the witness."""
 
 
 class SiteRank(IntEnum):
@@ -21,9 +30,24 @@ class SiteRank(IntEnum):
 class Standing(NamedTuple):
     """The side with the greater standing continues. Of two equal sides, the writer's does."""
 
+    can_store: bool  # its writer could record a fence, and whatever follows from it
+    fit: int  # the failovers that the side could serve
+    able: int  # the failovers that it could at least try to serve
+    arrays: int  # the surveyed arrays of which it reaches a full copy
     has_carrier: bool
     site: SiteRank
-    failovers: int
+    failovers: int  # those that it owns
+
+
+@dataclass(frozen=True, slots=True)
+class Party:
+    """Connected nodes, with the site, the carrier and the condition of their would-be writer."""
+
+    writer: str
+    nodes: Collection[str]
+    site: SiteRank
+    has_carrier: bool
+    condition: Condition
 
 
 def site_ranks(specs: Collection[NodeSpec], states: Iterable[ArrayState]) -> dict[str, SiteRank]:
@@ -40,10 +64,43 @@ def may_yield(cluster: ClusterState, hosts_heard: int) -> bool:
     return 2 * hosts_heard <= sum(voter.node is not None for voter in cluster.voters)
 
 
-def standing(
-    cluster: ClusterState, side: Collection[Incarnation], site: SiteRank, *, has_carrier: bool
-) -> Standing:
-    """Return the standing of connected nodes. The site and carrier are their would-be writer's."""
-    owned = (group.ownership for group in cluster.failovers if group.ownership)
-    served = sum(one.owner in side and one.stage is not Stage.RELEASING for one in owned)
-    return Standing(has_carrier, site, served)
+def surveyed_arrays(
+    cluster: ClusterState, states: Mapping[ArrayId, ArrayState]
+) -> list[ArrayState]:
+    """Return the arrays whose members both sides of a tie probe, those of the failovers first."""
+    moving = [array for group in cluster.failovers for array in group.arrays if array in states]
+    in_use = sorted(x for x, state in states.items() if state.running and not state.sync_only)
+    found, members = [], 0
+    for array in dict.fromkeys((*moving, *in_use)):
+        members += len(states[array].in_sync)
+        if members > SURVEYED_MEMBERS_MAX:
+            break
+        found.append(states[array])
+    return found
+
+
+def may_bid(
+    cluster: ClusterState, surveyed: Collection[ArrayState], unreached: Collection[DeviceId]
+) -> bool:
+    """A node without any storage must not bid if its bid could not tell the writer of that."""
+    is_stranded = surveyed and not any(reaches_copy(state, unreached) for state in surveyed)
+    return cluster.supports(Feature.FITNESS_IN_TIES) or not is_stranded
+
+
+def standing(cluster: ClusterState, surveyed: Collection[ArrayState], party: Party) -> Standing:
+    # The other nodes of a side are assumed to share the would-be writer's storage.
+    others = Condition(unreached=party.condition.unreached)
+    conditions = dict.fromkeys(party.nodes, others) | {party.writer: party.condition}
+    best = []
+    for group in cluster.failovers:
+        states = [state for state in surveyed if state.uuid in group.arrays]
+        best.append(max(fitness(cluster, group, states, *pair) for pair in conditions.items()))
+    return Standing(
+        can_store=party.condition.can_store,
+        fit=best.count(Fitness.FIT),
+        able=len(best) - best.count(Fitness.UNABLE),
+        arrays=sum(reaches_copy(state, party.condition.unreached) for state in surveyed),
+        has_carrier=party.has_carrier,
+        site=party.site,
+        failovers=sum(owner_name(cluster, group) in conditions for group in cluster.failovers),
+    )

@@ -1,8 +1,8 @@
 """Keeps a copy of each voter's facts on every node.
 
 A voter tells the others when its facts change, and they then fetch them. They also do so
-periodically, which makes up for a lost notice. The calls bypass the core, as nothing but reports
-and warnings depends on facts.
+periodically, which makes up for a lost notice. The calls bypass the core, which learns only
+the results of this node's own checks, for ties and placements.
 """
 
 import asyncio
@@ -11,17 +11,22 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NamedTuple, Protocol
 
-from mdcluster._tasks import every
 from mdcluster.control.json_records import from_json
+from mdcluster.core.events import SelfChecked
+from mdcluster.core.model._checks import Checks
 from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.rules._forecast.conditions import checks_of
 from mdcluster.core.rules._forecast.facts import FACTS_EXPIRE_MS, NodeFacts, Situation
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime.loop import Runtime
+from mdcluster.status.views import array_states
 from mdcluster.write_gate import boottime_ms
 
 TICK_S: Final = 2.0
+_SHORT_TICK_S: Final = 0.2
+_SHORT_TICKS_MAX: Final = 50
 _FETCH_INTERVAL_MS: Final = 50_000
 _CALL_TIMEOUT_S: Final = 2.0
 _WAIT_MAX_S: Final = 30
@@ -53,6 +58,8 @@ class FactExchange:
         self._runtime, self._view, self.source = runtime, view, source
         self._copies: dict[NodeId, _Copy] = {}
         self._announced: NodeFacts | None = None
+        self._checks = Checks()
+        self._short_ticks = 0
         runtime.remote_calls.methods |= {_FETCH: self._on_fetch, _CHANGED: self._on_changed}
 
     def facts(self) -> dict[str, NodeFacts]:
@@ -79,10 +86,30 @@ class FactExchange:
         return copy if copy and copy.incarnation == self._runtime.incarnations.get(node) else None
 
     async def run(self) -> None:
-        async for _ in every(TICK_S):
+        while True:
             if self._is_checking:
                 self.source.start_due_checks()
             await asyncio.gather(self._announce(), *map(self._fetch, self._due_voters()))
+            await self._pause()
+
+    async def _pause(self) -> None:
+        """Wait for the next tick. Health waits for a new node's facts, so it comes early then."""
+        is_waiting = not self.facts().keys() >= self.serving_voters().keys()
+        self._short_ticks = self._short_ticks + 1 if is_waiting else 0
+        await asyncio.sleep(_SHORT_TICK_S if 0 < self._short_ticks <= _SHORT_TICKS_MAX else TICK_S)
+
+    def serving_voters(self) -> dict[str, Incarnation]:
+        """Return the connected voters that check themselves and are not drained, by name."""
+        view = self._view()
+        if not view.cluster.supports(Feature.FORECAST):
+            return {}
+        present = {x: self._runtime.incarnations.get(x) for x in view.up} | {view.me.node: view.me}
+        return {
+            voter.name: incarnation
+            for voter in view.cluster.voters
+            if voter.node and (incarnation := present.get(voter.node))
+            if voter.name not in view.cluster.drained
+        }
 
     async def renew_own(self, wait_s: float) -> None:
         if self._is_checking:
@@ -111,7 +138,17 @@ class FactExchange:
         copies = {node: self._copy_of(node) for node in self.other_voters()}
         return [node for node, copy in copies.items() if not copy or copy.fetched_ms < since_ms]
 
+    def _tell_core(self) -> None:
+        view, facts = self._view(), self._own()
+        arrays = {state.uuid: state for state in array_states(view)}
+        if (
+            checks := checks_of(view.cluster, arrays, facts) if facts else Checks()
+        ) != self._checks:
+            self._checks = checks
+            self._runtime.feed(SelfChecked(checks))
+
     async def _announce(self) -> None:
+        self._tell_core()
         if self._is_checking and (facts := self._own()) != self._announced:
             self._announced, view = facts, self._view()
             call = self._runtime.remote_calls.call

@@ -90,7 +90,10 @@ class Lookout:
         if is_drain or isinstance(change, changes.MoveFailover):
             await self._await_writer()
         now = self.monitor.situation_for_review()
-        if now and (is_drain or any(_leaving_groups(now, situations.with_change(now, change)))):
+        is_undrain = isinstance(change, changes.SetDrained) and not change.on
+        if now and (
+            is_drain or is_undrain or any(_leaving_groups(now, situations.with_change(now, change)))
+        ):
             await self.monitor.exchange.renew_all(_RENEWAL_WAIT_S)
             await self._await_writer()
         if (before := self.monitor.situation_for_review()) is None:

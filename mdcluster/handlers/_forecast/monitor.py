@@ -2,6 +2,7 @@
 
 A shortfall lowers only the cluster's health, never an array's: the array works, and programs that
 test it must not react. It does so only once it has lasted, because facts lag behind a change.
+A node that has just booted or been undrained gets no such grace (`probation.py`).
 """
 
 import asyncio
@@ -23,11 +24,13 @@ from mdcluster.control.verbs import WhatIfArgs
 from mdcluster.core.config import NodeConfig
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._forecast.cables import without_repeats
 from mdcluster.core.rules._forecast.facts import Situation
-from mdcluster.core.rules._forecast.forecast import forecast, losses
+from mdcluster.core.rules._forecast.forecast import double_losses, forecast, losses
 from mdcluster.core.rules._forecast.outcomes import Loss, LossKind
 from mdcluster.core.timing import Timing
 from mdcluster.handlers._forecast.exchange import FactExchange
+from mdcluster.handlers._forecast.probation import Probation
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.requests.errors import RequestError
 from mdcluster.status._forecast import risks, situations, table
@@ -69,6 +72,7 @@ class ForecastMonitor:
         self._risks: risks.Risks | None = None
         self._next_assessment_ms = 0
         self._problems_since_ms: dict[tuple[str, ...], int] = {}
+        self._probation = Probation()
 
     def situation(self) -> Situation | None:
         view = self._node.view_without_waits()
@@ -105,7 +109,8 @@ class ForecastMonitor:
             raise RequestError(Reason(Code.CONFLICT, f"{array.name} does not run on any node"))
         is_example = not any(map(_is_in_use, situation.arrays.values()))
         situation = situations.with_examples(situation) if is_example else situation
-        wanted = [loss for loss in losses(situation) if args.name in ("", loss.name)]
+        possible = (*losses(situation), *double_losses(situation))
+        wanted = [loss for loss in possible if args.name in ("", loss.name)]
         if not wanted:
             raise RequestError(_unknown_name(args.name, situation))
         tabulate = partial(_table, situation, wanted, array, self.words(situation))
@@ -128,7 +133,9 @@ class ForecastMonitor:
         # A problem keeps its age while the disks that it names change.
         since_ms = {x.by[:1]: self._problems_since_ms.get(x.by[:1], now_ms) for x in waits}
         self._problems_since_ms = since_ms
-        return tuple(wait for wait in waits if now_ms - since_ms[wait.by[:1]] >= GRACE_MS)
+        lasting = [wait for wait in waits if now_ms - since_ms[wait.by[:1]] >= GRACE_MS]
+        early = self._probation.problems(self.exchange.serving_voters(), self._assessed, found)
+        return tuple(dict.fromkeys((*lasting, *early)))
 
     def add_to(self, status: ClusterStatus) -> ClusterStatus:
         problems, found = self.problems(), self._risks
@@ -186,7 +193,7 @@ def _table(
     if array:
         uuid = array.uuid
         rows = {loss: {uuid: row[uuid]} for loss, row in rows.items() if uuid in row}
-    return table.what_if(situation, rows, words)
+    return table.what_if(situation, without_repeats(rows), words)
 
 
 def _is_in_use(state: ArrayState) -> bool:

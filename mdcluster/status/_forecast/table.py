@@ -7,6 +7,7 @@ from mdcluster.control._forecast import LossRow, Note, OutcomeInfo, WhatIfData
 from mdcluster.core.model.cures import cures_of
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.rules._forecast import copies
+from mdcluster.core.rules._forecast.cables import VARIANTS
 from mdcluster.core.rules._forecast.facts import Situation
 from mdcluster.core.rules._forecast.outcomes import Forecast, Loss, LossKind, Outcome, Verdict
 from mdcluster.core.rules._forecast.promise import shortfalls
@@ -22,7 +23,8 @@ class _Row(NamedTuple):
 def what_if(situation: Situation, forecast: Forecast, words: Words) -> WhatIfData:
     results = [(loss, *item) for loss, row in forecast.items() for item in row.items()]
     findings = words.findings(results)
-    worse = (one.outcome for one in shortfalls(situation, forecast))
+    single = {loss: row for loss, row in forecast.items() if loss.kind is not LossKind.HOST_UPLINK}
+    worse = (forecast[one.loss][one.array] for one in shortfalls(situation, single))
     broken = {words.key(x.cause) for x in worse if x.cause and x.verdict is not Verdict.UNKNOWN}
     notes = []
     for key, finding in findings.items():
@@ -32,20 +34,23 @@ def what_if(situation: Situation, forecast: Forecast, words: Words) -> WhatIfDat
     columns: dict[tuple[OutcomeInfo | None, ...], list[str]] = {}
     for array in sorted({array for _, array, _ in results}, key=words.array):
         columns.setdefault(tuple(x.cells.get(array) for x in rows), []).append(words.array(array))
-    worst = max((outcome.verdict for *_, outcome in results), default=Verdict.CONTINUES)
+    verdicts = (outcome.verdict for row in single.values() for outcome in row.values())
+    worst = max(verdicts, default=Verdict.CONTINUES)
+    shown = [
+        LossRow(
+            row.kind,
+            tuple(map(words.disk, row.names) if row.kind is LossKind.DISK else row.names),
+            _label(row, rows, words),
+            tuple(column[at] for column in columns),
+        )
+        for at, row in enumerate(rows)
+    ]
     return WhatIfData(
         worst.name.lower() if worst >= Verdict.UNKNOWN else "survives",
         tuple(map(tuple, columns.values())),
-        tuple(
-            LossRow(
-                row.kind,
-                tuple(map(words.disk, row.names) if row.kind is LossKind.DISK else row.names),
-                _label(row, rows, words),
-                tuple(column[at] for column in columns),
-            )
-            for at, row in enumerate(rows)
-        ),
+        tuple(row for row in shown if row.kind != LossKind.HOST_UPLINK),
         tuple(notes),
+        double_rows=tuple(row for row in shown if row.kind == LossKind.HOST_UPLINK),
     )
 
 
@@ -102,7 +107,7 @@ class _Folder:
         if not outcome.survives:
             return cell._replace(note=note)
         names_side = loss.kind is LossKind.SITE_LINK or (
-            loss.kind is LossKind.HOST_LINK and loss.name in outcome.nodes
+            loss.kind in (LossKind.HOST_LINK, *VARIANTS) and loss.name in outcome.nodes
         )
         sites = {self._sites.get(node, "") for node in outcome.nodes}
         return cell._replace(

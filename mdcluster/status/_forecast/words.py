@@ -26,6 +26,8 @@ _LOSS_LABELS: Final = {
     LossKind.SITE_DISKS: "disks of {}",
     LossKind.WITNESS: "the witness",
     LossKind.HOST_LINK: "network of {}",
+    LossKind.HOST_CABLE: "cable of {}",
+    LossKind.HOST_UPLINK: "network and disks of {}",
     LossKind.SITE_LINK: "link to {}",
 }
 _FLAW_TEXTS: Final = {
@@ -77,6 +79,8 @@ class Words:
 
     def key(self, cause: Cause) -> Hashable:
         """Return a value that is equal for causes that one sentence explains."""
+        if cause.by_hand:
+            return cause.obstacle, self.key(cause.by_hand)
         if cause.obstacle in (Obstacle.NO_FAILOVER, Obstacle.OLD_FACTS) or _is_lack_of_method(
             cause
         ):
@@ -95,7 +99,7 @@ class Words:
             finding, stops = found.get(key := self.key(cause)), outcome.verdict is Verdict.STOPS
             if finding is None or (stops and not finding.stops):
                 finding = found[key] = Finding(cause, stops)
-            finding.devices |= dict.fromkeys(cause.devices)
+            finding.devices |= dict.fromkeys((cause.by_hand or cause).devices)
             if finding.stops and not stops:
                 continue
             if cause.obstacle is Obstacle.OLD_FACTS:
@@ -113,6 +117,11 @@ class Words:
     def explain(self, finding: Finding) -> tuple[str, str]:
         """Return the reason, and the text that completes "this ends when ..."."""
         cause = finding.cause
+        if cause.by_hand:
+            reason, ends = self.explain(replace(finding, cause=cause.by_hand))
+            return f"the array has no failover, and could not be moved by hand: {reason}", ends
+        if cause.was_seen:
+            return _seen_failure(cause, self.array(next(iter(finding.arrays))))
         if cause.obstacle is Obstacle.UNUSABLE_COPY:
             return self._unusable_copy(cause.nodes[0], [*finding.devices])
         if cause.obstacle is Obstacle.OLD_FACTS:
@@ -148,8 +157,20 @@ class Words:
         return reason, "that is fixed; see mdcadm --doctor"
 
 
+def _seen_failure(cause: Cause, array: str) -> tuple[str, str]:
+    node = cause.nodes[-1]
+    if cause.obstacle is Obstacle.NO_FENCE:
+        reason, proof = f"the last attempt to fence {node}", mdcadm("--fence-drill", node)
+    else:
+        reason, proof = f"the last start on {node}", mdcadm("--failover-move", array, node)
+    clear = mdcadm("--clear-failures", node)
+    ends = Hint("you fix that, and then either try it with ", proof, " or run ", clear)
+    return f"{reason} has failed: {cause.detail}", ends
+
+
 def _is_lack_of_method(cause: Cause) -> bool:
-    return cause.obstacle is Obstacle.NO_FENCE and not (cause.detail or cause.devices)
+    is_unexplained = not (cause.detail or cause.devices or cause.was_seen)
+    return cause.obstacle is Obstacle.NO_FENCE and is_unexplained
 
 
 def _lack_of_method(writer: str, providers: set[Provider]) -> tuple[str, str]:
@@ -174,6 +195,11 @@ def _explain(cause: Cause, array: str) -> tuple[str, str]:
     texts = {
         Obstacle.NO_QUORUM: ("no quorum would be left", "you add a witness or a voter elsewhere"),
         Obstacle.NO_WITNESS: (f"{nodes} would need the witness: {cause.detail}", fixed),
+        Obstacle.NO_JOURNAL: (f"{nodes} cannot write its journal: {cause.detail}", fixed),
+        Obstacle.NO_LINK: (
+            f"{nodes} cannot reach each other, so they could elect no writer",
+            "you repair the network or the firewall between them",
+        ),
         Obstacle.NO_COPY: (
             "the last copy of some data would be lost",
             "another disk, at another site if there are two, has a copy in sync",

@@ -4,7 +4,7 @@ from collections import defaultdict
 from dataclasses import replace
 
 from mdcluster.core.effects import AllowServices, ControlServices
-from mdcluster.core.events import Prepared
+from mdcluster.core.events import CarrierChanged, Prepared
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model.changes import SetExclusive, SetFailover, TransferWriter
 from mdcluster.core.model.ids import ZERO_VERSION
@@ -107,9 +107,17 @@ class _Agents:
 
 
 class _SeesTwins:
-    """A shell that opens no member of an array while it sees two disks with one UUID."""
+    """A shell that opens no member of an array while it sees two disks with one UUID. It also
+    starts no array if its host is among the `broken_drivers`."""
 
     twins = frozenset()
+    broken_drivers = frozenset()
+
+    def _apply_to_md(self, state):
+        is_start = self.host.incarnation in state.running and self.md(state.uuid) is None
+        if is_start and self.host in self.broken_drivers:
+            return "the driver cannot start an array"
+        return super()._apply_to_md(state)
 
     def _prepare(self, effect):
         if any(claim.device in self.twins and self.find(claim.device) for claim in effect.claims):
@@ -154,6 +162,8 @@ class Cluster:
         self.world = world = self._run.world
         self.hosts = {host.name: host for host in world.hosts}
         self.twins = {host: set() for host in world.hosts}
+        self.broken_drivers = set()
+        self._has_addresses_on_cable = seed % 3 > 0
         self.applications = world.workload = _Applications(world)
         self.agents = world.failovers = _Agents(world)
         self.fencing = world.reservations = Fencing(world, setup)
@@ -163,7 +173,7 @@ class Cluster:
 
     def _shell(self, host):
         shell = (_EmbeddedShell if self.setup.is_embedded else _KernelShell)(host)
-        shell.twins = self.twins[host]
+        shell.twins, shell.broken_drivers = self.twins[host], self.broken_drivers
         return shell
 
     def _core(self, host):
@@ -189,6 +199,21 @@ class Cluster:
     @property
     def writer(self):
         return next((x for x in self.world.hosts if x.up and x.is_write_gate_open()), None)
+
+    @property
+    def on_cable(self):
+        """The failovers whose clients use the same link as the cluster."""
+        return tuple(x.key for x in self.state.failovers if self._has_addresses_on_cable)
+
+    def unplug(self, host):
+        host.deliver(CarrierChanged(False))
+        agent = self.agents.of[host]
+        agent.without_carrier = tuple({*agent.without_carrier, *self.on_cable})
+        self.agents.work(host)
+        self.fencing.dead_switches.update((host, other) for other in self.world.hosts)
+        for storage in self.world.witnesses.storages.values():
+            if self.setup.witness == "etcd":
+                storage.unreachable_from.add(host.index)
 
     def users(self, state):
         return [self.world.incarnations[one] for one in state.running]

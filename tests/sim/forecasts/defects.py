@@ -1,11 +1,15 @@
-"""Hidden defects. Each changes the simulated world, and is listed in the facts of its node."""
+"""Hidden defects. Each breaks an access of a takeover, and the trial of that access finds it."""
 
 from collections import defaultdict
 from dataclasses import replace
 
+from mdcluster.core.events import SelfChecked
 from mdcluster.core.model._failover import Mode, Readiness, Unfitness
-from mdcluster.core.model.changes import FailMember, SetDrained, SetFailoverMode
+from mdcluster.core.model.changes import FailMember, MoveFailover, SetDrained, SetFailoverMode
 from mdcluster.core.model.ids import ZERO_VERSION
+from mdcluster.core.rules._failover import is_candidate
+from mdcluster.core.rules._forecast.accesses import Access
+from mdcluster.core.rules._forecast.conditions import checks_of
 from mdcluster.core.rules._forecast.facts import (
     FenceDefect,
     FenceMethod,
@@ -16,27 +20,56 @@ from mdcluster.core.rules._forecast.facts import (
     Situation,
 )
 
-KINDS = (
-    *("lost_lun", "lost_luns", "lost_idle_lun", "twin", "clone", "failed_member"),
-    *("broken_agent", "broken_switch", "unreservable", "missing_method", "lost_witness"),
-    *("no_service_agent", "failing_unit", "no_carrier", "drained", "suspended"),
-)
+BREAKERS = {
+    Access.WRITE_JOURNAL: ("full_journal",),
+    Access.REACH_PEER: ("firewall",),
+    Access.READ_WITNESS: ("lost_witness",),
+    Access.WRITE_WITNESS: ("read_only_witness",),
+    Access.READ_MEMBER: ("lost_lun", "lost_luns", "lost_idle_lun"),
+    Access.WRITE_MEMBER: ("read_only_lun",),
+    Access.IDENTIFY_MEMBER: ("twin", "clone"),
+    Access.USE_DRIVER: ("broken_driver",),
+    Access.RUN_FENCE_AGENT: ("broken_agent", "broken_switch"),
+    Access.REGISTER_KEY: ("unreservable",),
+    Access.REACH_SERVICE_AGENT: ("no_service_agent",),
+    Access.FIND_SERVICE_PARTS: ("failing_unit",),
+    Access.REACH_CLIENTS: ("no_carrier",),
+    Access.START_SERVICES: ("failed_start",),
+}
+"""The defects that break each access. A test checks that every access with a trial has some."""
+VISIBLE = ("failed_member", "missing_method", "drained", "suspended")
+"""These show in the state or in the settings, so they need no trial."""
+KINDS = (*(kind for kinds in BREAKERS.values() for kind in kinds), *VISIBLE)
+_FLAW_TRIALS = {
+    Flaw.UNREACHABLE: Access.READ_MEMBER,
+    Flaw.READ_ONLY: Access.WRITE_MEMBER,
+    Flaw.TWIN: Access.IDENTIFY_MEMBER,
+    Flaw.OLD_COPY: Access.IDENTIFY_MEMBER,
+    Flaw.UNRESERVABLE: Access.REGISTER_KEY,
+}
 
 
 class Defects:
-    """Each method that `KINDS` names adds a defect, and returns whether the set-up allows one."""
+    """Each method that `KINDS` names adds a defect, and returns whether the set-up allows one.
+    No node tries the access `untried`, so its defects are missing from the facts."""
 
-    def __init__(self, cluster, rng):
-        self._cluster, self._rng = cluster, rng
+    def __init__(self, cluster, rng, untried=None):
+        self._cluster, self._rng, self._untried = cluster, rng, untried
         self._world, self._fencing = cluster.world, cluster.fencing
         self._members = defaultdict(list)  # by host
+        self._added = []
         self._idle_luns = []
         self._without_witness = set()
+        self._with_read_only_witness = set()
+        self._with_full_journal = set()
+        self._has_firewall = False
+        self._unheard = defaultdict(tuple)  # by host
+        self._unchecked_units = set()  # the hosts whose services fail although their checks pass
 
-    def add_some(self):
+    def add_some(self, choices):
         """Add up to three defects, and return their kinds."""
-        kinds, wanted = [], self._rng.choice((0, 1, 1, 1, 2, 2, 3))
-        for kind in self._rng.sample(KINDS, len(KINDS)):
+        kinds, wanted = self._added, self._rng.choice((0, 1, 1, 1, 2, 2, 3))
+        for kind in self._rng.sample(choices, len(choices)):
             if len(kinds) < wanted and getattr(self, kind)():
                 kinds.append(kind)
         return kinds
@@ -85,8 +118,29 @@ class Defects:
         return True
 
     def end_idleness(self):
+        """Add the defects that the commands of the set-up would have revealed."""
+        for host in self._with_read_only_witness - {self._cluster.writer}:
+            for storage in self._world.witnesses.storages.values():
+                storage.read_only_for.add(host.index)
+            host.core.witness._link.written_ms = None  # Its next trial is due.
+        if self._with_read_only_witness:
+            self._world.run_until(self._world.now_us + 6000 * self._world.timing.heartbeat_ms)
         for host, device in self._idle_luns:
             self._unmap(host, device)
+        for host in self._with_full_journal:
+            host.store_full = True
+        if self._has_firewall:
+            a, b = (host for host in self._world.hosts if host is not self._cluster.writer)
+            self._world.network.cut_pairs({(a.index, b.index), (b.index, a.index)})
+            self._unheard.update({a: (b.name,), b: (a.name,)})
+
+    def read_only_lun(self):
+        host, devices = self._host_and_members(is_user=False)
+        if host:
+            self._cluster.twins[host].add(device := self._any(devices))  # Its start fails too.
+            self._world.disk_of(device).bad_writes.add(host.index)
+            self._note(host, device, Flaw.READ_ONLY)
+        return host
 
     def twin(self):
         host, devices = self._host_and_members(is_user=False)
@@ -148,6 +202,27 @@ class Defects:
                 storage.unreachable_from.add(host.index)
         return host
 
+    def read_only_witness(self):
+        if host := self._cluster.state.witness and self._any(self._world.hosts):
+            self._with_read_only_witness.add(host)
+        return host and host not in self._without_witness
+
+    # --- hosts and links ------------------------------------------------------------------
+
+    def full_journal(self):
+        self._with_full_journal.add(self._any(self._world.hosts))
+        return True
+
+    def firewall(self):
+        """The two followers lose their link to each other."""
+        self._has_firewall = len(self._world.hosts) == 3
+        return self._has_firewall
+
+    def broken_driver(self):
+        if host := self._standby():
+            self._cluster.broken_drivers.add(host)
+        return host
+
     # --- failovers ------------------------------------------------------------------------
 
     def _standby(self):
@@ -167,6 +242,22 @@ class Defects:
 
     def failing_unit(self):
         return self._change_agent("fails", True)
+
+    def failed_start(self):
+        """A defect that no check finds has made a move fail."""
+        cluster, host = self._cluster, self._standby()
+        groups = cluster.state.failovers
+        if (
+            self._added
+            or not host
+            or not all(is_candidate(cluster.state, x, host.name) for x in groups)
+        ):
+            return False
+        self._unchecked_units.add(host)
+        cluster.agents.of[host].fails = True
+        for group in groups if self._untried is not Access.START_SERVICES else ():
+            cluster.command(MoveFailover(group.key, host.name))
+        return True
 
     def no_carrier(self):
         keys = tuple(group.key for group in self._cluster.state.failovers)
@@ -199,21 +290,45 @@ class Defects:
             not setup.is_embedded,
         )
 
+    def tell_cores(self):
+        situation = self.situation()
+        for name, facts in situation.facts.items():
+            checks = checks_of(situation.cluster, situation.arrays, facts)
+            self._cluster.hosts[name].deliver(SelfChecked(checks))
+
+    def _found(self, access, finding):
+        return type(finding)() if access is self._untried else finding
+
     def _facts(self, host):
-        agent, groups = self._cluster.agents.of[host], self._cluster.state.failovers
+        cluster, found = self._cluster, self._found
+        agent, keys = cluster.agents.of[host], [group.key for group in cluster.state.failovers]
+        fails = agent.fails and host not in self._unchecked_units
+        is_absent = agent.readiness is Readiness.ABSENT
         return NodeFacts(
             fencing=tuple(self._method(host, one) for one in self._fencing.methods[host]),
-            members=tuple(self._members[host]),
-            witness_problem="no answer" * (host in self._without_witness),
-            agent_problem="it does not run" * (agent.readiness is Readiness.ABSENT),
-            unfit=agent.observed.unfit,
-            failing=tuple(Unfitness(group.key, "no unit") for group in groups if agent.fails),
+            members=tuple(
+                one for one in self._members[host] if _FLAW_TRIALS[one.flaw] is not self._untried
+            ),
+            witness_problem=found(Access.READ_WITNESS, "no answer")
+            if host in self._without_witness
+            else found(Access.WRITE_WITNESS, host.core.witness.problem),
+            agent_problem=found(Access.REACH_SERVICE_AGENT, "it does not run" * is_absent),
+            unfit=found(Access.REACH_CLIENTS, agent.observed.unfit),
+            failing=found(
+                Access.FIND_SERVICE_PARTS, tuple(Unfitness(x, "no unit") for x in keys if fails)
+            ),
+            journal_problem=found(Access.WRITE_JOURNAL, "no space" * host.store_full),
+            driver_problem=found(Access.USE_DRIVER, "no md" * (host in cluster.broken_drivers)),
+            unheard=found(Access.REACH_PEER, self._unheard[host]),
+            has_cable=True,
+            on_cable=cluster.on_cable,
         )
 
     def _method(self, host, provider):
         method, settle_ms = FenceMethod(provider), self._world.timing.write_settle_ms
         if provider is Provider.AGENT:
             dead = (x for x in self._world.hosts if (host, x) in self._fencing.dead_switches)
-            return FenceMethod(provider, settle_ms, tuple(FenceDefect(x.name, "off") for x in dead))
+            defects = tuple(FenceDefect(one.name, "off") for one in dead)
+            return FenceMethod(provider, settle_ms, self._found(Access.RUN_FENCE_AGENT, defects))
         waits = provider is Provider.RESERVATION and not self._fencing.aborts
         return replace(method, action_ms=settle_ms) if waits else method

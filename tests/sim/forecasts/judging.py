@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from mdcluster.core.rules._forecast.facts import Provider
 from mdcluster.core.rules._forecast.outcomes import LossKind, Obstacle, Verdict
 from tests.sim.forecasts.defects import KINDS
-from tests.sim.forecasts.trial import run_trial
+from tests.sim.forecasts.trial import ANY, run_trial
 
 UNREACHED_OBSTACLES = (Obstacle.NOT_A_VOTER, Obstacle.OLD_FACTS)  # unit tests have these
 RIGHT_STOPS_MIN = 0.95
@@ -34,9 +34,9 @@ class Score:
         self.errors.append(f"{kind}: {text}")
 
 
-def score(seed):
+def score(seed, draw=ANY):
     try:
-        return judge(run_trial(seed))
+        return judge(run_trial(seed, draw=draw))
     except Exception as error:  # noqa: BLE001 - report the seed; a replay shows the traceback
         result = Score(Counter(["seeds"]))
         result.blame(VIOLATION, repr(error))
@@ -49,6 +49,8 @@ def judge(trial):
     for uuid, (outcome, fate) in trial.arrays.items():
         result.counts.update(_names(trial.setup, outcome))
         kind = _error(outcome, fate)
+        if kind == WRONG_TIME and not trial.has_times:
+            continue
         if kind == WRONG_TIME and outcome.is_worst_case and _is_slowest_election(trial, uuid):
             result.counts[SLOWER_ELECTION] += 1
         elif kind:
@@ -59,7 +61,9 @@ def judge(trial):
 def _is_slowest_election(trial, uuid):
     """Whether the forecast has the time that the loss takes if another node wins the election."""
     outcome, fate = trial.arrays[uuid]
-    others = (run_trial(trial.seed, favourite=spec.name) for spec in trial.setup.specs)
+    others = (
+        run_trial(trial.seed, favourite=spec.name, draw=trial.draw) for spec in trial.setup.specs
+    )
     fates = (other.arrays[uuid][1] for other in others if other.loss == trial.loss)
     return fate.time_ms < outcome.time_ms and any(not _error(outcome, one) for one in fates)
 

@@ -1,15 +1,18 @@
 """One seed: take the forecast, inflict a loss, and observe the world without asking the cores."""
 
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 
 from mdcluster.core.rules._failover import group_of
 from mdcluster.core.rules._forecast import forecast as forecasting
+from mdcluster.core.rules._forecast.accesses import Access
+from mdcluster.core.rules._forecast.cables import VARIANTS
 from mdcluster.core.rules._forecast.outcomes import Loss, LossKind, Outcome
 from tests.sim.disks import EVERY_HOST
 from tests.sim.faults import SECOND_US
 from tests.sim.forecasts.cluster import WRITE_INTERVAL_US, Cluster
-from tests.sim.forecasts.defects import Defects
+from tests.sim.forecasts.defects import KINDS, Defects
 from tests.sim.forecasts.setups import Setup, random_setup
 from tests.sim.layout import layout_of
 
@@ -24,7 +27,22 @@ LOSS_WEIGHTS = {
     LossKind.SITE_DISKS: 2,
     LossKind.DISK: 1,
     LossKind.WITNESS: 1,
+    LossKind.HOST_CABLE: 2,
+    LossKind.HOST_UPLINK: 2,
 }
+_CUT_OFF = (LossKind.HOST_LINK, *VARIANTS)
+
+
+@dataclass(frozen=True)
+class Draw:
+    """The choices of a seed, and an access that no node tries."""
+
+    defects: tuple[str, ...] = KINDS
+    losses: tuple[LossKind, ...] = tuple(LOSS_WEIGHTS)
+    untried: Access | None = None
+
+
+ANY = Draw()
 
 
 @dataclass(frozen=True)
@@ -44,15 +62,18 @@ class Trial:
     defects: list[str]
     loss: Loss
     arrays: dict[str, tuple[Outcome, Fate]]
+    draw: Draw
+    has_times: bool  # False if the writer will step down at a moment that cannot be foreseen
+    effects: frozenset[type]  # all that the nodes have emitted since the loss
 
 
-def run_trial(seed, replay_log=None, favourite=""):
+def run_trial(seed, replay_log=None, favourite="", draw=ANY):
     """`favourite` names the node that is to win an election or a tie after the loss."""
     rng = Random(f"forecast {seed}")
     cluster = Cluster(seed, random_setup(rng), replay_log)
-    world, defects = cluster.world, Defects(cluster, rng)
+    world, defects = cluster.world, Defects(cluster, rng, draw.untried)
     cluster.start()
-    kinds = defects.add_some()
+    kinds = defects.add_some(draw.defects)
     cluster.choose_writer(rng)
     if favourite:
         cluster.rig_elections(favourite)
@@ -62,16 +83,34 @@ def run_trial(seed, replay_log=None, favourite=""):
     cluster.age_the_term()
     defects.end_idleness()
 
-    table = forecasting.forecast(defects.situation())
-    loss = _random_loss(rng, cluster, table)
+    defects.tell_cores()
+    situation = defects.situation()
+    possible = (*forecasting.losses(situation), *forecasting.double_losses(situation))
+    loss = _random_loss(rng, cluster, [one for one in possible if one.kind in draw.losses])
+    table = forecasting.forecast(situation, [loss])
     world.log(None, "suffers", loss, "with", cluster.writer.name, "as the writer")
     before, lost_us = cluster.arrays, world.now_us
+    effects = _record_effects(world.hosts)
     _inflict(cluster, loss)
     cluster.applications.write_everywhere()
     _await_the_end(cluster, before.values())
     world.check.periodic()
     arrays = {x: (table[loss][x], _fate(cluster, before[x], lost_us)) for x in table[loss]}
-    return Trial(seed, cluster.setup, kinds, loss, arrays)
+    has_times = not situation.facts[situation.writer].journal_problem
+    return Trial(seed, cluster.setup, kinds, loss, arrays, draw, has_times, frozenset(effects))
+
+
+def _record_effects(hosts):
+    """Return a set that will get the type of each effect."""
+    seen = set()
+
+    def run_effects(plain, effects):
+        seen.update(map(type, effects))
+        plain(effects)
+
+    for host in hosts:
+        host.run_effects = partial(run_effects, host.run_effects)
+    return seen
 
 
 def _random_loss(rng, cluster, losses):
@@ -122,23 +161,32 @@ def _patience_us(setup):
 def _inflict(cluster, loss):
     world, everyone = cluster.world, set(cluster.world.hosts)
     sites = {cluster.hosts[spec.name]: spec.site for spec in cluster.setup.specs}
-    by_name = loss.kind in (LossKind.HOST, LossKind.HOST_LINK)
+    by_name = loss.kind in (LossKind.HOST, *_CUT_OFF)
     hosts = [x for x in world.hosts if loss.name == (x.name if by_name else sites[x])]
     pairs = {pair for a in hosts for b in everyone.difference(hosts) for pair in ((a, b), (b, a))}
     if loss.kind in (LossKind.HOST, LossKind.SITE):
         for host in hosts:
             host.crash(power=True)
-    if loss.kind in (LossKind.HOST_LINK, LossKind.SITE_LINK):
+    if loss.kind in (*_CUT_OFF, LossKind.SITE_LINK):
         world.network.cut_pairs({(a.index, b.index) for a, b in pairs})
     if loss.kind in (LossKind.SITE, LossKind.SITE_LINK):
         cluster.fencing.dead_switches |= pairs
+    if loss.kind is LossKind.HOST_CABLE:
+        cluster.unplug(*hosts)
     if loss.kind is LossKind.WITNESS:
         for storage in world.witnesses.storages.values():
             storage.unreachable_from.update(host.index for host in everyone)
+    _cut_off_disks(cluster, loss, hosts)
+
+
+def _cut_off_disks(cluster, loss, hosts):
+    world, everyone = cluster.world, cluster.world.hosts
     for disk in world.disks.values():
         is_there = loss.name in (disk.device, cluster.disk_sites.get(disk.device))
         if loss.kind is LossKind.SITE_LINK:
             far = {host.index for host in everyone if (host in hosts) != is_there}
+        elif loss.kind is LossKind.HOST_UPLINK:
+            far = {host.index for host in hosts}
         else:
             far = {EVERY_HOST} if is_there else set()
         disk.bad_reads |= far

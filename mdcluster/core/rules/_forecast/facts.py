@@ -42,6 +42,7 @@ class Provider(StrEnum):
 class FenceDefect:
     target: str  # the node that cannot be fenced; '' means every node
     detail: Text
+    was_seen: bool = False  # a real fence has failed in this way, as opposed to a check
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules import _fence_waits as waits
 from mdcluster.core.rules._failover import takeover_delay_ms
+from mdcluster.core.rules._forecast.cables import VARIANTS
 from mdcluster.core.rules._forecast.facts import FenceMethod, Flaw, Provider
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import Cause, Loss, LossKind, Obstacle
@@ -18,7 +19,7 @@ from mdcluster.core.timing import Timing
 _REFUSE_PREEMPTION = (Flaw.UNRESERVABLE, Flaw.OLD_COPY)
 _DEFEATED_BY = {
     Provider.AGENT: (LossKind.SITE, LossKind.SITE_LINK),  # The power switch is lost too.
-    Provider.PROCESS: (LossKind.HOST_LINK, LossKind.SITE_LINK),  # The process lives on.
+    Provider.PROCESS: (LossKind.HOST_LINK, *VARIANTS, LossKind.SITE_LINK),  # The process lives on.
 }
 
 
@@ -108,11 +109,18 @@ class Fences:
 
     def _try(self, node: str, method: FenceMethod) -> FenceResult:
         situation, elected_ms = self._index.situation, self._term.elected_ms
-        if self._loss.kind in _DEFEATED_BY.get(method.provider, ()):
+        # A survivor to which the writer has no link is as good as cut off.
+        is_unlinked = self._loss.name != node and not self._index.are_linked(
+            self._term.writer, node
+        )
+        kind = LossKind.HOST_LINK if is_unlinked else self._loss.kind
+        if {kind, self._loss.kind}.intersection(_DEFEATED_BY.get(method.provider, ())):
             return self._failure(node)
         if defects := [one for one in method.defects if one.target in ("", node)]:
-            return self._failure(node, defects[0].detail)
-        timing, was_writer = situation.timing, node == situation.writer
+            cause = self._failure(node, defects[0].detail).cause
+            return FenceResult(replace(cause, was_seen=defects[0].was_seen))
+        timing = situation.timing
+        was_writer = node == situation.writer and not self._term.is_handover
         expired_ms = timing.io_lease_ms if was_writer and self._term.has_outlasted_lease else 0
         less_ms = spared_ms(timing, situation.cluster.level, expired_ms=expired_ms)
         fenced_ms = confirmed_ms(

@@ -21,7 +21,7 @@ from mdcluster.core.model import _failover as model
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules._failover import is_candidate
-from mdcluster.core.rules._forecast import copies, queues, quorum
+from mdcluster.core.rules._forecast import cables, copies, queues, quorum
 from mdcluster.core.rules._forecast.facts import Situation
 from mdcluster.core.rules._forecast.fences import Fences, released_ms
 from mdcluster.core.rules._forecast.index import Index
@@ -34,7 +34,7 @@ from mdcluster.core.rules._forecast.outcomes import (
     Outcome,
     Verdict,
 )
-from mdcluster.core.rules._forecast.successor import Succession, Takeover
+from mdcluster.core.rules._forecast.successor import Succession, Takeover, obstacle_by_hand
 
 
 def losses(situation: Situation) -> list[Loss]:
@@ -51,14 +51,29 @@ def losses(situation: Situation) -> list[Loss]:
         LossKind.WITNESS: [""] if situation.cluster.witness else [],
         # Two parts have only one link between them.
         LossKind.SITE_LINK: sites if len(parts) > 2 else sites[: len(parts) - 1],
-        LossKind.HOST_LINK: hosts if len(hosts) > 2 else hosts[: len(hosts) - 1],
+        LossKind.HOST_LINK: hosts if len(hosts) > 1 else [],
+        LossKind.HOST_CABLE: _with_cable(index, hosts),
     }
     return [Loss(kind, name) for kind in names for name in names[kind]]
 
 
+def double_losses(situation: Situation) -> list[Loss]:
+    """Return the losses that are single only if a host's network and storage share an uplink.
+    Nothing shows whether they do, so these losses count neither for health nor for exit codes."""
+    index = Index(situation)
+    hosts = [name for name in index.ids if name in index.alive]
+    return [Loss(LossKind.HOST_UPLINK, name) for name in _with_cable(index, hosts)]
+
+
+def _with_cable(index: Index, hosts: list[str]) -> list[str]:
+    return [name for name in hosts if len(hosts) > 1 and index.facts[name].has_cable]
+
+
 def forecast(situation: Situation, wanted: Iterable[Loss] | None = None) -> Forecast:
+    if wanted is None:
+        return cables.without_repeats(forecast(situation, losses(situation)))
     table = _Table(Index(situation))
-    return {loss: table.row(loss) for loss in (losses(situation) if wanted is None else wanted)}
+    return {loss: table.row(loss) for loss in wanted}
 
 
 def planned_move(situation: Situation, group: model.Group, target: str = "") -> Outcome:
@@ -73,7 +88,8 @@ def planned_move(situation: Situation, group: model.Group, target: str = "") -> 
         return Outcome(Verdict.CONTINUES, 0, (owner,), min(copies.count(x, ()) for x in states))
     nodes = index.alive & {target} if target else index.alive - {owner}
     group = replace(group, cause=model.Cause.COMMAND, former_owner=owner, target=target)
-    group = replace(group, failures=(), earlier_failures=0) if target else group
+    # A command tries again what has failed before.
+    group = replace(group, failures=(), earlier_failures=0, failed_starts=())
     takeover = Succession(index, group, quorum.Side(index.alive), set()).among(nodes)
     if isinstance(takeover, Cause):
         return _stop(takeover)
@@ -131,6 +147,8 @@ class _Futures:
     """All the ways in which the cluster may go on after one loss."""
 
     def __init__(self, index: Index, loss: Loss) -> None:
+        if loss.kind is LossKind.HOST_CABLE:
+            index = Index(cables.unplugged(index.situation, loss.name))
         sides = quorum.sides_after(index, loss)
         terms = quorum.possible_terms(index, loss, sides)
         self._without_facts = [name for side in sides for name in side.nodes & index.without_facts]
@@ -195,11 +213,21 @@ class _Future:
             return self._take_over(states, silent, lost)
         if cause := next(filter(None, map(self._stranded.get, staying)), None):
             return cause
+        if cause := self._why_not_served(states[0], staying):
+            return cause
         outcomes = [self._go_on(state, staying, silent, lost) for state in states]
         if cause := next((x.cause for x in outcomes if not x.survives), None):
             return cause
         slowest = max(outcomes, key=lambda one: one.time_ms)
         return [replace(x, verdict=slowest.verdict, time_ms=slowest.time_ms) for x in outcomes]
+
+    def _why_not_served(self, state: ArrayState, staying: list[str]) -> Cause | None:
+        """Return why the nodes that keep the array would be of no use to its applications."""
+        index, group = self._index, self._index.groups.get(state.uuid)
+        for one in () if self._term.side.has_carrier else index.facts[staying[0]].unfit:
+            if group and one.group == group.key:
+                return Cause(Obstacle.UNFIT, (staying[0],), (), one.detail)
+        return quorum.unstorable(index, staying) if self._term.elected_ms else None
 
     def _go_on(
         self, state: ArrayState, staying: list[str], silent: list[str], lost: set[DeviceId]
@@ -211,6 +239,9 @@ class _Future:
                 gone, cause = gone.union(cost.devices), cause or cost
                 if not copies.has_copy(state, gone):
                     return _stop(cost)
+        needs_commit = gone or state.sync
+        if needs_commit and (stall := self._term.stall or quorum.unstorable(self._index, staying)):
+            return _stop(stall)
         if gone and (stall := quorum.unrecorded_failure(self._index, self._term, state, gone)):
             return _stop(stall)
         pause_ms = self._pause_ms(state, staying, silent, gone)
@@ -252,7 +283,10 @@ class _Future:
         if group and group.mode is model.Mode.SUSPENDED:
             return Cause(Obstacle.SUSPENDED)
         if not group or group.mode is not model.Mode.AUTOMATIC:
-            return Cause(Obstacle.NO_FAILOVER, tuple(owners))
+            by_hand = obstacle_by_hand(index, states[0], term.side)
+            return Cause(Obstacle.NO_FAILOVER, tuple(owners), by_hand=by_hand)
+        if term.stall:
+            return term.stall
         fence = self._fences.of(owners[0])
         failed = fence.failed.intersection(m.device for state in states for m in state.members)
         group = replace(group, cause=model.Cause.HOST_LOST, former_owner=owners[0], failed_move="")

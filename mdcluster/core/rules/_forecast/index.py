@@ -3,7 +3,10 @@
 from collections.abc import Iterable
 from functools import cached_property
 
+from mdcluster.core.model._checks import Checks
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
+from mdcluster.core.rules._forecast.conditions import checks_of, with_failed_fences
 from mdcluster.core.rules._forecast.facts import (
     FACTS_EXPIRE_MS,
     Flaw,
@@ -11,6 +14,7 @@ from mdcluster.core.rules._forecast.facts import (
     NodeFacts,
     Situation,
 )
+from mdcluster.core.rules._standing import surveyed_arrays
 
 
 class Index:
@@ -23,7 +27,7 @@ class Index:
         self.alive = situation.alive.intersection(self.ids)
         fresh = {x: one for x, one in situation.facts.items() if one.age_ms <= FACTS_EXPIRE_MS}
         self.without_facts = self.alive.difference(fresh)
-        self.facts = {name: fresh.get(name, NodeFacts()) for name in self.alive}
+        self.facts = {x: with_failed_fences(cluster, fresh.get(x, NodeFacts())) for x in self.alive}
         self.in_use = {
             uuid: state
             for uuid, state in situation.arrays.items()
@@ -48,6 +52,24 @@ class Index:
         if not (known := self._defects[node]):
             return []
         return [one for device in devices for one in known.get(device, ()) if one.flaw in flaws]
+
+    def are_linked(self, one: str, other: str) -> bool:
+        """The writer hears every live node, whatever their facts have said earlier."""
+        is_cut = other in self.facts[one].unheard or one in self.facts[other].unheard
+        return not is_cut or self.situation.writer in (one, other)
+
+    @cached_property
+    def checks(self) -> dict[str, Checks]:
+        """A node without facts is taken to be flawless."""
+        cluster, arrays = self.situation.cluster, self.situation.arrays
+        return {
+            name: Checks() if name in self.without_facts else checks_of(cluster, arrays, facts)
+            for name, facts in self.facts.items()
+        }
+
+    @cached_property
+    def surveyed(self) -> list[ArrayState]:
+        return surveyed_arrays(self.situation.cluster, self.situation.arrays)
 
     @cached_property
     def array_of_active(self) -> dict[DeviceId, ArrayId]:

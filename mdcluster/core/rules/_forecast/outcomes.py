@@ -13,6 +13,8 @@ class LossKind(StrEnum):
     SITE_DISKS = "site_disks"
     WITNESS = "witness"
     HOST_LINK = "host_link"  # a host loses the other hosts, but keeps its carrier and its disks
+    HOST_CABLE = "host_cable"  # the same, but the host also loses its carrier
+    HOST_UPLINK = "host_uplink"  # a host loses the other hosts and its disks, but keeps its carrier
     SITE_LINK = "site_link"  # a site and the rest lose each other's hosts, switches and disks
 
 
@@ -37,6 +39,8 @@ class Obstacle(StrEnum):
 
     NO_QUORUM = "no_quorum"  # the voters that are down already
     NO_WITNESS = "no_witness"  # the survivors that need the witness, and cannot use it
+    NO_JOURNAL = "no_journal"  # the survivor that could store no vote and no commit
+    NO_LINK = "no_link"  # two survivors that need each other's votes, and have no link
     NO_FENCE = "no_fence"  # the next writer, then the node that it cannot fence
     NO_COPY = "no_copy"  # none: the loss takes the last copy of some data
     UNUSABLE_COPY = "unusable_copy"  # the survivor that cannot use `devices`
@@ -55,6 +59,8 @@ class Cause:
     nodes: tuple[str, ...] = ()
     devices: tuple[DeviceId, ...] = ()
     detail: str = ""  # the node's own words, from its facts
+    was_seen: bool = False  # a real start or fence has failed in this way, as opposed to a check
+    by_hand: "Cause | None" = None  # with `NO_FAILOVER`: why no command could move the array either
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,4 +89,4 @@ class Shortfall:
     array: ArrayId
     outcome: Outcome
     promised: Outcome
-    is_maintenance: bool  # the promise would be kept without drains and suspensions
+    is_maintenance: bool  # only drains, suspensions and defects of drained nodes are to blame

@@ -3,6 +3,7 @@
 Nodes that are down and members that have failed stay as they are, since health reports those.
 """
 
+from collections.abc import Set
 from dataclasses import replace
 
 from mdcluster.core.model._failover import Group, Mode
@@ -13,16 +14,43 @@ from mdcluster.core.rules._forecast.outcomes import Forecast, Outcome, Shortfall
 
 
 def flawless(situation: Situation) -> Situation:
-    """Return the situation without defects. A fencing method of any node works on all nodes."""
+    """Return the situation without defects, drains and suspensions."""
+    situation = _repaired(situation, {*situation.alive, *situation.facts})
+    cluster = _without_maintenance(situation.cluster)
+    groups = tuple(_with_all_candidates(cluster, group) for group in cluster.failovers)
+    return replace(situation, cluster=replace(cluster, failovers=groups))
+
+
+def _repaired(situation: Situation, nodes: Set[str]) -> Situation:
+    """Remove these nodes' defects. A fencing method of any node then works on and for them."""
     methods = {
         method.provider: replace(method, defects=())
         for _, facts in sorted(situation.facts.items())
         for method in facts.fencing
     }
-    facts = dict.fromkeys(situation.alive, NodeFacts(fencing=tuple(methods.values())))
-    cluster = _without_maintenance(situation.cluster)
-    groups = tuple(_with_all_candidates(cluster, group) for group in cluster.failovers)
-    return replace(situation, cluster=replace(cluster, failovers=groups), facts=facts)
+    facts = {name: _without_blame(one, nodes) for name, one in situation.facts.items()}
+    for name in situation.alive & nodes:
+        old = facts.get(name, NodeFacts())
+        facts[name] = NodeFacts(
+            fencing=tuple(methods.values()), has_cable=old.has_cable, on_cable=old.on_cable
+        )
+    cluster = situation.cluster
+    groups = tuple(
+        replace(group, failed_starts=tuple(x for x in group.failed_starts if x.node not in nodes))
+        for group in cluster.failovers
+    )
+    fences = tuple(one for one in cluster.failed_fences if one.node not in nodes)
+    cluster = replace(cluster, failovers=groups, failed_fences=fences)
+    return replace(situation, cluster=cluster, facts=facts)
+
+
+def _without_blame(facts: NodeFacts, nodes: Set[str]) -> NodeFacts:
+    """Remove the defects that one node has found in its links to `nodes` and their switches."""
+    methods = tuple(
+        replace(method, defects=tuple(x for x in method.defects if x.target not in nodes))
+        for method in facts.fencing
+    )
+    return replace(facts, fencing=methods, unheard=tuple(set(facts.unheard) - nodes))
 
 
 def is_worse(outcome: Outcome, than: Outcome) -> bool:
@@ -33,18 +61,27 @@ def is_worse(outcome: Outcome, than: Outcome) -> bool:
 
 
 def shortfalls(situation: Situation, actual: Forecast) -> list[Shortfall]:
+    """Each shortfall has the outcome that names its cause, which a drain may hide in `actual`."""
     doubtful = [loss for loss, row in actual.items() if any(one.cause for one in row.values())]
     if not doubtful:
         return []
     promised, cluster = forecast(flawless(situation), doubtful), situation.cluster
     resumed = replace(situation, cluster=_without_maintenance(cluster))
-    afterwards = actual if resumed.cluster == cluster else forecast(resumed, doubtful)
-    return [
-        Shortfall(loss, array, outcome, best, not is_worse(afterwards[loss][array], best))
-        for loss in doubtful
-        for array, outcome in actual[loss].items()
-        if is_worse(outcome, best := promised[loss][array])
-    ]
+    if_resumed = actual if resumed.cluster == cluster else forecast(resumed, doubtful)
+    # Whatever is wrong with a drained node is part of the work on it.
+    serviced = _repaired(resumed, set(cluster.drained))
+    if_serviced = forecast(serviced, doubtful) if cluster.drained else if_resumed
+    found = []
+    for loss in doubtful:
+        for array, outcome in actual[loss].items():
+            if not is_worse(outcome, best := promised[loss][array]):
+                continue
+            if is_worse(lasting := if_serviced[loss][array], best):
+                found.append(Shortfall(loss, array, lasting, best, is_maintenance=False))
+                continue
+            both = dict.fromkeys((outcome, if_resumed[loss][array]))
+            found += [Shortfall(loss, array, x, best, True) for x in both if is_worse(x, best)]
+    return found
 
 
 def _without_maintenance(cluster: ClusterState) -> ClusterState:

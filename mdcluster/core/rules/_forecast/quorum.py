@@ -1,7 +1,8 @@
 """The first question: which nodes keep a quorum after a loss, and which may be their writer."""
 
-from collections.abc import Iterable, Set
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Set
+from dataclasses import dataclass, replace
+from itertools import combinations
 
 from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
@@ -9,11 +10,21 @@ from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules._failover import takeover_delay_ms
 from mdcluster.core.rules._failover_policy import may_fall_silent
 from mdcluster.core.rules._fence_waits import silence_before_term_ms
+from mdcluster.core.rules._fitness import Condition
 from mdcluster.core.rules._forecast import copies
+from mdcluster.core.rules._forecast.conditions import condition_in_tie
 from mdcluster.core.rules._forecast.facts import Flaw
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import Cause, Loss, LossKind, Obstacle
-from mdcluster.core.rules._standing import SiteRank, Standing, may_yield, site_ranks, standing
+from mdcluster.core.rules._standing import (
+    Party,
+    SiteRank,
+    Standing,
+    may_bid,
+    may_yield,
+    site_ranks,
+    standing,
+)
 from mdcluster.core.rules.cluster._votes import is_host_quorum
 
 
@@ -24,9 +35,10 @@ class Side:
     nodes: frozenset[str]
     lost: frozenset[DeviceId] = frozenset()
     given_up: frozenset[DeviceId] = frozenset()  # lost only because another side has failed them
+    has_carrier: bool = True
 
     def without(self, failed: Set[DeviceId]) -> "Side":
-        return Side(self.nodes, self.lost.union(failed), frozenset(failed) - self.lost)
+        return replace(self, lost=self.lost.union(failed), given_up=frozenset(failed) - self.lost)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +49,8 @@ class Term:
     writer: str
     elected_ms: int = 0  # counted from the loss; 0 if the writer stays
     has_outlasted_lease: bool = False  # the election has waited for the end of the writer's lease
+    is_handover: bool = False  # an earlier term has followed the loss
+    stall: Cause | None = None  # why the writer keeps its lease, but can commit nothing
 
 
 def sides_after(index: Index, loss: Loss) -> list[Side]:
@@ -50,6 +64,11 @@ def sides_after(index: Index, loss: Loss) -> list[Side]:
             return [Side(alive - {loss.name})]
         case LossKind.HOST_LINK:
             return [Side(alive - {loss.name}), Side(alive & {loss.name})]
+        case LossKind.HOST_CABLE:
+            return [Side(alive - {loss.name}), Side(alive & {loss.name}, has_carrier=False)]
+        case LossKind.HOST_UPLINK:
+            members = (m.device for state in index.situation.arrays.values() for m in state.members)
+            return [Side(alive - {loss.name}), Side(alive & {loss.name}, frozenset(members))]
     hosts = frozenset(name for name in alive if index.sites[name] == loss.name)
     disks = frozenset(index.disks_by_site.get(loss.name, ()))
     if loss.kind is LossKind.SITE_LINK:
@@ -62,16 +81,19 @@ def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | 
     """Return every result that an election could have, or why there would be no writer."""
     timing, writer = index.situation.timing, index.situation.writer
     has_witness = loss.kind is not LossKind.WITNESS
+    around = {name: _around(index, name, side) for side in sides for name in sorted(side.nodes)}
     electable = {
         name: side
-        for side in sides
-        for name in sorted(side.nodes)
-        if has_quorum(index, side, has_witness and not index.facts[name].witness_problem)
+        for name, side in around.items()
+        if not index.facts[name].journal_problem
+        and has_quorum(index, side, has_witness and not index.facts[name].witness_problem)
     }
+    if not electable and (stalled := _stalled_term(index, around.get(writer), has_witness)):
+        return [stalled]
     if not electable:
-        return _why_no_quorum(index, [x for x in sides if has_quorum(index, x, has_witness)])
+        return _why_no_quorum(index, sides, has_witness)
     if ours := electable.get(writer):
-        bidders = {name: side for name, side in electable.items() if side is not ours}
+        bidders = {name: side for name, side in electable.items() if name not in ours.nodes}
         return _after_tie(index, Term(ours, writer), bidders, 0)
     # A writer without a quorum keeps its followers from campaigning until its lease ends.
     late = {name: side for name, side in electable.items() if writer in side.nodes}
@@ -81,8 +103,30 @@ def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | 
         for name, side in electable.items()
         if name not in late
     ]
-    terms = [term for first in firsts for term in _after_tie(index, first, late, timing.lease_ms)]
+    terms = []
+    for first in firsts:
+        # These nodes have no link to the first writer, although the loss has not cut them off.
+        unlinked = {x.writer: x.side for x in firsts if x.writer not in first.side.nodes}
+        terms += _after_tie(index, first, late or unlinked, timing.lease_ms if late else 0)
     return terms or [Term(x, name, elected_ms + timing.lease_ms) for name, x in late.items()]
+
+
+def _stalled_term(index: Index, side: Side | None, has_witness: bool) -> Term | None:
+    """Return the present term if only its commits lack a quorum. Heartbeats need no journal."""
+    writer = index.situation.writer
+    with_witness = has_witness and not index.facts[writer].witness_problem
+    if side is None or not _are_quorum(index, side.nodes, with_witness=with_witness):
+        return None
+    # A writer without a journal steps down at its first commit, and a lost host may cause one.
+    is_calm = not side.lost and side.nodes == index.alive
+    if unstorable(index, [writer]) and not is_calm:
+        return None
+    return Term(side, writer, stall=unstorable(index, sorted(side.nodes)))
+
+
+def _around(index: Index, node: str, side: Side) -> Side:
+    """Return the part of the side that the node would hear as its writer."""
+    return replace(side, nodes=frozenset(x for x in side.nodes if index.are_linked(node, x)))
 
 
 def _after_tie(index: Index, term: Term, bidders: dict[str, Side], heard_ms: int) -> list[Term]:
@@ -122,7 +166,7 @@ def _after_yield(index: Index, winner: Term, former: Term) -> list[Term]:
     failed_ms = max(situation.path_retry_ms or 0, winner.elected_ms + timing.suspect_ms)
     is_decided = failed_ms >= winner.elected_ms + takeover_delay_ms(timing)
     is_tie = may_yield(situation.cluster, len(winner.side.nodes))
-    if is_decided or not (is_tie and _yields(index, winner, [former.writer], failed)):
+    if is_decided or not (is_tie and _yields(index, winner, {former.writer: former.side}, failed)):
         return [winner]
     back = Term(former.side.without(failed), former.writer, failed_ms + 2 * timing.heartbeat_ms)
     # The winner stays once it has begun to fence, and it counts the silence before its term.
@@ -144,7 +188,7 @@ def term_after_handover(index: Index, term: Term) -> Term | None:
             if len(index.defects(name, left, Flaw.UNREACHABLE)) < len(left)
         ]
         if able and term.writer not in able:
-            return Term(side, able[0], failed_ms)
+            return Term(side, able[0], failed_ms, is_handover=True)
     return None
 
 
@@ -175,7 +219,13 @@ def failing_members(index: Index, side: Side, state: ArrayState) -> set[DeviceId
 
 
 def has_quorum(index: Index, side: Side, with_witness: bool) -> bool:
-    hosts = (index.ids[name] for name in side.nodes)
+    """Return whether enough of the side's nodes could store a vote or a commit."""
+    storing = {name for name in side.nodes if not index.facts[name].journal_problem}
+    return _are_quorum(index, storing, with_witness=with_witness)
+
+
+def _are_quorum(index: Index, nodes: Set[str], *, with_witness: bool) -> bool:
+    hosts = (index.ids[name] for name in nodes)
     return is_host_quorum(index.situation.cluster, hosts, index.names, with_witness=with_witness)
 
 
@@ -191,20 +241,45 @@ def outlasts(index: Index, loss: Loss, side: Side, stranded: Set[str]) -> bool:
     return has_quorum(index, rest, loss.kind is not LossKind.WITNESS and not all(problems))
 
 
-def _why_no_quorum(index: Index, lacking_witness: list[Side]) -> Cause:
-    if nodes := sorted(name for side in lacking_witness for name in side.nodes):
+def _why_no_quorum(index: Index, sides: list[Side], has_witness: bool) -> Cause:
+    enough = (x for x in sides if _are_quorum(index, x.nodes, with_witness=has_witness))
+    nodes = sorted(name for side in enough for name in side.nodes)
+    if cause := unstorable(index, nodes):
+        return cause
+    for side in sides:
+        for pair in combinations(sorted(side.nodes.intersection(nodes)), 2):
+            if not index.are_linked(*pair):
+                return Cause(Obstacle.NO_LINK, pair)
+    if nodes:
         return Cause(Obstacle.NO_WITNESS, tuple(nodes), (), index.facts[nodes[0]].witness_problem)
     return Cause(Obstacle.NO_QUORUM, tuple(sorted(index.ids.keys() - index.alive)))
 
 
-def _yields(index: Index, term: Term, bidders: Iterable[str], failed: Set[DeviceId]) -> bool:
+def unstorable(index: Index, nodes: Iterable[str]) -> Cause | None:
+    """Return the first of these nodes that cannot write its journal."""
+    problems = ((name, index.facts[name].journal_problem) for name in nodes)
+    return next((Cause(Obstacle.NO_JOURNAL, (x,), (), why) for x, why in problems if why), None)
+
+
+def _yields(index: Index, term: Term, bidders: Mapping[str, Side], failed: Set[DeviceId]) -> bool:
+    """Return whether the writer gives way to a bidder, once the members in `failed` have failed."""
     situation, cluster = index.situation, index.situation.cluster
     states = (copies.with_failed(state, failed) for state in situation.arrays.values())
     ranks = site_ranks(situation.specs, states)
-    owners = [group.ownership.owner for group in cluster.failovers if group.ownership]
+    surveyed = [copies.with_failed(state, failed) for state in index.surveyed]
 
-    def standing_of(writer: str, nodes: Set[str]) -> Standing:
-        side = {owner for owner in owners if index.name_of(owner) in nodes}
-        return standing(cluster, side, ranks.get(writer, SiteRank.ORDINARY), has_carrier=True)
+    def condition_of(node: str, side: Side) -> Condition:
+        return condition_in_tie(cluster, node, index.facts[node], index.checks[node], side.lost)
 
-    return any(standing_of(x, {x}) > standing_of(term.writer, term.side.nodes) for x in bidders)
+    def standing_of(node: str, side: Side, nodes: Set[str]) -> Standing:
+        is_told = cluster.supports(Feature.FITNESS_IN_TIES)
+        condition = condition_of(node, side) if is_told else Condition()
+        party = Party(node, nodes, ranks.get(node, SiteRank.ORDINARY), side.has_carrier, condition)
+        return standing(cluster, surveyed, party)
+
+    ours = standing_of(term.writer, term.side, term.side.nodes)
+    return any(
+        standing_of(node, side, {node}) > ours
+        for node, side in bidders.items()
+        if may_bid(cluster, index.surveyed, condition_of(node, side).unreached)
+    )

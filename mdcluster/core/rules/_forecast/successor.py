@@ -8,13 +8,16 @@ from collections.abc import Set
 from dataclasses import dataclass, replace
 
 from mdcluster.core.model import _failover as model
+from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId, Incarnation
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_policy as policy
+from mdcluster.core.rules._fitness import Condition, has_doubts
 from mdcluster.core.rules._forecast import copies
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import Cause, Obstacle
-from mdcluster.core.rules._forecast.quorum import Side
+from mdcluster.core.rules._forecast.quorum import Side, unstorable
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +66,14 @@ class Succession:
 
     def _best(self, names: list[str]) -> str:
         index, key = self._index, self._group.key
-        unfit = [x for x in names if any(one.group == key for one in index.facts[x].unfit)]
+        is_told = index.situation.cluster.supports(Feature.FITNESS_IN_TIES)
+
+        def reported(name: str) -> Condition:
+            doubtful = {one.group for one in index.facts[name].unfit}
+            fails = is_told and index.checks[name].expects_failure(key)
+            return Condition(doubtful=frozenset({*doubtful, key} if fails else doubtful))
+
+        unfit = [name for name in names if has_doubts(self._group, name, reported(name))]
         nodes = {name: Incarnation(index.ids[name], "") for name in names}
         states = [copies.with_failed(state, self._failed) for state in self._states]
         return rules.best_node(self._group, nodes, states, index.sites, unfit)
@@ -96,6 +106,21 @@ class Succession:
 def unfitness(index: Index, group: model.Group, node: str) -> Cause | None:
     """Return why the node would not serve the group, even with its arrays."""
     facts = index.facts[node]
-    details = [facts.agent_problem] if facts.agent_problem else []
+    if cause := unstorable(index, [node]):
+        return cause
+    details = [one for one in (facts.agent_problem, facts.driver_problem) if one]
     details += [one.detail for one in (*facts.failing, *facts.unfit) if one.group == group.key]
-    return Cause(Obstacle.UNFIT, (node,), (), details[0]) if details else None
+    if details:
+        return Cause(Obstacle.UNFIT, (node,), (), details[0])
+    seen = (one.detail for one in group.failed_starts if one.node == node)
+    return next((Cause(Obstacle.UNFIT, (node,), (), why, was_seen=True) for why in seen), None)
+
+
+def obstacle_by_hand(index: Index, state: ArrayState, side: Side) -> Cause | None:
+    """Return why no node of the side could start an array, not even at a command."""
+    causes = []
+    for node in sorted(side.nodes):
+        why = index.facts[node].driver_problem
+        refusal = copies.start_refusal(index, node, state, side.lost, side.nodes)
+        causes.append(refusal or (Cause(Obstacle.UNFIT, (node,), (), why) if why else None))
+    return causes[0] if all(causes) else None

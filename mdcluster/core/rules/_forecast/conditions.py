@@ -1,0 +1,63 @@
+"""A node's facts in the terms of the fitness rule (`rules/_fitness.py`).
+
+The daemon gives its core the same `Checks`, so a forecast and a real tie have the same input.
+"""
+
+from collections.abc import Mapping, Set
+from dataclasses import replace
+
+from mdcluster.core.model._checks import Checks
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules._fitness import Condition, doubtful_groups
+from mdcluster.core.rules._forecast.facts import FenceDefect, FenceMethod, Flaw, NodeFacts, Provider
+
+_REFUSE_START = (Flaw.TWIN, Flaw.READ_ONLY)
+_FAIL_PROBE = (Flaw.UNREACHABLE, Flaw.OLD_COPY, Flaw.READ_ONLY)
+
+
+def with_failed_fences(cluster: ClusterState, facts: NodeFacts) -> NodeFacts:
+    """Count a method that has failed on a node as a defect, whichever node had tried it."""
+
+    def with_failures(method: FenceMethod) -> FenceMethod:
+        failed = (one for one in cluster.failed_fences if one.provider == method.provider)
+        seen = (FenceDefect(one.node, one.detail, was_seen=True) for one in failed)
+        return replace(method, defects=(*method.defects, *seen))
+
+    if not cluster.failed_fences:
+        return facts
+    return replace(facts, fencing=tuple(map(with_failures, facts.fencing)))
+
+
+def checks_of(
+    cluster: ClusterState, arrays: Mapping[ArrayId, ArrayState], facts: NodeFacts
+) -> Checks:
+    refused = {one.device for one in facts.members if one.flaw in _REFUSE_START}
+    failing = {one.group for one in facts.failing}
+    for group in cluster.failovers if refused else ():
+        states = (arrays[array] for array in group.arrays if array in arrays)
+        if any(member.device in refused for state in states for member in state.writable):
+            failing.add(group.key)
+    # The lock of a process fences only a node that has died.
+    methods = with_failed_fences(cluster, facts).fencing
+    methods = tuple(one for one in methods if one.provider is not Provider.PROCESS)
+    unfenceable = (
+        voter.name
+        for voter in cluster.voters
+        if all(any(x.target in ("", voter.name) for x in method.defects) for method in methods)
+    )
+    can_store, can_start = not facts.journal_problem, not facts.driver_problem
+    return Checks(can_store, can_start, tuple(sorted(failing)), tuple(unfenceable))
+
+
+def condition_in_tie(
+    cluster: ClusterState, node: str, facts: NodeFacts, checks: Checks, lost: Set[DeviceId]
+) -> Condition:
+    """Return what the node would find out about itself if it had lost its peers and `lost`."""
+    return Condition(
+        is_ready=checks.can_start and not facts.agent_problem,
+        doubtful=doubtful_groups(cluster, node, checks, [one.group for one in facts.unfit]),
+        unreached=frozenset(lost).union(x.device for x in facts.members if x.flaw in _FAIL_PROBE),
+        can_store=checks.can_store,
+    )

@@ -1,0 +1,44 @@
+"""Keeps a node that has just booted or been undrained from counting as healthy too early.
+
+A script that works on one host after the other waits for a healthy cluster, and then takes the next
+host away. So health waits for the checks of the returning node, and reports its defects at once.
+"""
+
+from collections.abc import Mapping
+
+from mdcluster.control._forecast import first_few
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.core.model.cures import Hint, cures_of, mdcadm
+from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules._forecast.facts import Situation
+from mdcluster.status._forecast.risks import Risks
+
+
+class Probation:
+    def __init__(self) -> None:
+        self._passed: dict[str, Incarnation] = {}
+
+    def problems(
+        self, serving: Mapping[str, Incarnation], assessed: Situation | None, found: Risks | None
+    ) -> list[WaitInfo]:
+        """Return the problems of the `serving` voters that have not passed their checks yet.
+        `found` is the result of the latest assessment, whose input was `assessed`."""
+        if assessed is None:
+            return []
+        drained = assessed.cluster.drained
+        self._passed = {x: one for x, one in self._passed.items() if x not in drained}
+        new = {name for name, one in serving.items() if self._passed.get(name) != one}
+        checked = new & assessed.alive & assessed.facts.keys() - set(drained)
+        defects = [x for x in found.problems if new.intersection(x.by)] if found else []
+        blamed = {name for defect in defects for name in defect.by}
+        self._passed |= {name: serving[name] for name in checked - blamed}
+        unchecked = sorted(new - checked) if found else []
+        return [*defects, _unchecked(unchecked)] if unchecked else defects
+
+
+def _unchecked(nodes: list[str]) -> WaitInfo:
+    text = f"the first checks of {first_few(nodes)} have not finished"
+    ends = Hint("they have passed; if this lasts, run ", mdcadm("--doctor"), " there")
+    cause = WaitCause.FORECAST.value
+    return WaitInfo(CLUSTER_KEY, text, 0, cause, tuple(nodes), ends, cures_of(ends))
