@@ -1,4 +1,4 @@
-"""Checks of the manual's length, and that whatever it and the source refer to exists."""
+"""Checks that whatever the manual and the source refer to exists."""
 
 import re
 from pathlib import Path
