@@ -25,6 +25,7 @@ from mdcluster.daemon.node_verbs import NodeVerbs
 from mdcluster.daemon.shared_disks import report_shared_disks
 from mdcluster.daemon.sites import report_member_sites
 from mdcluster.daemon.startup import Core, EffectHandlers, Network
+from mdcluster.fence._pretimeout import kept_pretimeout_text
 from mdcluster.handlers._clone_monitor import clone_waits, clone_warnings, log_clones
 from mdcluster.handlers._forecast.exchange import FactExchange, FactSource
 from mdcluster.handlers._forecast.lookout import Lookout
@@ -135,13 +136,14 @@ class Frontend:
         proposals = Proposals(access, builder, mdstat.show, snapshots, forks, lookout)
         shutdown = Shutdown(runtime.wait_exchange, view, driver, service.request_stop)
         events_after, stall_ms = history.entries_after, self._effects.fencing.stall_ms
+        renewal = [partial(_renew_facts, forecast)] if forecast else []
         checker = NodeChecker(
             live.snapshot,
             view,
             disks.registry,
             self._live_findings,
             self._more_checks,
-            [*self._more_advice, *([partial(_renew_facts, forecast)] if forecast else [])],
+            [*self._more_advice, self._watchdog_advice, *renewal],
         )
         bundle = SupportBundle(live.snapshot, queries.metrics_snapshot, events_after)
         drill = FenceDrill(runtime.remote_calls, node.view, stall_ms, runtime.fall_silent)
@@ -215,6 +217,10 @@ class Frontend:
             *warnings(Topic.KEYS, *of_keys, *self._network.revocations.warnings()),
             *errors(Topic.FENCING, *self._reservation_problems()),
         ]
+
+    async def _watchdog_advice(self) -> list[Finding]:
+        kept_s = self._core.watchdog.pretimeout_s
+        return warnings(Topic.FENCING, kept_pretimeout_text(kept_s)) if kept_s else []
 
     def _reservation_problems(self) -> list[str]:
         reservations = self._effects.reservations

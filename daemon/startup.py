@@ -11,7 +11,7 @@ import logging
 import secrets
 from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from mdcluster._tasks import reporting_task_crashes
@@ -89,6 +89,7 @@ class Core:
     ownership: Ownership
     known_arrays: list[ArrayState]  # the arrays in the journal
     inherited_arrays: tuple[ArrayId, ...]  # the arrays that md already ran when this daemon started
+    watchdog: Watchdog | NoWatchdog = field(default_factory=NoWatchdog)
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,7 +183,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     history = History(settings.paths.state_dir, lambda: node.stable_state.term)
     owned.callback(history.close)
     parts = node, runtime, journal, history, driver, disks, ownership
-    return Core(store, lease_before_ms, *parts, known, inherited)
+    return Core(store, lease_before_ms, *parts, known, inherited, watchdog)
 
 
 async def start_effect_handlers(

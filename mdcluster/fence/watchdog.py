@@ -8,6 +8,8 @@ These rules make sure that the host has been reset by then:
 * The clock is read immediately before each feed, and the kernel kills a daemon that stalls in
   between (`_kill_timer.py`). Feeds run in the event loop, so a hung loop causes a reset.
 * A device that would not reset the host, or that stops when its process dies, is refused.
+* A pretimeout, which could panic the host long before the reset, is switched off. A device that
+  keeps one still fences, so it only draws a warning.
 * The magic close, which stops the watchdog, is used only if the incarnation can do no more I/O.
   After any other exit, the host is reset unless a new daemon takes over in time.
 
@@ -24,6 +26,7 @@ import stat
 import struct
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
@@ -32,6 +35,7 @@ from mdcluster.core.effects import ALWAYS
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
 from mdcluster.fence._kill_timer import KillTimer
+from mdcluster.fence._pretimeout import clear_pretimeout, kept_pretimeout_text
 from mdcluster.write_gate import boottime_ms
 
 log = logging.getLogger(__name__)
@@ -80,6 +84,7 @@ class WatchdogDevice:
         self._path = path
         self._timeout_s = timeout_s
         self._ioctl = ioctl
+        self.pretimeout_s = 0  # the pretimeout that could not be switched off
         try:
             self._fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
         except OSError as error:
@@ -97,6 +102,8 @@ class WatchdogDevice:
             if identity == "IPMI":
                 options |= _ipmi_options()
             self._check_capabilities(options, identity)
+            # This comes first, because the old pretimeout may leave no time of the new timeout.
+            clear_pretimeout(partial(self._ioctl, self._fd))
             if options & WDIOF_SETTIMEOUT:
                 self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT_ARGUMENT.pack(timeout_s))
             (got_s,) = TIMEOUT_ARGUMENT.unpack(
@@ -113,6 +120,14 @@ class WatchdogDevice:
                 f"{timeout_s} s: set [timing] watchdog_ms = {got_s * 1000} on all nodes, or use "
                 "another watchdog"
             )
+        self._keep_pretimeout_off()
+
+    def _keep_pretimeout_off(self) -> None:
+        """Call this after each change of the timeout, from which a driver may derive a new one."""
+        before_s = self.pretimeout_s
+        self.pretimeout_s = clear_pretimeout(partial(self._ioctl, self._fd))
+        if self.pretimeout_s and not before_s:
+            log.error("%s", kept_pretimeout_text(self.pretimeout_s))
 
     def _check_capabilities(self, options: int, identity: str) -> None:
         why = ""
@@ -135,8 +150,10 @@ class WatchdogDevice:
             return
         reply = self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT_ARGUMENT.pack(timeout_s))
         # Undo the change if the watchdog's driver rounded the timeout up.
-        if TIMEOUT_ARGUMENT.unpack(reply)[0] > timeout_s:
+        if is_too_long := TIMEOUT_ARGUMENT.unpack(reply)[0] > timeout_s:
             self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT_ARGUMENT.pack(self._timeout_s))
+        self._keep_pretimeout_off()
+        if is_too_long:
             raise OSError(errno.ERANGE, os.strerror(errno.ERANGE))
 
     def close(self, *, stop: bool) -> None:
@@ -156,6 +173,7 @@ def _ipmi_options() -> int:
 
 class NoWatchdog:
     may_disarm = True
+    pretimeout_s = 0
 
     def allow(self, until_ms: int) -> None:
         """Do nothing."""
@@ -189,6 +207,11 @@ class Watchdog:
     def may_disarm(self) -> bool:
         """Whether the watchdog may be stopped, because the core says that no disk I/O can occur."""
         return self._feed_until_ms == ALWAYS
+
+    @property
+    def pretimeout_s(self) -> int:
+        """The pretimeout that the open device has kept, or 0."""
+        return self._device.pretimeout_s if isinstance(self._device, WatchdogDevice) else 0
 
     def allow(self, until_ms: int) -> None:
         """Allow feeding the watchdog until `until_ms` (`boottime_ms`).

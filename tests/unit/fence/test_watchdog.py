@@ -5,13 +5,16 @@ import errno
 import os
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from mdcluster.core.effects import ALWAYS
 from mdcluster.core.timing import Timing
+from mdcluster.daemon.frontend import Frontend
 from mdcluster.fence import watchdog as wd
 from mdcluster.fence._kill_timer import KillTimer, TimerSpec
+from mdcluster.fence._pretimeout import WDIOC_GETPRETIMEOUT, WDIOC_SETPRETIMEOUT
 from mdcluster.fence.watchdog import NoWatchdog, Watchdog, WatchdogDevice, WatchdogError
 from tests.unit.limits import LIMIT_S
 
@@ -203,6 +206,8 @@ def fake_ioctl(
     state = {"timeout_s": timeout_s if timeout_s is not None else 60}
 
     def ioctl(fd: int, request: int, argument: bytes) -> bytes:
+        if request == WDIOC_GETPRETIMEOUT:
+            raise OSError(errno.ENOTTY, "Inappropriate ioctl for device")
         asked.append(request)
         if request == wd.WDIOC_GETSUPPORT:
             assert len(argument) == wd.WATCHDOG_INFO.size == 40
@@ -236,6 +241,60 @@ def test_the_timeout_is_set_and_read_back(tmp_path: Path) -> None:
     ]
     device.close(stop=True)
     assert (tmp_path / "watchdog").read_bytes() == b"V"
+
+
+class PretimeoutDriver:
+    """The ioctls of a driver that begins like hpwdt, with 30 s and a pretimeout of 9 s."""
+
+    def __init__(self, *, derives: bool = False, on_clear: str = "obeys") -> None:
+        self.timeout_s, self.pretimeout_s = 30, 9
+        self.derives, self.on_clear = derives, on_clear
+        self.least_until_panic_s = 21
+
+    def __call__(self, fd: int, request: int, argument: bytes) -> bytes:
+        if request == wd.WDIOC_GETSUPPORT:
+            return wd.WATCHDOG_INFO.pack(USABLE_OPTIONS, 1, b"Test Watchdog")
+        (value,) = wd.TIMEOUT_ARGUMENT.unpack(argument)
+        if request == wd.WDIOC_SETTIMEOUT:
+            self.timeout_s = value
+            self.pretimeout_s = value // 2 if self.derives else self.pretimeout_s
+        if request == WDIOC_SETPRETIMEOUT and self.on_clear == "refuses":
+            raise OSError(errno.EOPNOTSUPP, "Operation not supported")
+        if request == WDIOC_SETPRETIMEOUT and self.on_clear == "obeys":
+            self.pretimeout_s = value
+        self.least_until_panic_s = min(self.least_until_panic_s, self.timeout_s - self.pretimeout_s)
+        is_pretimeout = request == WDIOC_GETPRETIMEOUT
+        return wd.TIMEOUT_ARGUMENT.pack(self.pretimeout_s if is_pretimeout else self.timeout_s)
+
+
+def test_the_pretimeout_is_cleared_before_the_timeout_shrinks(tmp_path, caplog) -> None:
+    driver = PretimeoutDriver()
+    opened(tmp_path, driver).set_up()
+    assert (driver.pretimeout_s, driver.least_until_panic_s, caplog.text) == (0, 10, "")
+
+
+def test_a_pretimeout_that_follows_the_timeout_is_cleared_each_time(tmp_path) -> None:
+    driver = PretimeoutDriver(derives=True)
+    device = opened(tmp_path, driver)
+    device.set_up()
+    assert (driver.timeout_s, driver.pretimeout_s) == (10, 0)
+    device.extend(60)
+    assert (driver.timeout_s, driver.pretimeout_s) == (60, 0)
+
+
+@pytest.mark.parametrize(("on_clear", "reports"), [("refuses", 1), ("ignores", 1), ("obeys", 0)])
+async def test_a_device_that_keeps_its_pretimeout_is_used_and_reported(
+    tmp_path, clock, caplog, on_clear, reports
+) -> None:
+    driver = PretimeoutDriver(on_clear=on_clear)
+    watchdog = Watchdog(lambda: opened(tmp_path, driver), FEED_MS, clock)
+    watchdog.allow(ALWAYS)
+    watchdog.extend(60_000)
+    frontend = SimpleNamespace(_core=SimpleNamespace(watchdog=watchdog))
+    advice = "".join(one.text for one in await Frontend._watchdog_advice(frontend))
+    watchdog.close(stop=False)
+    assert driver.timeout_s == 60
+    assert caplog.text.count("pretimeout of 9 s") == advice.count("pretimeout of 9 s") == reports
 
 
 def test_a_watchdog_left_running_gets_no_magic_close(tmp_path: Path) -> None:
@@ -290,6 +349,8 @@ def test_the_numbers_are_those_of_the_kernel() -> None:
     assert ioc(2, 5, 4) == wd.WDIOC_KEEPALIVE
     assert ioc(3, 6, 4) == wd.WDIOC_SETTIMEOUT
     assert ioc(2, 7, 4) == wd.WDIOC_GETTIMEOUT
+    assert ioc(3, 8, 4) == WDIOC_SETPRETIMEOUT
+    assert ioc(2, 9, 4) == WDIOC_GETPRETIMEOUT
 
 
 def test_the_descriptor_is_not_inheritable(tmp_path: Path) -> None:
