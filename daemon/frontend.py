@@ -144,6 +144,7 @@ class Frontend:
             self._live_findings,
             self._more_checks,
             [*self._more_advice, self._watchdog_advice, *renewal],
+            lambda: self._effects.fencing.agent,
         )
         bundle = SupportBundle(live.snapshot, queries.metrics_snapshot, events_after)
         drill = FenceDrill(runtime.remote_calls, node.view, stall_ms, runtime.fall_silent)

@@ -10,8 +10,6 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from tenacity import AsyncRetrying, retry_if_result, stop_after_attempt, wait_random
-
 from mdcluster.blockdev import path_states
 from mdcluster.config.clusterips import ClusterFile, load_cluster_file, render_line
 from mdcluster.config.errors import ConfigError
@@ -27,6 +25,7 @@ from mdcluster.core.view import NodeView
 from mdcluster.daemon.checks._advice import daemon_advice, takeover_advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
 from mdcluster.daemon.reloading import settings_after_reload
+from mdcluster.fence._power_survey import survey_power
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.build import check_agent_node_names, systemd_property
 from mdcluster.fence.power import query_power_state
@@ -62,7 +61,9 @@ class NodeChecker:
         live_findings: Callable[[], list[Finding]],
         more_checks: Sequence[Callable[[], Awaitable[list[Finding]]]] = (),
         more_advice: Sequence[Callable[[], Awaitable[list[Finding]]]] = (),
+        running_agent: Callable[[], AgentFence | None] = lambda: None,
     ) -> None:
+        self._running_agent = running_agent
         self._more_checks, self._more_advice = more_checks, more_advice
         self._configuration = configuration
         self._view = view
@@ -154,19 +155,13 @@ class NodeChecker:
         with suppress(TimeoutError):
             async with asyncio.timeout(CHECK_TIMEOUT_MS / 1000):
                 await fence.metadata()
-                for name in peers:
-                    is_up = name in alive
-                    found[name] = await _retry_policy()(query_power_state, fence, name, alive=is_up)
+                async for status in survey_power(
+                    lambda name: query_power_state(fence, name, alive=name in alive),
+                    peers,
+                    (self._running_agent() or fence).logins,
+                ):
+                    found[status.node] = status
         return tuple(found.values())
-
-
-def _retry_policy() -> AsyncRetrying:
-    return AsyncRetrying(
-        retry=retry_if_result(lambda power: power.power == "unknown"),
-        wait=wait_random(0.2, 2),
-        stop=stop_after_attempt(3),
-        retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
-    )
 
 
 def _unlisted_voters(view: NodeView, file: ClusterFile) -> Iterator[Finding]:

@@ -18,6 +18,7 @@ AGENT_STDIN_BYTES_MAX = 3500
 RESERVED_OPTIONS = ("action", "option")
 AGENT_DEADLINE_RANGE_MS = (100, 600_000)
 SETTLE_TIME_RANGE_MS = (0, 3_600_000)
+STATUS_INTERVAL_RANGE_MS = (1_000, 86_400_000)
 
 Options = Mapping[str, str]
 
@@ -37,6 +38,7 @@ class AgentSettings:
     settle_ms: int | None = None  # the wait after a power-off for writes in flight
     verify: bool = True  # True requires the agent to report the host as off.
     action: str = "off"  # "reboot" powers the host on again afterwards.
+    status_interval_ms: int = 75_000  # how often a working power switch is asked for its status
 
     def options_of(self, node: str) -> Options:
         return {**self.options, **self.nodes.get(node, {})}

@@ -32,6 +32,7 @@ from mdcluster.config.flat_settings import secret_options, without_secrets
 from mdcluster.core._backoff import doubled
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.model.ids import Incarnation
+from mdcluster.fence._logins import logins_of
 from mdcluster.fence.agent_metadata import (
     METADATA_TIMEOUT_S,
     AgentMetadata,
@@ -91,6 +92,7 @@ class AgentFence:
         self._observer = observer or FenceObserver()
         self._metadata = None if read_agent_metadata else AgentMetadata()
         self._has_read_metadata = False
+        self.logins = logins_of(agent, clock_ms)
         self._monitor: AgentMonitor | None = None
         self._delay_ends_ms: dict[tuple[Incarnation, int], int] = {}
         self._power_offs: dict[Incarnation, _PowerOff] = {}
@@ -144,6 +146,8 @@ class AgentFence:
                 term,
                 self._clock_ms,
                 watched,
+                self.logins,
+                self._agent.status_interval_ms,
             )
             if inherited is not None:
                 self._monitor.copy_results_from(inherited, self._agent.nodes)
@@ -167,8 +171,11 @@ class AgentFence:
             return refusal
         if not os.access(command, os.X_OK):
             return f"{command} is not an executable program"
-        if not (last and self._agent.verify) or last.code == STATUS_ON:
+        if not self._agent.verify:
             return ""
+        if not last or last.code == STATUS_ON:
+            is_broken = self.logins.is_broken(name)
+            return f"{command.name} fails: {self.logins.last_failure(name)}" if is_broken else ""
         if last.code == STATUS_OFF:
             return f"{command.name} reports it as off while it runs"
         return f"{command.name} fails: {last.summary}"

@@ -183,7 +183,7 @@ async def test_a_fence_device_that_is_down_is_asked_rarely_and_logged_once(caplo
     for _ in range(3600):
         clock.now_ms += 1000
         await watching.check()
-    assert (len(runs), caplog.text.count("no route")) == (9, 1)
+    assert (len(runs), caplog.text.count("no route")) == (39, 1)
 
 
 async def test_a_restart_of_a_fence_device_is_not_held_against_it_for_long():
