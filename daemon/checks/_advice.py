@@ -23,6 +23,7 @@ from mdcluster.daemon.checks.host import FIX, known_members
 from mdcluster.daemon.provision import system
 from mdcluster.fence._methods import fence_methods
 from mdcluster.fence._power_loss import KeyPersistence, key_persistence
+from mdcluster.fence._suspended_guests import suspended_guest_advice
 from mdcluster.fence.registrations import devices_matching
 from mdcluster.md.kernel.device.array_device import OLDEST_KERNEL_SERIES, kernel_version
 
@@ -52,6 +53,7 @@ def daemon_advice(settings: Settings, members: Sequence[str] | None = None) -> I
 def manual_advice(settings: Settings, members: Sequence[str]) -> Iterator[Finding]:
     """Yield the advice that a plan of `--setup` or `--fix` adds to its warnings."""
     yield from warnings(Topic.FENCING, *_shared_fence_targets(settings))
+    yield from warnings(Topic.FENCING, *suspended_guest_advice(settings))
     if listed := settings.fence.reservations:
         yield from warnings(Topic.FENCING, *_volatile_keys([*listed, *members]))
     if settings.driver.kind == "kernel":
@@ -89,7 +91,8 @@ def _virtual_watchdog(settings: Settings) -> Iterator[str]:
     if is_used and not system.run(["systemd-detect-virt", "--vm"]).code:
         yield (
             "this host is a virtual machine, whose watchdog stops while it is paused, so it could "
-            "write after it counts as fenced; replace [fence] watchdog by reservations or an agent"
+            "write after it counts as fenced; replace [fence] watchdog by reservations, or by an "
+            "agent with power_on_first"
         )
 
 

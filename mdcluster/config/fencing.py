@@ -39,6 +39,7 @@ class AgentSettings:
     verify: bool = True  # True requires the agent to report the host as off.
     action: str = "off"  # "reboot" powers the host on again afterwards.
     status_interval_ms: int = 75_000  # how often a working power switch is asked for its status
+    power_on_first: bool = False  # True resumes a suspended virtual machine before the power-off.
 
     def options_of(self, node: str) -> Options:
         return {**self.options, **self.nodes.get(node, {})}
@@ -178,6 +179,13 @@ def find_conflicts(
         )
     if settings.reservations and driver_kind != "kernel":
         yield "fence", "reservations", 'fence.reservations needs [driver] kind = "kernel"'
+    if settings.agent is not None and settings.agent.power_on_first and settings.watchdog:
+        yield (
+            "fence.agent",
+            "power_on_first",
+            "fence.agent.power_on_first could resume a virtual machine just as it counts as reset "
+            "by fence.watchdog; leave one of them out",
+        )
     yield from _agent_conflicts(settings.agent)
 
 

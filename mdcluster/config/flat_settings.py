@@ -22,6 +22,7 @@ _CLUSTER_WIDE_PREFIXES = (
     *("cluster_name", "timing.", "policy.", "resync.", "driver.kind", "driver.error_gate"),
     *("quorum.last_man_standing", "quorum.etcd_prefix", "fence.preempt_abort"),
     *("fence.agent.verify", "fence.agent.action", "fence.agent.settle_ms"),
+    "fence.agent.power_on_first",
 )
 
 

@@ -355,6 +355,7 @@ _VALIDATORS: dict[str, _Validators] = {
         "deadline_ms": _integer_validator(*fencing.AGENT_DEADLINE_RANGE_MS),
         "settle_ms": _integer_validator(*fencing.SETTLE_TIME_RANGE_MS),
         "status_interval_ms": _integer_validator(*fencing.STATUS_INTERVAL_RANGE_MS),
+        "power_on_first": _boolean,
         "verify": _boolean,
         "action": _choice_validator("off", "reboot"),
     },

@@ -18,7 +18,9 @@ def fence_methods(settings: Settings, members: Iterable[str]) -> tuple[FenceMeth
 
 def _action_ms(settings: Settings, provider: Provider, members: Iterable[str]) -> int:
     if provider is Provider.AGENT:
-        return POWER_OFF_MS + settle_ms(settings)
+        agent = settings.fence.agent
+        runs = 2 if agent and agent.power_on_first else 1
+        return runs * POWER_OFF_MS + settle_ms(settings)
     if provider is not Provider.RESERVATION:
         return 0
     aborts = settings.fence.preempt_abort

@@ -9,6 +9,7 @@ A fence is confirmed only when the right host is off and its last writes have la
 * Only a host with its own section in the settings is powered off. With missing or borrowed options,
   the agent could power off another host and confirm the fence of a host that still runs.
 * `action=off` must succeed and, with `verify`, `action=status` must then report "off".
+* With `power_on_first`, `action=on` must succeed before that (`_suspended_guests.py`).
 * `AgentFence` then waits `settle_ms` for writes in flight. If a message from the incarnation may
   have arrived after the power-off, the agent was wrong, and its result is discarded.
 * `AgentFence` waits out the agent's `delay` option itself, so that a returning node is spared. A
@@ -102,7 +103,8 @@ class AgentFence:
     @property
     def deadline_s(self) -> float:
         run_s = max(map(self._run_deadline_s, self._agent.nodes), default=0)
-        return max(AGENT_TIMEOUTS_PER_FENCE * run_s, METADATA_TIMEOUT_S) + KILL_TIMEOUT_S
+        runs = AGENT_TIMEOUTS_PER_FENCE + self._agent.power_on_first
+        return max(runs * run_s, METADATA_TIMEOUT_S) + KILL_TIMEOUT_S
 
     def _run_deadline_s(self, name: str) -> float:
         return (self._metadata or AgentMetadata()).deadline_ms(self._agent, name) / 1000
@@ -289,6 +291,10 @@ class AgentFence:
     async def _switch_off(self, name: str) -> str:
         """Power the host off. Return '' if that is confirmed, or else an error message."""
         command = self._agent.command
+        if self._agent.power_on_first:
+            on = await self._run_agent_logged(name, "on")
+            if on.code != 0:  # The machine may still be suspended, or about to resume.
+                return f"{command.name} could not switch {name} on (power_on_first): {on.summary}"
         off = await self._run_agent_logged(name, "off")
         if off.code != 0:
             return f"{command.name} could not switch {name} off: {off.summary}"

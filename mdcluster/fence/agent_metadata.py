@@ -48,6 +48,11 @@ class AgentMetadata:
                 f'{agent.command.name} is not used: action = "reboot" would reconnect a host that '
                 'is still running; set [fence.agent] action = "off"'
             )
+        if self.fabric and agent.power_on_first:
+            return (
+                f"{agent.command.name} is not used: power_on_first would reconnect a host that is "
+                "still running; remove that setting"
+            )
         return ""
 
     def deadline_ms(self, agent: AgentSettings, node: str) -> int:

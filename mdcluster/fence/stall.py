@@ -42,9 +42,10 @@ def stall_ms_by_provider(
         # Assume a preemption without an abort, after which writes in flight must still land.
         found["reservation"] = start_ms + timing.probe_deadline_ms + timing.write_settle_ms
     if agent is not None and agent.nodes and not metadata.why_unusable(agent):
+        runs = 2 if agent.power_on_first else 1
         found["agent"] = start_ms + max(
             seconds_as_ms(agent.options_of(node), "delay")
-            + max(metadata.deadline_ms(agent, node) + settle_ms(settings), reboot_ms)
+            + max(runs * metadata.deadline_ms(agent, node) + settle_ms(settings), reboot_ms)
             for node in agent.nodes
         )
     if timing.watchdog_fence_ms is not None:
@@ -60,9 +61,8 @@ def power_off_ms(settings: Settings) -> int | None:
     found = [timing.watchdog_reset_ms] if timing.watchdog_ms else []
     if agent is not None and agent.nodes:
         delay_ms = max(seconds_as_ms(agent.options_of(node), "delay") for node in agent.nodes)
-        found.append(
-            _two_elections_ms(timing) + _wait_before_fence_ms(timing) + delay_ms + POWER_OFF_MS
-        )
+        run_ms = POWER_OFF_MS * (2 if agent.power_on_first else 1)
+        found.append(_two_elections_ms(timing) + _wait_before_fence_ms(timing) + delay_ms + run_ms)
     return min(found, default=None)
 
 

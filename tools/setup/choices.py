@@ -125,5 +125,5 @@ def fencing_and_quorum_risks(
     if fence.watchdog and guests:
         yield (
             f"a watchdog cannot fence a paused virtual machine: never pause {', '.join(guests)}, "
-            "or fence only by reservations or an agent"
+            "or fence only by reservations or by an agent with power_on_first"
         )

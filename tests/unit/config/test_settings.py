@@ -177,6 +177,12 @@ def test_directories_follow_the_run_directory_unless_given() -> None:
         ),
         (AGENT + "deadline_ms = 5", "fence.agent.deadline_ms: expected an integer from 100"),
         (AGENT + "status_interval_ms = 0", "status_interval_ms: expected an integer from 1000"),
+        (
+            "[timing]\nwatchdog_ms = 10000\n[fence]\nwatchdog = '/w'\n"
+            + AGENT
+            + "power_on_first = true",
+            "power_on_first could resume a virtual machine",
+        ),
         (AGENT + "verify = 1", "fence.agent.verify: expected true or false; found an integer"),
         (AGENT + "options = { action = 'on' }", "expected no option 'action'"),
         (AGENT + "options = { 'a b' = 'on' }", "expected names of options, not 'a b'"),

@@ -17,6 +17,7 @@ from mdcluster.core.events import Fenced, FencePending
 from mdcluster.core.timing import Timing
 from mdcluster.fence import program
 from mdcluster.fence.agent import AgentFence
+from mdcluster.fence.agent_metadata import AgentMetadata
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.passive import WatchdogFence
 from mdcluster.fence.provider import RESTART_GRACE_MS, Confirmed, NotConfirmed
@@ -73,6 +74,35 @@ async def test_off_and_verified(script: Script, tmp_path: Path) -> None:
     given = (tmp_path / "given").read_text().split()
     assert given == ["action=status", "nodename=c", "ip=10.0.0.3", "password=secret", "plug=7"]
     assert (tmp_path / "arguments").read_text() == "\n"
+
+
+HYPERVISOR_AGENT = """case $action in
+on) [ ! -e cannot-start ] && echo running >state;;
+off) if grep -q running state; then echo off >state; fi;;
+status) grep -q running state || exit 2;;
+esac"""
+"""Like fence_virsh, it takes any machine that does not run for off."""
+
+
+@pytest.mark.parametrize("state", ["suspended", "running", "off"])
+async def test_power_on_first_leaves_no_guest_to_resume(script, tmp_path, state) -> None:
+    (tmp_path / "state").write_text(state)
+    provider = AgentFence(replace(agent(script(HYPERVISOR_AGENT)), power_on_first=True), 0, Clock())
+    assert isinstance(await provider.fence(fence_request()), Confirmed)
+    assert (tmp_path / "state").read_text() == "off\n"
+    assert actions_run(tmp_path) == ["on", "off", "status"]
+
+
+async def test_a_guest_that_cannot_be_resumed_is_not_fenced(script, tmp_path) -> None:
+    (tmp_path / "state").write_text("suspended")
+    (tmp_path / "cannot-start").touch()
+    provider = AgentFence(replace(agent(script(HYPERVISOR_AGENT)), power_on_first=True), 0, Clock())
+    assert "could not switch c on" in await wait_reason(provider)
+
+
+def test_power_on_first_reconnects_no_storage_port() -> None:
+    settings = replace(agent(Path("fence_brocade")), power_on_first=True)
+    assert "would reconnect" in AgentMetadata(fabric=True).why_unusable(settings)
 
 
 async def test_writes_in_flight_are_waited_for_without_a_second_power_off(

@@ -286,6 +286,23 @@ def test_a_watchdog_in_a_virtual_machine(host):
     assert not host.advice(watchdog)
 
 
+@pytest.mark.parametrize(
+    ("agent", "more", "is_advised"),
+    [
+        ("fence_virsh", "", True),
+        ("fence_vmware_rest", "reservations=['/none']\norder=['agent', 'reservation']", True),
+        ("fence_vmware_rest", "reservations=['/none']", False),
+        ("fence_virsh", "agent.power_on_first=true", False),
+        ("fence_ipmilan", "", False),
+    ],
+)
+def test_an_agent_that_takes_a_suspended_guest_for_off(host, agent, more, is_advised):
+    text = f"[fence]\nagent.command='/usr/sbin/{agent}'\n{more}"
+    for_setup = _advice.manual_advice(parse_settings(host.toml + text), ())
+    assert ("suspended" in host.advice(text)) == is_advised
+    assert any("suspended" in one.text for one in for_setup) == is_advised
+
+
 def test_keys_that_a_power_loss_erases(host, monkeypatch):
     reserved = f"[fence]\nreservations=['{host.root}/disk']"
     assert not host.advice(reserved)
