@@ -8,6 +8,10 @@ kernel/signal.c). So no system call begins after the timer has expired.
 We trust the kernel not to stall twice. A call that has begun can still feed late, as can one whose
 timer interrupt is delayed. The process then exits, and the kernel feeds again. The host is reset
 too late only if the delay of that feed and the exit together take more than a watchdog period.
+
+The timer cannot tell a stall before a feed from a slow feed. IPMI's driver waits for the BMC
+(`__ipmi_heartbeat` in drivers/char/ipmi/ipmi_watchdog.c), so a BMC that is slower than the rest of
+the I/O lease ends the daemon too. A daemon that is blocked for so long has lost its lease anyway.
 """
 
 import ctypes
