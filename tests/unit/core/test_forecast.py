@@ -6,8 +6,9 @@ import pytest
 
 from mdcluster.core.events import NodeSpec
 from mdcluster.core.model import _failover as model
-from mdcluster.core.model.cluster import ClusterState, Voter
+from mdcluster.core.model.cluster import ClusterState, FailedFence, Voter, Witness
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
+from mdcluster.core.rules._forecast.cables import VARIANTS, without_repeats
 from mdcluster.core.rules._forecast.facts import (
     FACTS_EXPIRE_MS,
     FenceDefect,
@@ -18,7 +19,7 @@ from mdcluster.core.rules._forecast.facts import (
     Provider,
     Situation,
 )
-from mdcluster.core.rules._forecast.forecast import forecast, planned_move
+from mdcluster.core.rules._forecast.forecast import double_losses, forecast, losses, planned_move
 from mdcluster.core.rules._forecast.outcomes import Cause, Loss, LossKind, Obstacle, Verdict
 from mdcluster.core.rules._forecast.promise import shortfalls
 from mdcluster.core.rules._forecast.queues import (
@@ -179,9 +180,57 @@ def test_a_longer_pause_breaks_no_promise():
 def test_maintenance_is_told_from_a_defect():
     assert broken_promises(situation(drained=("b",))) == {(Obstacle.DRAINED, True)}
     assert broken_promises(situation(mode=model.Mode.SUSPENDED)) == {(Obstacle.SUSPENDED, True)}
-    assert broken_promises(situation(drained=("b",), b=lacking(A, B))) == {
-        (Obstacle.DRAINED, False)
+
+
+def test_a_defect_of_a_drained_node_is_maintenance_and_is_named():
+    found = broken_promises(situation(drained=("b",), b=lacking(A, B)))
+    assert found == {(Obstacle.DRAINED, True), (Obstacle.UNUSABLE_COPY, True)}
+
+
+def test_a_drain_neither_hides_another_nodes_defect_nor_takes_the_blame():
+    found = broken_promises(situation(drained=("b",), c=NodeFacts()))
+    assert (Obstacle.NO_FENCE, False) in found and (Obstacle.DRAINED, False) not in found
+
+
+def test_a_fence_that_has_failed_breaks_the_promise():
+    given = situation()
+    failed = (FailedFence("a", Provider.AGENT, "timed out"),)
+    given = replace(given, cluster=replace(given.cluster, failed_fences=failed))
+    cause = forecast(given)[OWNER_LOST][ARRAY].cause
+    assert (cause.obstacle, cause.detail, cause.was_seen) == (Obstacle.NO_FENCE, "timed out", True)
+    assert broken_promises(given) == {(Obstacle.NO_FENCE, False)}
+
+
+def two_nodes(level=MAX_FEATURE_LEVEL, drained=(), **facts):
+    """Return the owner a and the writer b, with a quorum disk, and each on one cable."""
+    cabled = replace(SOUND, has_cable=True)
+    given = situation(drained=drained, **({"a": cabled, "b": cabled, "c": None} | facts))
+    voters, witness = given.cluster.voters[:2], Witness("w", "disk", 1, last_man_standing=False)
+    cluster = replace(given.cluster, voters=voters, witness=witness, level=level)
+    return replace(given, cluster=cluster, writer="b", alive=frozenset("ab"))
+
+
+def network_rows(given):
+    """Return the nodes that would serve after each loss of a network."""
+    table = without_repeats(forecast(given, [*losses(given), *double_losses(given)]))
+    shown = (loss for loss in table if loss.kind in (LossKind.HOST_LINK, *VARIANTS))
+    return {f"{loss.kind} {loss.name}": "".join(table[loss][ARRAY].nodes) for loss in shown}
+
+
+@pytest.mark.parametrize("level", [8, MAX_FEATURE_LEVEL])
+def test_each_host_has_its_row_and_those_variants_that_end_differently(level):
+    assert network_rows(two_nodes(level)) == {
+        "host_link a": "a",
+        "host_link b": "a",
+        "host_cable a": "b",
+        "host_uplink a": "b",
     }
+
+
+def test_an_unplugged_owner_stays_if_the_standby_is_drained_but_may_lose_its_clients():
+    assert "host_cable a" not in network_rows(two_nodes(drained=("b",)))
+    on_cable = replace(SOUND, has_cable=True, on_cable=(ARRAY,))
+    assert network_rows(two_nodes(drained=("b",), a=on_cable))["host_cable a"] == ""
 
 
 BOX_LOST = Loss(LossKind.SITE_DISKS, "east")

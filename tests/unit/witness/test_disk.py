@@ -2,12 +2,18 @@
 
 import gzip
 import json
+from dataclasses import replace
 from pathlib import Path
+from uuid import UUID
 
 import pytest
 
+from mdcluster.core.effects import AccessWitness
+from mdcluster.core.model._failover import GROUPS_MAX
+from mdcluster.core.model.witness import Bid, WitnessRecord
+from mdcluster.core.rules._standing import SURVEYED_MEMBERS_MAX
 from mdcluster.tools import mdcadm, mdcinspect
-from mdcluster.witness.client import WitnessClient, WitnessError
+from mdcluster.witness.client import CODEC, WitnessClient, WitnessError
 from mdcluster.witness.disk import MIB, SLOTS_OFFSET_BYTES, QuorumDisk
 from mdcluster.witness.initialize import initialize
 from tests.unit.tools.schemas import check
@@ -156,3 +162,14 @@ def test_init_refuses_a_member_and_a_small_or_missing_device(blank, tmp_path, ca
     for name, why in (("quorum", "md metadata"), ("small", "241 MiB"), ("none", "No such file")):
         assert mdcadm.main(["--init-quorum-disk", str(tmp_path / name), "--force"]) == 1
         assert why in capsys.readouterr().err
+
+
+def test_the_largest_bid_fits_into_a_slot(disk):
+    uuids = [str(UUID(int=n)) for n in range(SURVEYED_MEMBERS_MAX)]
+    bid = Bid(uuids[0], True, False, tuple(uuids[:GROUPS_MAX]), tuple(uuids))
+    record = WitnessRecord(uuids[0], "n" * 63, 1 << 31, 1 << 31, 1 << 50, bid)
+    client = connect(disk, uuids[0])
+    client.access(AccessWitness(client.read().id, record, None, False))
+    register = replace(client.read().registers[record.node], snapshot_digest=bytes(32))
+    assert register.record == record
+    assert len(CODEC.encode(register)) < 4000
