@@ -253,9 +253,14 @@ class Arrays:
 def _assemble(
     array: KernelArray, paths: dict[DeviceId, str], slot_offset_sectors: int, root: Path
 ) -> None:
+    load_md(root)
+    array.assemble(paths, slot_offset_sectors)
+
+
+def load_md(root: Path) -> None:
+    """Load md and its RAID levels unless md is there, or raise DriverError. `root` is /sys."""
     if not _md_is_loaded(root / "module/md_mod"):
         _load_modules()  # modprobe also waits for a load that another caller has begun.
-    array.assemble(paths, slot_offset_sectors)
 
 
 def _md_is_loaded(module: Path) -> bool:
