@@ -5,9 +5,9 @@ It reads only the known paths of members, unless a disk has come or gone or a de
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable
+from functools import partial
 from typing import Final
 
-from mdcluster.blockdev import read_attribute, sysfs_dir
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId
 from mdcluster.core.rules._copies.twins import Answer
@@ -15,9 +15,11 @@ from mdcluster.core.rules._failover import clipped
 from mdcluster.core.rules._forecast.facts import Flaw, MemberDefect
 from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.members._disks.verifying import why_unusable
+from mdcluster.members._write_trial import REFUSAL_ERRNOS, check_permissions, try_writing
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.members import MemberDisks
 from mdcluster.runtime.effects.reservations import MemberReservations
+from mdcluster.workers import IoTimeoutError
 from mdcluster.write_gate import boottime_ms
 
 _PROOF_VALID_MS: Final = 600_000
@@ -50,6 +52,15 @@ class MemberCheck:
     ) -> tuple[MemberDefect, ...]:
         """`moving` has the arrays of the failovers."""
         self.forget_proofs(moving, _FAILOVER_PROOF_VALID_MS)
+        return await self._defects(arrays, only_reads=False)
+
+    async def defects_by_reading(self, arrays: Iterable[ArrayState]) -> tuple[MemberDefect, ...]:
+        """Ask for no mark, and open nothing for writing. This misses a clone with every commit."""
+        return await self._defects(arrays, only_reads=True)
+
+    async def _defects(
+        self, arrays: Iterable[ArrayState], *, only_reads: bool
+    ) -> tuple[MemberDefect, ...]:
         members = {m.device: (state, m) for state in arrays for m in state.writable}
         if not members:
             return ()
@@ -70,14 +81,16 @@ class MemberCheck:
         for device in (unopened & self._registry.absent) - defects.keys():
             why = "another device, such as a logical volume, uses it there; see lsblk"
             defects[device] = MemberDefect(device, Flaw.UNREACHABLE, why)
-        others = {x: seen.path for x, seen in scans.items() if x not in defects}
-        for device in await asyncio.to_thread(_read_only, others):
-            defects[device] = MemberDefect(device, Flaw.READ_ONLY, "see blockdev --getro")
+        trial = check_permissions if only_reads else try_writing
+        tried = (
+            self._unwritable(x, one.path, trial) for x, one in scans.items() if x not in defects
+        )
+        defects |= {one.device: one for one in await asyncio.gather(*tried) if one}
         for device in self._registry.twins.keys() & members.keys():
             paths = " and ".join(self._registry.twins[device])
             defects[device] = MemberDefect(device, Flaw.TWIN, clipped(f"{paths} have one UUID"))
         readable = {device: seen for device, seen in scans.items() if device not in defects}
-        for device in await self._clones_among(readable):
+        for device in () if only_reads else await self._clones_among(readable):
             defects[device] = MemberDefect(device, Flaw.OLD_COPY, scans[device].path)
         usable = sorted(members.keys() - defects.keys())
         return (*(defects[x] for x in sorted(defects)), *await self._unreservable(usable))
@@ -86,6 +99,20 @@ class MemberCheck:
         paths = {device: path for device in devices if (path := self._registry.path_of(device))}
         scans = await self._registry.scan_devices(paths.values(), probe=False)
         return dict(zip(paths, scans, strict=True))
+
+    async def _unwritable(
+        self, device: DeviceId, path: str, trial: Callable[[str], None]
+    ) -> MemberDefect | None:
+        # The trial has its own queue, so that its hang would hold up no real write.
+        key, deadline_ms = f"{path} (trial)", self._registry.deadline_ms
+        try:
+            await self._disks.workers.run(key, deadline_ms, partial(trial, path))
+        except IoTimeoutError:
+            return MemberDefect(device, Flaw.UNREACHABLE, "opening it for writing hangs")
+        except OSError as error:
+            flaw = Flaw.READ_ONLY if error.errno in REFUSAL_ERRNOS else Flaw.UNREACHABLE
+            return MemberDefect(device, flaw, clipped(error.strerror or str(error)))
+        return None
 
     async def _clones_among(self, scans: dict[DeviceId, DeviceScan]) -> list[DeviceId]:
         """Find the clones that have every commit so far, by asking the nodes that run the array."""
@@ -118,11 +145,6 @@ class MemberCheck:
             found += [MemberDefect(device, Flaw.UNRESERVABLE, clipped(why))] if why else []
             await asyncio.sleep(0)  # A thousand look-ups in a row would delay heartbeats.
         return found
-
-
-def _read_only(paths: dict[DeviceId, str]) -> list[DeviceId]:
-    folders = ((device, sysfs_dir(path)) for device, path in paths.items())
-    return [device for device, folder in folders if folder and read_attribute(folder, "ro") == "1"]
 
 
 def _defect(

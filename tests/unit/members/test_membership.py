@@ -1,6 +1,8 @@
 """A writer that does not run an array asks its owner which disks are the members."""
 
 import asyncio
+import errno
+import os
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -15,6 +17,7 @@ from mdcluster.core.rules._copies.verdicts import OnlyClone, Unreachable
 from mdcluster.core.rules._forecast.facts import Flaw
 from mdcluster.daemon._forecast import members as member_check
 from mdcluster.errors import MdclusterError
+from mdcluster.members import _write_trial
 from mdcluster.members._disks import membership
 from mdcluster.members._marks import shows_mark, write_mark
 from mdcluster.members.discovery import device_scan
@@ -260,7 +263,7 @@ async def test_the_forecast_finds_a_readable_member_that_a_start_could_not_use(p
     assert await flaws() == []
     with monkeypatch.context() as patch:
         (pair.dev.parent / "ro").write_text("1\n")
-        patch.setattr(member_check, "sysfs_dir", {str(pair.member): pair.dev.parent}.get)
+        patch.setattr(_write_trial, "sysfs_dir", {str(pair.member): pair.dev.parent}.get)
         assert await flaws() == [Flaw.READ_ONLY]
 
     def without_member(*args):  # Device mapper has taken the disk.
@@ -271,3 +274,35 @@ async def test_the_forecast_finds_a_readable_member_that_a_start_could_not_use(p
         assert (await pair.writer.members.prepare([DeviceClaim(DEVICE, "", b"")])).missing
         assert await flaws() == [Flaw.UNREACHABLE]
     assert await flaws() == []
+
+
+@pytest.mark.parametrize("call", ["open", "pwrite"])
+@pytest.mark.parametrize(
+    ("number", "flaw"), [(errno.EROFS, Flaw.READ_ONLY), (errno.ENXIO, Flaw.UNREACHABLE)]
+)
+async def test_the_forecast_finds_a_member_that_refuses_a_write(
+    pair, monkeypatch, call, number, flaw
+):
+    def refuse(target, flags, *more, plain=getattr(os, call)):  # noqa: B008
+        is_write = flags == b"" or (call == "open" and flags & os.O_RDWR)
+        path = f"/proc/self/fd/{target}" if isinstance(target, int) else target
+        if is_write and os.path.samefile(path, pair.member):
+            raise OSError(number, os.strerror(number))
+        return plain(target, flags, *more)
+
+    _, flaws = background_check(pair)
+    pair.restore_path()
+    assert await flaws() == []
+    with monkeypatch.context() as patch:
+        patch.setattr(os, call, refuse)
+        assert await flaws() == [flaw]
+    assert await flaws() == []
+
+
+async def test_a_check_that_only_reads_finds_a_member_without_permission(pair, monkeypatch):
+    check, _ = background_check(pair)
+    pair.restore_path()
+    monkeypatch.setattr(membership, "write_mark", pytest.fail)
+    assert await check.defects_by_reading([pair.state]) == ()
+    monkeypatch.setattr(os, "access", lambda path, *_, **__: path != str(pair.member))
+    assert [one.flaw for one in await check.defects_by_reading([pair.state])] == [Flaw.READ_ONLY]
