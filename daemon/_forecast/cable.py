@@ -1,0 +1,71 @@
+"""Whether one pulled cable would cut this node off, and which floating addresses with it."""
+
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import NamedTuple
+
+from mdcluster.blockdev import read_attribute
+from mdcluster.core.model._failover import Services
+from mdcluster.core.model.ids import ArrayId
+from mdcluster.daemon._failover.address import FloatingAddress
+from mdcluster.daemon._failover.network import INTERFACES, Network, has_link
+from mdcluster.daemon._failover.part import PartError
+from mdcluster.daemon._failover.records import Spec
+
+
+class Cabling(NamedTuple):
+    has_cable: bool = False
+    on_cable: tuple[ArrayId, ...] = ()
+
+
+def find_cabling(
+    hosts: Collection[str],
+    failovers: Iterable[tuple[ArrayId, Services]],
+    network: Network,
+    interfaces: Path = INTERFACES,
+) -> Cabling:
+    """`hosts` are this node's IP addresses. The kernel can block this call for seconds."""
+    own = {ip_address(host.partition("%")[0]) for host in hosts}
+    if not own or any(address.is_loopback or address.is_unspecified for address in own):
+        return Cabling()  # The daemon never sees such an address lose its carrier.
+    names = {number: name for name, number in network.interfaces().items()}
+
+    def only_cable(numbers: Iterable[int]) -> str | None:
+        return _only_cable([interfaces / names[x] for x in numbers if x in names], interfaces)
+
+    cable = only_cable(one.interface for one in network.assignments() if one.address.ip in own)
+    if cable is None:
+        return Cabling()
+    sharing = []
+    for key, services in failovers:
+        if services.address:
+            spec = Spec(address=services.address, interface=services.interface)
+            with suppress(PartError):  # The failover agent reports a missing interface.
+                if only_cable([FloatingAddress(network, spec).wanted().interface]) == cable:
+                    sharing.append(key)
+    return Cabling(True, tuple(sharing))
+
+
+def _only_cable(used: list[Path], interfaces: Path) -> str | None:
+    """Return the port without whose carrier none of the `used` interfaces would have one."""
+    ports = [_cards(one) or _virtual_port(one) for one in used]
+    if not all(ports):  # One of them is a dummy or a tunnel, which keeps its carrier.
+        return None
+    every = set[str]().union(*ports)
+    live = {name for name in every if has_link(interfaces / name)} or every
+    return live.pop() if len(live) == 1 else None
+
+
+def _cards(interface: Path) -> set[str]:
+    """Return the network cards at or below an interface, such as a VLAN, a bridge or a bond."""
+    if (interface / "device").exists():
+        return {interface.name.removeprefix("lower_")}
+    return set[str]().union(*map(_cards, interface.glob("lower_*")))
+
+
+def _virtual_port(interface: Path) -> set[str]:
+    """A container's interface has no card, but gets its carrier from an interface outside."""
+    link = read_attribute(interface, "iflink")
+    return set() if link in ("0", read_attribute(interface, "ifindex")) else {interface.name}
