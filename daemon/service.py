@@ -92,7 +92,7 @@ class Service:
         owned.push_async_callback(self._failover.close)
         self._network, self._can_reload = network, True
         checks, advice = [self._failover.findings], [self._failover.queries.advice]
-        finder = FactFinder(live, core, effects, self._failover)
+        finder = FactFinder(live, core, effects, self._failover, network.peers.mesh)
         owned.callback(finder.close)
         self._frontend = Frontend(live, core, effects, network, checks, advice, finder)
         effects.executor.on_applied = (await self._frontend.start(owned, self)).on_applied

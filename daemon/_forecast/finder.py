@@ -1,12 +1,12 @@
-"""This node's facts: its members, its fencing, its witness, and its fitness for each failover.
+"""This node's facts: its host, links, members, fencing and witness, and its fitness for failovers.
 
-The checks are those of `mdcadm --doctor`, or read what other parts of the daemon have observed.
+The checks try the accesses of a takeover (`core/rules/_forecast/accesses.py`), or read what other
+parts of the daemon have observed.
 """
 
 import asyncio
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Final
 
 from mdcluster.config.settings import Settings
 from mdcluster.core.events import NodeSpec
@@ -24,41 +24,54 @@ from mdcluster.core.rules._forecast.facts import (
     Situation,
 )
 from mdcluster.daemon._failover.link import AgentLink
+from mdcluster.daemon._forecast.host import HostTrials
 from mdcluster.daemon._forecast.members import MemberCheck
-from mdcluster.daemon._forecast.periodic import PERIOD_MAX_MS, PeriodicCheck
+from mdcluster.daemon._forecast.periodic import PERIOD_MAX_MS, SHORT_PERIOD_MS, PeriodicCheck
 from mdcluster.daemon.live_config import LiveConfig
 from mdcluster.daemon.reloading import settings_after_reload
 from mdcluster.daemon.startup import Core, EffectHandlers
 from mdcluster.daemon.timings import with_live_timing
 from mdcluster.fence._methods import fence_methods
+from mdcluster.mesh.mesh import Mesh
 from mdcluster.runtime.view_cache import ViewCache
 from mdcluster.status._forecast.situations import with_nodes
 from mdcluster.write_gate import boottime_ms
 
-_SHORT_PERIOD_MS: Final = 10_000
 _Members = tuple[tuple[ArrayId, tuple[DeviceId, ...], bool], ...]
 
 
 class FactFinder:
     def __init__(
-        self, live: LiveConfig, core: Core, effects: EffectHandlers, agent_link: AgentLink
+        self,
+        live: LiveConfig,
+        core: Core,
+        effects: EffectHandlers,
+        agent_link: AgentLink,
+        mesh: Mesh,
     ) -> None:
         self._live, self._node, self._effects, self._link = live, core.node, effects, agent_link
         self._registry, self._view = core.disks.registry, ViewCache(core.node, core.runtime)
+        self._mesh = mesh
         versions = core.node.stable_state.version_on_members
         self._member_check = check = MemberCheck(core.disks, versions, effects.reservations)
         self._members = PeriodicCheck(
             self._member_ids,
             lambda _: check.defects(self._arrays(), self._moving_arrays()),
-            lambda _: _SHORT_PERIOD_MS,
+            lambda _: SHORT_PERIOD_MS,
         )
+        # There may be hundreds of these arrays, so a change to one of them starts no check.
+        self._manual_members = PeriodicCheck(
+            lambda: None, lambda _: check.defects_by_reading(self._manual_arrays())
+        )
+        self._host = HostTrials(live.settings, core, mesh, self._arrays_for_driver)
         self._methods = PeriodicCheck(self._settings, self._fence_methods)
         self._starts = PeriodicCheck(
             self._failover_setup,
             lambda _: agent_link.start_problems(),
-            lambda failing: _SHORT_PERIOD_MS if failing else PERIOD_MAX_MS,
+            lambda failing: SHORT_PERIOD_MS if failing else PERIOD_MAX_MS,
         )
-        self._checks = self._members, self._methods, self._starts
+        own = self._members, self._manual_members, self._methods, self._starts
+        self._checks = *own, *self._host.checks
 
     def start_due_checks(self) -> None:
         for check in self._checks:
@@ -82,18 +95,23 @@ class FactFinder:
             await agent.recheck_failures()
 
     def facts(self) -> NodeFacts | None:
-        members, methods, failing = self._members.result, self._methods.result, self._starts.result
-        agent = self._effects.fencing.agent
-        if members is None or methods is None or failing is None or (agent and agent.is_untried):
+        agent, host = self._effects.fencing.agent, self._host
+        if any(check.result is None for check in self._checks) or (agent and agent.is_untried):
             return None
+        members, methods = self._members.result or (), self._methods.result or ()
         return NodeFacts(
             age_ms=boottime_ms() - min(check.checked_ms for check in self._checks),
             fencing=tuple(replace(x, defects=self._fence_defects(x.provider)) for x in methods),
-            members=(*members, *self._failing_open_members()),
+            members=(*members, *self._manual_defects(), *self._failing_open_members()),
             witness_problem=self._witness_problem(),
-            agent_problem=self._link.agent_problem,
+            agent_problem=self._link.agent_problem or host.orders_problem,
             unfit=self._link.unfit,
-            failing=failing,
+            failing=self._starts.result or (),
+            journal_problem=host.journal_problem,
+            driver_problem=host.driver_problem,
+            unheard=self._unheard(),
+            has_cable=host.cabling.has_cable,
+            on_cable=host.cabling.on_cable,
         )
 
     async def after_reload(self, situation: Situation) -> Situation:
@@ -128,6 +146,30 @@ class FactFinder:
         arrays = map(ArrayId, stable_state.entries) if self._effects.reservations else moving
         return [state for state in map(stable_state.array, arrays) if state and state.running]
 
+    def _startable_arrays(self) -> list[ArrayState]:
+        """Return the arrays of the failovers, and the other exclusive arrays that are in use."""
+        stable_state, moving = self._node.stable_state, {*self._moving_arrays()}
+        states = filter(None, map(stable_state.array, map(ArrayId, stable_state.entries)))
+        return [x for x in states if x.uuid in moving or (x.exclusive and x.running)]
+
+    def _arrays_for_driver(self) -> list[ArrayState]:
+        """A node has one `driver_problem`, so the needs of other arrays must stop no failover."""
+        states, moving = self._startable_arrays(), {*self._moving_arrays()}
+        return [state for state in states if state.uuid in moving] or states
+
+    def _manual_arrays(self) -> list[ArrayState]:
+        """Return the arrays that could be moved here by hand, unless `_arrays` has them."""
+        checked, me = {state.uuid for state in self._arrays()}, self._node.env.me
+        others = (state for state in self._startable_arrays() if state.uuid not in checked)
+        return [state for state in others if state.running and me not in state.running]
+
+    def _manual_defects(self) -> list[MemberDefect]:
+        """The result can be a minute old, and its arrays may have moved or changed since then."""
+        if not (found := self._manual_members.result):
+            return []
+        devices = {one.device for state in self._manual_arrays() for one in state.writable}
+        return [one for one in found if one.device in devices]
+
     def _member_ids(self) -> _Members:
         me = self._node.env.me
         return tuple(
@@ -143,7 +185,15 @@ class FactFinder:
             if is_unreadable and wait.by[-1] in self._registry.disks_in_use():
                 yield MemberDefect(DeviceId(wait.by[-1]), Flaw.UNREACHABLE)
 
-    # --- fencing, the witness and failovers --------------------------------------------------
+    # --- peers, fencing, the witness and failovers -------------------------------------------
+
+    def _unheard(self) -> tuple[str, ...]:
+        """A link counts once a ping has been answered on its connection. The mesh closes a silent
+        connection after a few seconds, and a new one has to prove itself again."""
+        heard = {link.node for link in self._mesh.links() if link.rtt_us is not None}
+        heard.add(self._node.env.me.node)
+        voters = self._node.stable_state.cluster.voters
+        return tuple(voter.name for voter in voters if voter.node not in heard)
 
     def _settings(self) -> Settings:
         return with_live_timing(self._live.settings, self._node)

@@ -10,6 +10,7 @@ from mdcluster.write_gate import boottime_ms
 
 log = logging.getLogger("mdcluster.daemon")
 
+SHORT_PERIOD_MS: Final = 10_000
 PERIOD_MAX_MS: Final = 60_000
 _CPU_SHARE: Final = 0.005
 _Input = TypeVar("_Input")
@@ -18,14 +19,16 @@ _Result = TypeVar("_Result")
 
 class PeriodicCheck(Generic[_Input, _Result]):
     """Runs `check` when the value of `subject` changes, and `period_ms(result)` after the last
-    run. A costly check runs less often."""
+    run. A costly check runs less often, but at least every `period_max_ms`."""
 
     def __init__(
         self,
         subject: Callable[[], _Input],
         check: Callable[[_Input], Awaitable[_Result]],
         period_ms: Callable[[_Result], int] = lambda _: PERIOD_MAX_MS,
+        period_max_ms: int = PERIOD_MAX_MS,
     ) -> None:
+        self._period_max_ms = period_max_ms
         self._subject, self._check, self._period_ms = subject, check, period_ms
         self.result: _Result | None = None
         self.checked_ms = 0
@@ -52,12 +55,12 @@ class PeriodicCheck(Generic[_Input, _Result]):
         if self._running:
             await asyncio.wait([self._running])
         self._running, self._queued = self._queued, None
-        began_ms, began_s, period_ms = boottime_ms(), time.process_time(), PERIOD_MAX_MS
+        began_ms, began_s, period_ms = boottime_ms(), time.process_time(), self._period_max_ms
         try:
             self._checked_subject = subject = self._subject()
             self.result, self.checked_ms = await self._check(subject), began_ms
             affordable_ms = round(1000 * (time.process_time() - began_s) / _CPU_SHARE)
-            period_ms = min(max(self._period_ms(self.result), affordable_ms), PERIOD_MAX_MS)
+            period_ms = min(max(self._period_ms(self.result), affordable_ms), self._period_max_ms)
         except Exception:  # The result then expires, and the forecast becomes unknown.
             log.exception("a check for the forecast has failed")
         finally:

@@ -349,7 +349,8 @@ def copy_of(cluster: Cluster, original: Daemon) -> Daemon:
     """Add a daemon `z` that has its own port and a copy of the state directory of `original`."""
     copy = cluster._daemon("z", free_ports(1)[0])
     # The original daemon is still running, so its temporary files can vanish during the copy.
-    shutil.copytree(original.state_dir, copy.state_dir, ignore=shutil.ignore_patterns(".*.new"))
+    passing = shutil.ignore_patterns(".*.new", ".journal-trial")
+    shutil.copytree(original.state_dir, copy.state_dir, ignore=passing)
     cluster.daemons["z"] = copy
     cluster.write_clusterips()
     return copy

@@ -157,8 +157,9 @@ def test_zeroing_the_wrong_disk_is_reported_and_can_be_undone(mirror):
 def test_restored_state_directories_do_not_overwrite_the_newer_member(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
     daemons = [rig.nodes[name] for name in rig.nodes.awake]
+    scratch = shutil.ignore_patterns(".journal-trial*")  # A running daemon keeps trying its disk.
     for daemon in daemons:
-        shutil.copytree(daemon.state_dir, daemon.base / "backup")
+        shutil.copytree(daemon.state_dir, daemon.base / "backup", ignore=scratch)
     mirror.must_succeed(Verb.FAIL, d0)
     rig.write(mirror.node, [1, 2, 3])
     for daemon in daemons:

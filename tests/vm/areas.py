@@ -47,7 +47,7 @@ AREAS = {
         "test_changes.py::test_re_add_copies_what_any_host_has_written_and_no_more[6.1-0]",
     ),
     "exclusive": Area(
-        "exclusive unowned serve",
+        "exclusive unowned serve trials",
         "test_exclusive.py::test_ext4_moves_to_a_survivor[6.12-0]",
     ),
     "adoption": Area(

@@ -47,19 +47,26 @@ class NoTrial:
 
 TRIALS: Final[dict[Access, Trial | NoTrial]] = {
     Access.WRITE_JOURNAL: Trial(
-        "The node writes to its journal and syncs it. It also creates, renames and removes a file "
-        "beside it, as a compaction does."
+        "The node writes the first byte of its journal over itself, and syncs it. It also creates, "
+        "writes, renames and removes a file beside it, as a compaction does."
     ),
-    Access.REACH_PEER: Trial("Each pair of voters exchanges requests and replies."),
+    Access.REACH_PEER: Trial("Each voter pings every other voter, and gets its answers."),
     Access.READ_WITNESS: Trial("Each voter reads the writer's heartbeats on the witness."),
     Access.WRITE_WITNESS: Trial("Each voter writes its own record, without a term or a lease."),
     Access.READ_MEMBER: Trial("Each voter reads the metadata of the members."),
-    Access.WRITE_MEMBER: Trial("Each voter opens the members for writing."),
+    Access.WRITE_MEMBER: Trial(
+        "Each voter opens the members for writing, and writes no bytes. That finds what its own "
+        "host refuses, but not a disk that rejects writes without having announced it. A real "
+        "write could hang, and land after the disk has been put to another use, because nobody "
+        "fences or waits for a node that does not run the array."
+    ),
     Access.IDENTIFY_MEMBER: Trial(
         "The owner marks each member, and each voter looks for the mark and for a second disk."
     ),
     Access.USE_DRIVER: Trial(
-        "The node opens the driver's control devices, and writes to its directories."
+        "With the kernel driver, the node loads the modules, opens md's control file for writing, "
+        "asks device-mapper for a device, and creates a link in /dev/md and a file in its run "
+        "directory. With the embedded driver, it binds a socket beside those of the arrays."
     ),
     Access.RUN_FENCE_AGENT: Trial("The fence agent asks the power switch for its status."),
     Access.SWITCH_OFF: NoTrial(
@@ -70,7 +77,10 @@ TRIALS: Final[dict[Access, Trial | NoTrial]] = {
         "It would lock out a working host. A drill tries it, and the cluster remembers a failure."
     ),
     Access.FEED_WATCHDOG: NoTrial("A node feeds it all the time, and stops if it cannot."),
-    Access.REACH_SERVICE_AGENT: Trial("The failover agent answers the daemon all the time."),
+    Access.REACH_SERVICE_AGENT: Trial(
+        "The failover agent answers the daemon all the time, and the daemon replaces a file in the "
+        "directory of its orders."
+    ),
     Access.FIND_SERVICE_PARTS: Trial(
         "The failover agent checks the units, programs, mount points, layers and addresses."
     ),
