@@ -12,6 +12,7 @@ from mdcluster.daemon._failover.address import FloatingAddress
 from mdcluster.daemon._failover.cgroups import unified_hierarchy
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.interpreters import is_executable, missing_interpreter
 from mdcluster.daemon._failover.layer_check import layer_problems
 from mdcluster.daemon._failover.names import mount_unit_name, spec_problems
 from mdcluster.daemon._failover.part import PartError
@@ -71,8 +72,10 @@ async def address_claims(host: Host, setup: HostSetup, spec: Spec) -> list[str]:
 
 def _file_problems(host: Host, setup: HostSetup, spec: Spec) -> Iterator[Problem]:
     for path in sorted({setup.start_program, setup.stop_program} - {""}):
-        if not (os.path.isfile(path) and os.access(path, os.X_OK)):
+        if not is_executable(path):
             yield f"{path} is not an executable file; install it, or correct [failover]"
+        elif interpreter := missing_interpreter(path):
+            yield f"{path} needs the interpreter {interpreter}, which is missing; install it"
     for volume in () if setup.is_embedded else spec.volumes:
         device = host.device(volume.array, setup)
         yield from _fstab_problems(host, volume, device)

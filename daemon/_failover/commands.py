@@ -12,13 +12,17 @@ from typing import IO, Final, NamedTuple
 
 from mdcluster.daemon._shutdown_guard.processes import stat_fields
 
-_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _POLL_S: Final = 0.1
 
 
 class _Kind(StrEnum):
     CHILD = "child"
     LASTING = "lasting"
+
+
+class ExecError(OSError):
+    """No process has run the program, so it has had no effect."""
 
 
 class Outcome(NamedTuple):
@@ -57,26 +61,19 @@ class Commands:
 
     async def run_program(self, path: str, env: Mapping[str, str]) -> int:
         """Run a program whose output, and that of its children, goes to the agent's log."""
-        return await self._run((path,), env, None, _Kind.CHILD)
+        try:
+            process = _spawn((path,), env, None)
+        except OSError as error:
+            raise ExecError(error.errno, error.strerror) from None
+        return await self._wait(process, _Kind.CHILD)
 
     async def _capture(self, argv: tuple[str, ...], kind: _Kind) -> Outcome:
         with open(os.memfd_create("output"), errors="replace") as output:
-            code = await self._run(argv, {}, output, kind)
+            code = await self._wait(_spawn(argv, {}, output), kind)
             output.seek(0)
             return Outcome(code, output.read())
 
-    async def _run(
-        self, argv: tuple[str, ...], env: Mapping[str, str], out: IO[str] | None, kind: _Kind
-    ) -> int:
-        process = subprocess.Popen(  # noqa: ASYNC220 - asyncio's would delay the marker
-            argv,
-            stdin=subprocess.DEVNULL,
-            stdout=out,
-            stderr=out,
-            env={"PATH": _PATH, **env},
-            cwd="/",
-            start_new_session=True,
-        )
+    async def _wait(self, process: subprocess.Popen[bytes], kind: _Kind) -> int:
         marker = self._directory / f"{self._owner}.{process.pid}.{kind}"
         with suppress(OSError):  # A full run directory must not prevent a stop.
             marker.write_text(_start_time(process.pid))
@@ -112,6 +109,21 @@ class Commands:
             else:
                 marker.unlink()
         return alive
+
+
+def _spawn(
+    argv: tuple[str, ...], env: Mapping[str, str], out: IO[str] | None
+) -> subprocess.Popen[bytes]:
+    """Start a child without asyncio, which would delay its marker."""
+    return subprocess.Popen(
+        argv,
+        stdin=subprocess.DEVNULL,
+        stdout=out,
+        stderr=out,
+        env={"PATH": PATH, **env},
+        cwd="/",
+        start_new_session=True,
+    )
 
 
 def _start_time(pid: int) -> str:

@@ -2,9 +2,14 @@
 
 import asyncio
 
-from mdcluster.daemon._failover.commands import Commands
+from mdcluster.daemon._failover.commands import Commands, ExecError
+from mdcluster.daemon._failover.interpreters import missing_interpreter
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.records import Progress
+
+
+class NotBegunError(PartError):
+    """Nothing of the program has run."""
 
 
 class Programs(Part):
@@ -35,12 +40,18 @@ class Programs(Part):
             "MDCLUSTER_INTERFACE": spec.interface,
             "MDCLUSTER_UNITS": "\n".join(one.removesuffix(".service") for one in spec.units),
         }
+        cannot_run = f"cannot run {action}_program {path}"
+        # If `env` misses the interpreter, its exit code could as well be the program's own.
+        if interpreter := missing_interpreter(path):
+            raise NotBegunError(f"{cannot_run}: its interpreter {interpreter} is missing")
         try:
             async with asyncio.timeout(setup.timeout_ms / 1000):
                 code = await self._commands.run_program(path, env)
         except TimeoutError:
             raise PartError(f"{action}_program has exceeded [failover] timeout_ms") from None
+        except ExecError as error:
+            raise NotBegunError(f"{cannot_run}: {error.strerror}") from None
         except OSError as error:
-            raise PartError(f"cannot run {action}_program {path}: {error.strerror}") from None
+            raise PartError(f"{cannot_run}: {error.strerror}") from None
         if code:
             raise PartError(f"{action}_program has exited with code {code}")

@@ -117,6 +117,9 @@ class Progress(NamedTuple):
     start_error: str = ""
     step: str = ""  # as in `ServiceStatus`
     fault: str = ""
+    # The start program has certainly not run in this epoch, so the stop program is not needed.
+    # The default is the safe value for the file of an agent that does not know this field.
+    is_program_unused: bool = False
 
 
 class Unfit(NamedTuple):

@@ -2,6 +2,7 @@
 
 * `steer` never waits, so no hung command delays a pause or a kill.
 * The progress is saved before a part starts, so the next agent knows what to stop.
+* The stop program is skipped only if the saved progress shows that the start program never ran.
 * `DOWN` comes only after every part has stopped and every command has ended. It is final.
 """
 
@@ -19,7 +20,7 @@ from mdcluster.daemon._failover.layers import name_clashes
 from mdcluster.daemon._failover.names import spec_problems
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.parts import parts_of, stop_premature_units
-from mdcluster.daemon._failover.programs import Programs
+from mdcluster.daemon._failover.programs import NotBegunError, Programs
 from mdcluster.daemon._failover.records import HostSetup, Progress
 from mdcluster.daemon._failover.systemd import SystemdError
 from mdcluster.daemon._failover.users import OtherUsers
@@ -232,13 +233,14 @@ class Run:
                 *name_clashes(self._host, setup, spec)
             ]:
                 raise PartError(problems[0])
-            self._update(devices=tuple(self._host.device(x.array, setup) for x in spec.volumes))
+            devices = tuple(self._host.device(x.array, setup) for x in spec.volumes)
+            self._update(devices=devices, is_program_unused=True)
         self._host.permit(spec).touch()
 
     async def _start(self) -> None:
         self._update(state=ServiceState.STARTING, detail="", start_error="")
         if not self._supervisor.save():
-            raise PartError(f"cannot write to {self._host.mailbox.directory}; free some space")
+            raise PartError(self._cannot_save)
         while self._commands.kill_leftovers():  # noqa: ASYNC110 - they are not all our children
             await asyncio.sleep(RETRY_MIN_S)
         try:
@@ -246,11 +248,27 @@ class Run:
             await stop_premature_units(self._parts())
             for part in self._parts():
                 await self._require_lease()
-                await part.start()
+                await (self._start_program(part) if isinstance(part, Programs) else part.start())
         except (MdclusterError, OSError) as error:
             self._update(is_started=True, start_error=str(error))
         else:
             self._update(is_started=True)
+
+    async def _start_program(self, programs: Programs) -> None:
+        """Save that the program may have run, and take that back only if it certainly has not."""
+        was_unused = self.progress.is_program_unused
+        self._update(is_program_unused=False)
+        try:
+            if not self._supervisor.save():
+                raise NotBegunError(self._cannot_save)
+            await programs.start()
+        except NotBegunError:
+            self._update(is_program_unused=was_unused)
+            raise
+
+    @property
+    def _cannot_save(self) -> str:
+        return f"cannot write to {self._host.mailbox.directory}; free some space"
 
     async def _require_lease(self) -> None:
         """Cancel the calling step if the lease has ended, as it has after a freeze of the host."""
@@ -289,7 +307,8 @@ class Run:
             # A command that outlives the beginning of this attempt could still start something.
             leftovers = self._commands.kill_leftovers()
             for part in reversed(parts):
-                await part.stop()
+                if not (isinstance(part, Programs) and self.progress.is_program_unused):
+                    await part.stop()
             if leftovers:
                 raise PartError(f"process {leftovers[0]} does not end; see mdcadm --why")
         except (MdclusterError, OSError) as error:

@@ -1,0 +1,50 @@
+"""The check that the interpreter of a script exists. In doubt, it finds nothing."""
+
+import os
+import re
+import shutil
+from typing import Final
+
+from mdcluster.daemon._failover.commands import PATH
+
+_HEADER_BYTES: Final = 256
+"""The kernel reads this much of a script's first line."""
+_NESTING_MAX: Final = 4
+_FIRST_LINE: Final = re.compile(rb"#![ \t]*([^ \t\n\0]+)[ \t]*([^\n\0]*)\n")
+_BARE_NAME: Final = re.compile(r"\w[\w.+-]*\r?")
+
+
+def is_executable(path: str) -> bool:
+    return os.path.isfile(path) and os.access(path, os.X_OK)
+
+
+def missing_interpreter(path: str) -> str:
+    """Return the interpreter without which the program cannot run on this host, or ''."""
+    for _ in range(_NESTING_MAX):  # An interpreter may itself be a script.
+        interpreter, argument = _first_line(path)
+        if not interpreter:
+            break
+        path = os.path.join("/", interpreter)  # Programs run in the root directory.
+        if not is_executable(path):
+            return _shown(interpreter)
+        asks_env = os.path.basename(path) == "env" and _BARE_NAME.fullmatch(argument)
+        if asks_env and shutil.which(argument, path=PATH) is None:
+            return _shown(argument)
+    return ""
+
+
+def _first_line(path: str) -> tuple[str, str]:
+    """Return a script's interpreter and its argument, or empty texts for any other file."""
+    if not is_executable(path):
+        return "", ""
+    try:
+        with open(path, "rb") as file:
+            found = _FIRST_LINE.match(file.read(_HEADER_BYTES))
+    except OSError:
+        return "", ""
+    return (os.fsdecode(found[1]), os.fsdecode(found[2].rstrip(b" \t"))) if found else ("", "")
+
+
+def _shown(name: str) -> str:
+    """Make the carriage return visible that an editor may have left at the end of the line."""
+    return name if name.isprintable() else ascii(name)
