@@ -12,7 +12,7 @@ POLL_MS = 50
 
 class FailoverCommands:
     def do_failover(self, *words):
-        """`failover r0 [r1] [prefer=b,c] [reboot]` stops these arrays and makes them a group."""
+        """`failover r0 [r1] [nodes=a,b] [prefer=b] [reboot]` stops the arrays, and groups them."""
         first = next(iter(self.hosts))
         arrays = [word for word in words if "=" not in word and word != "reboot"]
         before = len(self.out)
@@ -94,8 +94,10 @@ class FailoverCommands:
     def change_failover(self, *words):
         options = dict(word.split("=") for word in words if "=" in word)
         volumes = tuple(model.Volume(x) for x in words if "=" not in x and x != "reboot")
-        preferred = tuple(options["prefer"].split(",")) if options else ()
-        config = model.FailoverConfig(model.Services(volumes), (), preferred, "reboot" in words)
+        nodes, preferred = (
+            tuple(options[key].split(",")) if key in options else () for key in ("nodes", "prefer")
+        )
+        config = model.FailoverConfig(model.Services(volumes), nodes, preferred, "reboot" in words)
         return SetFailover(config)
 
     def change_failover_mode(self, array, mode):

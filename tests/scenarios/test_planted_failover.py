@@ -28,6 +28,7 @@ BUGS = {
     "moves_to_an_unfit_node": (policy, "fit_nodes", lambda nodes, _: nodes, "faults"),
     "failed_move_stays_down": (policy, "abandons_release", lambda *_: False, "returns"),
     "failed_drain_is_repeated": (policy, "why_move_failed", lambda *_: "", "returns"),
+    "repeated_drain_skips_the_standby": (rules, "without_failures", lambda group: group, "repeats"),
     "suspended_move_is_healthy": (policy, "left_alone", lambda group: group, "returns"),
     "a_move_makes_it_writable": (policy, "with_readonly", lambda group, _: group, "readonly"),
     "leftovers_are_ignored": (FailoverReconciler, "_leftover", lambda *_: None, "leftover"),

@@ -102,7 +102,7 @@ def change_failover(
             if on and cluster.voter_named(node) is None:
                 return _unknown_node(cluster, node)
             kept = (x for x in cluster.drained if x != node and cluster.voter_named(x))
-            groups = tuple(_free_to_leave(cluster, group, node) for group in cluster.failovers)
+            groups = tuple(_after_drain(cluster, group, change) for group in cluster.failovers)
             return replace(cluster, drained=(*kept, node) if on else tuple(kept), failovers=groups)
         case changes.SetFailover(config):
             result = _configure(cluster, config, arrays)
@@ -113,10 +113,23 @@ def change_failover(
     return result if isinstance(result, Reason) else _with_group(cluster, result)
 
 
-def _free_to_leave(cluster: ClusterState, group: Group, node: str) -> Group:
-    """Let a repeated drain try again what has failed before."""
+def _owner_name(cluster: ClusterState, group: Group) -> str:
     owner = cluster.voter(group.ownership.owner.node) if group.ownership else None
-    return replace(group, failed_move="") if owner and owner.name == node else group
+    return owner.name if owner else ""
+
+
+def _after_drain(cluster: ClusterState, group: Group, change: changes.SetDrained) -> Group:
+    if _owner_name(cluster, group) != change.node:
+        return group
+    return _free_to_leave(group) if change.on else replace(group, failed_move="")
+
+
+def _free_to_leave(group: Group) -> Group:
+    """Let a command try again what has failed before.
+
+    A node with a listed failure counts as tried, so the group would go straight back to its owner.
+    """
+    return replace(without_failures(group), failed_move="")
 
 
 def without_failures(group: Group) -> Group:
@@ -186,14 +199,18 @@ def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) ->
     if old and old.ownership and old.config.services != config.services:
         cause = f"the arrays, mounts, address and units of {name} cannot change while it runs"
         return Reason(Code.CONFLICT, cause, run_first("--failover-stop", name))
-    return _reconfigured(old, new) if old else new
+    return _reconfigured(old, new, _owner_name(cluster, old)) if old else new
 
 
-def _reconfigured(old: Group, new: Group) -> Group:
+def _reconfigured(old: Group, new: Group, owner: str) -> Group:
     mode = Mode.AUTOMATIC if old.mode is Mode.REMOVED else old.mode
     readonly = tuple(at for at, array in enumerate(new.arrays) if is_readonly(old, array))
     failed_move = old.failed_move if old.config.nodes == new.config.nodes else ""
-    return replace(old, config=new.config, mode=mode, readonly=readonly, failed_move=failed_move)
+    group = replace(old, config=new.config, mode=mode, readonly=readonly, failed_move=failed_move)
+    is_excluded = owner and new.config.nodes and owner not in new.config.nodes
+    # A command that changes only other settings does not ask for another move.
+    asks_to_move = old.config.nodes != new.config.nodes or old.config == new.config
+    return _free_to_leave(group) if is_excluded and asks_to_move else group
 
 
 def _overlap_refusal(services: Services, other: Group, arrays: Arrays) -> Reason | None:

@@ -8,7 +8,7 @@ from mdcluster.control.dry_run import DryRunData
 from mdcluster.control.protocol import NO_ID, Reply
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
-from mdcluster.core.model._failover import Stage
+from mdcluster.core.model._failover import Mode, Stage
 from mdcluster.core.model.changes import SetFailover
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
 from mdcluster.core.model.reasons import Code, Reason
@@ -48,11 +48,9 @@ class FailoverCommands:
         changes, risks = await self._check_candidates(args, sink)
         if (plan := await self._proposals.dry_run(verb, args, sink, changes)) is None:
             return None
-        if verb in (Verb.FAILOVER_MOVE, Verb.FAILOVER_STOP, Verb.FAILOVER_REMOVE, Verb.DRAIN):
-            for goal in self._goals(verb, args).values():
-                old = goal.before
-                if old and old.owner and (verb is Verb.DRAIN or old.owner != goal.node):
-                    risks.append(f"the services of {old.name} stop on {old.owner}")
+        for goal in self._goals(verb, args).values():
+            if (old := goal.before) and old.owner and self._stops_services(goal, args, old):
+                risks.append(f"the services of {old.name} stop on {old.owner}")
         risks += await self._check_users(verb, args)
         return plan._replace(risks=(*plan.risks, *risks))
 
@@ -114,6 +112,15 @@ class FailoverCommands:
             hint = "nothing was stopped; end them, or let --failover-move with --force end them"
             raise RequestError(Reason(Code.BUSY, "; ".join(found), hint))
         return found
+
+    def _stops_services(self, goal: Goal, args: AnyFailoverArgs, old: FailoverInfo) -> bool:
+        if goal.verb is Verb.FAILOVER_RESUME:  # It repeats a move that has failed.
+            is_listed = old.owner in (old.candidates or (old.owner,))
+            return not is_listed or old.owner in self._view().cluster.drained
+        if goal.verb is Verb.FAILOVER and old.mode != Mode.AUTOMATIC:
+            return False
+        is_stop = goal.verb in (Verb.FAILOVER_STOP, Verb.FAILOVER_REMOVE)
+        return is_stop or self._moves_away(goal, args, old.owner)
 
     def _moves_away(self, goal: Goal, args: AnyFailoverArgs, owner: str) -> bool:
         if isinstance(args, FailoverArgs) and args.candidates:

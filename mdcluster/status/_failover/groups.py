@@ -180,6 +180,8 @@ def _differences(was: FailoverInfo | None, now: FailoverInfo) -> Iterator[str]:
             yield now.problem
         if was.failures and not now.failures:
             yield "earlier failures no longer count"
+        if was.failed_move and not now.failed_move and was.state == now.state:
+            yield "the failed move no longer counts"
     old = settings_of(was) if was else {}
     for label, text in settings_of(now).items():
         if text != old.get(label, ""):
