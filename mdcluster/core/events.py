@@ -1,11 +1,11 @@
 """Events: the inputs of the core. The current time is passed to `Node.step` separately."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from mdcluster.core.effects import ReadSlot
 from mdcluster.core.messages import Message
-from mdcluster.core.model import _failover
+from mdcluster.core.model import _failover, _fence_attempts
 from mdcluster.core.model._checks import Checks
 from mdcluster.core.model._foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.array import LeaveRecord, Mismatch, SyncLimits
@@ -344,6 +344,7 @@ class Fenced:
     how: str  # describes the fencing method that succeeded
     last_request_ms: int  # copied from `Fence`; the fence is void if the node was heard since
     deferred: bool = False  # this completes the fence on members that were unreachable at first
+    attempts: tuple[_fence_attempts.FenceAttempt, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -356,6 +357,7 @@ class FencePending:
     unreachable: tuple[DeviceId, ...] = ()  # members on which preemption met a path error
     locked_out: tuple[DeviceId, ...] = ()  # members on which the node's key is preempted
     host_up: bool = False  # the host's kernel answers on the network; set only with `unreachable`
+    attempts: tuple[_fence_attempts.FenceAttempt, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,11 +2,14 @@
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
 
 from mdcluster.core.effects import Fence
 from mdcluster.core.events import Fenced, FencePending
+from mdcluster.core.model._fence_attempts import FenceAttempt
+from mdcluster.fence._attempts import attempt_of
 from mdcluster.fence.passive import WatchdogFence
-from mdcluster.fence.provider import Confirmed, FenceProvider
+from mdcluster.fence.provider import Confirmed, FenceProvider, NotConfirmed
 
 MANUAL_FENCE_HINT = "no fencing method is configured, so an administrator must confirm it"
 POLL_S = 0.25
@@ -23,28 +26,31 @@ class FenceChain:
 
     async def fence(self, request: Fence) -> Fenced | FencePending:
         """Try each fencing method in order. One may hang, so also poll `WatchdogFence`."""
-        in_order = asyncio.create_task(_try_providers(self._providers, request))
+        attempts: list[FenceAttempt] = []
+        in_order = asyncio.create_task(_try_providers(self._providers, request, attempts))
         try:
             while not (await asyncio.wait([in_order], timeout=POLL_S))[0]:
-                if isinstance(result := await _try_providers(self._watchdogs, request), Fenced):
-                    return result
-            return in_order.result()
+                if isinstance(result := await _try_providers(self._watchdogs, request, []), Fenced):
+                    return replace(result, attempts=tuple(attempts))
+            return replace(in_order.result(), attempts=tuple(attempts))
         finally:
             if in_order.cancel():
                 await asyncio.wait([in_order])
 
 
 async def _try_providers(
-    providers: Sequence[FenceProvider], request: Fence
+    providers: Sequence[FenceProvider], request: Fence, attempts: list[FenceAttempt]
 ) -> Fenced | FencePending:
+    """Each result is added to `attempts` at once, so that it outlasts a cancellation."""
     waits, answers = [], []
     for provider in providers:
         try:
             async with asyncio.timeout(provider.deadline_s):
                 result = await provider.fence(request)
         except TimeoutError:
-            waits.append(f"{provider.name}: no answer within {provider.deadline_s:g} s")
-            continue
+            result = NotConfirmed(f"no answer within {provider.deadline_s:g} s")
+        if attempt := attempt_of(provider.name, request, result):
+            attempts.append(attempt)
         if isinstance(result, Confirmed):
             evidence = f"{provider.name}: {result.evidence}"
             return Fenced(request.incarnation, evidence, request.last_request_ms, request.deferred)

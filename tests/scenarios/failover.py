@@ -4,7 +4,13 @@ from dataclasses import replace
 
 from mdcluster.core.liveness.reservations import standby_members, users_of
 from mdcluster.core.model import _failover as model
-from mdcluster.core.model.changes import MoveFailover, SetDrained, SetFailover, SetFailoverMode
+from mdcluster.core.model.changes import (
+    ClearFailures,
+    MoveFailover,
+    SetDrained,
+    SetFailover,
+    SetFailoverMode,
+)
 from tests.scenarios.script import ScenarioError
 
 POLL_MS = 50
@@ -69,6 +75,20 @@ class FailoverCommands:
             )
             self._print(f"{group.key}: {'; '.join(filter(None, facts))}")
 
+    def do_remembered(self):
+        """`remembered` prints the failed starts and fences in the cluster entry."""
+        cluster = self.world.newest("cluster").state
+        for group in cluster.failovers:
+            for one in group.failed_starts:
+                self._print(f"{group.key} did not start on {one.node}: {one.detail}")
+        for one in cluster.failed_fences:
+            self._print(f"{one.node} was not fenced by {one.provider}: {one.detail}")
+
+    def is_remembered(self, name):
+        cluster = self.world.newest("cluster").state
+        starts = (one for group in cluster.failovers for one in group.failed_starts)
+        return any(one.node == name for one in (*starts, *cluster.failed_fences))
+
     def do_cannot_start(self, name, array):
         """`cannot-start b r0` fails every commit that would start the array on that host."""
         host = self._live(name)
@@ -108,3 +128,6 @@ class FailoverCommands:
 
     def change_drain(self, name, word="on"):
         return SetDrained(name, word == "on")
+
+    def change_clear_failures(self, name):
+        return ClearFailures(name)

@@ -10,6 +10,7 @@ from mdcluster.core.events import (
     LimitsChanged,
     MemberFailed,
     MembersOverwritten,
+    PeerDown,
     PeerWaived,
     Preempted,
     SharedDisksFound,
@@ -61,6 +62,12 @@ class FaultCommands:
     def do_cut(self, a: str, b: str) -> None:
         """`cut a b` silently drops all messages between a and b, like a pulled cable."""
         self.world.cuts |= {(a, b), (b, a)}
+
+    def do_links_time_out(self):
+        """`links-time-out` closes the connections over all links that are cut."""
+        for a, b in sorted(self.world.cuts):
+            if self._host(a).core is not None:
+                self._host(a).event(PeerDown(self._host(b).node))
 
     def do_cut_one_way(self, a: str, b: str) -> None:
         self.world.cuts.add((a, b))

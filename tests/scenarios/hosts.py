@@ -13,6 +13,7 @@ from mdcluster.core import events as ev
 from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.liveness.reservations import preemption_targets
 from mdcluster.core.messages import Vote
+from mdcluster.core.model._fence_attempts import FenceAttempt, Result
 from mdcluster.core.model.array import SyncLimits
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
@@ -329,7 +330,7 @@ class Host(Md):
     def _fence(self, effect: fx.Fence) -> None:
         """Try the fence methods in order: known death, preemption, fence agent, watchdog."""
         incarnation, heard_ms = effect.incarnation, effect.last_request_ms
-        waits, stopped = [], False
+        waits, stopped, tried = [], False, ()
         if incarnation in self.world.confirmed_dead:
             self.event(ev.Fenced(incarnation, "it has ended", heard_ms, effect.deferred))
             return
@@ -346,19 +347,22 @@ class Host(Md):
                 self._later(lambda: self._fence(effect), run_ms)
                 return
             elif self.world.switch_off(effect.name):
-                self.event(ev.Fenced(incarnation, "agent", heard_ms))
+                tried = (FenceAttempt("agent", Result.WORKED),)
+                self.event(ev.Fenced(incarnation, "agent", heard_ms, attempts=tried))
                 return
             else:
+                self.event(ev.FenceStarted(incarnation, "the agent runs"))
+                tried = (FenceAttempt("agent", Result.FAILED, "it failed"),)
                 waits.append("agent: it failed")
         if self.world.timing.watchdog_ms:
             said = confirm_by_watchdog(self.world.timing, effect, self.world.now_ms)
             if isinstance(said, Confirmed):
-                self.event(ev.Fenced(incarnation, said.evidence, heard_ms, effect.deferred))
+                self.event(ev.Fenced(incarnation, said.evidence, heard_ms, effect.deferred, tried))
                 return
             stopped = said.stopped
             waits.append(f"watchdog: {said.why}")
         why = "; ".join(waits) or "no fence provider confirms it"
-        self.event(ev.FencePending(incarnation, why, heard_ms, stopped=stopped))
+        self.event(ev.FencePending(incarnation, why, heard_ms, stopped=stopped, attempts=tried))
 
     def _preempt(self, ask):
         targets = preemption_targets(self.core, ask.incarnation)

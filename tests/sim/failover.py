@@ -12,6 +12,7 @@ from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import Mode, Readiness, Stage
 from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.changes import (
+    ClearFailures,
     MoveFailover,
     SetDrained,
     SetExclusive,
@@ -30,11 +31,12 @@ SEED_MODULUS = 7
 """Seeds divisible by this number have failovers, unless another kind of run takes them first."""
 TIE_SHARE, SITES_SHARE = 0.15, 0.2
 POLL_US = 20_000
-COMMANDS = ("configure", "move", "move", "drain", "set_mode")
+COMMANDS = ("configure", "move", "move", "drain", "set_mode", "clear_failures")
 FAULTS = ("fail_units", *["block_stops"] * 2, "reboot_cleanly", "lose_agent", "lose_storage")
 HINDRANCES = ("lose_carrier", "hold_open", "start_slowly", "make_readonly")
 MINIMUM_COUNTS = {f"failovers, {cause}": 0.02 for cause in model.Cause} | {"RebootHost": 0.01}
 MINIMUM_COUNTS["failovers, went back"] = 0.01
+MINIMUM_COUNTS["failovers, failed starts"] = 0.003
 
 
 class Failovers:
@@ -46,6 +48,7 @@ class Failovers:
         self._told = {}  # by host: its daemon's start, and the last event that this daemon got
         self._seen = {}
         self._readonly = set()  # the arrays that were read-only when a move was asked for
+        self._failed_starts = set()  # each pair is a group and a node
         self.world.failovers = self
         others = run.extra_unsettled_reasons
         run.extra_unsettled_reasons = lambda: others() + self._unsettled_reasons()
@@ -84,6 +87,7 @@ class Failovers:
                 self._power_cycle(host)
         self._check_never_two()
         self._check_readonly()
+        self._check_failed_starts()
         self._count_moves()
 
     def _power_cycle(self, host):
@@ -112,6 +116,16 @@ class Failovers:
                     self._readonly.remove(state.uuid)
                     if group.cause is model.Cause.COMMAND and not self._may_be_writable():
                         self.world.check.fail(f"(13) a move has made {state.name} writable")
+
+    def _check_failed_starts(self):
+        listed = {(group.key, one.node) for group in self.groups for one in group.failed_starts}
+        self.world.event_counts["failovers, failed starts"] += len(listed - self._failed_starts)
+        self._failed_starts = listed
+        for group in self.groups:
+            if group.ownership and group.ownership.stage is Stage.RUNNING:
+                owner = self.cluster.voter(group.ownership.owner.node)
+                if owner and (group.key, owner.name) in listed:
+                    self.world.check.fail(f"(13) a failed start outlasts a success: {group}")
 
     def _may_be_writable(self):
         changes = (one.change for one in self.world.workload.commands.values())
@@ -188,6 +202,10 @@ class Failovers:
     def drain(self):
         name = self._any_host().name
         self._submit(SetDrained(name, name not in self.cluster.drained))
+
+    def clear_failures(self):
+        names = sorted(name for _, name in self._failed_starts) or [self._any_host().name]
+        self._submit(ClearFailures(self.rng.choice(names)))
 
     def set_mode(self):
         group = self.rng.choice(self.groups)

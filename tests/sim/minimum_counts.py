@@ -91,6 +91,7 @@ COMMAND_MINIMUMS = {
     "SetFailoverMode": 0.015,
     "MoveFailover": 0.02,
     "SetDrained": 0.015,
+    "ClearFailures": 0.008,
     "SetCheckWindow": 0.01,
     "CancelScrub": 0.04,
     "SetRaidDisks": 0.07,

@@ -4,6 +4,7 @@ from functools import partial
 
 import pytest
 
+from mdcluster.core.leader._failover.failed_starts import FailedStarts
 from mdcluster.core.leader._failover.reconciler import FailoverReconciler
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_policy as policy
@@ -37,6 +38,11 @@ PLANTED_FAILOVER = {
         ((policy, "with_readonly", lambda group, _: group),),
         only("make_readonly", "move"),
         "writable",
+    ),
+    "failed_start_outlasts_a_success": PlantedBug(
+        ((FailedStarts, "after_success", lambda _self, group, _owner: group),),
+        only("fail_units", "move"),
+        "outlasts a success",
     ),
     "services_start_within_the_old_lease": PlantedBug(
         ((FailoverReconciler, "_has_lease_ended", lambda *_: True),), crashes, "is served twice"

@@ -3,9 +3,10 @@
 import random
 
 from mdcluster.core.model import _failover as model
-from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
+from mdcluster.core.model.cluster import ClusterState, Entry, FailedFence, Tombstone, Voter
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ARRAYS_MAX, CLUSTER_KEY
+from mdcluster.core.rules._remembered import with_failed_start
 from tests.support.largest_array import INCARNATIONS, RECENT, VERSION, uuid
 
 NAME = "n" * 63
@@ -20,7 +21,7 @@ def _group(rng):
         model.Volume(uuid(rng.getrandbits(128)), text(model.CONFIG_BYTES_MAX // count))
         for _ in range(count)
     )
-    return model.Group(
+    group = model.Group(
         model.FailoverConfig(model.Services(volumes)),
         ownership=model.Ownership(INCARNATIONS[0], (1 << 31,) * count, model.Stage.RELEASING, 999),
         cause=model.Cause.SERVICE_FAILED,
@@ -37,6 +38,9 @@ def _group(rng):
         restarts=999,
         readonly=tuple(range(count)),
     )
+    for _ in INCARNATIONS:
+        group = with_failed_start(group, text(len(NAME) + 1)[1:], text(model.DETAIL_BYTES_MAX))
+    return group
 
 
 def cluster_entry():
@@ -49,5 +53,10 @@ def cluster_entry():
         level=MAX_FEATURE_LEVEL,
         failovers=tuple(_group(rng) for _ in range(model.GROUPS_MAX)),
         drained=(NAME,) * len(INCARNATIONS),
+        failed_fences=tuple(
+            FailedFence(NAME, provider, rng.randbytes(model.DETAIL_BYTES_MAX // 2).hex())
+            for _ in INCARNATIONS
+            for provider in ("agent", "reservation")
+        ),
     )
     return Entry(CLUSTER_KEY, VERSION, state, RECENT)

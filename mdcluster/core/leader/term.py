@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from mdcluster.core import events, messages
 from mdcluster.core.env import Env, TimerKey
+from mdcluster.core.leader._failed_fences import FailedFences
 from mdcluster.core.leader._failover.placement import TIMER as FAILOVER_TIMER
 from mdcluster.core.leader._failover.reconciler import FailoverReconciler
 from mdcluster.core.leader.commit import _superblock_pacer
@@ -122,6 +123,7 @@ class WriterTerm:
         self.dry_runner = DryRunner(env, commits, self.planner, detector, self.waiting)
         self.write_path_finder = WritePathFinder(env, rounds, self.transfer_to)
         self.deferred_fences = DeferredFences(*base, rounds, replica)
+        self._failed_fences = FailedFences(env, election, connections, detector, commits)
         self.leave_records = LeaveRecords(*base, election)
         self.sites = SiteReconciler(*base, memory)
         self.voters = VoterReconciler(*base)
@@ -228,6 +230,7 @@ class WriterTerm:
         self.deferred_fences.reconcile()
         self.sites.reconcile()
         self._failovers.reconcile(key)
+        self._failed_fences.reconcile()  # This comes later, so that a takeover is queued first.
         if change := self.upgrade.next_step():
             self.commits.propose_internal(change)
         self._witness_setup.reconcile(self.commits)
@@ -324,10 +327,12 @@ class WriterTerm:
         self.deferred_fences.on_fence_started(ev)
 
     def on_fence_pending(self, ev: events.FencePending) -> None:
+        self._failed_fences.on_result(ev)
         self.detector.on_fence_pending(ev)
         self.deferred_fences.on_fence_pending(ev)
 
     def on_fenced(self, ev: events.Fenced) -> None:
+        self._failed_fences.on_result(ev)
         self.detector.on_confirmed(ev)
         self.deferred_fences.on_confirmed(ev)
 

@@ -30,6 +30,7 @@ class Connections:
         self.daemon_exited: set[NodeId] = set()
         self.fence_actions: dict[Incarnation, str] = {}  # fencing under way; may outlast a term
         self.suspects: frozenset[NodeId] = frozenset()  # nodes that the writer finds silent
+        self.has_carrier = True  # False while all of this host's cluster links are down
 
     def peer_up(self, incarnation: Incarnation, name: str, start: int) -> None:
         node = incarnation.node

@@ -611,6 +611,24 @@ class AdvanceFailover:
     after: _failover.Group
 
 
+@dataclass(frozen=True, slots=True)
+class RecordFence:
+    """Remember that a fencing method has failed on a node, or forget it. The writer proposes it."""
+
+    SINCE: ClassVar[int] = Feature.REMEMBERED_FAILURES.level
+    node: str
+    provider: str
+    failure: str  # '' forgets the method's failure
+
+
+@dataclass(frozen=True, slots=True)
+class ClearFailures:
+    """Forget the failed starts on a node, and the failed fences of it (--clear-failures)."""
+
+    SINCE: ClassVar[int] = Feature.REMEMBERED_FAILURES.level
+    node: str
+
+
 FailoverChange = SetFailover | SetFailoverMode | MoveFailover | SetDrained | AdvanceFailover
 ArrayChange = (
     CreateArray
@@ -667,6 +685,8 @@ ClusterChange = (
     | SetRestart
     | SetSyncBudget
     | FailoverChange
+    | RecordFence
+    | ClearFailures
 )
 Change = ArrayChange | ClusterChange
 

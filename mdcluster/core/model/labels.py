@@ -61,6 +61,8 @@ _CHANGE_LABELS: Final = {
     "MoveFailover": "move a failover",
     "SetDrained": "drain a node, or end that",
     "AdvanceFailover": "record the progress of a failover",
+    "RecordFence": "record the result of a fencing method",
+    "ClearFailures": "forget the failed starts and fences of a node",
 }
 
 

@@ -100,7 +100,7 @@ def change_failover(
             return _with_group(cluster, after) if before in cluster.failovers else cluster
         case changes.SetDrained(node, on):
             if on and cluster.voter_named(node) is None:
-                return _unknown_node(cluster, node)
+                return unknown_node(cluster, node)
             kept = (x for x in cluster.drained if x != node and cluster.voter_named(x))
             groups = tuple(_after_drain(cluster, group, change) for group in cluster.failovers)
             return replace(cluster, drained=(*kept, node) if on else tuple(kept), failovers=groups)
@@ -147,7 +147,7 @@ def _name_of(array: ArrayId, arrays: Arrays) -> str:
     return arrays[array].name if array in arrays else array
 
 
-def _unknown_node(cluster: ClusterState, node: str) -> Reason:
+def unknown_node(cluster: ClusterState, node: str) -> Reason:
     voters = ", ".join(voter.name for voter in cluster.voters)
     return Reason(Code.NOT_FOUND, f"{node} is not a voter", f"choose from {voters}")
 
@@ -162,7 +162,7 @@ def _command(
     if isinstance(change, changes.SetFailoverMode):
         return _in_mode(group, change.mode)
     if cluster.voter_named(change.node) is None:
-        return _unknown_node(cluster, change.node)
+        return unknown_node(cluster, change.node)
     if change.node in cluster.drained and change.node in (group.config.nodes or cluster.drained):
         hint = run_first("--undrain", change.node)
         return Reason(Code.CONFLICT, f"{change.node} is drained", hint)
@@ -246,7 +246,7 @@ def _config_refusal(cluster: ClusterState, config: FailoverConfig) -> Reason | N
     if twice := [one for one in resources if resources.count(one) > 1]:
         return Reason(Code.INVALID, f"{twice[0]} is named twice")
     if unknown := [node for node in nodes if cluster.voter_named(node) is None]:
-        return _unknown_node(cluster, unknown[0])
+        return unknown_node(cluster, unknown[0])
     if config.nodes and (outside := [x for x in config.preferred if x not in config.nodes]):
         return Reason(Code.INVALID, f"{outside[0]} is preferred, but is not among the candidates")
     return None

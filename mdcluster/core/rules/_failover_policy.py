@@ -27,6 +27,8 @@ _RELEASE_LIMIT: Final = 5
 
 def at_level(group: Group, level: int) -> Group:
     """Return the group without the facts that a cluster of this feature level cannot store."""
+    if group.failed_starts and not Feature.REMEMBERED_FAILURES.exists_at(level):
+        group = replace(group, failed_starts=())
     if Feature.FAILOVER_RETRIES.exists_at(level):
         return group
     return replace(

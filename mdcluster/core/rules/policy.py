@@ -119,6 +119,8 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.MoveFailover: Policy.COMMIT_EVEN_IF_NOOP,
     changes.SetDrained: Policy.COMMIT_EVEN_IF_NOOP,
     changes.AdvanceFailover: Policy.SAFE_TO_REPEAT,
+    changes.RecordFence: Policy.SAFE_TO_REPEAT,
+    changes.ClearFailures: Policy.COMMIT_EVEN_IF_NOOP,
 }
 
 

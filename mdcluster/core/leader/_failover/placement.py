@@ -44,11 +44,12 @@ class Placement:
         self._resume_ms = 0
         self._node = ""  # the node that is being tried
         self._activated: set[ArrayId] = set()  # on that node
-        self._refusals: Counter[str] = Counter()
+        self._refusal_counts: Counter[str] = Counter()
         self._stop_refusals = 0
         self._refused_array: ArrayId | None = None
         self._retry_ms: dict[str, int] = {}
         self._problems: dict[str, str] = {}
+        self.refusals: dict[str, str] = {}  # why each node last failed to activate the arrays
 
     @property
     def problem(self) -> str:
@@ -57,7 +58,7 @@ class Placement:
     @property
     def refused(self) -> Collection[str]:
         """The nodes that have failed to activate the arrays."""
-        return self._refusals.keys()
+        return self.refusals.keys()
 
     def place(
         self,
@@ -102,7 +103,7 @@ class Placement:
     ) -> str:
         suspect = group.former_owner if group.cause is Cause.STORAGE_LOST else ""
         counts = {
-            name: self._refusals[name] + (name == suspect != group.target)
+            name: self._refusal_counts[name] + (name == suspect != group.target)
             for name in nodes
             if self._env.now_ms >= self._retry_ms.get(name, 0)
         }
@@ -143,7 +144,8 @@ class Placement:
                 self._problems[name] = text
 
     def _pass_over(self, name: str, why: str) -> None:
-        delay_ms = doubled(self._env.timing.retry_max_ms, _RETRY_MAX_MS, self._refusals[name])
-        self._refusals[name] += 1
+        delay_ms = doubled(self._env.timing.retry_max_ms, _RETRY_MAX_MS, self._refusal_counts[name])
+        self._refusal_counts[name] += 1
+        self.refusals[name] = why
         self._retry_ms[name], self._problems[name] = self._env.now_ms + delay_ms, why
         self._node = ""

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Final
 
 from mdcluster.core.env import Env
+from mdcluster.core.leader._failover.failed_starts import FailedStarts
 from mdcluster.core.leader._failover.placement import Placement, wake_in
 from mdcluster.core.leader._failover.storage_watch import StorageWatch, Survey
 from mdcluster.core.leader.commit._shared import pending_proposals
@@ -85,6 +86,7 @@ class FailoverReconciler:
         self._rounds = rounds
         self._reports: dict[str, tuple[Incarnation, ServiceReport]] = {}  # by node
         self._progress: dict[ArrayId, _Progress] = {}
+        self._starts = FailedStarts(env)
         self._placement_count = 0
         self._is_reconciling = False
 
@@ -101,7 +103,9 @@ class FailoverReconciler:
             return
         self._is_reconciling = True
         groups = {group.key: group for group in self._cluster.failovers}
-        self._progress = {one: notes for one, notes in self._progress.items() if one in groups}
+        for removed in self._progress.keys() - groups.keys():
+            del self._progress[removed]
+            self._starts.forget(removed)
         pending = (one.change for one in pending_proposals(self._commits.pipelines[CLUSTER_KEY]))
         advancing = {one.before.key for one in pending if isinstance(one, AdvanceFailover)}
         for group in groups.values():
@@ -275,12 +279,14 @@ class FailoverReconciler:
             return replace(group, problem=rules.clipped(placement.problem))
         epochs = tuple(rules.join_epoch_of(state, node) for state in states)
         ownership = Ownership(node, epochs, Stage.STARTING, group.restarts)
-        failed_move = policy.why_move_failed(self._cluster, group, self._env.name_of(node.node))
+        name = self._env.name_of(node.node)
+        failed_move = policy.why_move_failed(self._cluster, group, name)
+        group = self._starts.after_placement(group, name, placement, hosts)
         return replace(group, ownership=ownership, target="", problem="", failed_move=failed_move)
 
     def _judge(self, group: Group, ownership: Ownership, status: ServiceStatus | None) -> Group:
         """Return the next step of a group whose owner has its arrays."""
-        state = status.state if status else None
+        state, owner = status.state if status else None, self._env.name_of(ownership.owner.node)
         group = policy.with_status(group, status) if status else group
         if group.mode is Mode.AUTOMATIC and self._has_lost_storage(group, ownership.owner):
             left = self._leave(group, Stage.STOPPING, Cause.STORAGE_LOST)
@@ -290,17 +296,18 @@ class FailoverReconciler:
         if group.mode not in (Mode.AUTOMATIC, Mode.SUSPENDED):
             return self._leave(group, Stage.STOPPING, Cause.COMMAND)
         if state is ServiceState.UP and ownership.stage is Stage.STARTING:
+            group = self._starts.after_success(group, owner)
             return replace(group, ownership=replace(ownership, stage=Stage.RUNNING), origin="")
         if state is ServiceState.STARTING and ownership.stage is Stage.RUNNING:
             return replace(group, ownership=replace(ownership, stage=Stage.STARTING))
         if group.mode is Mode.SUSPENDED:
             return group
         if state is ServiceState.FAILED:
-            detail = group.problem or "it failed"
+            detail, storage = group.problem or "it failed", self._progress_of(group).storage
+            group = self._starts.after_failure(group, detail, storage, self._ready_hosts())
             return self._leave(group, Stage.STOPPING, Cause.SERVICE_FAILED, detail)
         if state is ServiceState.UP and self._age_ms(group) >= FAILURES_EXPIRE_MS:
             group = rules.without_failures(group)
-        owner = self._env.name_of(ownership.owner.node)
         return self._move_if_wanted(group, owner, status.fault if status else "")
 
     def _move_if_wanted(self, group: Group, owner: str, fault: str) -> Group:
@@ -335,10 +342,11 @@ class FailoverReconciler:
 
     def _move_as_planned(self, group: Group, owner: str, nodes: dict[str, Incarnation]) -> Group:
         nodes = {name: node for name, node in nodes.items() if group.target in ("", name)}
-        if self._nodes_with_copy(group, nodes):
+        able, move = self._nodes_with_copy(group, nodes), self._progress_of(group).move
+        if able and move and move.survey:
+            self._starts.on_move(group, move.survey)
             cause = Cause.COMMAND if group.target else Cause.DRAINED
             return replace(self._leave(group, Stage.STOPPING, cause), origin=owner)
-        move = self._progress_of(group).move
         is_undecided = not (move and move.has_failed) if nodes else self._awaits_nodes(group)
         if is_undecided:
             return group
@@ -369,12 +377,14 @@ class FailoverReconciler:
     def _has_lost_storage(self, group: Group, owner: Incarnation) -> bool:
         progress = self._progress_of(group)
         others = set(self._ready_nodes(group).values()) - {owner}
-        if not others or owner not in self._detector.candidates():
+        # A start is watched even without other nodes, since an outage would excuse its failure.
+        is_starting = group.ownership and group.ownership.stage is Stage.STARTING
+        if not (others or is_starting) or owner not in self._detector.candidates():
             progress.storage = None
             return False
         progress.storage = progress.storage or StorageWatch(self._env, self._rounds, owner)
         progress.storage.poll(self._states(group), others)
-        return progress.storage.is_lost
+        return progress.storage.is_lost and bool(others)
 
     def _leave(self, group: Group, stage: Stage, cause: Cause, failure: str = "") -> Group:
         """Move on to `stage`. A group that is already stopping keeps its first cause."""

@@ -64,13 +64,13 @@ class StorageWatch:
         self._owner = owner
         self._survey: Survey | None = None
         self._next_survey_ms = env.now_ms + env.timing.retry_max_ms
-        self._owner_is_cut_off = False
+        self.is_cut_off = False  # the owner has missed a full copy in the latest survey
         self._alone_since_ms: int | None = None
         self.is_lost = False
 
     def poll(self, states: list[ArrayState], others: set[Incarnation]) -> None:
         if self._survey is None and self._env.now_ms >= self._next_survey_ms:
-            nodes = {self._owner, *others} if self._owner_is_cut_off else {self._owner}
+            nodes = {self._owner, *others} if self.is_cut_off else {self._owner}
             self._survey = Survey(self._rounds, states, nodes)
         elif self._survey is not None and self._survey.is_complete:
             self._judge(self._survey.nodes_with_copy)
@@ -78,9 +78,9 @@ class StorageWatch:
 
     def _judge(self, able: set[Incarnation]) -> None:
         now_ms, retry_ms = self._env.now_ms, self._env.timing.retry_max_ms
-        self._owner_is_cut_off = self._owner not in able
-        self._next_survey_ms = now_ms + (retry_ms // 2 if self._owner_is_cut_off else 2 * retry_ms)
-        if not (able and self._owner_is_cut_off):
+        self.is_cut_off = self._owner not in able
+        self._next_survey_ms = now_ms + (retry_ms // 2 if self.is_cut_off else 2 * retry_ms)
+        if not (able and self.is_cut_off):
             self._alone_since_ms, self.is_lost = None, False
         elif self._alone_since_ms is None:
             self._alone_since_ms = now_ms

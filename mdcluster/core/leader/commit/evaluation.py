@@ -31,6 +31,7 @@ from mdcluster.core.model.changes import (
     BumpEventCount,
     Change,
     Checkpoint,
+    ClearFailures,
     EndIncarnation,
     EndSync,
     EraseDevice,
@@ -39,6 +40,7 @@ from mdcluster.core.model.changes import (
     ForgetArray,
     ForgetWriter,
     Reconfigure,
+    RecordFence,
     RemoveMember,
     RemoveRunningNode,
     SetRestart,
@@ -57,7 +59,7 @@ from mdcluster.core.quorum.stable_state import (
     last_sync_serial_of_released,
     tombstone_version,
 )
-from mdcluster.core.rules import _failover
+from mdcluster.core.rules import _failover, _remembered
 from mdcluster.core.rules.adoption import EVENT_COUNT_MAX
 from mdcluster.core.rules.arrays import Refused, apply_change, is_resyncing_dead_nodes
 from mdcluster.core.rules.cluster import capacity
@@ -88,6 +90,7 @@ _SINGLE_ARRAY_CHANGES = (
     EndSync,
 )
 """Frequent changes whose rules need no other array's state, so that state is not collected."""
+_Setting = SetSyncBudget | FailoverChange | RecordFence | ClearFailures
 
 
 class ProposalEvaluator:
@@ -147,14 +150,15 @@ class ProposalEvaluator:
             self._stable_state.cluster, state, proposal.change
         )
 
-    def _with_setting(
-        self, cluster: ClusterState, change: SetSyncBudget | FailoverChange
-    ) -> ClusterState | Refused:
+    def _with_setting(self, cluster: ClusterState, change: _Setting) -> ClusterState | Refused:
         if isinstance(change, SetSyncBudget):
             given = {name: value for name, value in asdict(change).items() if value is not None}
             return replace(cluster, sync_budget=replace(cluster.sync_budget, **given))
-        arrays = {state.uuid: state for state in self.other_arrays(CLUSTER_KEY)}
-        result = _failover.change_failover(cluster, change, arrays)
+        if isinstance(change, RecordFence | ClearFailures):
+            result = _remembered.change_failures(cluster, change)
+        else:
+            arrays = {state.uuid: state for state in self.other_arrays(CLUSTER_KEY)}
+            result = _failover.change_failover(cluster, change, arrays)
         return Refused(result) if isinstance(result, Reason) else result
 
     def _why_over_capacity(
@@ -205,7 +209,7 @@ class ProposalEvaluator:
             )
         if isinstance(change, SetRestart):
             return with_restart(cluster, change)
-        if isinstance(change, SetSyncBudget | FailoverChange):
+        if isinstance(change, _Setting):
             return self._with_setting(cluster, change)
         if isinstance(change, FailMember) and not cluster.supports(Feature.IO_ERROR_FLAG):
             change = replace(change, io_error=False)  # older nodes cannot store this flag

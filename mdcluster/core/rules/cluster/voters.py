@@ -22,6 +22,7 @@ from mdcluster.core.model.ids import (
     NodeId,
 )
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules import _remembered
 from mdcluster.core.rules.arrays import Refused
 from mdcluster.core.rules.cluster.witness_votes import is_single_step
 
@@ -74,7 +75,8 @@ def _remove_voter(state: ClusterState, change: changes.RemoveVoter) -> ClusterSt
         return state
     if len(state.voters) == 1:
         return Refused(f"cannot remove {change.name}: it is the last voter")
-    return replace(state, voters=tuple(v for v in state.voters if v.name != change.name))
+    voters = tuple(v for v in state.voters if v.name != change.name)
+    return replace(_remembered.without_node(state, change.name), voters=voters)
 
 
 def _record_voter_uuid(state: ClusterState, change: changes.BindVoter) -> ClusterState | Refused:

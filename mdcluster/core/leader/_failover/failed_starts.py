@@ -1,0 +1,79 @@
+"""The writer's decision whether a start has failed through the fault of its node.
+
+`Group.failed_starts` lasts, so a failure is left out if something else explains it:
+
+* The host is shutting down, has lost its agent or its connection, or is fenced.
+* The host reaches no full copy. Other reports show that outage, and end with it.
+* An activation is refused during a takeover, or on the node that finally gets the group too.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from mdcluster.core.env import Env
+from mdcluster.core.leader._failover.placement import Placement
+from mdcluster.core.leader._failover.storage_watch import StorageWatch, Survey
+from mdcluster.core.model._failover import Cause, Group, Stage
+from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.rules import _remembered
+
+_PROBATION: Final = 2
+"""Services that fail within this many `retry_max_ms` have not really started. systemd calls a
+simple unit active before the program has read its configuration."""
+_OUTAGES: Final = (Cause.HOST_LOST, Cause.STORAGE_LOST, Cause.SHUTDOWN)
+
+
+class FailedStarts:
+    """Notes on the starts of one term. Each `ready` argument has the hosts that are in order."""
+
+    def __init__(self, env: Env) -> None:
+        self._env = env
+        self._surveys: dict[ArrayId, Survey] = {}  # of the moves that have not ended yet
+        self._came_up_ms: dict[ArrayId, int] = {}
+
+    def on_move(self, group: Group, survey: Survey) -> None:
+        self._surveys[group.key] = survey
+
+    def forget(self, key: ArrayId) -> None:
+        self._surveys.pop(key, None)
+        self._came_up_ms.pop(key, None)
+
+    def after_placement(
+        self, group: Group, owner: str, placement: Placement, ready: Mapping[str, Incarnation]
+    ) -> Group:
+        """Add the nodes that have refused a planned move although they reached the disks."""
+        survey = self._surveys.get(group.key)
+        if not (survey and group.origin) or group.cause in _OUTAGES or owner in placement.refused:
+            return group
+        for name, why in placement.refusals.items():
+            if ready.get(name) in survey.nodes_with_copy:
+                group = _remembered.with_failed_start(group, name, why)
+        return group
+
+    def after_success(self, group: Group, owner: str) -> Group:
+        self._surveys.pop(group.key, None)
+        self._came_up_ms[group.key] = self._env.now_ms
+        return _remembered.without_failed_start(group, owner)
+
+    def after_failure(
+        self,
+        group: Group,
+        detail: str,
+        storage: StorageWatch | None,
+        ready: Mapping[str, Incarnation],
+    ) -> Group:
+        """Add the owner, whose services have failed, if that ends their start."""
+        assert group.ownership is not None
+        owner = self._env.name_of(group.ownership.owner.node)
+        is_excused = ready.get(owner) != group.ownership.owner or (storage and storage.is_cut_off)
+        is_start = group.ownership.stage is Stage.STARTING or self._is_on_probation(group)
+        if is_excused or not is_start:
+            return group
+        return _remembered.with_failed_start(group, owner, detail)
+
+    def _is_on_probation(self, group: Group) -> bool:
+        since_ms, limit_ms = (
+            self._came_up_ms.get(group.key),
+            _PROBATION * self._env.timing.retry_max_ms,
+        )
+        return since_ms is not None and self._env.now_ms - since_ms < limit_ms
