@@ -6,6 +6,7 @@ Modes, states and causes are plain strings, so that a client can show those of a
 from typing import Final, NamedTuple
 
 from mdcluster.control._later_fields import tuple_length
+from mdcluster.control._remembered import FailedStartInfo
 
 FAULT_TEXTS: Final = {
     "host_lost": "{node} was lost",
@@ -72,6 +73,7 @@ class FailoverInfo(NamedTuple):
     has_fault: bool = False
     failed_move: str = ""
     earlier_failures: int = 0
+    failed_starts: tuple[FailedStartInfo, ...] = ()
 
 
 def failure_count(info: FailoverInfo) -> int:

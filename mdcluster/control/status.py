@@ -6,6 +6,7 @@ from typing import NamedTuple
 from mdcluster.control._failover import FailoverInfo
 from mdcluster.control._forecast import ForecastStatus
 from mdcluster.control._later_fields import tuple_length
+from mdcluster.control._remembered import FailedFenceInfo
 from mdcluster.control.arrays import Health, WaitInfo
 
 
@@ -102,6 +103,7 @@ class ClusterStatus(NamedTuple):
     level_held_by: tuple[str, ...] = ()  # those of `to_upgrade` that set `feature_level_max`
     failovers: tuple[FailoverInfo, ...] = ()
     forecast: ForecastStatus | None = None  # None without a writer, or while no array is in use
+    failed_fences: tuple[FailedFenceInfo, ...] = ()
 
 
 class WhyData(NamedTuple):

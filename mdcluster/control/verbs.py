@@ -79,6 +79,7 @@ class Verb(StrEnum):
     DRAIN = "drain"
     UNDRAIN = "undrain"
     WHAT_IF = "what_if"
+    CLEAR_FAILURES = "clear_failures"
 
 
 class NoArgs(NamedTuple):
@@ -501,6 +502,7 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.FAILOVER_REMOVE: ArrayModeArgs,
     Verb.DRAIN: NodeArgs,
     Verb.UNDRAIN: NodeArgs,
+    Verb.CLEAR_FAILURES: NodeArgs,
     Verb.WHAT_IF: WhatIfArgs,
 }
 

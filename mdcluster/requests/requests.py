@@ -40,7 +40,12 @@ from mdcluster.members.members import MemberDisks
 from mdcluster.members.ownership import adopted_elsewhere_message, outdated_array_hint
 from mdcluster.metadata.superblock import ROLE_MAX
 from mdcluster.requests import build, snapshots
-from mdcluster.requests._failover.changes import FAILOVER_VERBS, AnyFailoverArgs, failover_change
+from mdcluster.requests._failover.changes import (
+    FAILOVER_VERBS,
+    AnyFailoverArgs,
+    clearing_change,
+    failover_change,
+)
 from mdcluster.requests._import_clone import import_clone
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.creation import create_or_replace
@@ -214,6 +219,9 @@ class RequestBuilder:
 
     async def _failover(self, verb: Verb, args: AnyFailoverArgs) -> Changes:
         return (ChangeRequest(failover_change(verb, args, self._view())),)
+
+    async def _clear_failures(self, _verb: Verb, args: verbs.NodeArgs) -> Changes:
+        return (ChangeRequest(clearing_change(args, self._view())),)
 
     async def _release(self, _verb: Verb, args: verbs.ReleaseArgs) -> Changes:
         state = find_array(self._array_states(), args.array)
@@ -503,6 +511,7 @@ class RequestBuilder:
         Verb.ERASE: _erase,
         Verb.TRANSFER: _transfer_writer,
         Verb.ADMIT: _admit_voter,
+        Verb.CLEAR_FAILURES: _clear_failures,
         **dict.fromkeys(FAILOVER_VERBS, _failover),
     }
 

@@ -12,7 +12,7 @@ from mdcluster.core.rules.sync.bad_sectors import format_ranges, range_in_repair
 from mdcluster.core.rules.sync.crash_repair import is_repairing
 from mdcluster.formatting import sync_budget_text
 from mdcluster.metadata.superblock import SECTOR
-from mdcluster.status import _unfinished
+from mdcluster.status import _remembered, _unfinished
 
 StateProperty = Callable[[ArrayState], object]
 
@@ -61,6 +61,7 @@ def _configuration_differences(before: ClusterState, after: ClusterState) -> Ite
         yield f"syncs: {sync_budget_text(*astuple(after.sync_budget))}"
     for node in sorted({*before.drained} ^ {*after.drained}):
         yield f"{node} is {'drained' if node in after.drained else 'no longer drained'}"
+    yield from _remembered.fence_differences(before, after)
     old = dict(before.timing)
     changed = [f"{k} {old[k]} -> {v}" for k, v in after.timing if old.get(k, v) != v]
     if changed:

@@ -70,7 +70,7 @@ from mdcluster.md.driver import ArrayStatus
 from mdcluster.members.discovery.registry import ClusterMember
 from mdcluster.mesh.roster import LinkStatus
 from mdcluster.metadata import bitmap
-from mdcluster.status import _unfinished
+from mdcluster.status import _remembered, _unfinished
 from mdcluster.status._failover import groups
 from mdcluster.status.speed import SyncSpeeds
 
@@ -152,6 +152,7 @@ def status(view: NodeView, state: LocalState, version: str = "") -> ClusterStatu
         continues_without=node_names(view).get(view.waived, "") if view.waived else "",
         sync_budget=SyncBudgetInfo(*astuple(view.cluster.sync_budget)),
         failovers=groups.infos(view),
+        failed_fences=_remembered.failed_fences(view.cluster),
     )
 
 

@@ -69,6 +69,7 @@ SCRIPT = """
 0 --failover-resume r
 0 --drain b
 0 --undrain b
+0 --clear-failures b
 0 --failover-stop r
 0 --failover-remove r
 0 --shared r

@@ -25,7 +25,9 @@ STEPS = (
     Verb.FAILOVER_STOP,
     Verb.DRAIN,
     Verb.UNDRAIN,
+    Verb.CLEAR_FAILURES,
 )
+NODE_VERBS = (Verb.DRAIN, Verb.UNDRAIN, Verb.CLEAR_FAILURES)
 VERBS = {*STEPS, Verb.FAILOVER_REMOVE}
 FAULTS = ("kill", "restart", "freeze", "terminate")
 FAULT_S = 3.0
@@ -52,8 +54,10 @@ class Episode:
             rng.choice((self._nodes.kill, self._nodes.terminate))(owner)
             self._until("a survivor serves", lambda: self._sole_owner() not in ("", owner))
         self._end_faults()
+        can_clear = Feature.REMEMBERED_FAILURES.exists_at(status.feature_level)
         for verb in rng.sample(STEPS, len(STEPS)):
-            self._step(verb)
+            if can_clear or verb is not Verb.CLEAR_FAILURES:
+                self._step(verb)
         for node in topology.voters:
             self._insist(Verb.UNDRAIN, node=node)
         self._insist(Verb.FAILOVER_RESUME)
@@ -103,8 +107,8 @@ class Episode:
 
     def _send(self, verb, **given):
         voters = self._rng.sample(self._nodes.topology.voters, 2)
-        args = {} if verb in (Verb.DRAIN, Verb.UNDRAIN) else {"array": self._array.name}
-        if verb in (Verb.DRAIN, Verb.UNDRAIN, Verb.FAILOVER_MOVE):
+        args = {} if verb in NODE_VERBS else {"array": self._array.name}
+        if verb in (*NODE_VERBS, Verb.FAILOVER_MOVE):
             args["node"] = voters[0]
         if verb is Verb.FAILOVER:
             args |= {"units": ("walk",), "prefer": tuple(voters)}

@@ -142,6 +142,9 @@ ACTIONS: Final = {
         by="_failover:control"),
     "undrain": _step_action("undrain", "node", "{name} is no longer drained.",
         by="_failover:control"),
+    "clear-failures": _step_action("clear_failures", "node",
+        "no failed start or fence is remembered for {name}.",
+        "forget the failed starts and fences of {node}"),
 
     "transfer": _step_action("transfer", "node", "{name} is the writer now.",
         "make {node} the writer"),

@@ -236,6 +236,7 @@ _FAILOVER_OPTIONS: Final = (
     _own_action("failover-remove", "stop the services and undo --failover; the data stays"),
     _own_on_node("drain", "move services off NODE, and keep them off", "NODE"),
     _own_on_node("undrain", "let services run on NODE again; none moves back by itself", "NODE"),
+    _own_on_node("clear-failures", "forget that a start or a fence has failed on NODE", "NODE"),
 )
 
 _SETUP_OPTIONS: Final = (

@@ -230,6 +230,10 @@ VERB_HELP: Final = {
         codes="1 if the drain is refused, which changes nothing, or if a failover must wait. In "
         "that case NODE stays drained, and the services move as soon as they can."),
     "undrain": _change("--undrain NODE", "--undrain alpha"),
+    "clear-failures": _change("--clear-failures NODE", "--clear-failures beta",
+        text="The cluster remembers such a failure until the same step has succeeded on NODE, and "
+        "--cluster lists it. Clear it if you have fixed the cause, but do not want to prove that "
+        "with --failover-move or --fence-drill. It needs feature level 9."),
 
     "setup": _change("--setup [options] [USER@]HOST[,OPTION...]...",
         "--setup alpha beta gamma",

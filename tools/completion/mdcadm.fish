@@ -91,6 +91,7 @@ complete -c mdcadm -l failover-stop -d 'stop the services of a failover, and dea
 complete -c mdcadm -l failover-remove -d 'stop the services and undo --failover; the data stays'
 complete -c mdcadm -l drain -d 'move services off NODE, and keep them off' -r
 complete -c mdcadm -l undrain -d 'let services run on NODE again; none moves back by itself' -r
+complete -c mdcadm -l clear-failures -d 'forget that a start or a fence has failed on NODE' -r
 complete -c mdcadm -l setup -d 'set up a new cluster on the listed hosts, over ssh'
 complete -c mdcadm -l add-node -d 'add HOST to this nodes cluster, over ssh' -r
 complete -c mdcadm -l remove-node -d 'remove NODE from the cluster, over ssh' -r

@@ -5,6 +5,7 @@ from typing import Final
 
 from mdcluster.control import _forecast
 from mdcluster.control._failover import summary
+from mdcluster.control._remembered import fence_text, start_text
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
 from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.waits import WaitCause
@@ -31,6 +32,12 @@ def cluster_text(status: ClusterStatus, output: Output) -> str:
     lines += ["", *_node_table(status, output)]
     notes = {
         "Failovers": [f"{info.name}: {summary(info)}" for info in status.failovers],
+        "Failed starts": [
+            f"{info.name} {start_text(one)}"
+            for info in status.failovers
+            for one in info.failed_starts
+        ],
+        "Failed fences": [fence_text(one) for one in status.failed_fences],
         "Refused": list(_refused_link_lines(status)),
         "Refusals since the daemon started": [
             f"{x.total} {x.reason}, last {x.latest}" for x in status.refused

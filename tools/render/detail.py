@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from mdcluster.control._failover import settings_of, summary
+from mdcluster.control._remembered import start_text
 from mdcluster.control.arrays import (
     ArrayDetail,
     ArrayStateName,
@@ -186,6 +187,7 @@ def _failover_rows(array: ArrayDetail) -> Iterator[str]:
         if array.nbd_uri and any(volume.mount_point for volume in info.volumes):
             rows["Mounts"] += "; mounting is left to start_program"
         yield from (_row(label, printable(text)) for label, text in rows.items() if text)
+        yield from (_row("Failed Start", printable(start_text(x))) for x in info.failed_starts)
 
 
 def _identity_rows(array: ArrayDetail) -> Iterator[str]:

@@ -9,6 +9,7 @@ from mdcluster.core.model._failover import FailoverConfig, Mode, Services, Volum
 from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import (
+    ClearFailures,
     FailoverChange,
     MoveFailover,
     SetDrained,
@@ -50,6 +51,11 @@ def failover_change(verb: Verb, args: AnyFailoverArgs, view: NodeView) -> Failov
         cause = f"cannot move {state.name} to {name}, which is not connected"
         raise RequestError(Reason(Code.PREPARE_FAILED, cause, "see mdcadm --cluster"))
     return MoveFailover(state.uuid, name)
+
+
+def clearing_change(args: NodeArgs, view: NodeView) -> ClearFailures:
+    _require_level(view, Feature.REMEMBERED_FAILURES, "--clear-failures")
+    return ClearFailures(node_name(args.node, view))
 
 
 def node_name(text: str, view: NodeView) -> str:
@@ -99,9 +105,11 @@ def new_config(args: FailoverArgs, view: NodeView, found: Stack | None = None) -
     return config
 
 
-def _require_level(view: NodeView) -> None:
-    if not view.cluster.supports(Feature.FAILOVER):
-        cause = f"failover needs feature level {Feature.FAILOVER.level}"
+def _require_level(
+    view: NodeView, feature: Feature = Feature.FAILOVER, subject: str = "failover"
+) -> None:
+    if not view.cluster.supports(feature):
+        cause = f"{subject} needs feature level {feature.level}"
         steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
         raise RequestError(Reason(Code.NEEDS_UPGRADE, cause, steps or "see mdcadm --cluster"))
 

@@ -23,6 +23,7 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules._failover import group_of
 from mdcluster.core.view import NodeView
+from mdcluster.status import _remembered
 
 ArrayNames = Mapping[ArrayId, str]
 
@@ -80,6 +81,7 @@ def describe(group: Group, cluster: ClusterState, names: ArrayNames) -> Failover
         has_fault=group.has_fault,
         failed_move=group.failed_move,
         earlier_failures=group.earlier_failures,
+        failed_starts=_remembered.failed_starts(group),
     )
 
 
@@ -182,6 +184,7 @@ def _differences(was: FailoverInfo | None, now: FailoverInfo) -> Iterator[str]:
             yield "earlier failures no longer count"
         if was.failed_move and not now.failed_move and was.state == now.state:
             yield "the failed move no longer counts"
+        yield from _remembered.start_differences(was.failed_starts, now.failed_starts)
     old = settings_of(was) if was else {}
     for label, text in settings_of(now).items():
         if text != old.get(label, ""):

@@ -210,7 +210,12 @@ def change_access(scene):
     return scene.succeeds(Verb.READWRITE if scene.rig.detail().readonly else Verb.READONLY)
 
 
-@event(*(verb for verb in Verb if verb.startswith("failover")), Verb.DRAIN, Verb.UNDRAIN)
+@event(
+    *(verb for verb in Verb if verb.startswith("failover")),
+    Verb.DRAIN,
+    Verb.UNDRAIN,
+    Verb.CLEAR_FAILURES,
+)
 def fail_over(scene):
     rig, old = scene.rig, scene.node
     if not scene.succeeds(Verb.FAILOVER, units=("walk",)):
@@ -219,6 +224,7 @@ def fail_over(scene):
     scene.write_nearby()
     scene.succeeds(Verb.DRAIN, node=new)
     rig.insist(Verb.UNDRAIN, node=new)
+    scene.succeeds(Verb.CLEAR_FAILURES, node=new)
     for verb in (Verb.FAILOVER_SUSPEND, Verb.FAILOVER_RESUME, Verb.FAILOVER_STOP):
         scene.succeeds(verb)
     rig.insist(Verb.FAILOVER_REMOVE)
