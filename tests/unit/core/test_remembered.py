@@ -1,0 +1,31 @@
+"""The limits of the failures that the cluster entry remembers."""
+
+from mdcluster.core.model._failover import DETAIL_BYTES_MAX, FailoverConfig, Group, Services, Volume
+from mdcluster.core.model.changes import ClearFailures, RecordFence
+from mdcluster.core.model.cluster import ClusterState, FailedFence, Voter
+from mdcluster.core.rules import _remembered
+
+GROUP = Group(FailoverConfig(Services((Volume("r"),))))
+
+
+def test_many_failed_starts_lose_old_details_but_no_node():
+    group = GROUP
+    for node in "abcdefa":
+        group = _remembered.with_failed_start(group, node, node * 999)
+    assert [one.node for one in group.failed_starts] == [*"bcdefa"]
+    details = [one.detail for one in group.failed_starts]
+    assert details == [_remembered.NO_DETAIL] * 2 + [node * DETAIL_BYTES_MAX for node in "defa"]
+
+
+def test_a_success_of_one_method_keeps_the_failure_of_another():
+    cluster = ClusterState("u", "c", (Voter("a", "a"), Voter("b", "b")), level=9)
+    for change in (
+        RecordFence("a", "agent", "first"),
+        RecordFence("a", "agent", "second"),
+        RecordFence("a", "reservation", "rejected"),
+        RecordFence("b", "agent", "no power"),
+        RecordFence("a", "reservation", ""),
+        ClearFailures("b"),
+    ):
+        cluster = _remembered.change_failures(cluster, change)
+    assert cluster.failed_fences == (FailedFence("a", "agent", "second"),)
