@@ -10,7 +10,8 @@ __all__ = [
     "ChangeArgs", "ChangePlan", "CheckInfo", "Checkup", "CheckupArgs", "Client", "ClusterStatus",
     "Code", "ConnectionLostError", "ContinueWithoutArgs", "ControlError", "CreateArgs", "Cure",
     "DaemonSilentError", "Diagnostics", "DiagnosticsArgs", "DryRunData", "EraseArgs", "EventLine",
-    "EventsArgs", "ExclusiveArgs", "FailoverArgs", "FailoverInfo", "FailoverMoveArgs",
+    "EventsArgs", "ExclusiveArgs", "FailedFenceInfo", "FailedStartInfo",
+    "FailoverArgs", "FailoverInfo", "FailoverMoveArgs",
     "FailureInfo", "Finding", "ForecastStatus", "GrowArgs", "Health", "HistoryArgs", "HistoryData",
     "HistoryEntry", "LayerInfo", "LinkInfo", "LossRow", "ManageArgs", "ManageResult", "MappedInfo",
     "MdstatArray", "MdstatData", "MemberArgs", "MemberCounters", "MemberInfo", "MemberIoData",
@@ -28,7 +29,7 @@ __all__ = [
 
 _MODULES = (
     "client errors verbs protocol arrays status dry_run history checkup member_io _failover "
-    "_forecast"
+    "_forecast _remembered"
 )
 
 if TYPE_CHECKING:
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
         VolumeInfo,
     )
     from mdcluster.control._forecast import ForecastStatus, LossRow, Note, OutcomeInfo, WhatIfData
+    from mdcluster.control._remembered import FailedFenceInfo, FailedStartInfo
     from mdcluster.control.arrays import *
     from mdcluster.control.checkup import (
         Checkup,
