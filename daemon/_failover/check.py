@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from typing import Final
 
 from mdcluster._mounts import unescape
@@ -12,7 +12,7 @@ from mdcluster.daemon._failover.address import FloatingAddress
 from mdcluster.daemon._failover.cgroups import unified_hierarchy
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
-from mdcluster.daemon._failover.interpreters import is_executable, missing_interpreter
+from mdcluster.daemon._failover.interpreters import interpreter_problems, is_executable
 from mdcluster.daemon._failover.layer_check import layer_problems
 from mdcluster.daemon._failover.names import mount_unit_name, spec_problems
 from mdcluster.daemon._failover.part import PartError
@@ -31,12 +31,14 @@ async def host_problems(
     if invalid := [*spec_problems(spec, setup)]:
         return invalid
 
-    async def in_thread(problems: Iterator[Problem]) -> list[Problem]:
+    async def in_thread(problems: Iterable[Problem]) -> list[Problem]:
         return await host.check_threads.run(spec.name, _FILES_DEADLINE_MS, lambda: [*problems])
 
     found: list[Problem] = []
     try:
         found += await in_thread(_file_problems(host, setup, spec))
+        if only_fatal:  # `--failover` only warns of these, since other hosts may run the group.
+            found += await in_thread(interpreter_problems(setup))
         if spec.address and not setup.is_embedded:
             found += await in_thread(_address_problems(host, spec, running))
         is_running = any(one.name == spec.name for one in running)
@@ -74,8 +76,6 @@ def _file_problems(host: Host, setup: HostSetup, spec: Spec) -> Iterator[Problem
     for path in sorted({setup.start_program, setup.stop_program} - {""}):
         if not is_executable(path):
             yield f"{path} is not an executable file; install it, or correct [failover]"
-        elif interpreter := missing_interpreter(path):
-            yield f"{path} needs the interpreter {interpreter}, which is missing; install it"
     for volume in () if setup.is_embedded else spec.volumes:
         device = host.device(volume.array, setup)
         yield from _fstab_problems(host, volume, device)

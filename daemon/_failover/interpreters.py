@@ -3,9 +3,11 @@
 import os
 import re
 import shutil
+from collections.abc import Iterator
 from typing import Final
 
 from mdcluster.daemon._failover.commands import PATH
+from mdcluster.daemon._failover.records import HostSetup
 
 _HEADER_BYTES: Final = 256
 """The kernel reads this much of a script's first line."""
@@ -16,6 +18,12 @@ _BARE_NAME: Final = re.compile(r"\w[\w.+-]*\r?")
 
 def is_executable(path: str) -> bool:
     return os.path.isfile(path) and os.access(path, os.X_OK)
+
+
+def interpreter_problems(setup: HostSetup) -> Iterator[str]:
+    for path in sorted({setup.start_program, setup.stop_program} - {""}):
+        if interpreter := missing_interpreter(path):
+            yield f"{path} needs the interpreter {interpreter}, which is missing; install it"
 
 
 def missing_interpreter(path: str) -> str:

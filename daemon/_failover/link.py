@@ -80,6 +80,7 @@ class AgentLink:
         runtime.remote_calls.methods["failover_address_check"] = self._on_address_check
         runtime.remote_calls.methods["failover_stack"] = self.queries.on_stack
         runtime.remote_calls.methods["failover_nfs_check"] = self.queries.on_nfs_check
+        runtime.remote_calls.methods["failover_program_check"] = self.queries.on_program_check
         runtime.remote_calls.methods["failover_users"] = self._on_users
         runtime.route(ControlServices, self._on_order)
         runtime.route(AllowServices, self._on_lease)

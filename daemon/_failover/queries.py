@@ -11,6 +11,7 @@ from mdcluster.control.checkup import Finding, Topic, warnings
 from mdcluster.core.model.ids import NodeId
 from mdcluster.daemon._failover import nfs
 from mdcluster.daemon._failover.host import array_device
+from mdcluster.daemon._failover.interpreters import interpreter_problems
 from mdcluster.daemon._failover.records import HostSetup, Spec
 from mdcluster.daemon._failover.stack import find_stack
 from mdcluster.requests._failover.mount_warnings import NESTING_RISK, are_nested
@@ -38,6 +39,9 @@ class HostQueries:
 
     async def on_nfs_check(self, _: NodeId, mount_points: str) -> list[str]:
         return await self._nfs_warnings(mount_points.splitlines())
+
+    async def on_program_check(self, _: NodeId, _argument: str) -> list[str]:
+        return await asyncio.to_thread(list, interpreter_problems(self._setup()))
 
     async def advice(self) -> list[Finding]:
         found = warnings(Topic.HOST, *_nested_mounts(self._candidacies()))

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
+from mdcluster.control._later_fields import tuple_length
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.cures import Cure
 
@@ -52,6 +53,7 @@ class Note(NamedTuple):
     breaks_promise: bool = False
 
 
+@tuple_length(5)
 class WhatIfData(NamedTuple):
     verdict: str  # survives, unknown or stops
     columns: tuple[tuple[str, ...], ...]  # the names of the arrays that share all outcomes

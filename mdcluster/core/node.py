@@ -252,7 +252,7 @@ class Node:
             events.BadSectors: self.on_bad_sectors,
             events.WitnessConfigured: self.witness_setup.on_configured,
             events.WitnessAccessed: self.witness.on_accessed,
-            events.CarrierChanged: self._tie_break.on_carrier_changed,
+            events.CarrierChanged: self._on_carrier_changed,
             events.PeerWaived: self.waiver.on_waived,
             events.Fenced: self.connections.on_fence_ended,
             events.FencePending: self.connections.on_fence_ended,
@@ -421,6 +421,10 @@ class Node:
         """Keep the arrays writing after this writer has given up its role, and so its lease."""
         if self.election.has_lease and not self.io_lease.all_suspended:
             self.io_lease.grace.begin(self.replica.running)
+
+    def _on_carrier_changed(self, ev: events.CarrierChanged) -> None:
+        self.connections.has_carrier = ev.has_carrier
+        self._tie_break.on_carrier_changed(ev)
 
     def _on_probed(self, ev: events.Probed) -> None:
         self.responder.on_probed(ev)

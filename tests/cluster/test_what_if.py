@@ -253,3 +253,13 @@ def test_an_array_without_a_failover_that_no_other_node_could_run(tmp_path):
             cluster.lun(node, name).unlink()
         cluster.until(lambda: "not be moved by hand" in cluster.loss_of("a")[1], "it is named")
         assert cluster["a"].status().forecast.state == "as_promised"
+
+
+@pytest.mark.extended
+def test_a_missing_interpreter_is_warned_of_and_keeps_the_services_from_leaving(tmp_path):
+    with Standbys(tmp_path) as cluster:
+        (tmp_path / "service-b").write_text("#!/opt/missing/sh\n")
+        assert "needs the interpreter /opt/missing/sh" in cluster.start_failover("--candidates=a,b")
+        assert "needs the interpreter" in refusal(cluster, "a", "--drain", "a")
+        assert mdcadm(cluster, "a", "--drain", "a", "--force").returncode == 1
+        cluster.until(lambda: cluster.running() == "a", "the services are back")

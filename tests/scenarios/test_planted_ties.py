@@ -96,6 +96,7 @@ BUGS = {
     "stranded_node_bids_at_level_8": (_tie_break, "may_bid", always, "tie-storage-level-8"),
     "drained_node_counts_as_fit": (_fitness, "is_candidate", always, "tie-unfit"),
     "checks_are_ignored": (LocalServices, "on_checked", lambda *_: None, "tie-unfit"),
+    "placement_ignores_checks": (LocalServices, "on_checked", lambda *_: None, "failover-doubts"),
     "no_write_trial": (
         WitnessVoter,
         "_is_write_trial_due",

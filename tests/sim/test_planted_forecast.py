@@ -74,6 +74,21 @@ def test_a_seed_that_once_failed(story):
     assert score(FOUND[story], FOUND_WITH).errors == []
 
 
+FOUND_WITH_ANY = {
+    "a candidate without a journal keeps the witness": 200813473,
+    "a writer without a journal fences the only sound node": 200813224,
+    "a writer without gates fails the disks that it has lost": 200813209,
+    "a node without a journal is fenced for another array": 200814584,
+    "a writer without a driver starts a sync during a takeover": 200814835,
+    "the next writer does not hear the owner": 200815276,
+}
+
+
+@pytest.mark.parametrize("story", FOUND_WITH_ANY)
+def test_a_seed_that_once_promised_too_much(story):
+    assert not score(FOUND_WITH_ANY[story]).counts[WRONG_SURVIVAL]
+
+
 @pytest.mark.parametrize(
     ("counts", "passes"),
     [

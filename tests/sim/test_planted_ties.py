@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 
+from mdcluster.core.quorum._storage_survey import StorageSurvey
 from mdcluster.core.quorum._tie_break import TieBreak
 from tests.sim import ties
 from tests.sim.catching import assert_caught
@@ -16,19 +17,21 @@ def _resigns_for_good(self, ev):
     self._election.ineligible_reason = "" if ev.has_carrier else "no carrier"
 
 
-def _flawless_bid(self, bid=TieBreak.bid):
-    return (honest := bid(self)) and replace(honest, unreached=())
+def _always_answers(self, ev, on_probed=StorageSurvey.on_probed):
+    on_probed(self, replace(ev, problem=""))
 
 
-def bug(method, replacement, fault, writer):
+def bug(method, replacement, fault, writer, part=TieBreak):
     config = partial(ties.config_with, partial(Failovers, ()), fault, writer)
-    return PlantedBug(((TieBreak, method, replacement),), config, "does not win")
+    return PlantedBug(((part, method, replacement),), config, "does not win")
 
 
 PLANTED_TIES = {
     "idle_writer_stays": bug("judge", lambda *_: None, "cut", "standby"),
     "carrier_is_ignored": bug("on_carrier_changed", lambda *_: None, "owner unplugged", "owner"),
-    "bid_hides_lost_storage": bug("bid", _flawless_bid, "owner loses its uplink", "standby"),
+    "lost_storage_is_ignored": bug(
+        "on_probed", _always_answers, "owner loses its uplink", "standby", StorageSurvey
+    ),
     "no_election_without_carrier": bug(
         "on_carrier_changed", _resigns_for_good, "owner dies on a direct cable", "owner"
     ),

@@ -138,8 +138,10 @@ async def test_each_monitor_is_restarted_and_shown(
     tmp_path, driver, caplog, monkeypatch, quick_restarts
 ):
     async def crash_once(task):
-        error = crash(task)
-        await wait_until(lambda: is_logged(caplog, error))
+        error = None
+        while error is None or not is_logged(caplog, error):  # A monitor may handle it by itself.
+            error = crash(task)
+            await wait_until(lambda: task.get_coro().error is None)
         # An error during the pause before the restart would hit the helper, not the monitor.
         await wait_until(lambda: task.get_coro().inner.cr_await.__qualname__ != "sleep")
 

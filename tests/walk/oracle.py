@@ -32,7 +32,10 @@ from tests.walk.nodes import Topology
 from tests.walk.report import Report, Violation
 from tests.walk.twins import CHUNK_BYTES, SIZES_BYTES, ClusterArray, PlainArray, Shape
 
-RECENT_CHUNK = "A re-added member has a sector's only copy, in a chunk written just before it left."
+RECENT_CHUNK = (
+    "Only a returning member can read a sector, and that sector's chunk was written just before "
+    "the member failed."
+)
 REWRITTEN = "An unreadable sector is rewritten while a member is out."
 RESTORED = "Another host reads an unreadable sector that was just rewritten."
 DIFFERENCES = {

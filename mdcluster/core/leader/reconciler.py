@@ -26,12 +26,14 @@ from mdcluster.core.leader.sync.writer_choice import (
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.model import changes
+from mdcluster.core.model._failover import Mode
 from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, CLUSTER_KEY, DeviceId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules._copies import returns
 from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules._failover import group_of
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.rules.re_add import may_compact_roles, must_compact_roles
 from mdcluster.core.rules.sync import _scrubs
@@ -183,7 +185,9 @@ class Reconciler:
         self._syncs.resume(state.uuid)
         if not self._syncs.stopping and not self._syncs.end_leftover_suspensions(state):
             level = self._stable_state.cluster.level
-            if step := self._memory.unowned_syncs.next_step(state, level):
+            if self._awaits_takeover(state):
+                self._memory.unowned_syncs.forget(state.uuid)
+            elif step := self._memory.unowned_syncs.next_step(state, level):
                 self._commits.propose_internal(step)
                 return
             self._propose_reshape_or_sync(state)
@@ -256,6 +260,14 @@ class Reconciler:
                 self._commits.propose_internal(changes.ResumeScrub(state.uuid))
         elif state.sync is not None and state.uuid not in self._syncs.jobs:
             self._syncs.start(state)
+
+    def _awaits_takeover(self, state: ArrayState) -> bool:
+        """Return whether the array's next owner will soon sync it. A start on the writer in the
+        meantime would delay that takeover, and for good if the start fails."""
+        group = group_of(self._stable_state.cluster, state.uuid)
+        if group is None or state.running:
+            return False
+        return group.ownership is not None and group.mode is Mode.AUTOMATIC
 
     def _transfer_writer_for_spare(self, state: ArrayState, unwritten: Container[DeviceId]) -> None:
         """Only a node that runs the array can use or fail a spare that this node cannot reach."""

@@ -7,6 +7,7 @@ because a voter's entries do not change until the term has a writer.
 from dataclasses import replace
 
 from mdcluster.core.messages import Vote
+from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX
 
 ENTRIES_PER_PART = ARRAYS_PER_MESSAGE_MAX + 8
@@ -14,18 +15,26 @@ ENTRIES_PER_PART = ARRAYS_PER_MESSAGE_MAX + 8
 
 
 def split(vote: Vote) -> list[Vote]:
-    total = len(vote.entries)
-    if total <= ENTRIES_PER_PART:
+    total, size = len(vote.entries), _entries_per_part(vote)
+    if total <= size:
         return [vote]
     return [
         replace(
             vote,
-            entries=vote.entries[at : at + ENTRIES_PER_PART],
+            entries=vote.entries[at : at + size],
             on_members=() if at else vote.on_members,
             total_entries=total,
         )
-        for at in range(0, total, ENTRIES_PER_PART)
+        for at in range(0, total, size)
     ]
+
+
+def _entries_per_part(vote: Vote) -> int:
+    """A full part has no room for the failures that the cluster entry may remember."""
+    clusters = (one.state for one in vote.entries if isinstance(one.state, ClusterState))
+    if any(x.failed_fences or any(one.failed_starts for one in x.failovers) for x in clusters):
+        return ENTRIES_PER_PART // 2
+    return ENTRIES_PER_PART
 
 
 def merge(earlier: Vote | None, part: Vote) -> Vote:

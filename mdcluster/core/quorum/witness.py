@@ -229,9 +229,15 @@ class WitnessVoter:
             return False  # the next heartbeat round will trigger an access
         if context.role is Role.FOLLOWER and heard_ms is not None and now_ms - heard_ms <= pause_ms:
             pause_ms *= HEARTBEATS_PER_IDLE_ACCESS
-        is_free = context.role is Role.PRE_CANDIDATE and not link.error
+        is_free = context.role is Role.PRE_CANDIDATE and not link.error and self._is_only_heir
         is_free = is_free and link.access_began_ms < self._free_ms(link) <= now_ms
         return is_free or now_ms - link.access_began_ms >= pause_ms
+
+    @property
+    def _is_only_heir(self) -> bool:
+        """Whether this node may ask as soon as the witness is free. Two rivals that did so would
+        ask at the same moment, and keep each other out for a whole lease."""
+        return len(self._stable_state.cluster.voters) <= 2
 
     @staticmethod
     def _free_ms(link: WitnessLink) -> int:
@@ -259,8 +265,7 @@ class WitnessVoter:
         """A trial that has failed is repeated with every access, so its error stays in view."""
         election, written_ms = self._election, link.written_ms
         is_due = written_ms is None or self._env.now_ms - written_ms >= _WRITE_TRIAL_INTERVAL_MS
-        is_following = election.role is Role.FOLLOWER and election.must_refuse_candidates
-        return is_due and is_following and election.writer in link.peer_records
+        return is_due and election.role is Role.FOLLOWER and election.must_refuse_candidates
 
     def _snapshot_to_write(self, context: AccessContext) -> WitnessSnapshot | None:
         if context.role is not Role.WRITER:
@@ -337,7 +342,7 @@ class WitnessVoter:
 
     def _pre_vote(self, link: WitnessLink, ev: WitnessAccessed) -> None:
         stable_state, tick_ms = self._stable_state, self._env.timers.at_ms((TIMER,))
-        if tick_ms is not None and self._env.now_ms < self._free_ms(link) < tick_ms:
+        if self._is_only_heir and self._env.now_ms < self._free_ms(link) < (tick_ms or 0):
             # This node's I/O lease is about to end, so it asks as soon as the witness is free.
             self._env.timers.set((TIMER,), self._free_ms(link))
         if (

@@ -67,8 +67,10 @@ def best_node(
     states: Sequence[ArrayState],
     sites: Mapping[str, str],
     unfit: Container[str] = (),
+    doubted: Container[str] = (),
 ) -> str:
-    """Choose among `nodes`, which must not be empty."""
+    """Choose among `nodes`, which must not be empty. The `unfit` ones reach no clients. The
+    `doubted` ones may well work, so they get their turn once the others have failed."""
     preferred = group.config.preferred
     target = group.origin if group.failed_move else group.target
 
@@ -79,6 +81,7 @@ def best_node(
             name in unfit,
             sum(failure.node == name for failure in group.failures),
             name != group.origin,
+            name in doubted,
             not join_epoch_of(states[0], nodes[name]),
             preferred.index(name) if name in preferred else len(preferred),
             not all(any(member.site == site for member in state.in_sync) for state in states),

@@ -28,7 +28,7 @@ async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverCo
 
 async def warnings(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:
     """Return the findings that do not keep the services from running."""
-    services, questions = config.services, {}
+    services, questions = config.services, {"failover_program_check": ""}
     if NFS_UNIT in services.units:
         questions["failover_nfs_check"] = "\n".join(services.mount_points)
     # The owner of a group answers for its address, so only a new address has to be free.

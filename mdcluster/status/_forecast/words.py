@@ -18,6 +18,7 @@ from mdcluster.core.rules._forecast.outcomes import (
     Verdict,
 )
 from mdcluster.core.view import NodeView
+from mdcluster.status._remembered import clearing_cure
 
 _LOSS_LABELS: Final = {
     LossKind.HOST: "host {}",
@@ -163,7 +164,7 @@ def _seen_failure(cause: Cause, array: str) -> tuple[str, str]:
         reason, proof = f"the last attempt to fence {node}", mdcadm("--fence-drill", node)
     else:
         reason, proof = f"the last start on {node}", mdcadm("--failover-move", array, node)
-    clear = mdcadm("--clear-failures", node)
+    clear = clearing_cure(node)
     ends = Hint("you fix that, and then either try it with ", proof, " or run ", clear)
     return f"{reason} has failed: {cause.detail}", ends
 

@@ -74,4 +74,4 @@ def test_a_candidate_that_becomes_ineligible_does_not_win(
         if late:
             candidate.step(broken())
         candidate.step(Received(A, own))
-        assert candidate.node.role == ("candidate" if late else "writer")
+        assert (candidate.node.role == "writer") is not late

@@ -197,7 +197,13 @@ def test_only_the_same_mount_point_is_refused():
 
 async def test_only_a_new_address_is_probed_and_an_older_daemon_is_passed_over():
     config = new_config(typed("--address=192.0.2.10/24 --candidates=n0,n1"), view())
-    calls = Mock(call=AsyncMock(side_effect=[MdclusterError("upgrade it"), ["it is in use"]]))
+    answers = [MdclusterError("upgrade it"), ["it is in use"]]
+    probe = AsyncMock(side_effect=answers)
+
+    async def call(_node, method, *_):
+        return await probe() if method == "failover_address_check" else []
+
+    calls = Mock(call=call)
     assert await warnings(calls, view(model.Group(config)).cluster, config) == []
     assert await warnings(calls, view().cluster, config) == ["n1: it is in use"]
 

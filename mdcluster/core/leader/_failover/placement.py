@@ -66,10 +66,12 @@ class Placement:
         nodes: Mapping[str, Incarnation],
         states: list[ArrayState],
         unfit: Collection[str],
+        doubted: Collection[str],
     ) -> Incarnation | None:
         """Take the next step. Return the node once all arrays are active on it."""
         if self._node not in nodes:
-            self._node, self._activated = self._choose(group, nodes, states, unfit), set()
+            self._node = self._choose(group, nodes, states, unfit, doubted)
+            self._activated = set()
         if not self._node:
             return None
         node = nodes[self._node]
@@ -100,6 +102,7 @@ class Placement:
         nodes: Mapping[str, Incarnation],
         states: list[ArrayState],
         unfit: Collection[str],
+        doubted: Collection[str],
     ) -> str:
         suspect = group.former_owner if group.cause is Cause.STORAGE_LOST else ""
         counts = {
@@ -108,7 +111,7 @@ class Placement:
             if self._env.now_ms >= self._retry_ms.get(name, 0)
         }
         least = {name: nodes[name] for name in counts if counts[name] == min(counts.values())}
-        return best_node(group, least, states, self._env.sites, unfit) if least else ""
+        return best_node(group, least, states, self._env.sites, unfit, doubted) if least else ""
 
     def _propose(self, change: StartArray | StopArray) -> None:
         if self._env.now_ms < self._resume_ms:

@@ -41,6 +41,7 @@ from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_policy as policy
+from mdcluster.core.rules._fitness import Condition, has_doubts
 
 FAILURES_EXPIRE_MS: Final = 300_000
 """A group that has run for this long has its failures forgotten."""
@@ -180,6 +181,13 @@ class FailoverReconciler:
             if one.group == group.key
         }
 
+    def _doubted(self, group: Group) -> list[str]:
+        def condition(report: ServiceReport) -> Condition:
+            return Condition(doubtful=frozenset(report.failing))
+
+        reports = {x: self._reports[node.node][1] for x, node in self._ready_hosts().items()}
+        return [x for x, report in reports.items() if has_doubts(group, x, condition(report))]
+
     def _awaits_nodes(self, group: Group) -> bool:
         """Return whether to give the connected candidates a moment more to report as ready."""
         names = map(self._env.name_of, (self._env.me.node, *self._detector.up))
@@ -275,7 +283,8 @@ class FailoverReconciler:
             return group
         if not nodes:
             return replace(group, problem="every candidate is down, drained, or without its agent")
-        if (node := placement.place(group, nodes, states, self._unfit(group))) is None:
+        node = placement.place(group, nodes, states, self._unfit(group), self._doubted(group))
+        if node is None:
             return replace(group, problem=rules.clipped(placement.problem))
         epochs = tuple(rules.join_epoch_of(state, node) for state in states)
         ownership = Ownership(node, epochs, Stage.STARTING, group.restarts)
@@ -325,7 +334,8 @@ class FailoverReconciler:
             self._progress_of(group).move = None
         elif able := self._nodes_with_copy(group, nodes):
             left = self._leave(group, Stage.STOPPING, Cause.SERVICE_FAILED, fault)
-            best = rules.best_node(left, able, self._states(group), self._env.sites)
+            states = self._states(group)
+            best = rules.best_node(left, able, states, self._env.sites, (), self._doubted(group))
             return replace(left, target=best)
         if is_drained:
             return _noting(group, f"it cannot leave {owner}: {group.failed_move}")

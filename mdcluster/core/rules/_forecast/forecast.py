@@ -227,7 +227,19 @@ class _Future:
         for one in () if self._term.side.has_carrier else index.facts[staying[0]].unfit:
             if group and one.group == group.key:
                 return Cause(Obstacle.UNFIT, (staying[0],), (), one.detail)
-        return quorum.unstorable(index, staying) if self._term.elected_ms else None
+        # A node that cannot store a commit of one array is fenced, and so loses all of them.
+        cause = self._term.stall or quorum.unstorable(index, staying)
+        return (
+            cause
+            if cause and (self._term.elected_ms or self._must_commit(cause.nodes[0]))
+            else None
+        )
+
+    def _must_commit(self, node: str) -> bool:
+        """Return whether an array that the node runs would lose a member."""
+        index = self._index
+        states = (x for x in index.in_use.values() if node in map(index.name_of, x.running))
+        return any(quorum.failing_members(index, self._term.side, state) for state in states)
 
     def _go_on(
         self, state: ArrayState, staying: list[str], silent: list[str], lost: set[DeviceId]

@@ -94,7 +94,17 @@ def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | 
         return _why_no_quorum(index, sides, has_witness)
     if ours := electable.get(writer):
         bidders = {name: side for name, side in electable.items() if name not in ours.nodes}
-        return _after_tie(index, Term(ours, writer), bidders, 0)
+        terms = _after_tie(index, Term(ours, writer), bidders, 0)
+        # Without error gates, a writer that has lost its disks fails them before any bid arrives.
+        is_hasty = (
+            loss == Loss(LossKind.HOST_UPLINK, writer) and index.situation.path_retry_ms is None
+        )
+        terms += [Term(ours, writer)] if is_hasty else []
+        # The writer may hand over to a node that does not hear everybody.
+        heir = term_after_handover(index, Term(ours, writer))
+        if heir and around[heir.writer] != ours:
+            terms.append(replace(heir, side=around[heir.writer]))
+        return terms
     # A writer without a quorum keeps its followers from campaigning until its lease ends.
     late = {name: side for name, side in electable.items() if writer in side.nodes}
     elected_ms = timing.election_max_ms

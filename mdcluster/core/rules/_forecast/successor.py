@@ -53,6 +53,10 @@ class Succession:
             if refusal := self._activate(node):
                 refusals[node] = refusal
                 continue
+            if why := index.facts[node].driver_problem:
+                refusals[node] = Cause(Obstacle.UNFIT, (node,), (), why)
+                self._wait_ms += situation.timing.apply_deadline_ms
+                continue
             awaits_agent = ready != eligible and policy.awaits_agents(self._group)
             absent_ms = situation.timing.evict_ms if awaits_agent else 0
             self._wait_ms += max(policy.pause_ms(self._group, situation.timing), absent_ms)
@@ -69,14 +73,14 @@ class Succession:
         is_told = index.situation.cluster.supports(Feature.FITNESS_IN_TIES)
 
         def reported(name: str) -> Condition:
-            doubtful = {one.group for one in index.facts[name].unfit}
             fails = is_told and index.checks[name].expects_failure(key)
-            return Condition(doubtful=frozenset({*doubtful, key} if fails else doubtful))
+            return Condition(doubtful=frozenset([key] if fails else ()))
 
-        unfit = [name for name in names if has_doubts(self._group, name, reported(name))]
+        unfit = [x for x in names if any(one.group == key for one in index.facts[x].unfit)]
+        doubted = [name for name in names if has_doubts(self._group, name, reported(name))]
         nodes = {name: Incarnation(index.ids[name], "") for name in names}
         states = [copies.with_failed(state, self._failed) for state in self._states]
-        return rules.best_node(self._group, nodes, states, index.sites, unfit)
+        return rules.best_node(self._group, nodes, states, index.sites, unfit, doubted)
 
     def _activate(self, node: str) -> Cause | None:
         """Start the arrays in turn, and return why one is refused."""
