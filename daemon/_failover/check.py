@@ -37,8 +37,10 @@ async def host_problems(
     found: list[Problem] = []
     try:
         found += await in_thread(_file_problems(host, setup, spec))
-        if only_fatal:  # `--failover` only warns of these, since other hosts may run the group.
-            found += await in_thread(interpreter_problems(setup))
+        # `--failover` only warns of a missing interpreter, since other hosts may run the group.
+        # That of the stop program keeps nothing from starting, so it must not refuse a move.
+        if only_fatal:
+            found += await in_thread(interpreter_problems(setup.start_program))
         if spec.address and not setup.is_embedded:
             found += await in_thread(_address_problems(host, spec, running))
         is_running = any(one.name == spec.name for one in running)

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from mdcluster.daemon._failover.commands import PATH
-from mdcluster.daemon._failover.records import HostSetup
 
 _HEADER_BYTES: Final = 256
 """The kernel reads this much of a script's first line."""
@@ -20,8 +19,8 @@ def is_executable(path: str) -> bool:
     return os.path.isfile(path) and os.access(path, os.X_OK)
 
 
-def interpreter_problems(setup: HostSetup) -> Iterator[str]:
-    for path in sorted({setup.start_program, setup.stop_program} - {""}):
+def interpreter_problems(*programs: str) -> Iterator[str]:
+    for path in sorted({*programs} - {""}):
         if interpreter := missing_interpreter(path):
             yield f"{path} needs the interpreter {interpreter}, which is missing; install it"
 

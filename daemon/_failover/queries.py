@@ -41,10 +41,15 @@ class HostQueries:
         return await self._nfs_warnings(mount_points.splitlines())
 
     async def on_program_check(self, _: NodeId, _argument: str) -> list[str]:
-        return await asyncio.to_thread(list, interpreter_problems(self._setup()))
+        setup = self._setup()
+        programs = setup.start_program, setup.stop_program
+        return await asyncio.to_thread(list, interpreter_problems(*programs))
 
     async def advice(self) -> list[Finding]:
         found = warnings(Topic.HOST, *_nested_mounts(self._candidacies()))
+        if self._candidacies():  # The forecast reports only the start program's interpreter.
+            problems = interpreter_problems(self._setup().stop_program)
+            found += warnings(Topic.HOST, *await asyncio.to_thread(list, problems))
         for spec in (one for one in self._candidacies() if NFS_UNIT in one.units):
             texts = await self._nfs_warnings([x.mount_point for x in spec.volumes if x.mount_point])
             found += warnings(Topic.HOST, *(f"the failover of {spec.name}: {x}" for x in texts))

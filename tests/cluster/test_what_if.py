@@ -263,3 +263,18 @@ def test_a_missing_interpreter_is_warned_of_and_keeps_the_services_from_leaving(
         assert "needs the interpreter" in refusal(cluster, "a", "--drain", "a")
         assert mdcadm(cluster, "a", "--drain", "a", "--force").returncode == 1
         cluster.until(lambda: cluster.running() == "a", "the services are back")
+
+
+@pytest.mark.extended
+def test_a_stop_program_without_its_interpreter_refuses_no_move(tmp_path):
+    with Standbys(tmp_path) as cluster:
+        (stop := tmp_path / "stop-b").write_text("#!/opt/missing/sh\n")
+        stop.chmod(0o755)
+        config, line = cluster["b"].config, "stop_program = '{}'"
+        config.write_text(
+            config.read_text().replace(line.format(tmp_path / "service-b"), line.format(stop))
+        )
+        assert "needs the interpreter" in cluster.start_failover("--candidates=a,b")
+        assert "needs the interpreter" in mdcadm(cluster, "a", "--doctor").stdout
+        cluster.command("--failover-move", "r", "b")
+        assert cluster.running() == "b"
