@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from mdcluster.config.settings import Settings
 from mdcluster.core.events import NodeSpec
+from mdcluster.core.model._failover import Unfitness
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.waits import WaitCause
@@ -99,6 +100,7 @@ class FactFinder:
         if any(check.result is None for check in self._checks) or (agent and agent.is_untried):
             return None
         members, methods = self._members.result or (), self._methods.result or ()
+        driver_problem, unstartable = self._driver_findings()
         return NodeFacts(
             age_ms=boottime_ms() - min(check.checked_ms for check in self._checks),
             fencing=tuple(replace(x, defects=self._fence_defects(x.provider)) for x in methods),
@@ -106,9 +108,9 @@ class FactFinder:
             witness_problem=self._witness_problem(),
             agent_problem=self._link.agent_problem or host.orders_problem,
             unfit=self._link.unfit,
-            failing=self._starts.result or (),
+            failing=(*(self._starts.result or ()), *unstartable),
             journal_problem=host.journal_problem,
-            driver_problem=host.driver_problem,
+            driver_problem=driver_problem,
             unheard=self._unheard(),
             has_cable=host.cabling.has_cable,
             on_cable=host.cabling.on_cable,
@@ -156,6 +158,19 @@ class FactFinder:
         """A node has one `driver_problem`, so the needs of other arrays must stop no failover."""
         states, moving = self._startable_arrays(), {*self._moving_arrays()}
         return [state for state in states if state.uuid in moving] or states
+
+    def _driver_findings(self) -> tuple[str, list[Unfitness]]:
+        """Return the driver's problem, or else the failovers that a problem concerns. One array's
+        socket or RAID level must not count against the other failovers."""
+        if not (problems := self._host.driver_problems):
+            return "", []
+        stable_state, failing = self._node.stable_state, []
+        groups = stable_state.cluster.failovers
+        for group in groups:
+            states = filter(None, map(stable_state.array, group.arrays))
+            if why := next((problems[x.name] for x in states if x.name in problems), ""):
+                failing.append(Unfitness(group.key, why))
+        return ("", failing) if len(failing) < len(groups) else (min(problems.values()), [])
 
     def _manual_arrays(self) -> list[ArrayState]:
         """Return the arrays that could be moved here by hand, unless `_arrays` has them."""

@@ -73,8 +73,9 @@ class HostTrials:
         return clipped(self._core.runtime.persist_problem or self._journal.result or "")
 
     @property
-    def driver_problem(self) -> str:
-        return clipped(self._driver.result or "")
+    def driver_problems(self) -> dict[str, str]:
+        """Why the driver could not start an array, by the array's name."""
+        return {name: clipped(why) for name, why in (self._driver.result or {}).items()}
 
     @property
     def orders_problem(self) -> str:
@@ -88,21 +89,30 @@ class HostTrials:
         try:
             return await self._workers.run(subject, DEADLINE_MS, trial)
         except IoTimeoutError:
-            return f"{subject} has not answered for {DEADLINE_MS / 1000:g} s"
+            return _silence_of(subject)
 
     async def _try_journal(self, _known_problem: str) -> str:
         path = self._core.store.path
         return await self._try(f"the disk of {path}", partial(try_journal, path))
 
-    async def _try_driver(self, arrays: _Shapes) -> str:
+    async def _try_driver(self, arrays: _Shapes) -> dict[str, str]:
         if not arrays:
-            return ""
-        if self._settings.driver.kind == "kernel":
-            return await self._try("the kernel", partial(self._kernel.problem, {*arrays.values()}))
-        nbd_dir = self._settings.paths.nbd_dir
-        return await self._try(
-            f"the socket directory {nbd_dir}", partial(start_problem, nbd_dir, arrays)
-        )
+            return {}
+        is_kernel, nbd_dir = self._settings.driver.kind == "kernel", self._settings.paths.nbd_dir
+        subject = "the kernel" if is_kernel else f"the socket directory {nbd_dir}"
+
+        def find_problems() -> dict[str, str]:
+            if is_kernel:
+                by_level = {level: self._kernel.problem({level}) for level in {*arrays.values()}}
+                return {name: by_level[level] for name, level in arrays.items() if by_level[level]}
+            if not start_problem(nbd_dir, arrays):
+                return {}
+            return {name: why for name in arrays if (why := start_problem(nbd_dir, [name]))}
+
+        try:
+            return await self._workers.run(subject, DEADLINE_MS, find_problems)
+        except IoTimeoutError:
+            return dict.fromkeys(arrays, _silence_of(subject))
 
     async def _try_orders(self, has_failovers: bool) -> str:
         if not has_failovers:
@@ -121,6 +131,10 @@ class HostTrials:
             find = partial(find_cabling, *addresses, Network())
             return await self._workers.run("the network interfaces", DEADLINE_MS, find)
         return self.cabling
+
+
+def _silence_of(subject: str) -> str:
+    return f"{subject} has not answered for {DEADLINE_MS / 1000:g} s"
 
 
 def _orders_problem(directory: Path) -> str:

@@ -278,3 +278,14 @@ def test_a_stop_program_without_its_interpreter_refuses_no_move(tmp_path):
         assert "needs the interpreter" in mdcadm(cluster, "a", "--doctor").stdout
         cluster.command("--failover-move", "r", "b")
         assert cluster.running() == "b"
+
+
+@pytest.mark.extended
+def test_an_array_that_a_node_cannot_start_refuses_no_move_of_another(tmp_path):
+    with Standbys(tmp_path) as cluster:
+        cluster.start_failover("--candidates=a,b")
+        create(cluster, "a", "s", [cluster.image(x, 8) for x in "uv"], "--exclusive")
+        cluster.command("--failover", "s", "--prefer=a")
+        (tmp_path / "b/run/nbd/s.sock").touch()
+        assert "is not a socket" in refusal(cluster, "a", "--failover-move", "s", "b")
+        assert "is running on b" in cluster.command("--failover-move", "r", "b")
