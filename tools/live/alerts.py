@@ -30,6 +30,8 @@ WAITING_ALERT_MS: Final = 60_000
 DAEMON_LOST_ALERT_MS: Final = 10_000
 BLOCKED_ALERT_MS: Final = 30_000
 UNHEALTHY_ALERT_MS: Final = 15_000
+_UNCHECKED_ALERT_MS: Final = 120_000
+"""A starting daemon asks each power switch in turn, and that routine work must raise no alert."""
 KEPT_ALERTS_MAX: Final = 256
 
 MAILED_EVENTS: Final = (
@@ -254,7 +256,10 @@ class AlertDetector:
                 problems[status.name, wait.cause] = f"{wait.subject}: {wait.reason}"
         self._problem_since_ms = {key: self._problem_since_ms.get(key, now_ms) for key in problems}
         for key in sorted(problems.keys() - self._problems_reported):
-            if first or now_ms - self._problem_since_ms[key] >= UNHEALTHY_ALERT_MS:
+            age_ms = now_ms - self._problem_since_ms[key]
+            if key[1] == "unchecked" and age_ms < _UNCHECKED_ALERT_MS:
+                continue
+            if first or age_ms >= UNHEALTHY_ALERT_MS:
                 self._problems_reported.add(key)
                 yield Alert("Unhealthy", key[0], extra=f"{problems[key]}; see mdcadm --why")
         ratings = {array_path(array.name): array.health for array in arrays}

@@ -59,6 +59,7 @@ class WaitCause(StrEnum):
     LINK = "link"  # a network link to a node is down
     WITNESS = "witness"
     FORECAST = "forecast"  # a loss would do more harm than the configuration promises
+    UNCHECKED = "unchecked"  # a node that has just started has not finished its checks of itself
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,5 +40,5 @@ class Probation:
 def _unchecked(nodes: list[str]) -> WaitInfo:
     text = f"the first checks of {first_few(nodes)} have not finished"
     ends = Hint("they have passed; if this lasts, run ", mdcadm("--doctor"), " there")
-    cause = WaitCause.FORECAST.value
+    cause = WaitCause.UNCHECKED.value
     return WaitInfo(CLUSTER_KEY, text, 0, cause, tuple(nodes), ends, cures_of(ends))

@@ -307,6 +307,14 @@ def test_every_lasting_problem_raises_one_alert_and_so_does_its_end():
     )  # The first poll alerts at once for --oneshot.
 
 
+def test_the_first_checks_of_a_node_raise_an_alert_only_if_they_do_not_end():
+    wait = WaitInfo("cluster", "the first checks of b have not finished", 0, "unchecked", ("b",))
+    status = cluster()._replace(health=Health.DEGRADED, problems=(wait,))
+    tracker, starting = AlertDetector(ALL), poll_of(DATA, status=status)
+    assert tracker.on_poll(starting, 0) == tracker.on_poll(starting, 4 * UNHEALTHY_ALERT_MS) == []
+    assert [alert.event for alert in tracker.on_poll(starting, 120_000)] == ["Unhealthy"]
+
+
 def test_a_missing_member_raises_only_mdadms_event():
     failed = members(IN_SYNC, FAULTY)._replace(health=Health.DEGRADED, causes=("degraded",))
     assert last_alerts(poll_of(failed)) == [("DegradedArray", DEVICE)]
