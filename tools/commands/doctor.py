@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
-from mdcluster.control._forecast import summary
+from mdcluster.control._forecast import ForecastState, summary
 from mdcluster.control._later_fields import tuple_length
 from mdcluster.control._monitors import Channel, MonitorReport, MonitorsData, NodeMonitors
 from mdcluster.control.arrays import Health
@@ -150,6 +150,7 @@ def diagnose_checkups(
     found += _different_versions(status)
     findings = tuple(sorted(found, key=lambda one: one.severity != Severity.ERROR))
     advice = tuple(_merge_findings({name: one.advice for name, one in checkups.items()}))
+    advice += tuple(_new_risk_advice(status))
     verdict = summarize_findings(findings) + (", apart from the advice" if advice else "")
     forecast = summary(status.forecast) if status.forecast else ""
     return Diagnosis(verdict, tuple(examined), findings, advice, forecast)
@@ -181,6 +182,15 @@ def _health_findings(status: ClusterStatus) -> list[Finding]:
         *warnings(Topic.HEALTH, *planned),
         *warnings(Topic.PATHS, *slow),
     ]
+
+
+def _new_risk_advice(status: ClusterStatus) -> list[Finding]:
+    """Health names a risk only once it has lasted, and the verdict must not deny it until then."""
+    is_at_risk = status.forecast is not None and status.forecast.state == ForecastState.AT_RISK
+    if not is_at_risk or any(wait.cause == "forecast" for wait in status.problems):
+        return []
+    text = "the forecast has just become worse than the set-up promises; see mdcadm --what-if"
+    return [*warnings(Topic.HEALTH, text)]
 
 
 def _merge_findings(by_node: Mapping[str, Iterable[Finding]]) -> Iterator[Finding]:

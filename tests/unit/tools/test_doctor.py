@@ -8,6 +8,7 @@ from mdcluster import blockdev
 from mdcluster.config.clusterips import parse_cluster_file
 from mdcluster.config.flat_settings import changed_keys
 from mdcluster.config.settings import parse_settings
+from mdcluster.control._forecast import ForecastState, ForecastStatus
 from mdcluster.control.checkup import Checkup, MemberPaths, PowerStatus, Topic, warnings
 from mdcluster.control.client import RefusedError
 from mdcluster.control.member_io import MemberCounters, MemberIoData, NodeCounters
@@ -59,6 +60,14 @@ def test_nodes_are_compared(b, result, code, line):
     )
     found = doctor.diagnose_checkups(status, {"a": examined("a"), "b": result})
     assert found.exit_code == code and doctor.diagnosis_text(found).startswith(line)
+
+
+def test_a_risk_that_health_does_not_show_yet_is_advice():
+    status = ClusterStatus(
+        "c", "u", "a", "a", NodeRole.WRITER, "a", 1, 1, QuorumInfo(1, 1, 1), (node("a"),)
+    )._replace(forecast=ForecastStatus(ForecastState.AT_RISK, ("host a",)))
+    found = doctor.diagnose_checkups(status, {"a": examined("a")})
+    assert found.exit_code == 0 and "see mdcadm --what-if" in doctor.diagnosis_text(found)
 
 
 def test_a_host_with_every_fault(tmp_path, monkeypatch):
