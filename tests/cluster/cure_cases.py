@@ -24,6 +24,7 @@ from tests.timings import daemon_ms
 
 CASES = {}
 TESTED_ELSEWHERE = {
+    "unchecked": "cluster/test_what_if.py::test_a_node_that_returns_with_a_defect_is_never_healthy",
     "fork": "cluster/test_fork.py::test_a_fork_is_named_left_alone",
     "Resolve a fork": "cluster/test_fork.py::test_the_other_half_is_read_and_kept",
     "The old cluster returns": "cluster/test_old_site.py::test_the_old_site_boots",
