@@ -96,6 +96,18 @@ BUGS = {
     "stranded_node_bids_at_level_8": (_tie_break, "may_bid", always, "tie-storage-level-8"),
     "drained_node_counts_as_fit": (_fitness, "is_candidate", always, "tie-unfit"),
     "checks_are_ignored": (LocalServices, "on_checked", lambda *_: None, "tie-unfit"),
+    "the_writers_partners_count_as_fit": (
+        LocalServices,
+        "on_checked",
+        lambda *_: None,
+        "tie-four-nodes",
+    ),
+    "an_owner_without_a_journal_never_bids": (
+        _tie_break,
+        "may_try_to_win",
+        lambda _, __, x: x.can_store,
+        "tie-journal-trial",
+    ),
     "placement_ignores_checks": (LocalServices, "on_checked", lambda *_: None, "failover-doubts"),
     "no_write_trial": (
         WitnessVoter,

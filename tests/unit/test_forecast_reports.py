@@ -136,7 +136,10 @@ async def test_500_arrays_are_assessed_outside_the_event_loop(monkeypatch):
         threads.append(threading.current_thread())
         done.set()
 
-    watching = monitor.ForecastMonitor(None, SimpleNamespace(serving_voters=dict), None)
+    def settings():
+        return NodeConfig(kit.INCARNATIONS[0], "n0", Timing(), 0), Timing()
+
+    watching = monitor.ForecastMonitor(None, SimpleNamespace(serving_voters=dict), settings)
     watching.situation, watching.words = lambda: situation, words
     monkeypatch.setattr("mdcluster._tasks.sleep_aligned", lambda _: asyncio.sleep(0))
     monkeypatch.setattr(risks, "assess", assess)

@@ -4,6 +4,7 @@ Each command imports its own modules, because `--detail` must start quickly.
 """
 
 import os
+import time
 
 from mdcluster.control.arrays import ArrayDetail, MdstatData, SyncInfo, WaitResult
 from mdcluster.control.client import Client, RefusedError
@@ -18,6 +19,7 @@ from mdcluster.tools.output import Output, array_path
 
 EXIT_TEST_ERROR = 4
 """Exit code of `--test` and `--doctor` when the query itself fails."""
+_FIRST_CHECKS_WAIT_S = 5
 EXIT_WAIT_ERROR = 2
 """Exit code of `--wait` and `--wait-clean` when the array cannot be queried."""
 
@@ -89,7 +91,13 @@ def cluster(command: Command, client: Client, output: Output) -> int:
     from mdcluster.tools.render.cluster import cluster_text  # noqa: PLC0415
     from mdcluster.tools.render.health import health_problems  # noqa: PLC0415
 
-    status = queries.status(client)
+    status, end_s = queries.status(client), time.monotonic() + _FIRST_CHECKS_WAIT_S
+    # A host's first checks usually pass within a second, and a test should not fail for them.
+    while command.has("test") and time.monotonic() < end_s:
+        if {wait.cause for wait in status.problems} != {"unchecked"}:
+            break
+        time.sleep(0.2)
+        status = queries.status(client)
     if command.has("json"):
         output.print_json(status)
     else:

@@ -56,6 +56,7 @@ from mdcluster.core.model.waits import Wait
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.reconfigure import WitnessSetup
 from mdcluster.core.quorum.stable_state import StableState, without_released
+from mdcluster.core.rules._fitness import Condition
 from mdcluster.core.rules.cluster.voters import bootstrap_entry, with_writer
 from mdcluster.core.rules.exclusive import is_activation, nodes_to_stop
 from mdcluster.core.rules.policy import Policy, policy_of
@@ -283,6 +284,9 @@ class WriterTerm:
     def _on_service_report(self, sender: Incarnation, msg: messages.ServiceReport) -> None:
         if self._failovers.on_report(sender, msg):
             self._reconcile_failovers()
+
+    def reported_condition(self, node: Incarnation) -> Condition:
+        return self._failovers.condition_of(node)
 
     def _reconcile_failovers(self) -> None:
         if self._election.ready:

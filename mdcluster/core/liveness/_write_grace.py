@@ -11,7 +11,7 @@ therefore allows only writes that the protocol has to expect anyway:
   start of its own term, which is later.
 * A node that is elected while it has an I/O lease keeps writing for one more. Its own lease counts
   only once it has committed every entry again, and no array should wait for all the others. The
-  valid lease shows that no earlier writer has evicted it, and any later term begins later.
+  valid lease shows that no writer has evicted it so far.
 * A restarted daemon leaves a *steady* array alone for one I/O lease. The array then does what it
   did while no daemon ran, as if this one had started later. The daemon confirms nothing in the
   meantime, so commits and syncs wait for it, as they do for an absent one.

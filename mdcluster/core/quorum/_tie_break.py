@@ -33,6 +33,7 @@ from mdcluster.core.rules._standing import (
     SiteRank,
     Standing,
     may_bid,
+    may_try_to_win,
     may_yield,
     site_ranks,
     standing,
@@ -42,6 +43,8 @@ from mdcluster.core.rules._standing import (
 CARRIER_PATIENCE_MS: Final = 30_000
 """How long only the bidder must have a carrier to reverse a decision. The ports of a switch that
 has restarted come up one by one."""
+
+_Reported = Callable[[Incarnation], Condition]
 
 
 class TieBreak:
@@ -85,7 +88,7 @@ class TieBreak:
             is_campaigning
             and election.could_win(cluster, cluster.witness.id)
             and cluster.supports(Feature.TIE_BREAK_BIDS)
-            and self._condition().can_store
+            and may_try_to_win(cluster, self._env.name, self._condition())
         )
 
     def bid(self) -> Bid | None:
@@ -97,14 +100,17 @@ class TieBreak:
         if not cluster.supports(Feature.FITNESS_IN_TIES):
             return bid if may_bid(cluster, states, unreached) else None
         condition = self._condition()
+        everything = (group.key for group in cluster.failovers)
         return replace(
             bid,
             is_ready=condition.is_ready,
-            doubtful=tuple(sorted(condition.doubtful)),
+            doubtful=tuple(sorted(condition.doubtful if condition.can_store else everything)),
             unreached=tuple(sorted(unreached)),
         )
 
-    def judge(self, renewed: Iterable[WitnessRecord], detector: FailureDetector) -> None:
+    def judge(
+        self, renewed: Iterable[WitnessRecord], detector: FailureDetector, reported: _Reported
+    ) -> None:
         """Step down if a record that has changed since the last access has a winning bid."""
         self._yielded_to = {n: x for n, x in self._yielded_to.items() if not detector.alive(n)}
         for record in renewed:
@@ -113,7 +119,7 @@ class TieBreak:
             bidder = Incarnation(record.node, record.bid.boot_id)
             if not self._may_yield_to(bidder, detector):
                 continue
-            ours, theirs = self._standings(record.name, record.bid, detector)
+            ours, theirs = self._standings(record.name, record.bid, detector, reported)
             is_overdue = theirs.has_carrier > ours.has_carrier and self._note_carrier_bid(bidder)
             if theirs > ours and (is_overdue or self._is_undecided(bidder, detector)):
                 self._yielded_to[bidder.node] = bidder
@@ -155,30 +161,33 @@ class TieBreak:
     def _surveyed(self) -> list[ArrayState]:
         return surveyed_arrays(self._stable_state.cluster, self._states())
 
-    def _standings(self, name: str, bid: Bid, detector: FailureDetector) -> list[Standing]:
+    def _standings(
+        self, name: str, bid: Bid, detector: FailureDetector, reported: _Reported
+    ) -> list[Standing]:
         """Return the standing of this writer's side, and that of the bidder."""
         env, cluster, surveyed = self._env, self._stable_state.cluster, self._surveyed()
-        own = Condition()
+        own, others = Condition(), detector.candidates() - {env.me}
+        side = {env.name_of(one.node): Condition() for one in others}
         if cluster.supports(Feature.FITNESS_IN_TIES):
             self.survey.update(surveyed)
             own = replace(self._condition(), unreached=self.survey.lost)
+            side = {env.name_of(one.node): reported(one) for one in others}
         ranks = site_ranks(env.config.node_specs, self._states().values())
-        side = [env.name_of(one.node) for one in detector.candidates()]
         told = Condition(bid.is_ready, frozenset(bid.doubtful), frozenset(bid.unreached))
         parties = (
             Party(env.name, side, ranks.get(env.name, SiteRank.ORDINARY), self._has_carrier, own),
-            Party(name, (name,), ranks.get(name, SiteRank.ORDINARY), bid.has_carrier, told),
+            Party(name, {}, ranks.get(name, SiteRank.ORDINARY), bid.has_carrier, told),
         )
         return [standing(cluster, surveyed, party) for party in parties]
 
 
 def _advantage(theirs: Standing, ours: Standing) -> str:
-    if not ours.can_store:
-        return "can write its journal"
     if theirs.arrays > ours.arrays:
         return "reaches more of the storage"
     if (theirs.fit, theirs.able) != (ours.fit, ours.able):
         return "could serve more failovers"
+    if not ours.can_store:
+        return "can write its journal"
     if theirs.has_carrier != ours.has_carrier:
         return "still has a network link"
     if theirs.site is ours.site:

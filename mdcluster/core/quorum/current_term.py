@@ -5,11 +5,15 @@ from typing import Protocol
 
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.model.ids import Incarnation
+from mdcluster.core.rules._fitness import Condition
 
 
 class WriterState(Protocol):
     commits: Commits
     detector: FailureDetector
+
+    def reported_condition(self, node: Incarnation) -> Condition: ...
 
 
 CurrentTerm = Callable[[], WriterState | None]

@@ -298,7 +298,7 @@ class WitnessVoter:
         elif role is context.role is Role.WRITER:
             self._acknowledge(link, ev, context)
             if writer := self._term():
-                self._tie_break.judge(renewed, writer.detector)
+                self._tie_break.judge(renewed, writer.detector, writer.reported_condition)
 
     def _note_records(
         self, link: WitnessLink, records: tuple[WitnessRecord, ...]

@@ -5,7 +5,7 @@ and the ownership decide only between sides that are equally fit.
 """
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Final, NamedTuple
 
@@ -30,10 +30,10 @@ class SiteRank(IntEnum):
 class Standing(NamedTuple):
     """The side with the greater standing continues. Of two equal sides, the writer's does."""
 
-    can_store: bool  # its writer could record a fence, and whatever follows from it
     fit: int  # the failovers that the side could serve
     able: int  # the failovers that it could at least try to serve
     arrays: int  # the surveyed arrays of which it reaches a full copy
+    can_store: bool  # its writer could record a fence, and whatever follows from it
     has_carrier: bool
     site: SiteRank
     failovers: int  # those that it owns
@@ -44,7 +44,7 @@ class Party:
     """Connected nodes, with the site, the carrier and the condition of their would-be writer."""
 
     writer: str
-    nodes: Collection[str]
+    mates: Mapping[str, Condition]  # the other nodes, each as it has reported itself to the writer
     site: SiteRank
     has_carrier: bool
     condition: Condition
@@ -79,6 +79,12 @@ def surveyed_arrays(
     return found
 
 
+def may_try_to_win(cluster: ClusterState, node: str, condition: Condition) -> bool:
+    """A node whose journal trial has failed will probably fail to store its vote. It is worth an
+    election only if it has services to save."""
+    return condition.can_store or any(owner_name(cluster, x) == node for x in cluster.failovers)
+
+
 def may_bid(
     cluster: ClusterState, surveyed: Collection[ArrayState], unreached: Collection[DeviceId]
 ) -> bool:
@@ -89,17 +95,19 @@ def may_bid(
 
 def standing(cluster: ClusterState, surveyed: Collection[ArrayState], party: Party) -> Standing:
     # The other nodes of a side are assumed to share the would-be writer's storage.
-    others = Condition(unreached=party.condition.unreached)
-    conditions = dict.fromkeys(party.nodes, others) | {party.writer: party.condition}
+    conditions = {
+        x: replace(one, unreached=party.condition.unreached) for x, one in party.mates.items()
+    }
+    conditions[party.writer] = party.condition
     best = []
     for group in cluster.failovers:
         states = [state for state in surveyed if state.uuid in group.arrays]
         best.append(max(fitness(cluster, group, states, *pair) for pair in conditions.items()))
     return Standing(
-        can_store=party.condition.can_store,
-        fit=best.count(Fitness.FIT),
+        fit=best.count(Fitness.FIT) if party.condition.can_store else 0,
         able=len(best) - best.count(Fitness.UNABLE),
         arrays=sum(reaches_copy(state, party.condition.unreached) for state in surveyed),
+        can_store=party.condition.can_store,
         has_carrier=party.has_carrier,
         site=party.site,
         failovers=sum(owner_name(cluster, group) in conditions for group in cluster.failovers),

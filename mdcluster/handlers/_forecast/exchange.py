@@ -136,14 +136,16 @@ class FactExchange:
     def _due_voters(self) -> list[NodeId]:
         since_ms = boottime_ms() - _FETCH_INTERVAL_MS
         copies = {node: self._copy_of(node) for node in self.other_voters()}
-        return [node for node, copy in copies.items() if not copy or copy.fetched_ms < since_ms]
+        return [
+            x for x, one in copies.items() if not (one and one.facts) or one.fetched_ms < since_ms
+        ]
 
     def _tell_core(self) -> None:
-        view, facts = self._view(), self._own()
+        if (facts := self._own()) is None:
+            return  # The core keeps the last results until there are new ones.
+        view = self._view()
         arrays = {state.uuid: state for state in array_states(view)}
-        if (
-            checks := checks_of(view.cluster, arrays, facts) if facts else Checks()
-        ) != self._checks:
+        if (checks := checks_of(view.cluster, arrays, facts)) != self._checks:
             self._checks = checks
             self._runtime.feed(SelfChecked(checks))
 

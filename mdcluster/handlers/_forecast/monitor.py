@@ -41,6 +41,7 @@ from mdcluster.write_gate import boottime_ms
 log = logging.getLogger(__name__)
 
 GRACE_MS: Final = 10_000
+_BOOT_MS: Final = 300_000
 _INTERVAL_S: Final = 4.0
 _RENEWAL_WAIT_S: Final = 3
 _SUSPECT_WAIT_S: Final = 3.0
@@ -118,6 +119,9 @@ class ForecastMonitor:
         sink.done("", data._replace(is_example=is_example))
 
     async def run(self) -> None:
+        config, _ = self._settings()
+        if config.arrays_outlive_daemon and (config.inherited or boottime_ms() > _BOOT_MS):
+            self._probation.waive(config.name, config.me)  # Only the daemon has restarted.
         async for _ in every(_INTERVAL_S):
             await after_rush()
             situation = self.situation()
@@ -134,8 +138,10 @@ class ForecastMonitor:
         since_ms = {x.by[:1]: self._problems_since_ms.get(x.by[:1], now_ms) for x in waits}
         self._problems_since_ms = since_ms
         lasting = [wait for wait in waits if now_ms - since_ms[wait.by[:1]] >= GRACE_MS]
-        early = self._probation.problems(self.exchange.serving_voters(), self._assessed, found)
-        return tuple(dict.fromkeys((*lasting, *early)))
+        early = self._probation.problems(
+            self.exchange.serving_voters(), self._assessed, found, lasting
+        )
+        return (*lasting, *early)
 
     def add_to(self, status: ClusterStatus) -> ClusterStatus:
         problems, found = self.problems(), self._risks

@@ -2,9 +2,10 @@
 
 A script that works on one host after the other waits for a healthy cluster, and then takes the next
 host away. So health waits for the checks of the returning node, and reports its defects at once.
+They count as unfinished checks at first, because a starting node has passing ones.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from mdcluster.control._forecast import first_few
 from mdcluster.control.arrays import WaitInfo
@@ -19,11 +20,19 @@ class Probation:
     def __init__(self) -> None:
         self._passed: dict[str, Incarnation] = {}
 
+    def waive(self, name: str, incarnation: Incarnation) -> None:
+        self._passed[name] = incarnation
+
     def problems(
-        self, serving: Mapping[str, Incarnation], assessed: Situation | None, found: Risks | None
+        self,
+        serving: Mapping[str, Incarnation],
+        assessed: Situation | None,
+        found: Risks | None,
+        lasting: Collection[WaitInfo],
     ) -> list[WaitInfo]:
         """Return the problems of the `serving` voters that have not passed their checks yet.
-        `found` is the result of the latest assessment, whose input was `assessed`."""
+        `found` is the result of the latest assessment, whose input was `assessed`. The `lasting`
+        problems are reported anyway."""
         if assessed is None:
             return []
         drained = assessed.cluster.drained
@@ -33,8 +42,10 @@ class Probation:
         defects = [x for x in found.problems if new.intersection(x.by)] if found else []
         blamed = {name for defect in defects for name in defect.by}
         self._passed |= {name: serving[name] for name in checked - blamed}
-        unchecked = sorted(new - checked) if found else []
-        return [*defects, _unchecked(unchecked)] if unchecked else defects
+        if not (found and assessed.cluster.failovers):
+            return []
+        early = [x._replace(cause=WaitCause.UNCHECKED.value) for x in defects if x not in lasting]
+        return [*early, _unchecked(sorted(new - checked))] if new - checked else early
 
 
 def _unchecked(nodes: list[str]) -> WaitInfo:

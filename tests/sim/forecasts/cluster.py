@@ -258,9 +258,9 @@ class Cluster:
         tie_break, latest = self.writer.core._tie_break, {}
         judge = tie_break.judge
 
-        def judge_favourite(renewed, detector):
+        def judge_favourite(renewed, *more):
             latest.update((record.name, record) for record in renewed if record.name == favourite)
-            judge(list(latest.values()), detector)
+            judge(list(latest.values()), *more)
 
         tie_break.judge = judge_favourite
 

@@ -24,6 +24,7 @@ from mdcluster.core.leader.commit.evaluation import committed_state
 from mdcluster.core.leader.commit.rounds import Rounds
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.messages import HostFenced, ServiceReport
+from mdcluster.core.model._checks import Checks
 from mdcluster.core.model._failover import (
     Cause,
     Group,
@@ -41,7 +42,7 @@ from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_policy as policy
-from mdcluster.core.rules._fitness import Condition, has_doubts
+from mdcluster.core.rules._fitness import Condition, doubtful_groups, has_doubts
 
 FAILURES_EXPIRE_MS: Final = 300_000
 """A group that has run for this long has its failures forgotten."""
@@ -181,12 +182,17 @@ class FailoverReconciler:
             if one.group == group.key
         }
 
-    def _doubted(self, group: Group) -> list[str]:
-        def condition(report: ServiceReport) -> Condition:
-            return Condition(doubtful=frozenset(report.failing))
+    def condition_of(self, node: Incarnation) -> Condition:
+        """Return a node's condition by its latest report, which says nothing about its storage."""
+        if (report := self._report_of(node)) is None:
+            return Condition()
+        name, unfit = self._env.name_of(node.node), [one.group for one in report.unfit]
+        doubtful = doubtful_groups(self._cluster, name, Checks(failing=report.failing), unfit)
+        return Condition(report.readiness is Readiness.READY, doubtful)
 
-        reports = {x: self._reports[node.node][1] for x, node in self._ready_hosts().items()}
-        return [x for x, report in reports.items() if has_doubts(group, x, condition(report))]
+    def _doubted(self, group: Group) -> list[str]:
+        hosts = self._ready_hosts().items()
+        return [name for name, node in hosts if has_doubts(group, name, self.condition_of(node))]
 
     def _awaits_nodes(self, group: Group) -> bool:
         """Return whether to give the connected candidates a moment more to report as ready."""

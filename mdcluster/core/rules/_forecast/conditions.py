@@ -7,6 +7,7 @@ from collections.abc import Mapping, Set
 from dataclasses import replace
 
 from mdcluster.core.model._checks import Checks
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import ArrayId, DeviceId
@@ -61,3 +62,15 @@ def condition_in_tie(
         unreached=frozenset(lost).union(x.device for x in facts.members if x.flaw in _FAIL_PROBE),
         can_store=checks.can_store,
     )
+
+
+def reported_condition(
+    cluster: ClusterState, node: str, facts: NodeFacts, checks: Checks
+) -> Condition:
+    """Return the condition that the writer reads from the node's `ServiceReport`."""
+    if not cluster.supports(Feature.FITNESS_IN_TIES):
+        return Condition()
+    failing = tuple(x.key for x in cluster.failovers if checks.expects_failure(x.key))
+    unfit = [one.group for one in facts.unfit]
+    doubtful = doubtful_groups(cluster, node, Checks(failing=failing), unfit)
+    return Condition(not facts.agent_problem, doubtful)

@@ -6,7 +6,12 @@ from functools import cached_property
 from mdcluster.core.model._checks import Checks
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
-from mdcluster.core.rules._forecast.conditions import checks_of, with_failed_fences
+from mdcluster.core.rules._fitness import Condition
+from mdcluster.core.rules._forecast.conditions import (
+    checks_of,
+    reported_condition,
+    with_failed_fences,
+)
 from mdcluster.core.rules._forecast.facts import (
     FACTS_EXPIRE_MS,
     Flaw,
@@ -54,8 +59,9 @@ class Index:
         return [one for device in devices for one in known.get(device, ()) if one.flaw in flaws]
 
     def are_linked(self, one: str, other: str) -> bool:
-        """The writer hears every live node, whatever their facts have said earlier."""
-        is_cut = other in self.facts[one].unheard or one in self.facts[other].unheard
+        """Both nodes notice a broken link, so the word of only one is out of date. The writer
+        hears every live node."""
+        is_cut = other in self.facts[one].unheard and one in self.facts[other].unheard
         return not is_cut or self.situation.writer in (one, other)
 
     @cached_property
@@ -66,6 +72,9 @@ class Index:
             name: Checks() if name in self.without_facts else checks_of(cluster, arrays, facts)
             for name, facts in self.facts.items()
         }
+
+    def reported(self, node: str) -> Condition:
+        return reported_condition(self.situation.cluster, node, self.facts[node], self.checks[node])
 
     @cached_property
     def surveyed(self) -> list[ArrayState]:

@@ -284,7 +284,8 @@ def _yields(index: Index, term: Term, bidders: Mapping[str, Side], failed: Set[D
     def standing_of(node: str, side: Side, nodes: Set[str]) -> Standing:
         is_told = cluster.supports(Feature.FITNESS_IN_TIES)
         condition = condition_of(node, side) if is_told else Condition()
-        party = Party(node, nodes, ranks.get(node, SiteRank.ORDINARY), side.has_carrier, condition)
+        mates = {name: index.reported(name) for name in nodes - {node}}
+        party = Party(node, mates, ranks.get(node, SiteRank.ORDINARY), side.has_carrier, condition)
         return standing(cluster, surveyed, party)
 
     ours = standing_of(term.writer, term.side, term.side.nodes)

@@ -8,12 +8,11 @@ from collections.abc import Set
 from dataclasses import dataclass, replace
 
 from mdcluster.core.model import _failover as model
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId, Incarnation
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_policy as policy
-from mdcluster.core.rules._fitness import Condition, has_doubts
+from mdcluster.core.rules._fitness import has_doubts
 from mdcluster.core.rules._forecast import copies
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import Cause, Obstacle
@@ -70,14 +69,8 @@ class Succession:
 
     def _best(self, names: list[str]) -> str:
         index, key = self._index, self._group.key
-        is_told = index.situation.cluster.supports(Feature.FITNESS_IN_TIES)
-
-        def reported(name: str) -> Condition:
-            fails = is_told and index.checks[name].expects_failure(key)
-            return Condition(doubtful=frozenset([key] if fails else ()))
-
         unfit = [x for x in names if any(one.group == key for one in index.facts[x].unfit)]
-        doubted = [name for name in names if has_doubts(self._group, name, reported(name))]
+        doubted = [name for name in names if has_doubts(self._group, name, index.reported(name))]
         nodes = {name: Incarnation(index.ids[name], "") for name in names}
         states = [copies.with_failed(state, self._failed) for state in self._states]
         return rules.best_node(self._group, nodes, states, index.sites, unfit, doubted)
