@@ -15,7 +15,7 @@ from mdcluster.tools.inspection.payload import committed_state
 from mdcluster.wire.codec import Codec
 from tests.fixtures.record_fields import ROOTS, by_name
 
-FOLDERS = {5: "fc30869", 6: "level-6", 7: "level-7", 8: "level-8"}
+FOLDERS = {5: "fc30869", 6: "level-6", 7: "level-7", 8: "level-8", 9: "level-9"}
 # The fixture of level 7 names the private modules in which these classes were defined.
 MOVED = {
     f"mdcluster.core.model.{old}:{name}": f"mdcluster.core.{new}:{name}"
