@@ -2,40 +2,34 @@
 
 The mount table is not enough: it shows `rw` for an XFS that has shut down, and on many kernels for
 an ext4 that has turned read-only. Both then refuse calls on an extended attribute that does not
-exist. A child makes those calls, because a thread that waits for held I/O would keep a crashed
-agent from being replaced.
+exist. `Prober` makes those calls.
 """
 
 import asyncio
 import errno
-import sys
 from typing import Final
 
 from mdcluster.blockdev import read_attribute
-from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.part import PartError
 
-PROBE_INTERVAL_MS: Final = 4000
+PROBE_INTERVAL_MS: Final = 1000
 PROBE_WAIT_S: Final = 1.0
-_PROBE: Final = """\
-import posix, sys
-try:
-    getattr(posix, sys.argv[1])(sys.argv[2], "trusted.mdcluster.absent")
-except OSError as error:
-    sys.exit(error.errno)
-"""
 
 
 class FileSystemWatch:
-    def __init__(self, host: Host, commands: Commands, device: str, point: str) -> None:
-        self._host, self._commands, self._device, self._point = host, commands, device, point
+    def __init__(self, host: Host, device: str, point: str) -> None:
+        self._host, self._device, self._point = host, device, point
         self._task: asyncio.Task[None] | None = None
         self._next_probe_ms = 0
         self._errno = 0
 
     def postpone(self) -> None:
         self._next_probe_ms = self._host.now_ms() + PROBE_INTERVAL_MS
+
+    def stop(self) -> None:
+        """End a probe that still waits, since it would keep the mount busy."""
+        self._host.prober.abandon(self._point)
 
     async def check(self, *, is_writable: bool) -> None:
         """Raise `PartError` if the file system has failed. A probe that waits is no failure."""
@@ -52,5 +46,10 @@ class FileSystemWatch:
         ext4 = self._host.root / "sys/fs/ext4" / self._host.block_dir(self._device).name
         has_errors = read_attribute(ext4, "errors_count") not in ("", "0")
         call = "removexattr" if is_writable and has_errors else "getxattr"
-        done = await self._commands.run(sys.executable, "-ISc", _PROBE, call, self._point)
-        self._errno = done.code
+        awaited_until_ms = self._host.now_ms() + PROBE_WAIT_S * 1000
+        code = await self._host.prober.probe(call, self._point)
+        # The stop of another mount may have ended the call. The next check repeats an older one.
+        if code is None and self._host.now_ms() < awaited_until_ms:
+            code = await self._host.prober.probe(call, self._point)
+        if code is not None:
+            self._errno = code

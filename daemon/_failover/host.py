@@ -9,6 +9,7 @@ from mdcluster._mounts import mounts_of
 from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.network import Network
+from mdcluster.daemon._failover.prober import Prober
 from mdcluster.daemon._failover.records import MAPPER, HostSetup, Mailbox, Spec
 from mdcluster.devnames import kernel_names
 from mdcluster.workers import Workers
@@ -34,6 +35,7 @@ class Host:
     reset_later: Callable[[], None]
     # Checks repeat, so those that hang would use up asyncio's few threads, which a stop needs.
     check_threads: Workers = field(default_factory=Workers)
+    prober: Prober = field(default_factory=Prober)
 
     def lease_left_ms(self) -> int:
         return self.mailbox.lease_ms() - self.now_ms()

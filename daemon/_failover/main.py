@@ -44,6 +44,7 @@ def main(run_dir: Path = UNIT_RUN_DIR) -> int:
     agent = Agent(host, lambda: _installed_ns() not in (0, installed_ns))
     # `asyncio.run` would wait for the thread of a check that hangs on a file system.
     if asyncio.new_event_loop().run_until_complete(agent.serve()) is Ending.OUTDATED:
+        host.prober.close()
         os.execv(sys.executable, sys.orig_argv)
     os._exit(0)
 

@@ -24,7 +24,7 @@ class Mount(Part):
     def __init__(self, host: Host, commands: Commands, volume: Volume, device: str) -> None:
         self._host, self._commands, self._device = host, commands, device
         self._point, self._options = volume.mount_point, volume.mount_options
-        self._watch = FileSystemWatch(host, commands, device, self._point)
+        self._watch = FileSystemWatch(host, device, self._point)
         self._had_read_only_device = False
 
     @property
@@ -100,6 +100,7 @@ class Mount(Part):
         self._commands.signal_lasting(signal.SIGKILL)
 
     async def stop(self) -> None:
+        self._watch.stop()
         await self._commands.interrupt()  # After SIGKILL, e2fsck would leave its MMP mark behind.
         # A stop of this mount's unit would also stop the inner mount, even after a refused start.
         spares_inner = not self.is_mounted and self._inner_mount_of_other_group()

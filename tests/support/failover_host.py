@@ -3,7 +3,6 @@
 import asyncio
 import shutil
 import signal
-import sys
 from collections import defaultdict
 from ipaddress import ip_interface
 
@@ -39,7 +38,7 @@ class FakeHost:
             lambda: self.now_ms,
             lambda: self.steps.append("deadline"),
         )
-        self.host = Host(root, self.mailbox, self, *access)
+        self.host = Host(root, self.mailbox, self, *access, prober=self)
 
     def write(self, name, text):
         (self.root / name).parent.mkdir(parents=True, exist_ok=True)
@@ -80,12 +79,16 @@ class FakeHost:
     async def interrupt(self):
         pass
 
+    async def probe(self, call, _point):
+        return self.errnos.get(call, 0)
+
+    def abandon(self, _point):
+        pass
+
     async def run_to_end(self, *words):
         return await self.run(*words)
 
     async def run(self, program, *words):
-        if program == sys.executable:
-            return Outcome(self.errnos.get(words[-2], 0), "")
         verb = words[0] if program == "systemctl" else program
         if verb == "is-system-running":
             return Outcome(0, self.system_state)
