@@ -7,6 +7,7 @@ from pathlib import Path
 
 from mdcluster._mounts import mounts_of
 from mdcluster.blockdev import read_attribute
+from mdcluster.daemon._failover.batches import Batches
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.network import Network
 from mdcluster.daemon._failover.prober import Prober
@@ -36,6 +37,7 @@ class Host:
     # Checks repeat, so those that hang would use up asyncio's few threads, which a stop needs.
     check_threads: Workers = field(default_factory=Workers)
     prober: Prober = field(default_factory=Prober)
+    unit_queries: Batches[dict[str, str]] = field(default_factory=Batches)
 
     def lease_left_ms(self) -> int:
         return self.mailbox.lease_ms() - self.now_ms()

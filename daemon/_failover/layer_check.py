@@ -77,7 +77,7 @@ def _crypttab_problems(root: Path, layer: Layer) -> Iterator[Problem]:
 
 async def _unit_problems(host: Host, layer: Layer) -> list[str]:
     unit = luks_unit_name(layer.name)
-    shown = await systemd.show(host.commands_of("agent"), [unit], "LoadState")
+    shown = await systemd.show_shared(host, [unit], "LoadState")
     if shown[unit]["LoadState"] == "loaded":
         return []
     return [f"systemd has no unit for the {layer}; {_RELOAD}, or install systemd-cryptsetup"]

@@ -36,6 +36,12 @@ async def show(commands: Commands, units: Sequence[str], *names: str) -> dict[st
     }
 
 
+async def show_shared(host: Host, units: Sequence[str], *names: str) -> dict[str, Properties]:
+    """Like `show`, but in one process with the other groups that ask for the same properties."""
+    commands = host.commands_of("agent")
+    return await host.unit_queries.ask(names, units, lambda many: show(commands, many, *names))
+
+
 async def stopped_with(commands: Commands, units: set[str]) -> set[str]:
     """Return these units, and all to which systemd passes on their stop."""
     found, kinds = set[str](), ("RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf")

@@ -34,7 +34,7 @@ class Units(Part):
         await self._commands.run("systemctl", "start", "--no-block", "--", *self._units)
 
     async def is_up(self) -> bool:
-        units = await systemd.show(self._commands, self._units, *_WATCHED)
+        units = await systemd.show_shared(self._host, self._units, *_WATCHED)
         self.step, self.outage, now_ms = "", "", self._host.now_ms()
         for name, unit in units.items():
             if systemd.has_ended(unit):

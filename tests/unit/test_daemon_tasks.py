@@ -21,6 +21,7 @@ AWAITED = "its starter waits for it, and gets its exception"
 CONNECTION = "it serves one request or connection, and handles its own errors"
 STARTED_WITHOUT_HELPER = {
     "daemon/_failover/agent.py:_spawn": "the agent is another process, which ends after a crash",
+    "daemon/_failover/batches.py:__init__": AWAITED,
     "daemon/_failover/file_system_watch.py:check": "it is one probe in the agent's process",
     "daemon/_failover/run.py:work": AWAITED,
     "daemon/_forecast/finder.py:renew": "it only waits, and ends with its starter",

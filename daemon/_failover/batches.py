@@ -1,0 +1,53 @@
+"""Questions that many groups ask at about the same time, answered by one command.
+
+Every answer comes from a command that began after the question, so sharing makes none stale.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Hashable, Sequence
+from typing import Generic, TypeVar
+
+_Answer = TypeVar("_Answer")
+_Fetch = Callable[[Sequence[str]], Awaitable[dict[str, _Answer]]]
+
+
+class _Batch(Generic[_Answer]):
+    def __init__(self, fetch: _Fetch[_Answer], turn: asyncio.Lock) -> None:
+        self.subjects = set[str]()
+        self.askers = 0
+        self.is_open = True
+        self.task = asyncio.create_task(self._run(fetch, turn))
+
+    async def _run(self, fetch: _Fetch[_Answer], turn: asyncio.Lock) -> dict[str, _Answer]:
+        async with turn:
+            self.is_open = False
+            return await fetch(sorted(self.subjects))
+
+
+class Batches(Generic[_Answer]):
+    """Each kind of question has one command at a time. Those who ask meanwhile share the next."""
+
+    def __init__(self) -> None:
+        self._latest: dict[Hashable, _Batch[_Answer]] = {}
+        self._turns: dict[Hashable, asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    async def ask(
+        self, kind: Hashable, subjects: Sequence[str], fetch: _Fetch[_Answer]
+    ) -> dict[str, _Answer]:
+        """Return the answers for these subjects. One kind must always have the same `fetch`."""
+        batch = self._latest.get(kind)
+        if not (batch and batch.is_open):
+            batch = self._latest[kind] = _Batch(fetch, self._turns[kind])
+        batch.subjects.update(subjects)
+        batch.askers += 1
+        try:
+            await asyncio.wait([batch.task])
+        finally:
+            batch.askers -= 1
+            if not batch.askers:  # A command that hangs must not outlive its last asker.
+                batch.is_open = False
+                batch.task.cancel()
+        if batch.task.exception() and batch.subjects != {*subjects}:
+            return await fetch(subjects)  # Another group's subject may have caused the error.
+        return {subject: batch.task.result()[subject] for subject in subjects}
