@@ -97,14 +97,9 @@ class UnitFiles:
     async def install(self, specs: Iterable[Spec], setup: HostSetup) -> None:
         """Write the files of these groups, and remove those of all others."""
         async with self._lock:
-            valid = (spec for spec in specs if spec.volumes and not any(spec_problems(spec, setup)))
-            wanted = {
-                self._directory / name: _HEADER
-                + "".join(f"{x}\n" for x in lines).replace("%", "%%")
-                for spec in valid
-                for name, lines in self._files(spec, setup)
-            }
-            if (present := self._present()) != wanted:
+            wanted, present = self._wanted(specs, setup), self._present()
+            if present != wanted:
+                only_adds = present.items() <= wanted.items() and not self._reload_due.exists()
                 self._reload_due.touch()
                 for path in present.keys() - wanted.keys():
                     path.unlink()
@@ -112,11 +107,39 @@ class UnitFiles:
                     path.parent.mkdir(exist_ok=True)
                     (staged := path.with_name(".mdcluster.new")).write_text(text)
                     staged.replace(path)
+                if only_adds and await self._are_loaded(wanted.keys() - present.keys()):
+                    self._reload_due.unlink()
             if self._reload_due.exists():
                 done = await self._host.commands_of("agent").run("systemctl", "daemon-reload")
                 if done.code:
                     raise SystemdError(f"systemctl daemon-reload has failed: {done.summary}")
                 self._reload_due.unlink()
+
+    async def _are_loaded(self, paths: Iterable[Path]) -> bool:
+        """Return whether systemd already uses these new files.
+
+        It reads a unit's files when the unit is first needed. So only a unit that was loaded before
+        needs a reload, whose time grows with all units and devices of the host.
+        """
+        units = {x: x.parent.stem if x.name == _DROP_IN else x.name for x in paths}
+        kinds, commands = ("FragmentPath", "DropInPaths"), self._host.commands_of("agent")
+        try:
+            shown = await show(commands, sorted(units.values()), *kinds, "NeedDaemonReload")
+        except SystemdError:
+            return False
+        return all(
+            str(path) in related_units(shown[unit], kinds)
+            and shown[unit]["NeedDaemonReload"] == "no"
+            for path, unit in units.items()
+        )
+
+    def _wanted(self, specs: Iterable[Spec], setup: HostSetup) -> dict[Path, str]:
+        valid = (spec for spec in specs if spec.volumes and not any(spec_problems(spec, setup)))
+        return {
+            self._directory / name: _HEADER + "".join(f"{x}\n" for x in lines).replace("%", "%%")
+            for spec in valid
+            for name, lines in self._files(spec, setup)
+        }
 
     def _present(self) -> dict[Path, str]:
         found = {}

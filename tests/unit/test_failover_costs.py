@@ -73,3 +73,47 @@ async def test_an_error_reaches_only_the_group_that_has_caused_it():
     bad, good = await asyncio.gather(source.ask("bad"), source.ask("a"), return_exceptions=True)
     assert isinstance(bad, systemd.SystemdError)
     assert [*good] == ["a"]
+
+
+def load_on_demand(fake, spec):
+    """Let systemd find the group's files, as it does for units that it has not loaded yet."""
+    directory, (unit,) = fake.root / "run/systemd/system", spec.units
+    mount, drop_in = f"srv-{spec.name}.mount", directory / f"{unit}.d/mdcluster-failover.conf"
+    fake.units[mount] |= {"FragmentPath": directory / mount, "NeedDaemonReload": "no"}
+    fake.units[unit] |= {"DropInPaths": f"/etc/other.conf {drop_in}", "NeedDaemonReload": "no"}
+
+
+async def test_a_new_group_costs_one_query_and_no_reload(fake):
+    files = systemd.UnitFiles(fake.host)
+    for count, spec in enumerate(SPECS, 1):
+        load_on_demand(fake, spec)
+        await files.install(SPECS[:count], SYSTEMD)
+    assert (fake.steps, fake.shows) == ([], len(SPECS))
+
+
+@pytest.mark.parametrize(
+    ("unit", "stale"),
+    [
+        ("srv-r0.mount", {"FragmentPath": ""}),
+        ("db0.service", {"DropInPaths": "/etc/other.conf"}),
+        ("db0.service", {"NeedDaemonReload": "yes"}),
+    ],
+)
+async def test_a_unit_that_was_loaded_without_its_new_file_needs_a_reload(fake, unit, stale):
+    load_on_demand(fake, SPECS[0])
+    fake.units[unit] |= stale
+    await systemd.UnitFiles(fake.host).install(SPECS[:1], SYSTEMD)
+    assert fake.steps == ["daemon-reload"]
+
+
+async def test_a_removal_needs_a_reload_which_no_new_group_cancels(fake):
+    files = systemd.UnitFiles(fake.host)
+    for spec in SPECS[:2]:
+        load_on_demand(fake, spec)
+    await files.install(SPECS[:1], SYSTEMD)
+    fake.failing.add("daemon-reload")
+    with pytest.raises(systemd.SystemdError):
+        await files.install([], SYSTEMD)
+    fake.failing.clear()
+    await files.install(SPECS[1:2], SYSTEMD)
+    assert fake.steps == ["daemon-reload"] * 2
