@@ -30,6 +30,7 @@ from tests.vm.bench import (
     layers,
     machine,
     many_arrays,
+    many_failovers,
     planned_move,
     sites,
     takeover,
@@ -78,6 +79,7 @@ FAMILIES = {
     "idle": Family(idle.measure, idle.table),
     "arrays": Family(arrays.measure, arrays.table),
     "many-arrays": Family(many_arrays.measure, many_arrays.table),
+    "many-failovers": Family(many_failovers.measure, many_failovers.table),
     "cpu-watchdog": Family(cpu.measure_with_watchdog, partial(cpu.table, "watchdog")),
     "cpu-reservations": Family(cpu.measure_with_reservations, partial(cpu.table, "reservations")),
 }

@@ -49,11 +49,11 @@ class InstalledCluster(VmCluster):
 
     timing = MappingProxyType({"device_timeout_ms": 30_000})
 
-    def __init__(self, lab, watchdog_ms=0):
+    def __init__(self, lab, watchdog_ms=0, members="/dev/mapper/d?"):
         super().__init__(
             lab,
             '[quorum]\ndisk = "/dev/mapper/quorum"\n',
-            driver='members = ["/dev/mapper/d?"]\n',
+            driver=f'members = ["{members}"]\n',
             watchdog_ms=watchdog_ms,
         )
         self.daemons = dict.fromkeys(guest.name for guest in lab.guests)

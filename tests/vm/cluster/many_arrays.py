@@ -35,9 +35,9 @@ REQUESTS_MAX = 32
 
 
 @contextmanager
-def booted(arrays, kernel, nodes=2):
+def booted(arrays, kernel, nodes=2, **more):
     disks = [*(Disk(box, arrays * LUN_MIB) for box in BOXES), Disk("quorum", 256)]
-    lab = Lab(nodes=nodes, disks=disks, kernel=kernel, memory_mib=1024)
+    lab = Lab(nodes=nodes, disks=disks, kernel=kernel, memory_mib=1024, **more)
     if uses_uml():  # Its system calls are much cheaper if a guest stays on one CPU.
         cpus = sorted(os.sched_getaffinity(0))
         for number, guest in enumerate(lab.guests):
@@ -45,6 +45,17 @@ def booted(arrays, kernel, nodes=2):
             guest.machine = replace(guest.machine, launcher=launcher)
     with lab:
         yield lab
+
+
+def add_slices(lab, numbers):
+    """Give all guests the members of these arrays."""
+    sectors = LUN_MIB * 2048
+    tables = ";".join(
+        f"{box}-{n},,,,0 {sectors} linear /dev/mapper/{box} {n * sectors}"
+        for n in numbers
+        for box in BOXES
+    )
+    lab.each(lambda guest: guest.run(["dmsetup", "create", "--concise", tables]))
 
 
 class ManyArrays(VmCluster):
@@ -84,13 +95,7 @@ class ManyArrays(VmCluster):
         names = list(self.daemons)
         for first in range(self.count, count, 4):
             numbers = range(first, min(first + 4, count))
-            sectors = LUN_MIB * 2048
-            tables = ";".join(
-                f"{box}-{n},,,,0 {sectors} linear /dev/mapper/{box} {n * sectors}"
-                for n in numbers
-                for box in BOXES
-            )
-            self.lab.each(lambda guest, t=tables: guest.run(["dmsetup", "create", "--concise", t]))
+            add_slices(self.lab, numbers)
             self._call_all(
                 Verb.CREATE, [(names[n % len(names)], self._creation(n)) for n in numbers]
             )

@@ -11,7 +11,7 @@ from mdcluster.daemon._failover.commands import Commands
 
 
 def record_commands(log):
-    run = Commands._run
+    run = Commands._capture
 
     async def recorded(self, argv, *rest):
         words = " ".join(" ".join(argv).split())[:70]
@@ -21,7 +21,7 @@ def record_commands(log):
         finally:
             log.write(f"AGENT [{time.monotonic():.6f}] ran {words}\n")
 
-    Commands._run = recorded
+    Commands._capture = recorded
 
 
 if __name__ == "__main__":
