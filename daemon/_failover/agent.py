@@ -163,6 +163,7 @@ class Agent:
         for group in jobs.keys() - self._runs.keys():
             self._runs[group] = Run(self._host, self, Progress(jobs[group], self._plan.setup))
             self._spawn(self._workers, self._runs[group].work())
+        lease_ms = self._host.mailbox.lease_ms()
         for group, run in self._runs.items():
             lost_arrays = self._is_alone and run.progress.setup.is_embedded
             if self._is_rebooting or lost_arrays or (group, run.progress.job.epoch) not in ordered:
@@ -171,7 +172,7 @@ class Agent:
                 action = (
                     jobs[group].escalated(Action.STOP if self._is_leaving else Action.RUN).action
                 )
-            run.steer(action, self._plan.setup)
+            run.steer(action, self._plan.setup, lease_ms)
 
     def _report(self) -> Report:
         runs = tuple(run.progress for run in self._runs.values())

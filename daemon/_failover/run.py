@@ -86,13 +86,14 @@ class Run:
     def is_steady(self) -> bool:
         return self.is_down or (self._goal is Goal.RUN and self.progress.is_started)
 
-    def steer(self, action: Action, setup: HostSetup) -> None:
+    def steer(self, action: Action, setup: HostSetup, known_lease_ms: int = 0) -> None:
+        """`known_lease_ms` was just read for all runs. Only a fresh reading can end the lease."""
         if self.is_down:
             return
         job = self.progress.job.escalated(action)
         if job.action is Action.STOP and self._stopping_ms >= self.progress.setup.timeout_ms:
             job = job.escalated(Action.ABORT)
-        if self._host.lease_left_ms() > 0:
+        if known_lease_ms > self._host.now_ms() or self._host.lease_left_ms() > 0:
             goals = {Action.RUN: Goal.RUN, Action.STOP: Goal.STOP}
         else:
             goals = {Action.RUN: Goal.PAUSE}

@@ -1,17 +1,23 @@
 """The agent's work for many groups, counted on a fake host."""
 
 import asyncio
+from collections import Counter
 
 import pytest
 
+from mdcluster.core.model._failover import Action
 from mdcluster.daemon._failover import systemd
 from mdcluster.daemon._failover.batches import Batches
-from mdcluster.daemon._failover.records import Job, Progress, Spec, Volume
+from mdcluster.daemon._failover.records import Job, Mailbox, Progress, Spec, Volume
 from mdcluster.daemon._failover.units import Units
 from tests.support.failover_host import FakeHost
-from tests.support.failover_rig import SYSTEMD, until
+from tests.support.failover_rig import PROGRAMS, SYSTEMD, running_rig, until
 
 SPECS = [Spec((Volume(f"r{n}", f"/srv/r{n}"),), units=(f"db{n}.service",)) for n in range(32)]
+
+
+def job_of(spec):
+    return Job(spec.name, 1, Action.RUN, spec)
 
 
 @pytest.fixture
@@ -22,7 +28,7 @@ def fake(tmp_path):
 async def test_one_command_watches_the_units_of_all_groups(fake):
     for spec in SPECS[1:]:
         fake.units[spec.units[0]] |= {"ActiveState": "active"}
-    parts = [Units(fake.host, fake, Progress(Job("g", 1, "run", x), SYSTEMD)) for x in SPECS]
+    parts = [Units(fake.host, fake, Progress(job_of(x), SYSTEMD)) for x in SPECS]
     first, *others = await asyncio.gather(*(x.is_up() for x in parts), return_exceptions=True)
     assert "db0.service is not running" in str(first)
     assert others == [True] * 31
@@ -117,3 +123,16 @@ async def test_a_removal_needs_a_reload_which_no_new_group_cancels(fake):
     fake.failing.clear()
     await files.install(SPECS[1:2], SYSTEMD)
     assert fake.steps == ["daemon-reload"] * 2
+
+
+async def test_an_idle_tick_reads_the_lease_for_all_groups_at_once(tmp_path_factory, monkeypatch):
+    reads, read = Counter(), Mailbox._read
+    async with running_rig(tmp_path_factory, monkeypatch) as rig:
+        rig.setup = PROGRAMS
+        rig.plan(jobs=tuple(job_of(Spec((Volume(x.name),))) for x in SPECS))
+        await until(lambda: rig.states() == [(1, "up")] * len(SPECS))
+        monkeypatch.setattr(Mailbox, "_read", lambda x, name: reads.update([name]) or read(x, name))
+        await until(lambda: reads["plan"] >= 50)  # Each tick reads the plan once.
+        assert reads["lease"] <= 4 * reads["plan"]
+        rig.expire()
+        await until(lambda: rig.steps.count("/stop") == len(SPECS))
