@@ -194,13 +194,15 @@ class Agent:
         running = (run.progress.job.spec for run in self._live_runs)
         return [*dict.fromkeys((*self._plan.candidacies, *running))]
 
-    async def install_unit_files(self) -> None:
-        if self._plan.setup.has_systemd:
+    async def install_unit_files(self, spec: Spec) -> None:
+        setup = self._plan.setup
+        if setup.has_systemd and not await self._unit_files.has_installed(spec, setup):
             await self._unit_files.install(self._specs(), self._plan.setup)
 
     async def _prepare_units(self) -> None:
         try:
-            await self.install_unit_files()
+            if self._plan.setup.has_systemd:
+                await self._unit_files.install(self._specs(), self._plan.setup)
         except (MdclusterError, OSError) as error:  # A start tries again, and reports the error.
             log.warning("%s", error)
 

@@ -21,7 +21,7 @@ from mdcluster.daemon._failover.names import spec_problems
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.parts import parts_of, stop_premature_units
 from mdcluster.daemon._failover.programs import NotBegunError, Programs
-from mdcluster.daemon._failover.records import HostSetup, Progress
+from mdcluster.daemon._failover.records import HostSetup, Progress, Spec
 from mdcluster.daemon._failover.systemd import SystemdError
 from mdcluster.daemon._failover.users import OtherUsers
 from mdcluster.errors import MdclusterError
@@ -56,7 +56,7 @@ class _Failures(NamedTuple):
 class Supervisor(Protocol):
     def save(self) -> bool: ...
 
-    async def install_unit_files(self) -> None: ...
+    async def install_unit_files(self, spec: Spec) -> None: ...
 
     async def notice_shutdown(self) -> None:
         """If the host is shutting down, steer every run to a stop."""
@@ -245,7 +245,7 @@ class Run:
         while self._commands.kill_leftovers():  # noqa: ASYNC110 - they are not all our children
             await asyncio.sleep(RETRY_MIN_S)
         try:
-            await self._supervisor.install_unit_files()
+            await self._supervisor.install_unit_files(self.progress.job.spec)
             await stop_premature_units(self._parts())
             for part in self._parts():
                 await self._require_lease()

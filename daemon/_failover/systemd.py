@@ -115,6 +115,16 @@ class UnitFiles:
                     raise SystemdError(f"systemctl daemon-reload has failed: {done.summary}")
                 self._reload_due.unlink()
 
+    async def has_installed(self, spec: Spec, setup: HostSetup) -> bool:
+        """Return whether systemd has this group's files, without looking at those of others."""
+        async with self._lock:
+            try:
+                wanted = self._wanted([spec], setup).items()
+                is_written = all(path.read_text(errors="replace") == text for path, text in wanted)
+            except OSError:
+                return False
+            return is_written and not self._reload_due.exists()
+
     async def _are_loaded(self, paths: Iterable[Path]) -> bool:
         """Return whether systemd already uses these new files.
 

@@ -2,13 +2,14 @@
 
 import asyncio
 from collections import Counter
+from pathlib import Path
 
 import pytest
 
 from mdcluster.core.model._failover import Action
-from mdcluster.daemon._failover import systemd
+from mdcluster.daemon._failover import agent, systemd
 from mdcluster.daemon._failover.batches import Batches
-from mdcluster.daemon._failover.records import Job, Mailbox, Progress, Spec, Volume
+from mdcluster.daemon._failover.records import Job, Mailbox, Plan, Progress, Spec, Volume
 from mdcluster.daemon._failover.units import Units
 from tests.support.failover_host import FakeHost
 from tests.support.failover_rig import PROGRAMS, SYSTEMD, running_rig, until
@@ -136,3 +137,17 @@ async def test_an_idle_tick_reads_the_lease_for_all_groups_at_once(tmp_path_fact
         assert reads["lease"] <= 4 * reads["plan"]
         rig.expire()
         await until(lambda: rig.steps.count("/stop") == len(SPECS))
+
+
+async def test_a_start_reads_only_its_own_unit_files_and_restores_them(fake, monkeypatch):
+    fake.mailbox.write(Plan(SYSTEMD, tuple(SPECS)))
+    supervisor = agent.Agent(fake.host, lambda: False)
+    await supervisor.install_unit_files(SPECS[0])
+    paths, read = [], Path.read_text
+    monkeypatch.setattr(Path, "read_text", lambda x, **more: paths.append(x) or read(x, **more))
+    await supervisor.install_unit_files(SPECS[1])
+    mount, _drop_in = (path for path in paths if "run/systemd" in str(path))
+    assert fake.steps == ["daemon-reload"]
+    mount.unlink()
+    await supervisor.install_unit_files(SPECS[1])
+    assert mount.exists()
