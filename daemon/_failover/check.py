@@ -10,7 +10,6 @@ from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover import systemd
 from mdcluster.daemon._failover.address import FloatingAddress
 from mdcluster.daemon._failover.cgroups import unified_hierarchy
-from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.interpreters import interpreter_problems, is_executable
 from mdcluster.daemon._failover.layer_check import layer_problems
@@ -137,9 +136,9 @@ def _address_problems(host: Host, spec: Spec, running: Sequence[Spec]) -> Iterat
 
 
 async def _boot_hazards(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterator[Problem]:
-    commands, units = host.commands_of("agent"), spec.units if setup.runs_units else ()
+    units = spec.units if setup.runs_units else ()
     for unit in (*(f"mdcluster-activate@{array}.service" for array in spec.arrays), *units):
-        if starter := await _boot_starter(commands, unit):
+        if starter := await _boot_starter(host, unit):
             how = "" if starter == unit else f" through {starter}"
             cure = f"run systemctl disable {starter}"
             if starter != unit and starter.endswith(".mount"):
@@ -148,14 +147,14 @@ async def _boot_hazards(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterat
 
 
 async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterator[Problem]:
-    commands, units = host.commands_of("agent"), spec.units if setup.runs_units else ()
+    units = spec.units if setup.runs_units else ()
     if not units:
         return
     if unified_hierarchy(host) is None:
         yield Hazard("units cannot be frozen here; boot with systemd.unified_cgroup_hierarchy=1")
     has_array = not spec.name or (host.root / host.device(spec.name, setup)[1:]).exists()
     names = "LoadState", "ActiveState", "Type", "RemainAfterExit", "ExecStart", "ConsistsOf"
-    for name, found in (await systemd.show(commands, units, *names, "After")).items():
+    for name, found in (await systemd.show_shared(host, units, *names, "After")).items():
         # The drop-ins of a group's present settings have an order of their own.
         is_new = not systemd.has_drop_in(host, name)
         for later in units[units.index(name) + 1 :] if is_new else ():
@@ -183,11 +182,11 @@ def _unit_problems(name: str, unit: systemd.Properties) -> Iterator[Problem]:
         yield f"{name} ends at once, which counts as a failure; give it RemainAfterExit=yes"
 
 
-async def _boot_starter(commands: Commands, unit: str) -> str | None:
+async def _boot_starter(host: Host, unit: str) -> str | None:
     """Return the unit through which a boot starts `unit`. Links by generators count too."""
     starters, seen = {unit: unit}, {unit}  # The values are the last units that are not targets.
     while starters:
-        shown = await systemd.show(commands, [*starters], "UnitFileState", *_STARTERS)
+        shown = await systemd.show_shared(host, [*starters], "UnitFileState", *_STARTERS)
         below, starters = starters, {}
         for name, found in shown.items():
             parents = systemd.related_units(found, _STARTERS)

@@ -2,13 +2,16 @@
 
 import asyncio
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from mdcluster.core.model._failover import Action
 from mdcluster.daemon._failover import agent, systemd
 from mdcluster.daemon._failover.batches import Batches
+from mdcluster.daemon._failover.check import host_problems
 from mdcluster.daemon._failover.records import Job, Mailbox, Plan, Progress, Spec, Volume
 from mdcluster.daemon._failover.units import Units
 from tests.support.failover_host import FakeHost
@@ -151,3 +154,14 @@ async def test_a_start_reads_only_its_own_unit_files_and_restores_them(fake, mon
     mount.unlink()
     await supervisor.install_unit_files(SPECS[1])
     assert mount.exists()
+
+
+async def test_the_checks_of_all_groups_share_their_commands(fake):
+    async def without_thread(_key, _deadline_ms, work):
+        return work()
+
+    host = replace(fake.host, check_threads=SimpleNamespace(run=without_thread))
+    fake.units["db3.service"] |= {"UnitFileState": "enabled"}
+    found = await asyncio.gather(*(host_problems(host, SYSTEMD, x, ()) for x in SPECS))
+    assert [number for number, problems in enumerate(found) if problems] == [3]
+    assert fake.shows == 3
