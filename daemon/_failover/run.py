@@ -225,7 +225,8 @@ class Run:
                 self._update(state=ServiceState.FAILED, detail=detail)
         else:
             self._update(state=ServiceState.UP, detail="", start_error="")
-        return POLL_S
+        # All groups poll at the same moments, so that they can share their queries to systemd.
+        return POLL_S - asyncio.get_running_loop().time() % POLL_S
 
     def _permit(self) -> None:
         spec, setup = self.progress.job.spec, self.progress.setup

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from mdcluster.core.model._failover import Action
-from mdcluster.daemon._failover import agent, systemd
+from mdcluster.daemon._failover import agent, run, systemd
 from mdcluster.daemon._failover.batches import Batches
 from mdcluster.daemon._failover.check import host_problems
 from mdcluster.daemon._failover.records import Job, Mailbox, Plan, Progress, Spec, Volume
@@ -165,3 +165,19 @@ async def test_the_checks_of_all_groups_share_their_commands(fake):
     found = await asyncio.gather(*(host_problems(host, SYSTEMD, x, ()) for x in SPECS))
     assert [number for number, problems in enumerate(found) if problems] == [3]
     assert fake.shows == 3
+
+
+async def test_groups_that_start_at_different_times_poll_together(fake, monkeypatch):
+    supervisor, loop, polls_s = (
+        agent.Agent(fake.host, lambda: False),
+        asyncio.get_running_loop(),
+        [],
+    )
+    fake.mailbox.write_lease(fake.now_ms + 1000)
+    for now_s in (0.5, 1.25, run.POLL_S - 0.25):
+        one = run.Run(fake.host, supervisor, Progress(job_of(Spec((Volume("r"),))), PROGRAMS))
+        one.steer(Action.RUN, PROGRAMS)
+        with monkeypatch.context() as patch:
+            patch.setattr(loop, "time", lambda now_s=now_s: now_s)
+            polls_s.append(now_s + await one._keep_running())
+    assert polls_s == [run.POLL_S] * 3
