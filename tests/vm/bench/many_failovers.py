@@ -26,6 +26,7 @@ IDLE_S = 20
 ROWS = {
     "first_failover": ("the first --failover", "s"),
     "last_failover": ("the last --failover", "s"),
+    "early_leases": ("the set-up: leases lost by the owner", ""),
     "idle_cpu": ("idle: CPU time of the agent and its children", "%"),
     "idle_commands": ("idle: the agent's commands in a minute", ""),
     "fenced": ("the owner loses power: until it is fenced", "s"),
@@ -35,7 +36,7 @@ ROWS = {
     "leases": ("the owner loses power: leases lost by the survivor", ""),
     "load": ("the machine's load average, with the guests", ""),
 }
-AIMS = {"elections": 1, "leases": 0}
+AIMS = {"elections": 1, "leases": 0, "early_leases": 0}
 COMMAND_LOG = "/run/lab/commands.log"
 RECORD_COMMANDS = f"""
 cd /etc/systemd/system; mkdir mdcluster-failover.service.d
@@ -75,12 +76,15 @@ def _set_up(hosts: ManyFailovers, run: RunOptions) -> dict[str, float]:
     hosts.each(RECORD_COMMANDS)
     hosts.install()
     hosts.create_arrays()
-    took_s = []
+    took_s, began_s = [], hosts.owner.clock_ns() / 1e9
     for number in range(hosts.count):
         with _costs(hosts.owner, f"--failover r{number}", run):
             took_s.append(hosts.add_failover(number))
     hosts.until_mounted(hosts.owner)
-    return {"first_failover": took_s[0], "last_failover": took_s[-1]}
+    journal = [text for at_s, text in hosts.journal(hosts.owner) if at_s >= began_s]
+    if lost := _lost_leases(journal):
+        run.progress("\n".join(journal))
+    return {"first_failover": took_s[0], "last_failover": took_s[-1], "early_leases": lost}
 
 
 def _idle(hosts: ManyFailovers, run: RunOptions) -> dict[str, float]:
