@@ -81,6 +81,8 @@ FOUND_WITH_ANY = {
     "a node without a journal is fenced for another array": 200814584,
     "a writer without a driver starts a sync during a takeover": 200814835,
     "the next writer does not hear the owner": 200815276,
+    "a writer without a journal fails a member on the witness": 200817634,
+    "a survivor without a journal holds up a preemption": 200820740,
 }
 
 

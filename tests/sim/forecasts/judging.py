@@ -49,8 +49,6 @@ def judge(trial):
     for uuid, (outcome, fate) in trial.arrays.items():
         result.counts.update(_names(trial.setup, outcome))
         kind = _error(outcome, fate)
-        if kind == WRONG_TIME and not trial.has_times:
-            continue
         if kind == WRONG_TIME and outcome.is_worst_case and _is_slowest_election(trial, uuid):
             result.counts[SLOWER_ELECTION] += 1
         elif kind:

@@ -63,7 +63,6 @@ class Trial:
     loss: Loss
     arrays: dict[str, tuple[Outcome, Fate]]
     draw: Draw
-    has_times: bool  # False if the writer will step down at a moment that cannot be foreseen
     effects: frozenset[type]  # all that the nodes have emitted since the loss
 
 
@@ -96,8 +95,7 @@ def run_trial(seed, replay_log=None, favourite="", draw=ANY):
     _await_the_end(cluster, before.values())
     world.check.periodic()
     arrays = {x: (table[loss][x], _fate(cluster, before[x], lost_us)) for x in table[loss]}
-    has_times = not situation.facts[situation.writer].journal_problem
-    return Trial(seed, cluster.setup, kinds, loss, arrays, draw, has_times, frozenset(effects))
+    return Trial(seed, cluster.setup, kinds, loss, arrays, draw, frozenset(effects))
 
 
 def _record_effects(hosts):

@@ -12,7 +12,12 @@ from mdcluster.core.rules._forecast.cables import VARIANTS
 from mdcluster.core.rules._forecast.facts import FenceMethod, Flaw, Provider
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import Cause, Loss, LossKind, Obstacle
-from mdcluster.core.rules._forecast.quorum import Term, failing_members, term_after_handover
+from mdcluster.core.rules._forecast.quorum import (
+    Term,
+    failing_members,
+    term_after_handover,
+    unstorable,
+)
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.timing import Timing
 
@@ -137,6 +142,9 @@ class Fences:
     def _preempt(self, node: str, start_ms: int, settle_ms: int) -> FenceResult:
         """Lock the node out of each array that it runs. It is fenced only once all are done."""
         index, term = self._index, self._term
+        # A new writer waits for each node's report, which needs the new term in the journal.
+        if term.elected_ms and (cause := unstorable(index, sorted(term.side.nodes))):
+            return FenceResult(cause)
         for name in sorted(term.side.nodes - index.without_facts):
             if all(one.provider is not Provider.RESERVATION for one in index.facts[name].fencing):
                 return self._failure(node, f"{name} does not use reservations")

@@ -82,16 +82,20 @@ def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | 
     timing, writer = index.situation.timing, index.situation.writer
     has_witness = loss.kind is not LossKind.WITNESS
     around = {name: _around(index, name, side) for side in sides for name in sorted(side.nodes)}
+    if writer in around and (cause := unstorable(index, [writer])):
+        # This writer steps down at its first commit. By then, it may have fenced the other side, or
+        # have recorded on the witness that the other side's members have failed.
+        is_calm = around[writer] == Side(index.alive)
+        return (is_calm and _stalled_terms(index, around[writer], has_witness)) or cause
     electable = {
         name: side
         for name, side in around.items()
         if not index.facts[name].journal_problem
         and has_quorum(index, side, has_witness and not index.facts[name].witness_problem)
     }
-    if not electable and (stalled := _stalled_term(index, around.get(writer), has_witness)):
-        return [stalled]
     if not electable:
-        return _why_no_quorum(index, sides, has_witness)
+        stalled = _stalled_terms(index, around[writer], has_witness) if writer in around else []
+        return stalled or _why_no_quorum(index, sides, has_witness)
     if ours := electable.get(writer):
         bidders = {name: side for name, side in electable.items() if name not in ours.nodes}
         terms = _after_tie(index, Term(ours, writer), bidders, 0)
@@ -121,17 +125,13 @@ def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | 
     return terms or [Term(x, name, elected_ms + timing.lease_ms) for name, x in late.items()]
 
 
-def _stalled_term(index: Index, side: Side | None, has_witness: bool) -> Term | None:
-    """Return the present term if only its commits lack a quorum. Heartbeats need no journal."""
+def _stalled_terms(index: Index, side: Side, has_witness: bool) -> list[Term]:
+    """Return the present term if it can go on without commits. Heartbeats need no journal."""
     writer = index.situation.writer
     with_witness = has_witness and not index.facts[writer].witness_problem
-    if side is None or not _are_quorum(index, side.nodes, with_witness=with_witness):
-        return None
-    # A writer without a journal steps down at its first commit, and a lost host may cause one.
-    is_calm = not side.lost and side.nodes == index.alive
-    if unstorable(index, [writer]) and not is_calm:
-        return None
-    return Term(side, writer, stall=unstorable(index, sorted(side.nodes)))
+    if not _are_quorum(index, side.nodes, with_witness=with_witness):
+        return []
+    return [Term(side, writer, stall=unstorable(index, sorted(side.nodes)))]
 
 
 def _around(index: Index, node: str, side: Side) -> Side:
