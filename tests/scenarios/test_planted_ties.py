@@ -108,6 +108,7 @@ BUGS = {
         lambda _, __, x: x.can_store,
         "tie-journal-trial",
     ),
+    "useless_writer_yields_only_once": (_tie_break, "USELESS_YIELDS_MAX", 1, "tie-yields-again"),
     "placement_ignores_checks": (LocalServices, "on_checked", lambda *_: None, "failover-doubts"),
     "no_write_trial": (
         WitnessVoter,

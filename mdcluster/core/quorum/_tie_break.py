@@ -7,7 +7,8 @@ down if the bidder has the greater standing (`rules/_standing.py`), and an elect
 * A dead node does not bid, so the writer never waits for one, not even when it has no carrier.
 * The two never fence each other: the writer stays once a provider may have acted on the bidder.
 * The decision lasts. Once a takeover is possible, only a long lack of carrier reverses it.
-* A bidder that cannot win costs one election: the writer yields once per loss of contact.
+* A bidder that cannot win costs one election: the writer yields once per loss of contact. A writer
+  that could serve nothing yields a few times, since it may be elected again by bad luck.
 * Both sides probe their storage. The bidder counts only the members that have answered, and the
   writer all that have not failed yet. So it never yields because its own probes began later.
 """
@@ -43,6 +44,7 @@ from mdcluster.core.rules._standing import (
 CARRIER_PATIENCE_MS: Final = 30_000
 """How long only the bidder must have a carrier to reverse a decision. The ports of a switch that
 has restarted come up one by one."""
+USELESS_YIELDS_MAX: Final = 3
 
 _Reported = Callable[[Incarnation], Condition]
 
@@ -63,7 +65,7 @@ class TieBreak:
         self._condition = condition
         self.survey = StorageSurvey(env)
         self._has_carrier = True
-        self._yielded_to: dict[NodeId, Incarnation] = {}
+        self._yielded_to: dict[Incarnation, int] = {}  # how often, in this loss of contact
         # For each bidder that has a carrier while this node has none: its first and last such bid.
         self._carrier_bids_ms: dict[NodeId, tuple[int, int]] = {}
 
@@ -112,7 +114,7 @@ class TieBreak:
         self, renewed: Iterable[WitnessRecord], detector: FailureDetector, reported: _Reported
     ) -> None:
         """Step down if a record that has changed since the last access has a winning bid."""
-        self._yielded_to = {n: x for n, x in self._yielded_to.items() if not detector.alive(n)}
+        self._yielded_to = {x: n for x, n in self._yielded_to.items() if not detector.alive(x.node)}
         for record in renewed:
             if record.bid is None:
                 continue
@@ -121,8 +123,12 @@ class TieBreak:
                 continue
             ours, theirs = self._standings(record.name, record.bid, detector, reported)
             is_overdue = theirs.has_carrier > ours.has_carrier and self._note_carrier_bid(bidder)
+            is_useless = theirs.able > ours.able == 0 or theirs.arrays > ours.arrays == 0
+            yields = self._yielded_to.get(bidder, 0)
+            if yields >= (USELESS_YIELDS_MAX if is_useless else 1):
+                continue
             if theirs > ours and (is_overdue or self._is_undecided(bidder, detector)):
-                self._yielded_to[bidder.node] = bidder
+                self._yielded_to[bidder] = yields + 1
                 why = _advantage(theirs, ours)
                 self._election.step_down(f"it has lost contact with {record.name}, which {why}")
                 return
@@ -138,7 +144,6 @@ class TieBreak:
             and not detector.alive(bidder.node)
             and env.now_ms - detector.last_request_ms(bidder) > env.timing.suspect_ms
             and not detector.may_have_been_hit(bidder)
-            and self._yielded_to.get(bidder.node) != bidder
         )
 
     def _is_undecided(self, bidder: Incarnation, detector: FailureDetector) -> bool:
