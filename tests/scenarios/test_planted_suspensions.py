@@ -4,7 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster.core.leader.sync.runner import SyncRunner
 from mdcluster.core.leader.sync.suspend_coordinator import SuspendCoordinator
+from tests.scenarios.planted import assert_caught
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
@@ -18,3 +20,8 @@ def test_a_writer_that_awaits_itself_after_its_stop_is_caught(monkeypatch):
     )
     with pytest.raises(ScenarioError, match="expect not holds r0 c"):
         Runner(Path(__file__).with_name("serial-holds-writer-stops.txt")).run()
+
+
+def test_a_writer_that_does_not_await_its_own_range_is_caught(monkeypatch):
+    bug = SyncRunner, "awaits_own_range", lambda *_: False, "serial-holds-transfer"
+    assert_caught(monkeypatch, bug)

@@ -314,6 +314,7 @@ def test_violation_returns_only_without_its_fix(name):
         200087061,  # md applies a failure while a shutdown tries to stop an array that is in use
         200105291,  # a range is suspended between a failure's commit and its unblocking
         200810359,  # a resume is committed after two pauses, but answered before them
+        200845566,  # a new writer is still moving a range for the old one
         551202547,  # a later writer recovers an array's creation while a node shuts down
     ],
 )

@@ -173,7 +173,7 @@ class Reconciler:
             return
         if state.active:
             self._joins.reconcile(state, able)
-        if not self._detector.all_reported(state):
+        if not self._detector.all_reported(state) or self._syncs.awaits_own_range(state.uuid):
             return
         if pipeline.stage is not Stage.IDLE or pipeline.unapplied or pipeline.queue:
             return

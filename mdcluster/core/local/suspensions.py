@@ -194,6 +194,12 @@ class Suspensions:
         """Whether md is changing a suspended range here, and no other node may do so meanwhile."""
         return self._one_node_at_a_time and any(self._range_changes_in_flight.values())
 
+    def is_moving_for_earlier_writer(self, array: ArrayId, term: int) -> bool:
+        """Return whether md is still changing the array's range for a writer before `term`."""
+        request = self._requests.get(array)
+        is_moving = self._one_node_at_a_time and self._range_changes_in_flight.get(array, 0) > 0
+        return is_moving and request is not None and request.message.term < term
+
     def reports(self) -> tuple[SuspendedRangeReport, ...]:
         return tuple(
             SuspendedRangeReport(

@@ -80,6 +80,11 @@ class SyncRunner:
                 sync.set_limits(self._env.config.limits)
         return bool(budget.syncs_max or budget.total_speed_kib or self._env.config.shared_disks)
 
+    def awaits_own_range(self, array: ArrayId) -> bool:
+        """Return whether no other node may move a range yet. Other nodes withhold their reports in
+        that case, but the writer sends itself none."""
+        return self._suspensions.is_moving_for_earlier_writer(array, self._stable_state.term)
+
     def has_no_sync_work(self, array: ArrayId) -> bool:
         left = self.orphaned_ranges.get(array)
         busy = array in self.jobs or array in self._quiesce_callbacks
