@@ -26,7 +26,8 @@ def find_cabling(
     network: Network,
     interfaces: Path = INTERFACES,
 ) -> Cabling:
-    """`hosts` are this node's IP addresses. The kernel can block this call for seconds."""
+    """Find out whether all of this node's IP addresses (`hosts`) depend on one cable, and which
+    failovers have their address on that cable too. The kernel can block this call for seconds."""
     own = {ip_address(host.partition("%")[0]) for host in hosts}
     if not own or any(address.is_loopback or address.is_unspecified for address in own):
         return Cabling()  # The daemon never sees such an address lose its carrier.
@@ -49,7 +50,8 @@ def find_cabling(
 
 
 def _only_cable(used: list[Path], interfaces: Path) -> str | None:
-    """Return the port without whose carrier none of the `used` interfaces would have one."""
+    """Return the one port from which all `used` interfaces get their carrier.
+    Return None if they have several working ports, or if one of them needs no port."""
     ports = [_cards(one) or _virtual_port(one) for one in used]
     if not all(ports):  # One of them is a dummy or a tunnel, which keeps its carrier.
         return None
@@ -66,6 +68,7 @@ def _cards(interface: Path) -> set[str]:
 
 
 def _virtual_port(interface: Path) -> set[str]:
-    """A container's interface has no card, but gets its carrier from an interface outside."""
+    """Return the interface's own name if it gets its carrier from another interface, as that of a
+    container does. Otherwise, return an empty set."""
     link = read_attribute(interface, "iflink")
     return set() if link in ("0", read_attribute(interface, "ifindex")) else {interface.name}

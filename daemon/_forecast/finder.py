@@ -155,13 +155,18 @@ class FactFinder:
         return [x for x in states if x.uuid in moving or (x.exclusive and x.running)]
 
     def _arrays_for_driver(self) -> list[ArrayState]:
-        """A node has one `driver_problem`, so the needs of other arrays must stop no failover."""
+        """Return the arrays for which the driver is tried: those of the failovers, or if there are
+        none, the other startable ones. A node has only one `driver_problem`, so a problem with
+        another array would count against the failovers."""
         states, moving = self._startable_arrays(), {*self._moving_arrays()}
         return [state for state in states if state.uuid in moving] or states
 
     def _driver_findings(self) -> tuple[str, list[Unfitness]]:
-        """Return the driver's problem, or else the failovers that a problem concerns. One array's
-        socket or RAID level must not count against the other failovers."""
+        """Return the values for `NodeFacts.driver_problem` and for `NodeFacts.failing`.
+
+        If some failover has no problem, only the affected ones are listed. One array's socket or
+        RAID level must not count against the others. Otherwise, the problem is the whole node's.
+        """
         if not (problems := self._host.driver_problems):
             return "", []
         stable_state, failing = self._node.stable_state, []
@@ -179,7 +184,8 @@ class FactFinder:
         return [state for state in others if state.running and me not in state.running]
 
     def _manual_defects(self) -> list[MemberDefect]:
-        """The result can be a minute old, and its arrays may have moved or changed since then."""
+        """Return the known defects of the arrays that could be moved here by hand. The check can be
+        a minute old, so disks that no longer belong to such an array are left out."""
         if not (found := self._manual_members.result):
             return []
         devices = {one.device for state in self._manual_arrays() for one in state.writable}
@@ -193,7 +199,8 @@ class FactFinder:
         )
 
     def _failing_open_members(self) -> Iterator[MemberDefect]:
-        """The daemon reads the members of its running arrays all the time, for their health."""
+        """Yield a defect for each open member that this node cannot read at present.
+        This needs no I/O, because the daemon reads those members all the time for their health."""
         view = self._view()
         for wait in self._effects.sampler.waiting(view.states, view.name):
             is_unreadable = wait.cause in (WaitCause.MEMBER, WaitCause.PATH)
@@ -203,8 +210,8 @@ class FactFinder:
     # --- peers, fencing, the witness and failovers -------------------------------------------
 
     def _unheard(self) -> tuple[str, ...]:
-        """A link counts once a ping has been answered on its connection. The mesh closes a silent
-        connection after a few seconds, and a new one has to prove itself again."""
+        """Return the voters that have answered no ping on their present connection. The mesh closes
+        a silent connection after a few seconds, so an old answer does not count for long."""
         heard = {link.node for link in self._mesh.links() if link.rtt_us is not None}
         heard.add(self._node.env.me.node)
         voters = self._node.stable_state.cluster.voters

@@ -35,7 +35,8 @@ _Addresses = tuple[list[str], list[tuple[ArrayId, Services]]]
 
 
 class HostTrials:
-    """`startable` returns the arrays for which the driver is tried."""
+    """Holds the periodic checks of this host, and gives their latest results.
+    `startable` returns the arrays for which the driver is tried."""
 
     def __init__(
         self,
@@ -138,7 +139,8 @@ def _silence_of(subject: str) -> str:
 
 
 def _orders_problem(directory: Path) -> str:
-    """The daemon tells the failover agent to start the services by replacing files here."""
+    """Return why no file can be replaced in the directory, or '' if one can.
+    The daemon gives the failover agent its orders by replacing files there."""
     try:
         directory.mkdir(mode=0o700, exist_ok=True)
         try_replacing_a_file(directory / ".trial")

@@ -23,11 +23,14 @@ from mdcluster.workers import IoTimeoutError
 from mdcluster.write_gate import boottime_ms
 
 _PROOF_VALID_MS: Final = 600_000
-"""How long a disk counts as the member once its owner has marked it. Each mark is a write."""
+"""How long a disk counts as the real member, and not as a clone, after it has shown the mark that
+the array's owner wrote. The time is long because each new mark costs a write."""
 _FAILOVER_PROOF_VALID_MS: Final = 50_000
-"""A clone can get the member's device number, and a takeover asks for a new mark in any case."""
+"""The same time for the members of a failover. It is shorter because a clone can get the member's
+device number, and a takeover would notice that, since it always asks for a new mark."""
 _PARALLEL_MARKS: Final = 4
-"""The rest of the calls that `Membership` allows stays free for the starts of arrays."""
+"""The most marks that the check asks for at once. `Membership` allows more calls than this, so
+some stay free for the starts of arrays."""
 
 
 class MemberCheck:
@@ -43,19 +46,23 @@ class MemberCheck:
         self._marks = asyncio.Semaphore(_PARALLEL_MARKS)
 
     def forget_proofs(self, arrays: Collection[ArrayId], age_ms: int = 0) -> None:
-        """Have the next check ask again for those of the arrays' marks that have this age."""
+        """Forget that these arrays' disks were proved not to be clones, so that the next check asks
+        for new marks. Proofs that are younger than `age_ms` are kept."""
         since_ms, proofs = boottime_ms() - age_ms, self._proofs_ms.items()
         self._proofs_ms = {key: ms for key, ms in proofs if key[0] not in arrays or ms > since_ms}
 
     async def defects(
         self, arrays: Iterable[ArrayState], moving: Collection[ArrayId]
     ) -> tuple[MemberDefect, ...]:
-        """`moving` has the arrays of the failovers."""
+        """Return the defects of these arrays' members, with a trial of writing and a test for
+        clones.
+        `moving` has the arrays of the failovers, whose test for clones is repeated sooner."""
         self.forget_proofs(moving, _FAILOVER_PROOF_VALID_MS)
         return await self._defects(arrays, only_reads=False)
 
     async def defects_by_reading(self, arrays: Iterable[ArrayState]) -> tuple[MemberDefect, ...]:
-        """Ask for no mark, and open nothing for writing. This misses a clone with every commit."""
+        """Return the members' defects without asking for a mark or opening a disk for writing.
+        This misses a clone whose metadata is still up to date."""
         return await self._defects(arrays, only_reads=True)
 
     async def _defects(
@@ -64,7 +71,8 @@ class MemberCheck:
         members = {m.device: (state, m) for state in arrays for m in state.writable}
         if not members:
             return ()
-        # The versions are noted before the disks are read, so that a commit outdates no member.
+        # The required versions are noted before the disks are read. Otherwise, a commit in between
+        # would make a good member look like an old copy.
         least = {
             device: min_current_version(state, member, self._version_on_members(state.uuid))
             for device, (state, member) in members.items()
@@ -115,7 +123,8 @@ class MemberCheck:
         return None
 
     async def _clones_among(self, scans: dict[DeviceId, DeviceScan]) -> list[DeviceId]:
-        """Find the clones that have every commit so far, by asking the nodes that run the array."""
+        """Return the disks that are clones although their metadata is up to date.
+        The nodes that run each disk's array are asked, unless the disk has a recent proof."""
         now_ms = boottime_ms()
         proofs = self._proofs_ms.items()
         self._proofs_ms = {key: ms for key, ms in proofs if now_ms - ms < _PROOF_VALID_MS}

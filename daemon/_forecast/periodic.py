@@ -43,7 +43,8 @@ class PeriodicCheck(Generic[_Input, _Result]):
             self.start()
 
     def start(self) -> asyncio.Task[None]:
-        """Return the task of a run that has not begun yet. Callers share it."""
+        """Queue a run to follow the current one, if any, and return its task.
+        If a run is queued already, return that run's task."""
         self._queued = self._queued or asyncio.create_task(self._run())
         return self._queued
 

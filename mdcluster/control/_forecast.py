@@ -29,15 +29,16 @@ class OutcomeInfo(NamedTuple):
     verdict: str  # continues, pauses, moves, unknown or stops
     time_ms: int = 0
     nodes: tuple[str, ...] = ()  # the successor, or the side of a cut that goes on
-    site: str = ""  # of that side
+    site: str = ""  # the site of the side that goes on, after the loss of a link between sites
     copies: int = 0  # the in-sync copies that are left
     lost_copies: int = 0
     is_worst_case: bool = False  # the election of another writer would end better
-    note: int = 0  # counts `WhatIfData.notes` from 1; 0 means none
+    note: int = 0  # the number of its note in `WhatIfData.notes`, from 1; 0 means none
 
 
 class LossRow(NamedTuple):
-    """Losses of one kind, each of which has these outcomes by itself."""
+    """One row of the table: losses of one kind that have the same outcomes.
+    Each loss is considered alone, not together with the others."""
 
     kind: str  # a `LossKind`
     names: tuple[str, ...]  # of nodes, sites or disks; () also stands for all other disks

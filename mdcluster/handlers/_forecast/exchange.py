@@ -36,7 +36,7 @@ _CHANGED: Final = "forecast_facts_changed"
 
 class FactSource(Protocol):
     def facts(self) -> NodeFacts | None:
-        """Return the latest results at once, or None until every check has one."""
+        """Return the latest results without waiting, or None while a check has no result yet."""
 
     def start_due_checks(self) -> None: ...
 
@@ -63,7 +63,8 @@ class FactExchange:
         runtime.remote_calls.methods |= {_FETCH: self._on_fetch, _CHANGED: self._on_changed}
 
     def facts(self) -> dict[str, NodeFacts]:
-        """Return the unexpired facts by node name. Their ages are 0, so that they compare equal."""
+        """Return each voter's unexpired facts, by name. Their ages are set to 0, so that the
+        results of two calls are equal unless a fact has changed."""
         view = self._view()
         if not view.cluster.supports(Feature.FORECAST):
             return {}
@@ -93,7 +94,8 @@ class FactExchange:
             await self._pause()
 
     async def _pause(self) -> None:
-        """Wait for the next tick. Health waits for a new node's facts, so it comes early then."""
+        """Sleep until the next tick. While a serving voter's facts are missing, a limited number of
+        ticks are shorter, because the health report waits for those facts."""
         is_waiting = not self.facts().keys() >= self.serving_voters().keys()
         self._short_ticks = self._short_ticks + 1 if is_waiting else 0
         await asyncio.sleep(_SHORT_TICK_S if 0 < self._short_ticks <= _SHORT_TICKS_MAX else TICK_S)
@@ -117,7 +119,8 @@ class FactExchange:
             await self._announce()
 
     async def renew_all(self, wait_s: int) -> None:
-        """Have all voters repeat their checks. One that takes longer gives its earlier results."""
+        """Have all connected voters repeat their checks, and fetch their facts.
+        A voter whose checks take longer than `wait_s` answers with its earlier results."""
         own = [self.source.renew(wait_s)] if self._is_checking else []
         await asyncio.gather(*own, *(self._fetch(node, wait_s) for node in self.other_voters()))
 

@@ -1,6 +1,7 @@
 """Compares the forecast before and after a command, to refuse the command or to warn of it.
 
-Only a move that would leave services running nowhere is refused. Without facts, nothing is.
+A command is refused only if it moves services that could then start nowhere. Missing facts never
+cause a refusal.
 """
 
 import asyncio
@@ -39,9 +40,11 @@ _ELECTION_WAIT_S: Final = 5.0
 _DISK_TIMEOUT_S: Final = 5.0
 _DISK_METHOD: Final = "forecast_disk"
 _STRANDING: Final = (Obstacle.UNUSABLE_COPY, Obstacle.UNFIT)
-"""With any other obstacle, the writer does not stop the services at all."""
+"""The obstacles that a move meets only after it has stopped the services on the old owner.
+With any other obstacle, the writer does not stop the services at all."""
 _REPAIRS: Final = (changes.AddMember, changes.ReAddMember)
-"""A warning would discourage a repair, although its only risks are those of any whole array."""
+"""The changes whose forecasts are not compared. A repaired array has only the risks of any whole
+array, and a warning would discourage the repair."""
 
 
 class Lookout:
@@ -112,7 +115,8 @@ class Lookout:
         return [*found, *await self._worsenings(before, after, told)]
 
     async def _await_writer(self) -> None:
-        """A move that is asked for during an election would otherwise pass without a review."""
+        """Wait a few seconds at most until there is a writer. There is no forecast without one, so
+        a move that is requested during an election would otherwise pass without a review."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_ELECTION_WAIT_S):
                 while self.monitor.situation_for_review() is None:
@@ -148,8 +152,11 @@ class Lookout:
         return await self._worsenings(before, after)
 
     async def _review_new_disk(self, change: changes.AddMember, cluster: ClusterState) -> list[str]:
-        """The writer makes only the owner look for the disk. Until the disk has a superblock, the
-        other candidates can only look for its path."""
+        """Warn if another candidate of the array's failover cannot read the disk to be added.
+
+        The writer makes only the owner look for the disk. The other candidates are asked for it by
+        its path, because it has no superblock yet.
+        """
         if (group := group_of(cluster, change.array)) is None:
             return []
         path, calls = change.member.path, self._node.runtime.remote_calls

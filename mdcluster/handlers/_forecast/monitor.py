@@ -46,7 +46,8 @@ _INTERVAL_S: Final = 4.0
 _RENEWAL_WAIT_S: Final = 3
 _SUSPECT_WAIT_S: Final = 3.0
 _CHEAP_S: Final = 0.01
-"""A forecast that takes less time is repeated after every change, so reports are never behind."""
+"""A forecast that takes less CPU time than this may be repeated at once, so that reports are up to
+date. A slower one is followed by a pause."""
 _CPU_SHARE: Final = 0.005
 _PAUSE_MAX_MS: Final = 20_000
 _SMALL_SIZE: Final = 300
@@ -60,7 +61,8 @@ async def compute(situation: Situation, work: Callable[[], _Result]) -> _Result:
 
 
 class ForecastMonitor:
-    """`settings` returns the core's configuration and the timings in force."""
+    """Keeps the forecast up to date for the health reports, and answers `what_if`.
+    `settings` returns the core's configuration and the timings in force."""
 
     def __init__(
         self,
@@ -80,8 +82,11 @@ class ForecastMonitor:
         return situations.situation_of(view, *self._settings(), self.exchange.facts())
 
     def situation_for_review(self) -> Situation | None:
-        """A connected suspect counts as alive. Otherwise, one late heartbeat would make an array
-        seem at risk already, and so hide the harm of a command."""
+        """Return the situation against which a command is reviewed, or None without a writer.
+
+        A suspected node counts as alive while it is connected. Otherwise, one late heartbeat would
+        make an array seem at risk already, and so hide the harm of a command.
+        """
         view = replace(self._node.view_without_waits(), suspects=frozenset())
         return situations.situation_of(view, *self._settings(), self.exchange.facts())
 
@@ -158,7 +163,8 @@ class ForecastMonitor:
         )
 
     def _current_risks(self) -> risks.Risks | None:
-        """A large situation is left to `run`."""
+        """Return the latest risks, after assessing them again if that is due and cheap.
+        Only `run` assesses a large situation, because it can do so in a thread."""
         if boottime_ms() < self._next_assessment_ms:
             return self._risks
         if (situation := self.situation()) is None:
@@ -177,12 +183,13 @@ class ForecastMonitor:
 
 
 def is_small(situation: Situation) -> bool:
-    """The cost grows with the arrays, the losses and the possible writers."""
+    """Return whether the forecast is cheap enough to run on the event loop.
+    Its cost grows with the numbers of arrays, losses and possible writers."""
     return len(situation.arrays) * len(situation.alive) ** 2 <= _SMALL_SIZE
 
 
 def _assess(situation: Situation, words: Words) -> tuple[risks.Risks | None, float]:
-    """Also return the CPU time that it took."""
+    """Return the situation's risks, and the CPU seconds that their assessment took."""
     began_s = time.thread_time()
     try:
         found = risks.assess(situation, words)

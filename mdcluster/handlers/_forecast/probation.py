@@ -2,7 +2,8 @@
 
 A script that works on one host after the other waits for a healthy cluster, and then takes the next
 host away. So health waits for the checks of the returning node, and reports its defects at once.
-They count as unfinished checks at first, because a starting node has passing ones.
+At first, those defects are reported as unfinished checks, because a starting node can have
+defects that go away by themselves.
 """
 
 from collections.abc import Collection, Mapping
@@ -30,9 +31,12 @@ class Probation:
         found: Risks | None,
         lasting: Collection[WaitInfo],
     ) -> list[WaitInfo]:
-        """Return the problems of the `serving` voters that have not passed their checks yet.
-        `found` is the result of the latest assessment, whose input was `assessed`. The `lasting`
-        problems are reported anyway."""
+        """Return the health problems of the `serving` voters that have not passed their checks yet,
+        and remember the voters that have passed.
+
+        `found` is the result of the latest assessment, whose input was `assessed`. The problems in
+        `lasting` are left out, because the caller reports them itself.
+        """
         if assessed is None:
             return []
         drained = assessed.cluster.drained

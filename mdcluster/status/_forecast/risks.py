@@ -34,7 +34,8 @@ class Risks(NamedTuple):
 
 
 def assess(situation: Situation, words: Words) -> Risks | None:
-    """Return None if no array is in use. Missing facts are no problem, as upgrades cause them."""
+    """Run the forecast and summarize it for the health reports. Return None if no array is in use.
+    Missing facts do not count as a problem, because upgrades cause them."""
     table = forecast(situation)
     verdicts = {loss: {one.verdict for one in row.values()} for loss, row in table.items()}
     if not any(verdicts.values()):
@@ -59,9 +60,12 @@ def _waits(found: Iterable[Shortfall], cause: WaitCause, words: Words) -> Iterat
 def worsenings(
     before: Situation, after: Situation, words: Words, told: Iterable[Cause] = ()
 ) -> list[str]:
-    """Describe what a kind of loss would do to an array only `after`. Single losses are not
-    compared, because a move merely shifts a risk from one host to another. An array that comes
-    into use is compared with its promise. The causes in `told` are left out."""
+    """Return a warning for each harm that a loss would do in `after`, but not in `before`.
+
+    For each array, the worst outcomes of each kind of loss are compared. Single losses are not,
+    because a move merely shifts a risk from one host to another. An array that only comes into use
+    is compared with its promise. The causes in `told` have been reported, and are left out.
+    """
     harm: dict[tuple[ArrayId, LossKind], int] = {}
     results = [*_results(before)]
     table, in_use = forecast(after), {array for _, array, _ in results}
@@ -82,13 +86,18 @@ def worsenings(
 
 
 def _ends_migration(before: ArrayState | None, outcome: Outcome) -> bool:
-    """An exclusive array depends on one node by design, so the end of a second is no news."""
+    """Return whether the array was exclusive already, and stops only for lack of a failover.
+    It depends on one node by design, so no warning is due when a second node stops using it."""
     has_one_node = outcome.cause is not None and outcome.cause.obstacle is Obstacle.NO_FAILOVER
     return has_one_node and before is not None and before.exclusive
 
 
 def _harm(outcome: Outcome) -> int:
-    """A lack of redundancy does not count, because the dry run and health report that."""
+    """Rank an outcome as harmless, as the needless loss of a copy, or as a stop.
+
+    An unknown outcome ranks as harmless. So does the loss of the last copy, because the dry run and
+    health report a lack of redundancy.
+    """
     if outcome.cause is None or outcome.cause.obstacle in (Obstacle.NO_COPY, Obstacle.OLD_FACTS):
         return _NONE
     return _STOP if outcome.verdict is Verdict.STOPS else _NEEDLESS_COPY

@@ -22,7 +22,8 @@ from mdcluster.status import views
 def situation_of(
     view: NodeView, config: NodeConfig, timing: Timing, facts: Mapping[str, NodeFacts]
 ) -> Situation | None:
-    """Return None without a writer, since this node's state may then be out of date."""
+    """Build the forecast's input from this node's view.
+    Return None if there is no writer, since the view may then be out of date."""
     writer = view.me.node if view.role == views.WRITER_ROLE else view.writer
     names = {voter.node: voter.name for voter in view.cluster.voters if voter.node}
     if writer not in names:
@@ -48,7 +49,8 @@ def owner_of(situation: Situation, group: model.Group) -> str:
 
 
 def with_change(situation: Situation, change: changes.Change, *, force: bool = False) -> Situation:
-    """Return the situation after a command's change. One that is refused changes nothing."""
+    """Return the situation after a command's change. It stays the same if the rules refuse the
+    change, or if the forecast does not model that kind of change."""
     if isinstance(change, changes.TransferWriter):
         voter = situation.cluster.voter(change.target)
         is_alive = voter and voter.name in situation.alive
@@ -80,7 +82,7 @@ def _with_array_change(situation: Situation, change: changes.ArrayChange, force:
     after = apply_change(before, change, others=(), prepared=(*joining,), force=force)
     if not isinstance(after, ArrayState):
         return situation
-    # A sync that the change begins ends by itself.
+    # If the change begins a sync, that sync is ignored, because it will end by itself.
     after = after if before.sync else replace(after, sync=None)
     return replace(situation, arrays={**situation.arrays, after.uuid: after})
 
@@ -105,8 +107,11 @@ def with_owner(situation: Situation, group: model.Group, name: str) -> Situation
 
 
 def with_nodes(situation: Situation, specs: tuple[NodeSpec, ...]) -> Situation:
-    """Return the situation once the voters that `specs` lacks are removed. If `specs` also has a
-    new name, a node may only have been renamed, so all voters stay."""
+    """Return the situation after clusterips has been changed to list the nodes in `specs`.
+
+    Voters that are no longer listed are removed. All voters stay if the writer is not listed, or if
+    `specs` has a new voter, which may be an old one under a new name.
+    """
     cluster, listed = situation.cluster, {one.name for one in specs if not one.spectator}
     if not listed < {voter.name for voter in cluster.voters} or situation.writer not in listed:
         return replace(situation, specs=specs)
@@ -123,8 +128,8 @@ def with_nodes(situation: Situation, specs: tuple[NodeSpec, ...]) -> Situation:
 
 
 def with_examples(situation: Situation) -> Situation:
-    """Replace the arrays by a shared mirror and a failover, each with a copy at the first two
-    sites of clusterips. A further site usually only breaks ties."""
+    """Replace the arrays by two imaginary ones: a shared mirror, and a mirror with a failover.
+    Their copies are at the first two sites of clusterips, as a third usually only breaks ties."""
     sites = [*dict.fromkeys(spec.site for spec in situation.specs if spec.site)][:2]
     hosts = (spec.name for spec in situation.specs if spec.site in sites and not spec.spectator)
     owner = next((name for name in hosts if name in situation.alive), situation.writer)

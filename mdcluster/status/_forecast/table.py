@@ -1,4 +1,4 @@
-"""The reply to `what_if`: a forecast whose equal rows and columns are folded."""
+"""The reply to `what_if`: a table of losses and arrays, with equal rows and columns merged."""
 
 from collections.abc import Hashable, Iterator
 from typing import NamedTuple
@@ -82,7 +82,8 @@ class _Folder:
         return sorted([*rows, *self._disk_rows(forecast)], key=lambda row: order.index(row.kind))
 
     def _disk_rows(self, forecast: Forecast) -> Iterator[_Row]:
-        """Yield each array's mildest outcome last, after the disks whose loss would be worse."""
+        """Return the rows for the loss of one disk. The last row has each array's mildest outcome
+        and names no disk. The rows before it name the disks whose loss would be worse."""
         by_array: dict[ArrayId, dict[OutcomeInfo, list[str]]] = {}
         for loss in (one for one in forecast if one.kind is LossKind.DISK):
             for array, outcome in forecast[loss].items():

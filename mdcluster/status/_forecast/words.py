@@ -52,7 +52,8 @@ class Finding:
 
 
 class Words:
-    """`paths` has the members' paths on this node."""
+    """Names the losses, arrays and disks of one situation, and explains its bad outcomes.
+    `paths` has the members' paths on this node."""
 
     def __init__(self, situation: Situation, view: NodeView, paths: Mapping[DeviceId, str]) -> None:
         self._situation, self._view, self._paths = situation, view, paths
@@ -79,7 +80,7 @@ class Words:
         return [self.loss(kind, names) for kind, names in by_kind.items()]
 
     def key(self, cause: Cause) -> Hashable:
-        """Return a value that is equal for causes that one sentence explains."""
+        """Return a key for grouping causes. Causes with equal keys share one explanation."""
         if cause.by_hand:
             return cause.obstacle, self.key(cause.by_hand)
         if cause.obstacle in (Obstacle.NO_FAILOVER, Obstacle.OLD_FACTS) or _is_lack_of_method(
@@ -92,7 +93,8 @@ class Words:
         return cause.obstacle, cause.nodes, "" if cause.devices else cause.detail
 
     def findings(self, results: Iterable[tuple[Loss, ArrayId, Outcome]]) -> dict[Hashable, Finding]:
-        """Group the outcomes by the `key` of their cause. A stop hides the lesser outcomes."""
+        """Group the outcomes by the `key` of their cause.
+        If a cause stops any array, its finding lists only the losses and arrays with a stop."""
         found: dict[Hashable, Finding] = {}
         for loss, array, outcome in results:
             if (cause := outcome.cause) is None:
@@ -175,7 +177,7 @@ def _is_lack_of_method(cause: Cause) -> bool:
 
 
 def _lack_of_method(writer: str, providers: set[Provider]) -> tuple[str, str]:
-    """Say why none of the next writer's methods outlives the loss."""
+    """Return why none of the next writer's fencing methods works after the loss, and the cure."""
     add_any = "you set up reservations, a fence agent or a watchdog in [fence]"
     add_local = "you set up reservations or a watchdog in [fence]"
     if not providers:

@@ -35,7 +35,7 @@ class Access(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Trial:
-    """A harmless access of the same kind. `NodeFacts` has its result."""
+    """A harmless way to try an access before a takeover needs it. `NodeFacts` has the result."""
 
     how: str
 

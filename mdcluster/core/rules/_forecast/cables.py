@@ -12,8 +12,11 @@ _NO_LINK: Final = "its network link would be down"
 
 
 def unplugged(situation: Situation, node: str) -> Situation:
-    """Return the situation once the node has no carrier. It may have other links to etcd and to
-    the power switches, but a forecast must not count on that."""
+    """Return the situation after the node's network cable has been pulled.
+
+    The node loses its fence agent, an etcd witness, and the failover addresses on that cable. It
+    may have other links to etcd and the power switches, but a forecast must not count on that.
+    """
     if (facts := situation.facts.get(node)) is None:
         return situation
     witness = situation.cluster.witness
@@ -31,7 +34,8 @@ def unplugged(situation: Situation, node: str) -> Situation:
 
 
 def without_repeats(table: Forecast) -> Forecast:
-    """Leave out each variant that ends as the plain loss of that host's network does."""
+    """Drop the row for a host's cable or uplink if it only repeats that host's `HOST_LINK` row.
+    Rows are compared by their verdicts, nodes and copies."""
 
     def gist(outcome: Outcome) -> object:
         return outcome.verdict, outcome.nodes, outcome.copies

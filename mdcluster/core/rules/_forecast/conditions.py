@@ -19,7 +19,8 @@ _FAIL_PROBE = (Flaw.UNREACHABLE, Flaw.OLD_COPY, Flaw.READ_ONLY)
 
 
 def with_failed_fences(cluster: ClusterState, facts: NodeFacts) -> NodeFacts:
-    """Count a method that has failed on a node as a defect, whichever node had tried it."""
+    """Add each failed fence that the cluster remembers to the defects of that method in `facts`.
+    It does not matter which node attempted the fence."""
 
     def with_failures(method: FenceMethod) -> FenceMethod:
         failed = (one for one in cluster.failed_fences if one.provider == method.provider)
@@ -40,7 +41,7 @@ def checks_of(
         states = (arrays[array] for array in group.arrays if array in arrays)
         if any(member.device in refused for state in states for member in state.writable):
             failing.add(group.key)
-    # The lock of a process fences only a node that has died.
+    # The process lock does not count, because it fences only a node whose daemon has died.
     methods = with_failed_fences(cluster, facts).fencing
     methods = tuple(one for one in methods if one.provider is not Provider.PROCESS)
     unfenceable = (
@@ -55,7 +56,8 @@ def checks_of(
 def condition_in_tie(
     cluster: ClusterState, node: str, facts: NodeFacts, checks: Checks, lost: Set[DeviceId]
 ) -> Condition:
-    """Return what the node would find out about itself if it had lost its peers and `lost`."""
+    """Return the node's own view of its fitness in a tie, when it is cut off from its peers and
+    from the disks in `lost`."""
     return Condition(
         is_ready=checks.can_start and not facts.agent_problem,
         doubtful=doubtful_groups(cluster, node, checks, [one.group for one in facts.unfit]),

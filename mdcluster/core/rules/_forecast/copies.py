@@ -19,7 +19,7 @@ def devices_left(state: ArrayState, gone: Collection[DeviceId]) -> list[DeviceId
 
 
 def count(state: ArrayState, gone: Collection[DeviceId]) -> int:
-    """Return the fewest in-sync copies that any data has without the members in `gone`."""
+    """Return the number of in-sync copies that the least protected data has without `gone`."""
     left = {member.role for member in state.in_sync if member.device not in gone}
     return min(len(left & x) for x in mirror_sets(state.level, state.layout, state.raid_disks))
 
@@ -35,7 +35,8 @@ def with_failed(state: ArrayState, failed: Set[DeviceId]) -> ArrayState:
 
 
 def unreachable(index: Index, node: str, state: ArrayState, gone: Set[DeviceId]) -> Cause | None:
-    """Return the further members that would fail if the node used the array."""
+    """Return a cause that names the members, apart from `gone`, that the node cannot read or sees
+    only as an old copy. They would fail if it used the array. Return None if there are none."""
     flaws = Flaw.UNREACHABLE, Flaw.OLD_COPY
     return _cause(node, index.defects(node, devices_left(state, gone), *flaws))
 
@@ -43,7 +44,8 @@ def unreachable(index: Index, node: str, state: ArrayState, gone: Set[DeviceId])
 def start_refusal(
     index: Index, node: str, state: ArrayState, gone: Set[DeviceId], peers: Set[str]
 ) -> Cause | None:
-    """Return why the node could not start the array, not even degraded. `peers` are connected."""
+    """Return why the node could not start the array even degraded, or None if it could.
+    `gone` has the members that are lost anyway, and `peers` the nodes that are still connected."""
     devices = devices_left(state, gone)
     for flaw in (Flaw.TWIN, Flaw.READ_ONLY):
         if fatal := index.defects(node, devices, flaw):
@@ -56,7 +58,8 @@ def start_refusal(
 
 
 def _view(index: Index, node: str, devices: list[DeviceId]) -> dict[DeviceId, CommitVersion]:
-    """Return the versions that the node would report in the round that opens the members."""
+    """Return the version that the node would report for each member when an array is started.
+    An old copy has the zero version. A node that sees a twin reports nothing."""
     if index.defects(node, devices, Flaw.TWIN):
         return {}
     return {
@@ -67,7 +70,8 @@ def _view(index: Index, node: str, devices: list[DeviceId]) -> dict[DeviceId, Co
 
 
 def lack(index: Index, node: str, state: ArrayState, gone: Set[DeviceId]) -> Cause | None:
-    """Return the unreachable members that leave the node without a copy of some data."""
+    """Return None unless the members that the node cannot reach leave it without a full copy.
+    The cause then names those members. The members in `gone` count as lost already."""
     missing = unreachable(index, node, state, gone)
     return missing if missing and not has_copy(state, {*gone, *missing.devices}) else None
 

@@ -20,7 +20,7 @@ class Flaw(StrEnum):
     UNREACHABLE = "unreachable"
     TWIN = "twin"  # a second disk has the member's identity, so the node cannot start the array
     OLD_COPY = "old_copy"  # the node sees a clone in place of the member
-    READ_ONLY = "read_only"  # the node finds the member, so its start fails instead of omitting it
+    READ_ONLY = "read_only"  # the node cannot write to the member, so the whole start fails
     UNRESERVABLE = "unreservable"  # the node can use the member, but cannot preempt a key on it
 
 
@@ -42,7 +42,7 @@ class Provider(StrEnum):
 class FenceDefect:
     target: str  # the node that cannot be fenced; '' means every node
     detail: Text
-    was_seen: bool = False  # a real fence has failed in this way, as opposed to a check
+    was_seen: bool = False  # the defect showed in a real fence, not in a check
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,8 @@ class FenceMethod:
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """One node's settings and defects. Whatever it does not list is in order."""
+    """One node's settings, and the defects that its checks have found.
+    The forecast assumes that everything else on the node works."""
 
     age_ms: int = 0
     fencing: tuple[FenceMethod, ...] = ()
@@ -70,7 +71,7 @@ class NodeFacts:
     driver_problem: Text = ""  # why the node could start no array, whatever its members
     unheard: tuple[str, ...] = ()  # the voters to which the node has no working link
     has_cable: bool = False  # its cluster network can lose its carrier, which loopback cannot
-    on_cable: tuple[ArrayId, ...] = ()  # the failovers whose address would lose that carrier too
+    on_cable: tuple[ArrayId, ...] = ()  # the failovers whose address depends on the same cable
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,13 +30,15 @@ _DEFEATED_BY = {
 
 @dataclass(frozen=True, slots=True)
 class FenceResult:
-    """The fate of one lost node. Times count from the loss, and None means never."""
+    """How far the fencing of one lost node gets, and when.
+    Times count from the loss, and None means never."""
 
     cause: Cause  # what to report if a needed time is None
     fenced_ms: int | None = None
-    reset_ms: int | None = None  # it completes no more writes, but some may still land
+    reset_ms: int | None = None  # the node completes no more writes, but some may still land
     locked_out_ms: Mapping[ArrayId, int] = field(default_factory=dict)
-    failed_ms: Mapping[DeviceId, int] = field(default_factory=dict)  # by a deferral of the fence
+    # When the writer gives up each member on which it cannot preempt the node's key.
+    failed_ms: Mapping[DeviceId, int] = field(default_factory=dict)
 
     @property
     def failed(self) -> frozenset[DeviceId]:
@@ -55,7 +57,10 @@ def confirmed_ms(
     timing: Timing, method: FenceMethod, elected_ms: int, *, was_writer: bool, spared_ms: int
 ) -> int:
     """Return the time from a host's loss until a working method has fenced it.
-    `spared_ms` is the needless part of the wait for a watchdog."""
+
+    `elected_ms` is the time until there is a writer, and `was_writer` says whether the lost host
+    was the writer. `spared_ms` is the part of the wait for a watchdog that the writer may skip.
+    """
     if method.provider is Provider.WATCHDOG:
         return elected_ms + (timing.watchdog_fence_ms or 0) - spared_ms
     by_lock = method.provider is Provider.PROCESS
@@ -73,7 +78,8 @@ def released_ms(timing: Timing, elected_ms: int, fenced_ms: int) -> int:
 
 
 class Fences:
-    """The fences of one term. Each is worked out when an array first needs it."""
+    """Predicts how the writer of one term would fence each lost node.
+    A node's result is computed on first use, and then kept."""
 
     def __init__(self, index: Index, loss: Loss, term: Term) -> None:
         self._index = index
@@ -87,7 +93,8 @@ class Fences:
         return self._results[node]
 
     def _with_handover(self, node: str, first: FenceResult) -> FenceResult:
-        """A new writer begins every unfinished fence again."""
+        """Return `first`, unless the writer hands over its role before that fence has finished.
+        The new writer then begins the fence again, and its result is returned."""
         term = term_after_handover(self._index, self._term)
         if term and first.fenced_ms is not None and first.fenced_ms > term.elected_ms:
             return Fences(self._index, self._loss, term).in_this_term(node)
@@ -140,7 +147,8 @@ class Fences:
         return replace(self._failure(node), fenced_ms=fenced_ms, reset_ms=reset_ms)
 
     def _preempt(self, node: str, start_ms: int, settle_ms: int) -> FenceResult:
-        """Lock the node out of each array that it runs. It is fenced only once all are done."""
+        """Predict a fence by reservations, which locks the node out of each array that it runs.
+        The node counts as fenced `settle_ms` after it is locked out of the last one."""
         index, term = self._index, self._term
         # A new writer waits for each node's report, which needs the new term in the journal.
         if term.elected_ms and (cause := unstorable(index, sorted(term.side.nodes))):
@@ -183,8 +191,9 @@ class Fences:
             return max(start_ms, retry_ms or 0)  # A survivor reports the failure first.
         sites = index.sites[node], index.sites[term.writer]
         members = [one for one in state.members if one.device in away]
-        # The writer does not run the array. With the deferral pending, it cannot tell whether the
-        # node still uses a member that failed earlier, and so times that member's outage next.
+        # The writer does not run the array. While the fence waits for the unreachable members, the
+        # writer cannot tell whether the lost node still uses a member that failed earlier. So a
+        # second wait follows, for the faulty members at the lost sites.
         lost_sites = {one.site for one in members if one.device in term.side.lost} - {""}
         faulty = [
             x for x in state.members if x.state is MemberState.FAULTY and x.site in lost_sites

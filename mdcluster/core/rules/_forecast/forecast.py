@@ -58,8 +58,11 @@ def losses(situation: Situation) -> list[Loss]:
 
 
 def double_losses(situation: Situation) -> list[Loss]:
-    """Return the losses that are single only if a host's network and storage share an uplink.
-    Nothing shows whether they do, so these losses count neither for health nor for exit codes."""
+    """Return, for each host with a cable, the loss of its network and its disks together.
+
+    One fault causes that only if both share an uplink. The daemon cannot tell whether they do, so
+    these losses count neither for health nor for exit codes.
+    """
     index = Index(situation)
     hosts = [name for name in index.ids if name in index.alive]
     return [Loss(LossKind.HOST_UPLINK, name) for name in _with_cable(index, hosts)]
@@ -77,8 +80,8 @@ def forecast(situation: Situation, wanted: Iterable[Loss] | None = None) -> Fore
 
 
 def planned_move(situation: Situation, group: model.Group, target: str = "") -> Outcome:
-    """Return the outcome of a move to `target`, or of a drain. `STOPS` means that no node could
-    take the group. The time leaves out the stop of the services."""
+    """Return the outcome of moving the failover to `target`, or to any other node if it is empty.
+    `STOPS` means that no such node could take it. The time leaves out the stop of the services."""
     index = Index(situation)
     owner = index.name_of(group.ownership.owner) if group.ownership else ""
     if any(array not in situation.arrays for array in group.arrays):
@@ -88,7 +91,7 @@ def planned_move(situation: Situation, group: model.Group, target: str = "") -> 
         return Outcome(Verdict.CONTINUES, 0, (owner,), min(copies.count(x, ()) for x in states))
     nodes = index.alive & {target} if target else index.alive - {owner}
     group = replace(group, cause=model.Cause.COMMAND, former_owner=owner, target=target)
-    # A command tries again what has failed before.
+    # A move by command also tries the nodes on which a start has failed before.
     group = replace(group, failures=(), earlier_failures=0, failed_starts=())
     takeover = Succession(index, group, quorum.Side(index.alive), set()).among(nodes)
     if isinstance(takeover, Cause):
@@ -100,7 +103,11 @@ def planned_move(situation: Situation, group: model.Group, target: str = "") -> 
 
 
 class _Table:
-    """Works out each row. Arrays of one shape share their outcomes, so hundreds cost little."""
+    """Computes the outcomes of all arrays for one loss at a time.
+
+    Arrays with the same layout, member states, sites and users share one computation, so hundreds
+    of them cost little. An array with a failover or a defective member has its own.
+    """
 
     def __init__(self, index: Index) -> None:
         self._index = index
@@ -157,7 +164,8 @@ class _Futures:
         )
 
     def worst(self, states: list[ArrayState]) -> list[Outcome]:
-        """Return the outcomes of one array, or of the arrays of one failover."""
+        """Return the worst outcome of each array under any writer that could be elected.
+        `states` is either one array, or all arrays of one failover."""
         if isinstance(self._futures, Cause):
             return [_stop(self._futures)] * len(states)
         results = [future.outcomes(states) for future in self._futures]
@@ -170,7 +178,7 @@ class _Futures:
 
 
 class _Future:
-    """The course of events under one writer."""
+    """Predicts the arrays' outcomes after a loss, given that one particular node is the writer."""
 
     def __init__(self, index: Index, loss: Loss, term: quorum.Term) -> None:
         self._index = index
@@ -269,17 +277,18 @@ class _Future:
         # A lease is up to two heartbeats old when the writer is lost.
         lease_ms = situation.timing.io_lease_ms - 2 * situation.timing.heartbeat_ms
         if situation.writer in self._term.side.nodes.difference(staying):
-            lease_ms += situation.timing.lease_ms  # It grants leases for as long as it has its own.
+            # The old writer goes on granting leases until its own lease ends.
+            lease_ms += situation.timing.lease_ms
         pause_ms = max(elected_ms - lease_ms, 0)
         fails = any(m.device in gone and m.role >= 0 for m in state.members)
-        # A member that another side has failed holds no write before the election.
+        # If only the other side has failed the members, writes wait only from the election on.
         since_ms = elected_ms if gone and gone <= self._term.side.given_up else 0
         if fails and not since_ms:
             pause_ms = max(pause_ms, elected_ms, situation.path_retry_ms or 0)
             if pause_ms or self._other_failures_ms >= queues.NOTICEABLE_PAUSE_MS:
                 pause_ms += self._other_failures_ms
         for node in silent if fails or state.sync else ():
-            # The range that a sync has suspended waits for the full fence.
+            # Writes to the range that a sync has suspended wait until the fence is complete.
             fence = self._fences.of(node)
             until_ms = fence.fenced_ms if state.sync else fence.unblocked_ms(state.uuid)
             if until_ms is None:
@@ -315,8 +324,9 @@ class _Future:
 
 
 def _stranded_owners(index: Index, side: quorum.Side) -> dict[str, Cause]:
-    """Return the owners that reach no copy of a failover, while a candidate does. The writer takes
-    the group from such a host, which then has to be fenced for its writes in flight."""
+    """Return each failover owner that reaches no full copy although another candidate does, with
+    the cause. The writer takes the failover from such an owner, and must fence it because it still
+    has writes in flight."""
     cluster, stranded = index.situation.cluster, {}
     for array, group in index.groups.items() if index.defective else ():
         state = index.in_use[array]

@@ -59,14 +59,18 @@ class Index:
         return [one for device in devices for one in known.get(device, ()) if one.flaw in flaws]
 
     def are_linked(self, one: str, other: str) -> bool:
-        """Both nodes notice a broken link, so the word of only one is out of date. The writer
-        hears every live node."""
+        """Return whether two live nodes hear each other. The writer hears every live node.
+
+        A link counts as broken only if both nodes say so. Both would notice a break, so a report
+        from only one of them is out of date.
+        """
         is_cut = other in self.facts[one].unheard and one in self.facts[other].unheard
         return not is_cut or self.situation.writer in (one, other)
 
     @cached_property
     def checks(self) -> dict[str, Checks]:
-        """A node without facts is taken to be flawless."""
+        """The results of each live node's checks, by name.
+        A node without fresh facts passes all."""
         cluster, arrays = self.situation.cluster, self.situation.arrays
         return {
             name: Checks() if name in self.without_facts else checks_of(cluster, arrays, facts)

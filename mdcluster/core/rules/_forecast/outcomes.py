@@ -35,7 +35,8 @@ class Verdict(IntEnum):
 
 
 class Obstacle(StrEnum):
-    """Each comment says what the `nodes` of a `Cause` are."""
+    """The kinds of reason for a bad outcome.
+    The comment on each kind says which nodes `Cause.nodes` then holds."""
 
     NO_QUORUM = "no_quorum"  # the voters that are down already
     NO_WITNESS = "no_witness"  # the survivors that need the witness, and cannot use it
@@ -59,7 +60,7 @@ class Cause:
     nodes: tuple[str, ...] = ()
     devices: tuple[DeviceId, ...] = ()
     detail: str = ""  # the node's own words, from its facts
-    was_seen: bool = False  # a real start or fence has failed in this way, as opposed to a check
+    was_seen: bool = False  # the defect showed in a real start or fence, not in a check
     by_hand: "Cause | None" = None  # with `NO_FAILOVER`: why no command could move the array either
 
 
@@ -69,7 +70,7 @@ class Outcome:
     time_ms: int = 0  # until writes resume, or until the successor begins to start the services
     nodes: tuple[str, ...] = ()  # the nodes that use the array afterwards
     copies: int = 0  # the fewest in-sync copies that any data has afterwards
-    cause: Cause | None = None  # of a stop, of `UNKNOWN`, or of a copy that is lost needlessly
+    cause: Cause | None = None  # why the array stops, is `UNKNOWN`, or loses a copy needlessly
     is_worst_case: bool = False  # the election of another writer would end differently
 
     @property

@@ -22,7 +22,8 @@ def flawless(situation: Situation) -> Situation:
 
 
 def _repaired(situation: Situation, nodes: Set[str]) -> Situation:
-    """Remove these nodes' defects. A fencing method of any node then works on and for them."""
+    """Return the situation without the defects, failed starts and failed fences of `nodes`.
+    Each of them that is alive also gets every fencing method that any node has."""
     methods = {
         method.provider: replace(method, defects=())
         for _, facts in sorted(situation.facts.items())
@@ -54,21 +55,26 @@ def _without_blame(facts: NodeFacts, nodes: Set[str]) -> NodeFacts:
 
 
 def is_worse(outcome: Outcome, than: Outcome) -> bool:
-    """Return whether the array's survival or a copy is at stake. A longer pause does not count."""
+    """Return whether `outcome` is worse than `than` because it stops, is unknown, or loses more
+    copies through a defect. A longer pause does not count."""
     if not outcome.survives:
         return outcome.verdict > than.verdict
     return outcome.cause is not None and outcome.copies < than.copies
 
 
 def shortfalls(situation: Situation, actual: Forecast) -> list[Shortfall]:
-    """Each shortfall has the outcome that names its cause, which a drain may hide in `actual`."""
+    """Return the outcomes in `actual` that are worse than the configuration promises.
+
+    A drain or a suspension can hide another defect. A shortfall may therefore carry the outcome
+    that would remain after the maintenance, since that outcome names the defect.
+    """
     doubtful = [loss for loss, row in actual.items() if any(one.cause for one in row.values())]
     if not doubtful:
         return []
     promised, cluster = forecast(flawless(situation), doubtful), situation.cluster
     resumed = replace(situation, cluster=_without_maintenance(cluster))
     if_resumed = actual if resumed.cluster == cluster else forecast(resumed, doubtful)
-    # Whatever is wrong with a drained node is part of the work on it.
+    # The defects of a drained node count as maintenance, since somebody is working on that node.
     serviced = _repaired(resumed, set(cluster.drained))
     if_serviced = forecast(serviced, doubtful) if cluster.drained else if_resumed
     found = []
@@ -93,7 +99,7 @@ def _without_maintenance(cluster: ClusterState) -> ClusterState:
 
 
 def _with_all_candidates(cluster: ClusterState, group: Group) -> Group:
-    """Let any voter stand in for a candidate that has been renamed or removed."""
+    """Make every voter a candidate of the failover if a listed one was renamed or removed."""
     if all(map(cluster.voter_named, group.config.nodes)):
         return group
     return replace(group, config=replace(group.config, nodes=()))

@@ -16,11 +16,13 @@ FAILURE_PER_ARRAY_MS: Final = 85
 TAKEOVER_PER_ARRAY_MS: Final = 500
 """A takeover ends this much later for each further array that the same successor must start."""
 NOTICEABLE_PAUSE_MS: Final = 1000
-"""An array that waits only for the failures of other arrays continues, if that wait is shorter."""
+"""If an array's only delay is the queue of other arrays' member failures, the forecast reports a
+pause only from this length on."""
 
 
 def failures_ms(index: Index, nodes: Set[str], lost: Set[DeviceId]) -> int:
-    """Return the time for the further arrays that go on, on `nodes`, without an active member."""
+    """Return how much longer writes wait because several arrays lose an active member at once.
+    An array counts if one of `nodes` runs it, and if it still has a full copy without `lost`."""
     hit = {index.array_of_active[device] for device in lost if device in index.array_of_active}
     if len(hit) <= 1:
         return 0

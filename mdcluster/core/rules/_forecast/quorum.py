@@ -43,13 +43,13 @@ class Side:
 
 @dataclass(frozen=True, slots=True)
 class Term:
-    """One way in which the cluster may go on."""
+    """One possible result of a loss: the side that keeps the quorum, and its writer."""
 
     side: Side
     writer: str
     elected_ms: int = 0  # counted from the loss; 0 if the writer stays
     has_outlasted_lease: bool = False  # the election has waited for the end of the writer's lease
-    is_handover: bool = False  # an earlier term has followed the loss
+    is_handover: bool = False  # the first writer after the loss has handed its role to this one
     stall: Cause | None = None  # why the writer keeps its lease, but can commit nothing
 
 
@@ -126,7 +126,8 @@ def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | 
 
 
 def _stalled_terms(index: Index, side: Side, has_witness: bool) -> list[Term]:
-    """Return the present term if it can go on without commits. Heartbeats need no journal."""
+    """Return the present writer's term, marked as unable to commit, or [] if it has no quorum.
+    Nodes that cannot write their journals still count, because heartbeats need no journal."""
     writer = index.situation.writer
     with_witness = has_witness and not index.facts[writer].witness_problem
     if not _are_quorum(index, side.nodes, with_witness=with_witness):
@@ -135,13 +136,17 @@ def _stalled_terms(index: Index, side: Side, has_witness: bool) -> list[Term]:
 
 
 def _around(index: Index, node: str, side: Side) -> Side:
-    """Return the part of the side that the node would hear as its writer."""
+    """Return the side with only those nodes to which `node` has a working link."""
     return replace(side, nodes=frozenset(x for x in side.nodes if index.are_linked(node, x)))
 
 
 def _after_tie(index: Index, term: Term, bidders: dict[str, Side], heard_ms: int) -> list[Term]:
-    """Return the terms that may follow if `bidders`, who hear a writer until `heard_ms`, want the
-    witness. The members that this term's side cannot reach fail, which can change the standings."""
+    """Return the terms that may follow when nodes on the other side bid for the witness.
+
+    `term` holds the witness at first. The `bidders` still hear a writer until `heard_ms` after the
+    loss. Meanwhile, the members that the side of `term` cannot reach fail, which can change which
+    side is the fitter one.
+    """
     situation, timing, cluster = index.situation, index.situation.timing, index.situation.cluster
     if (
         not bidders
@@ -151,7 +156,7 @@ def _after_tie(index: Index, term: Term, bidders: dict[str, Side], heard_ms: int
         return [term]
     failed = _all_failing(index, term.side)
     failed_ms = max(situation.path_retry_ms or 0, term.elected_ms)
-    # The bid and the resignation pass the witness.
+    # The bid and the writer's resignation both travel through the witness.
     first_ms = heard_ms + timing.election_min_ms - timing.heartbeat_ms
     last_ms = heard_ms + timing.election_max_ms + 2 * timing.heartbeat_ms
     terms = []
@@ -169,8 +174,9 @@ def _after_tie(index: Index, term: Term, bidders: dict[str, Side], heard_ms: int
 
 
 def _after_yield(index: Index, winner: Term, former: Term) -> list[Term]:
-    """Return the terms that may follow the winner of a tie. The former writer bids in its turn, and
-    gets the role back if the members that fail on the winner's side reverse the standings."""
+    """Return the terms that may follow after `former` has given way to `winner` in a tie.
+    The former writer then bids too. It gets the role back if the members that fail on the winner's
+    side make its own side the fitter one."""
     situation, timing = index.situation, index.situation.timing
     failed = _all_failing(index, winner.side)
     failed_ms = max(situation.path_retry_ms or 0, winner.elected_ms + timing.suspect_ms)
@@ -179,13 +185,16 @@ def _after_yield(index: Index, winner: Term, former: Term) -> list[Term]:
     if is_decided or not (is_tie and _yields(index, winner, {former.writer: former.side}, failed)):
         return [winner]
     back = Term(former.side.without(failed), former.writer, failed_ms + 2 * timing.heartbeat_ms)
-    # The winner stays once it has begun to fence, and it counts the silence before its term.
+    # The winner keeps the role once it has begun to fence. The other side's silence before the
+    # winner's term counts towards the fence delay.
     wait_ms = timing.fence_delay_ms - silence_before_term_ms(timing, winner.elected_ms)
     return [back, winner] if back.elected_ms >= winner.elected_ms + wait_ms else [back]
 
 
 def term_after_handover(index: Index, term: Term) -> Term | None:
-    """Return the next term, if a member fails and only another node can record that on disk."""
+    """Return the term of the node to which the writer must hand over its role, or None.
+    It must do so if an array loses a member, and only that node reaches a remaining member on which
+    to record the failure."""
     side, failed_ms = term.side, max(index.situation.path_retry_ms or 0, term.elected_ms)
     for state in index.in_use.values() if index.defective else ():
         left = [one.device for one in state.in_sync if one.device not in side.lost]
@@ -205,8 +214,11 @@ def term_after_handover(index: Index, term: Term) -> Term | None:
 def unrecorded_failure(
     index: Index, term: Term, state: ArrayState, gone: Set[DeviceId]
 ) -> Cause | None:
-    """Return why the failure of `gone` would reach no superblock, so that writes wait for good:
-    the writer reaches no other member, and no node that runs the array could take its role."""
+    """Return why the failure of `gone` could be written to no superblock, or None if it could.
+
+    That happens if the writer reaches no other in-sync member, and no node that runs the array
+    could become the writer. The array's writes then wait for ever.
+    """
     lacking = copies.unreachable(index, term.writer, state, gone)
     if not lacking or any(m.device not in {*gone, *lacking.devices} for m in state.in_sync):
         return None
@@ -240,8 +252,11 @@ def _are_quorum(index: Index, nodes: Set[str], *, with_witness: bool) -> bool:
 
 
 def outlasts(index: Index, loss: Loss, side: Side, stranded: Set[str]) -> bool:
-    """Return whether the side keeps its quorum when the owners that reach no copy fall silent in
-    order to be fenced. Several of them may do so at once, each counting on the others' votes."""
+    """Return whether the side keeps its quorum when the `stranded` owners fall silent.
+
+    An owner that reaches no copy falls silent in order to be fenced. Several may do so at once,
+    each counting on the others' votes.
+    """
     cluster, hosts = index.situation.cluster, {index.ids[name] for name in side.nodes}
     silent = [x for x in stranded if may_fall_silent(cluster, hosts - {index.ids[x]}, index.names)]
     if not silent:
@@ -266,7 +281,7 @@ def _why_no_quorum(index: Index, sides: list[Side], has_witness: bool) -> Cause:
 
 
 def unstorable(index: Index, nodes: Iterable[str]) -> Cause | None:
-    """Return the first of these nodes that cannot write its journal."""
+    """Return a cause that names the first of these nodes that cannot write its journal, if any."""
     problems = ((name, index.facts[name].journal_problem) for name in nodes)
     return next((Cause(Obstacle.NO_JOURNAL, (x,), (), why) for x, why in problems if why), None)
 

@@ -28,7 +28,8 @@ class Takeover:
 
 
 class Succession:
-    """The placement of a group that has no owner. `failed` members are not waited for."""
+    """Predicts which node the writer would choose for a failover that has lost its owner.
+    `failed` has the members that have failed by then, so a start does not wait for them."""
 
     def __init__(self, index: Index, group: model.Group, side: Side, failed: Set[DeviceId]) -> None:
         self._index = index
@@ -76,7 +77,8 @@ class Succession:
         return rules.best_node(self._group, nodes, states, index.sites, unfit, doubted)
 
     def _activate(self, node: str) -> Cause | None:
-        """Start the arrays in turn, and return why one is refused."""
+        """Simulate the start of each array on the node, and return the first refusal, if any.
+        Members that are missing there count as failed from then on, also for later candidates."""
         for state in self._states:
             gone = self._failed | self._side.lost
             if refusal := copies.start_refusal(self._index, node, state, gone, self._side.nodes):
@@ -101,7 +103,7 @@ class Succession:
 
 
 def unfitness(index: Index, group: model.Group, node: str) -> Cause | None:
-    """Return why the node would not serve the group, even with its arrays."""
+    """Return why the node could not serve the failover even if it could use all the members."""
     facts = index.facts[node]
     if cause := unstorable(index, [node]):
         return cause
