@@ -1,7 +1,8 @@
-"""The blank space that a sync skips unread: space that is unmapped on every member with a role.
+"""Finds blank space, which is unmapped on every member with a role, so that a sync can skip it.
 
-Space is skipped only inside a window, and by surveys made after all nodes have drained their writes
-there. The look beyond the window only sizes the next one, which is surveyed again.
+A sync skips space only inside its current window, and only if the members were surveyed after all
+nodes had drained their writes there. The maps are also read beyond the current window. That part
+only decides the size of the next window, which is then surveyed again.
 """
 
 import logging
@@ -19,9 +20,11 @@ from mdcluster.md.raid import Geometry
 log = logging.getLogger(__name__)
 
 LEAP_MIN_SECTORS: Final = 256 * 2048
-"""Less blank space than this takes only a few ordinary windows."""
+"""The least blank space ahead that is reported to the core, which then leaps over it with one large
+window. A few ordinary windows cover anything less."""
 LEAP_DATA_MAX_SECTORS: Final = 256 * 2048
-"""A window over blank space is abandoned if it has more data, as writes would wait too long."""
+"""The most data that a window may hold in space that was reported as blank. With more, the window
+is abandoned, because writes would wait too long for the copying."""
 
 
 class BlankFinder:
@@ -32,8 +35,11 @@ class BlankFinder:
         self._announced_sectors = 0
 
     def query(self, extents: Sequence[Range], hi_sectors: int) -> Query | None:
-        """Return the query for these array ranges, in a window that ends at this sync position.
-        Return None if the window is to be read without asking."""
+        """Return the query that asks the members about `extents`, which are ranges of the array,
+        and about the space after the window's end at the sync position `hi_sectors`.
+
+        Return None if the sync should read the whole window without asking for maps.
+        """
         position, size = self._geometry.sync_position, self._geometry.size_sectors
         reach = 2 * self._geometry.chunk_sectors or 1  # A raid10's copies wrap into the next row.
         spans = ((position(lo), min(position(hi - 1) + reach, size)) for lo, hi in extents)

@@ -1,6 +1,7 @@
 """Recognition of thin LUNs whose unmapped space is guaranteed to read as zeroes.
 
-Support for discards proves neither. SSDs do not count, since they have no pool that could run full.
+Support for discards proves neither that a LUN is thin, nor that it returns zeroes. SSDs do not
+count as thin, since they have no pool that could run full.
 """
 
 import os
@@ -60,7 +61,8 @@ def _find(device: Path, start_sectors: int) -> ThinLun | None:
 
 
 def _is_thin_scsi_disk(disk: Path) -> bool:
-    """Read LBPME and the Logical Block Provisioning page (SBC-4) from the kernel's cache."""
+    """Return whether a SCSI disk is thin and reads unmapped space as zeroes. The answer comes from
+    the kernel's cache of the LBPME bit and the Logical Block Provisioning page (SBC-4)."""
     flags = [read_attribute(one, "thin_provisioning") for one in disk.glob("device/scsi_disk/*")]
     if flags != ["1"] or read_attribute(disk, "device/vendor") == "ATA":
         return False
@@ -69,5 +71,6 @@ def _is_thin_scsi_disk(disk: Path) -> bool:
 
 
 def is_thin_namespace(identity: bytes) -> bool:
-    """Test THINP in NSFEAT, and DLFEAT."""
+    """Return whether an NVMe namespace is thin (THINP in NSFEAT), and reads unmapped space as
+    zeroes (DLFEAT). `identity` is its Identify Namespace data."""
     return bool(identity[24] & 1) and identity[33] & 7 == _READS_ZEROES

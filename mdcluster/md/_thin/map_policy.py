@@ -8,16 +8,18 @@ READ_SECTORS_PER_S: Final = 200 * 2048
 """The speed at which a sync is assumed to read blank space."""
 WASTE_ALLOWED_S: Final = 0.25
 PAUSE_FACTOR: Final = 20
-"""After queries have wasted more time than that, a sync reads for this many times the excess."""
+"""Queries waste time if they take longer than reading the skipped space would have. Once the waste
+exceeds `WASTE_ALLOWED_S`, a sync stops asking for this many times the excess."""
 
 
 class MapPolicy:
-    """This outlives a sync, which restarts when it abandons a window."""
+    """Remembers whether one array's maps have been wrong or too slow to be worth asking for.
+    It outlives a sync, because a sync restarts whenever it abandons a window."""
 
     def __init__(self, is_enabled: Callable[[], bool] = lambda: True) -> None:
         self._is_enabled = is_enabled
         self._was_wrong = False
-        self._repaid_s = float("-inf")  # Pauses make up for the wasted time by this moment.
+        self._repaid_s = float("-inf")  # when the pauses will have made up for all wasted time
 
     @property
     def is_trusted(self) -> bool:

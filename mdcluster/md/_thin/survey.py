@@ -1,7 +1,8 @@
 """The search for unmapped space on one member. In any doubt, space counts as mapped.
 
-The window's writes wait meanwhile, so a search ends when reading would have been as fast. Storage
-has been known to report data as unmapped, so samples of that space are read.
+Writes to the sync's window wait during the search. It therefore ends once it has taken about as
+long as reading the window would. Some storage has been known to report data as unmapped, so
+the search reads samples of the unmapped space to check that they are zero.
 """
 
 import errno
@@ -23,7 +24,8 @@ from mdcluster.md.buffers import aligned_buffer
 from mdcluster.metadata.superblock import BLOCK, SECTOR
 
 GRAIN_SECTORS: Final = 2048
-"""Mapped space is rounded outward to this, since reading a small gap costs less than asking."""
+"""Mapped ranges are widened to multiples of this size, because reading a small gap costs less than
+asking the storage about it."""
 SEARCH_MIN_S: Final = 0.1
 SEARCH_MAX_S: Final = 2.0
 LOOK_AHEAD_S: Final = 0.05
@@ -43,13 +45,15 @@ class Survey(NamedTuple):
 
 
 class Query(NamedTuple):
-    """The sectors of each member's data area that a window covers, and those that follow it."""
+    """The sectors of a member's data area that a survey asks about.
+    `spans` are inside the sync's window, and `ahead` follows the window."""
 
     spans: Ranges
     ahead: Range
 
     def after(self, survey: Survey) -> "Query | None":
-        """Return the query for the next member: the space that may still be blank, if any."""
+        """Return the query for the next member, reduced to the space that `survey` found unmapped.
+        Return None if no space can be blank any more."""
         if survey.mapped is None:
             return None
         spans, lo = difference(self.spans, survey.mapped), self.ahead[0]
@@ -58,14 +62,16 @@ class Query(NamedTuple):
 
 
 def thin_storage(status: os.stat_result) -> luns.ThinLun | None:
-    """Describe a sparse file or a thin LUN. This blocks."""
+    """Describe the sparse file or thin LUN that has this status, or return None if it is not known
+    to be thin. This call blocks."""
     if stat.S_ISREG(status.st_mode):
         return luns.ThinLun(BLOCK) if status.st_blocks * SECTOR < status.st_size else None
     return luns.find_thin_lun(os.major(status.st_rdev), os.minor(status.st_rdev))
 
 
 def survey_member(fd: int, data_offset_sectors: int, query: Query | None) -> Survey:
-    """Ask the storage of an open member; without a query, only for its unit. This blocks."""
+    """Ask an open member's storage which of the queried space is mapped.
+    Without a query, find only its allocation unit. This call blocks."""
     found, lun = Survey(), None
     with suppress(OSError):
         lun = thin_storage(status := os.fstat(fd))
@@ -81,7 +87,8 @@ def survey_member(fd: int, data_offset_sectors: int, query: Query | None) -> Sur
 
 
 class _Search:
-    """One survey. `ask` returns the extents from a sector on."""
+    """Carries out one survey of one member.
+    `ask(sector)` returns the storage's extents from that sector on."""
 
     def __init__(self, fd: int, data_offset_sectors: int, ask: Callable[[int], _Extents]) -> None:
         self._fd, self._data_offset_sectors, self._ask = fd, data_offset_sectors, ask
@@ -127,7 +134,8 @@ class _Search:
         return next(extent for extent in self._answer if extent[0] > at)
 
     def _sampled_data(self, blank: Ranges) -> Iterator[int]:
-        """Yield sectors that are not zero. Read the start of some ranges, and random places."""
+        """Read samples of the supposedly blank ranges, and yield the first non-zero sector of each
+        sample that has one. The samples are at the starts of some ranges, and at random places."""
         if not blank:
             return
         buffer, page = aligned_buffer(SAMPLE_SECTORS * SECTOR), BLOCK // SECTOR

@@ -1,4 +1,7 @@
-"""The parts of a buffer that a thin member needs: all but the zeroes that it already has."""
+"""Finds the parts of a buffer that must be written to a thin member.
+
+Zeroes need no write where the member has zeroes already, and a write would allocate the space.
+"""
 
 from typing import Final
 
@@ -10,7 +13,8 @@ _ZERO_BLOCK: Final = bytes(BLOCK)
 def parts_to_write(unit_bytes: int, new: memoryview, old: memoryview) -> list[slice]:
     """Return the parts in which `new` or the member's `old` data is not zero.
 
-    Gaps below the allocation unit are included, which saves requests and allocates nothing.
+    Parts that are less than one allocation unit (`unit_bytes`) apart are joined. That saves
+    requests, and allocates no further space.
     """
     parts: list[slice] = []
     for lo in range(0, len(new), BLOCK):
@@ -23,5 +27,6 @@ def parts_to_write(unit_bytes: int, new: memoryview, old: memoryview) -> list[sl
 
 
 def has_gaps(unit_bytes: int, new: memoryview) -> bool:
-    """Return whether a member may not need all of `new`, so that reading it is worthwhile."""
+    """Return whether the member is thin, and `new` has zeroes that might not have to be written.
+    Only then is it worth reading the member's old data. `unit_bytes` is 0 unless it is thin."""
     return bool(unit_bytes) and parts_to_write(unit_bytes, new, new) != [slice(0, len(new))]

@@ -1,6 +1,8 @@
 """Copying to thin members in user space, since md would write every sector and so allocate it.
 
-A piece that is disputed, may hold poison or meets an I/O error is left to `userspace_copy.py`.
+This module copies only the simple pieces. It hands a piece to `parts/userspace_copy.py` if the
+sync's rules permit no plain copy, if it has unreadable or poisoned sectors, or if its I/O fails.
+`md/_thin/` decides which space can be skipped.
 """
 
 import os
@@ -38,7 +40,8 @@ THREADS: Final = 4
 
 
 def has_thin_target(array: KernelArray, kind: SyncKind) -> bool:
-    """A member stays thin in this answer, or md would fill it after an outage of its paths."""
+    """Return whether this kind of sync would write to a thin member. A member that was once found
+    thin is remembered as thin, or md would fill it after an outage of its paths."""
     targets = _targets(array, kind)
     array.thin_devices &= array.table.members.keys()
     array.thin_devices |= {m.device for m in targets if luns.find_thin_lun(*m.disk_number)}
@@ -56,7 +59,8 @@ def _targets(array: KernelArray, kind: SyncKind) -> list[AttachedMember]:
 
 
 class ThinCopier:
-    """The copying of one sync. `check` runs before each write, and raises to prevent it."""
+    """Copies the windows of one sync, without allocating space for zeroes on thin members.
+    `check` runs before each write, and raises an exception to prevent that write."""
 
     def __init__(
         self, array: KernelArray, kind: SyncKind, check: Callable[[], None], scrub: Scrub
@@ -152,7 +156,8 @@ def _opened(member: AttachedMember, *, writes: bool) -> Iterator[int]:
 
 
 def _run_in_threads(copy: Callable[[Piece], None], pieces: Iterable[Piece]) -> None:
-    """Stop at the first error, and raise it only when no thread can write any more."""
+    """Call `copy` for each piece, in several threads. After an error, no further piece is begun.
+    The first error is raised only when all threads have ended, so that none can still write."""
     pending, lock = iter(pieces), threading.Lock()
     errors: list[Exception] = []
 
