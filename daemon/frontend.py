@@ -220,7 +220,7 @@ class Frontend:
         ]
 
     async def _watchdog_advice(self) -> list[Finding]:
-        kept_s = self._core.watchdog.pretimeout_s
+        kept_s = self._core.watchdog.pretimeout_s if self._core.watchdog else 0
         return warnings(Topic.FENCING, kept_pretimeout_text(kept_s)) if kept_s else []
 
     def _reservation_problems(self) -> list[str]:

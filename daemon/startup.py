@@ -11,7 +11,7 @@ import logging
 import secrets
 from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 
 from mdcluster._tasks import reporting_task_crashes
@@ -89,7 +89,7 @@ class Core:
     ownership: Ownership
     known_arrays: list[ArrayState]  # the arrays in the journal
     inherited_arrays: tuple[ArrayId, ...]  # the arrays that md already ran when this daemon started
-    watchdog: Watchdog | NoWatchdog = field(default_factory=NoWatchdog)
+    watchdog: Watchdog | NoWatchdog | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -185,13 +185,13 @@ def test_examples_names_and_errors(tmp_path):
 
 
 def problems_at(cluster, node):
-    return " ".join(wait.text for wait in cluster[node].status().problems)
+    return " ".join(wait.reason for wait in cluster[node].status().problems)
 
 
 @pytest.mark.extended
 def test_work_on_a_drained_node_is_maintenance_until_it_is_undrained(tmp_path):
     def maintenance():
-        return " ".join(wait.text for wait in cluster["a"].status().forecast.maintenance)
+        return " ".join(wait.reason for wait in cluster["a"].status().forecast.maintenance)
 
     with Standbys(tmp_path) as cluster:
         cluster.start_failover("--candidates=a,b")

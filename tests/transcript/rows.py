@@ -113,4 +113,8 @@ INTENDED: list[Intended] = [
         r"(exit: [12] -> 0|json.results\[0\].(state: 'refused' -> 'planned'|code: is gone))",
         "These commands worked in 0.7, and 0.8 refused them.",
     ),
+    Intended(
+        r"json: --what-if: json.rows\[\d\].names: 1 items -> 2",
+        "With two hosts, the loss of the second one's network was missing.",
+    ),
 ]
