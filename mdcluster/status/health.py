@@ -37,7 +37,7 @@ from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_rang
 from mdcluster.core.rules.sync.unowned import is_unowned
 from mdcluster.core.view import NodeView
 from mdcluster.status._failover.cures import adapt_wait
-from mdcluster.status.views import connected_nodes, node_names
+from mdcluster.status.views import array_states, connected_nodes, node_names
 from mdcluster.status.wait_ages import with_cures
 
 PROBLEMS_MAX: Final = 64
@@ -167,9 +167,21 @@ class HealthAssessment:
                 self._add_finding(Health.DEGRADED, reported)
 
     def _add_finding(self, health: Health, wait: WaitInfo) -> None:
+        if self._is_maintenance(wait):
+            return
         known = self._findings_by_name[wait.subject]
         if all(other.key != wait.key for _, other in known):
             known.append((health, wait))
+
+    def _is_maintenance(self, wait: WaitInfo) -> bool:
+        """Return whether a drained node misses a disk of an array that only other nodes run.
+        That happens to a drained writer, since the writer reads and writes all members."""
+        is_about_disk = wait.cause in (WaitCause.MEMBER, WaitCause.SUPERBLOCKS)
+        if not (is_about_disk and wait.by[1:] and wait.by[0] in self._view.cluster.drained):
+            return False
+        states = (state for state in array_states(self._view) if state.name == wait.subject)
+        users = {self._node_name(one.node) for state in states for one in state.running}
+        return bool(users) and wait.by[0] not in users
 
     def rate_array(self, state: ArrayState) -> HealthReport:
         serving = self._serving_nodes(state)

@@ -289,3 +289,19 @@ def test_an_array_that_a_node_cannot_start_refuses_no_move_of_another(tmp_path):
         (tmp_path / "b/run/nbd/s.sock").touch()
         assert "is not a socket" in refusal(cluster, "a", "--failover-move", "s", "b")
         assert "is running on b" in cluster.command("--failover-move", "r", "b")
+
+
+@pytest.mark.extended
+def test_a_drained_writer_may_lose_its_luns(tmp_path):
+    with Standbys(tmp_path) as cluster:
+        cluster.start_failover("--candidates=a,b")
+        cluster.command("--transfer", "b")
+        cluster.command("--drain", "b")
+        for name in "xy":
+            cluster.lun("b", name).unlink()
+        cluster.until(
+            lambda: "b cannot read" in mdcadm(cluster, "b", "--why").stdout, "b misses them"
+        )
+        assert not problems_at(cluster, "b")
+        cluster.command("--undrain", "b")
+        cluster.until(lambda: "b cannot read" in problems_at(cluster, "b"), "it is a problem")

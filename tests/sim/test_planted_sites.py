@@ -156,6 +156,7 @@ def test_a_member_with_a_torn_superblock_is_added_anew(monkeypatch):
     monkeypatch.setattr(
         WitnessVoter, "_idle_renewal_interval_ms", 0
     )  # skipped renewals would shift the timing
+    monkeypatch.setattr(WitnessVoter, "_is_write_trial_due", lambda *_: False)  # So would these.
     after, violation = run_seed(seed, node_core, site_config(seed))
     assert violation == "" and after.event_counts["torn_superblocks"]
     assert "dev-3" in [member.device for member in after.workload.array().in_sync]
