@@ -11,7 +11,7 @@ EVENT_MINIMUMS = {
     "fault_partition": 0.1,
     "messages lost": 5.0,
     "windows": 4.0,
-    "leads": 0.1,
+    "leads": 0.05,  # The mean is 0.4, but a few seeds have nearly all of them.
     "blocks_compared": 1.0,
     "bits overtaken": 0.1,
     "blocks unequal without a bit": 0.004,
