@@ -109,6 +109,12 @@ BUGS = {
         "tie-journal-trial",
     ),
     "useless_writer_yields_only_once": (_tie_break, "USELESS_YIELDS_MAX", 1, "tie-yields-again"),
+    "rivals_keep_their_leases": (
+        WitnessVoter,
+        "_is_lease_useless",
+        lambda *_: False,
+        "tie-four-nodes",
+    ),
     "placement_ignores_checks": (LocalServices, "on_checked", lambda *_: None, "failover-doubts"),
     "no_write_trial": (
         WitnessVoter,

@@ -83,6 +83,8 @@ FOUND_WITH_ANY = {
     "the next writer does not hear the owner": 200815276,
     "a writer without a journal fails a member on the witness": 200817634,
     "a survivor without a journal holds up a preemption": 200820740,
+    "a tie is decided before the failure of a shared member": 200823656,
+    "two bidders keep each other off the witness": 200824203,
 }
 
 

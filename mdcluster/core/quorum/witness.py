@@ -247,7 +247,9 @@ class WitnessVoter:
 
     def _record_to_write(self, link: WitnessLink, context: AccessContext) -> WitnessRecord | None:
         env, lease_ms = self._env, 0
-        if context.role in (Role.WRITER, Role.CANDIDATE):
+        if self._is_lease_useless(link, context):
+            link.lease_until_ms = 0
+        elif context.role in (Role.WRITER, Role.CANDIDATE):
             # Never shorten the lease, which may have been claimed under longer timings.
             link.lease_until_ms = max(link.lease_until_ms, env.now_ms + env.timing.sticky_ms)
             lease_ms = link.lease_until_ms - env.now_ms
@@ -260,6 +262,10 @@ class WitnessVoter:
             # Term 0 keeps the record's term, so that this write cannot depose the writer.
             return WitnessRecord(env.me.node, env.name, 0, 0, env.now_ms, bid)
         return WitnessRecord(env.me.node, env.name, context.term, lease_ms, env.now_ms)
+
+    def _is_lease_useless(self, link: WitnessLink, context: AccessContext) -> bool:
+        """The witness votes for neither of two rivals, so their leases only delay the next term."""
+        return context.role is Role.CANDIDATE and self._has_rival(link, context.term)
 
     def _is_write_trial_due(self, link: WitnessLink) -> bool:
         """A trial that has failed is repeated with every access, so its error stays in view."""

@@ -82,11 +82,11 @@ def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | 
     timing, writer = index.situation.timing, index.situation.writer
     has_witness = loss.kind is not LossKind.WITNESS
     around = {name: _around(index, name, side) for side in sides for name in sorted(side.nodes)}
-    if writer in around and (cause := unstorable(index, [writer])):
+    stalled = _stalled_terms(index, around[writer], has_witness) if writer in around else []
+    if stalled and (cause := unstorable(index, [writer])):
         # This writer steps down at its first commit. By then, it may have fenced the other side, or
         # have recorded on the witness that the other side's members have failed.
-        is_calm = around[writer] == Side(index.alive)
-        return (is_calm and _stalled_terms(index, around[writer], has_witness)) or cause
+        return stalled if around[writer] == Side(index.alive) else cause
     electable = {
         name: side
         for name, side in around.items()
@@ -94,7 +94,6 @@ def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | 
         and has_quorum(index, side, has_witness and not index.facts[name].witness_problem)
     }
     if not electable:
-        stalled = _stalled_terms(index, around[writer], has_witness) if writer in around else []
         return stalled or _why_no_quorum(index, sides, has_witness)
     if ours := electable.get(writer):
         bidders = {name: side for name, side in electable.items() if name not in ours.nodes}
@@ -160,7 +159,9 @@ def _after_tie(index: Index, term: Term, bidders: dict[str, Side], heard_ms: int
     first_ms = heard_ms + timing.election_min_ms - timing.heartbeat_ms
     last_ms = heard_ms + timing.election_max_ms + 2 * timing.heartbeat_ms
     terms = []
-    if failed_ms + timing.heartbeat_ms >= first_ms and _yields(index, term, bidders, set()):
+    # A failure is committed only after the other users of its array have been asked, or evicted.
+    is_late = failed_ms + timing.heartbeat_ms >= first_ms or _is_shared(index, term.side, failed)
+    if is_late and _yields(index, term, bidders, set()):
         winners = (Term(side, name, last_ms) for name, side in bidders.items())
         terms = [one for winner in winners for one in _after_yield(index, winner, term)]
         if failed_ms > last_ms:
@@ -171,6 +172,12 @@ def _after_tie(index: Index, term: Term, bidders: dict[str, Side], heard_ms: int
     elected_ms = max(last_ms, failed_ms + 2 * timing.heartbeat_ms)
     terms += [Term(x.without(failed), name, elected_ms) for name, x in bidders.items()]
     return [*terms, term] if elected_ms + timing.heartbeat_ms >= undecided_ms else terms
+
+
+def _is_shared(index: Index, side: Side, devices: Set[DeviceId]) -> bool:
+    """Return whether a node outside the side runs an array that has one of these members."""
+    states = (x for x in index.in_use.values() if any(m.device in devices for m in x.members))
+    return any(index.name_of(one) not in side.nodes for state in states for one in state.running)
 
 
 def _after_yield(index: Index, winner: Term, former: Term) -> list[Term]:
