@@ -125,9 +125,13 @@ def _await_the_end(cluster, before):
     """Run until all arrays have recovered, until no writer can be elected, or out of patience."""
     world = cluster.world
     lost_us = led_us = troubled_us = world.now_us
-    while world.now_us < lost_us + _patience_us(cluster.setup):
+    end_us = lost_us + _patience_us(cluster.setup)
+    limit_us = end_us + ELECTIONS_US
+    while world.now_us < end_us:
         world.run_until(world.now_us + SECOND_US)
         led_us = world.now_us if cluster.writer else led_us
+        if not cluster.writer:  # An election at the very end would make every array seem stopped.
+            end_us = min(max(end_us, world.now_us + ELECTIONS_US), limit_us)
         if not (cluster.writer and all(_has_recovered(cluster, one, lost_us) for one in before)):
             troubled_us = world.now_us
         is_calm = world.now_us >= max(troubled_us + CALM_US, lost_us + ELECTIONS_US)

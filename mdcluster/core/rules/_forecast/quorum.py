@@ -204,7 +204,8 @@ def term_after_handover(index: Index, term: Term) -> Term | None:
     to record the failure."""
     side, failed_ms = term.side, max(index.situation.path_retry_ms or 0, term.elected_ms)
     for state in index.in_use.values() if index.defective else ():
-        left = [one.device for one in state.in_sync if one.device not in side.lost]
+        gone = side.lost | failing_members(index, side, state)
+        left = [one.device for one in state.in_sync if one.device not in gone]
         if not 0 < len(left) < len(state.in_sync):
             continue
         users = sorted(side.nodes.intersection(map(index.name_of, state.running)))
