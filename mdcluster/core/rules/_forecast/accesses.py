@@ -110,7 +110,7 @@ ACCESSES: Final[dict[type, tuple[Access, ...]]] = {
     ),
     effects.AllowFeeding: (Access.FEED_WATCHDOG,),
     effects.ReadLeaveRecords: _READ,
-    effects.ProbeMember: _READ,
+    effects.ProbeMember: _READ_AND_WRITE,  # A probe rewrites a block of the node's own ring.
     effects.ReadSlot: _READ,
     effects.WriteSuperblocks: _READ_AND_WRITE,
     effects.ZeroSlot: _READ_AND_WRITE,
