@@ -43,10 +43,12 @@ class FailoverCommands:
             raise ScenarioError("two hosts serve one group")
 
     def do_services(self, name, how):
-        """`services b fail|hang|fsck|work`: they fail, never stop, or start slowly on that host."""
+        """`services b fail|hang|fsck|undo|work`: on that host they fail, never stop, start and
+        change slowly, or fail to change."""
         agent = self._host(name).agent
         agent.fails, agent.cannot_stop = how == "fail", how == "hang"
         agent.step = "checking the file system" if how == "fsck" else ""
+        agent.fails_changes = how == "undo"
 
     def do_no_carrier(self, array, *names):
         """`no-carrier r0 a b`: only on these hosts, the link with the group's address is down."""
@@ -72,6 +74,8 @@ class FailoverCommands:
                 group.step,
                 f"fault: {group.problem}" if group.has_fault else group.problem,
                 group.failed_move and f"went back: {group.failed_move}",
+                group.former_services and "changing",
+                group.failed_change and f"undone: {group.failed_change}",
             )
             self._print(f"{group.key}: {'; '.join(filter(None, facts))}")
 
@@ -111,13 +115,19 @@ class FailoverCommands:
     def is_serves(self, array, name):
         return self._host(name).agent.serves(array)
 
+    def is_uses(self, name, array, *words):
+        """`uses b r0 r1 192.0.2.1/24`: exactly these arrays and addresses are in use there."""
+        services = self._host(name).agent.services.get(array)
+        return bool(services) and (*services.arrays, *services.addresses) == (array, *words)
+
     def change_failover(self, *words):
         options = dict(word.split("=") for word in words if "=" in word)
         volumes = tuple(model.Volume(x) for x in words if "=" not in x and x != "reboot")
         nodes, preferred = (
             tuple(options[key].split(",")) if key in options else () for key in ("nodes", "prefer")
         )
-        config = model.FailoverConfig(model.Services(volumes), nodes, preferred, "reboot" in words)
+        services = model.Services(volumes, options.get("address", ""))
+        config = model.FailoverConfig(services, nodes, preferred, "reboot" in words)
         return SetFailover(config)
 
     def change_failover_mode(self, array, mode):

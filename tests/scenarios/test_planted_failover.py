@@ -1,5 +1,7 @@
 """Planted bugs in the rules for failover groups, each caught by a scenario."""
 
+from dataclasses import replace
+
 import pytest
 
 from mdcluster.core.env import Env
@@ -10,6 +12,11 @@ from mdcluster.core.local._services import LocalServices
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_policy as policy
 from tests.scenarios.planted import assert_caught
+
+
+def _ended_at_once(group, *_):
+    return replace(group, former_services=None)
+
 
 BUGS = {
     "takes_over_in_the_lease": (FailoverReconciler, "_has_lease_ended", lambda *_: True, "lease"),
@@ -37,6 +44,9 @@ BUGS = {
     "hands_over_in_a_placement": (FailoverReconciler, "is_placing", False, "placement"),
     "awaits_a_fenced_owner": (SuperblockWrites, "_has_live_user", lambda *_: True, "unrecorded"),
     "owner_takes_the_quorum": (policy, "may_fall_silent", lambda *_: True, "storage-quorum"),
+    "a_dropped_array_is_free_at_once": (rules, "holder_of", rules.group_of, "changes"),
+    "a_change_ends_unreported": (policy, "after_change", _ended_at_once, "changes"),
+    "an_inactive_array_joins": (rules, "revised", lambda group, _: group, "changes"),
     "moves_for_late_paths": (storage_watch, "_OUTAGE_RETRY_TIMES", 0, "storage"),
 }
 

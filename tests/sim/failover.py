@@ -19,8 +19,11 @@ from mdcluster.core.model.changes import (
     SetFailover,
     SetFailoverMode,
     SetReadonly,
+    StartArray,
+    StopArray,
 )
 from mdcluster.core.model.ids import CLUSTER_KEY
+from mdcluster.core.rules import _failover as rules
 from tests.sim import held_levels, site_worlds, ties
 from tests.sim.faults import SECOND_US
 from tests.sim.reservations import WRITE_SETTLE_US
@@ -31,12 +34,16 @@ SEED_MODULUS = 7
 """Seeds divisible by this number have failovers, unless another kind of run takes them first."""
 TIE_SHARE, SITES_SHARE = 0.15, 0.2
 POLL_US = 20_000
-COMMANDS = ("configure", "move", "move", "drain", "set_mode", "clear_failures")
+COMMANDS = ("configure", "move", "move", "drain", "set_mode", "clear_failures", *["change"] * 3)
+ADDRESSES = ("192.0.2.1/24", "192.0.2.2/24", "2001:db8::1/64")
+UNITS = ("a.service", "b.timer")
 FAULTS = ("fail_units", *["block_stops"] * 2, "reboot_cleanly", "lose_agent", "lose_storage")
-HINDRANCES = ("lose_carrier", "hold_open", "start_slowly", "make_readonly")
+HINDRANCES = ("lose_carrier", "hold_open", "start_slowly", "make_readonly", "change_slowly")
 MINIMUM_COUNTS = {f"failovers, {cause}": 0.02 for cause in model.Cause} | {"RebootHost": 0.01}
 MINIMUM_COUNTS["failovers, went back"] = 0.01
 MINIMUM_COUNTS["failovers, failed starts"] = 0.003
+MINIMUM_COUNTS["failovers, changed"] = 0.02
+MINIMUM_COUNTS["failovers, undone"] = 0.003
 
 
 class Failovers:
@@ -49,6 +56,7 @@ class Failovers:
         self._seen = {}
         self._readonly = set()  # the arrays that were read-only when a move was asked for
         self._failed_starts = set()  # each pair is a group and a node
+        self._revisions = set()
         self.world.failovers = self
         others = run.extra_unsettled_reasons
         run.extra_unsettled_reasons = lambda: others() + self._unsettled_reasons()
@@ -86,6 +94,7 @@ class Failovers:
             if agent.wants_reboot:
                 self._power_cycle(host)
         self._check_never_two()
+        self._check_arrays_in_use()
         self._check_readonly()
         self._check_failed_starts()
         self._count_moves()
@@ -101,6 +110,33 @@ class Failovers:
         for key in self.world.workload.arrays:
             if len(servers := self._servers(key)) > 1:
                 self.world.check.fail(f"(13) {key} is served twice: {[x.name for x in servers]}")
+        used = [
+            name
+            for _, services in self._running_services()
+            for name in (*services.arrays, *services.addresses, *services.units)
+        ]
+        if twice := [name for name in used if used.count(name) > 1]:
+            self.world.check.fail(f"(13) {twice[0]} is served twice, by different groups")
+
+    def _running_services(self):
+        for host, agent in self.agents.items():
+            yield from ((host, one) for key, one in agent.services.items() if agent.serves(key))
+
+    def _check_arrays_in_use(self):
+        """No command or change takes an array from the services of a live daemon."""
+        for host, services in self._running_services():
+            for state in filter(None, map(self.world.array, services.arrays)):
+                others = [self.world.incarnations[one] for one in state.running]
+                if self._is_owner(host) and others and host not in others:
+                    self.world.check.fail(f"(13) {state.name} has left services on {host.name}")
+
+    def _is_owner(self, host):
+        return host.up and any(
+            one.ownership
+            and one.ownership.owner == host.core.env.me
+            and rules.has_all_arrays(one.ownership, map(self.world.array, one.arrays))
+            for one in self.groups
+        )
 
     def _check_readonly(self):
         for group in self.groups:
@@ -139,6 +175,11 @@ class Failovers:
                 self._seen[group.key] = group.ownership.epoch
                 self.world.event_counts[f"failovers, {group.cause}"] += 1
                 self.world.event_counts["failovers, went back"] += bool(group.failed_move)
+            if (ownership := group.ownership) and ownership.revision:
+                revision = group.key, ownership.epoch, ownership.revision
+                what = "undone" if group.failed_change else "changed"
+                self.world.event_counts[f"failovers, {what}"] += revision not in self._revisions
+                self._revisions.add(revision)
 
     def _unsettled_reasons(self):
         reasons = []
@@ -150,6 +191,10 @@ class Failovers:
             owners = [self.world.incarnations[ownership.owner]] if runs else None
             if not started == self._servers(group.key) == owners:
                 reasons.append(f"(13) {group.key} is not served by one owner: {group}")
+            elif group.former_services or (
+                self.agents[owners[0]].services[group.key] != group.config.services
+            ):
+                reasons.append(f"(13) {group.key} does not run what is recorded: {group}")
         return reasons
 
     # --- the administrator ----------------------------------------------------------------
@@ -194,6 +239,36 @@ class Failovers:
             preferred = (self._any_host().name,) * self.rng.randrange(2)
             services, reboots = model.Services(tuple(chosen)), self.rng.random() < 0.75
             self._submit(SetFailover(model.FailoverConfig(services, (), preferred, reboots)))
+
+    def change(self):
+        """Give a running group other addresses, units and arrays. Its owner may fail to do so."""
+        group, rng = self.rng.choice(self.groups), self.rng
+        if not (group.ownership and self.cluster.supports(Feature.LIVE_CHANGES)):
+            return
+        spare = [x for x in map(self.world.array, self.world.workload.arrays[:2]) if x]
+        spare = [one for one in spare if one.uuid != group.key and rng.random() < 0.5]
+        for state in spare:
+            if not state.exclusive:
+                self._submit(SetExclusive(state.uuid, True, group.ownership.owner.node))
+            elif not state.running:
+                self._submit(StartArray(state.uuid, node=group.ownership.owner.node))
+            elif rng.random() < 0.3:  # The stop races with the change.
+                self._submit(StopArray(state.uuid, state.running[0].node))
+        first, *more = rng.sample(ADDRESSES, rng.randrange(3)) or [""]
+        services = model.Services(
+            tuple(map(model.Volume, (group.key, *(one.uuid for one in spare)))),
+            first,
+            units=tuple(rng.sample(UNITS, rng.randrange(2))),
+            more_addresses=tuple(more),
+        )
+        self.agents[self.world.incarnations[group.ownership.owner]].fails_changes = (
+            rng.random() < 0.3
+        )
+        self._submit(SetFailover(replace(group.config, services=services)))
+
+    def change_slowly(self):
+        self.start_slowly()
+        self.change()
 
     def move(self):
         target = self.rng.choice(self.world.hosts).name

@@ -1,5 +1,6 @@
 """Planted bugs that show that the checks of failovers can fire."""
 
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -53,6 +54,11 @@ PLANTED_FAILOVER = {
             partial(failover.Failovers, ()), "owner unplugged", "standby", "reservations"
         ),
         "is served twice",
+    ),
+    "undone_change_stays_recorded": PlantedBug(
+        ((policy, "after_change", lambda group, *_: replace(group, former_services=None)),),
+        only("change"),
+        "what is recorded",
     ),
     "dead_owner_is_awaited": PlantedBug(
         ((FailoverReconciler, "_has_lease_ended", lambda *_: False),), crashes, "by one owner"

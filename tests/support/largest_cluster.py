@@ -12,17 +12,18 @@ from tests.support.largest_array import INCARNATIONS, RECENT, VERSION, uuid
 NAME = "n" * 63
 
 
-def _group(rng):
+def _group(rng, is_changing):
     def text(size_bytes):
         return rng.randbytes(size_bytes // 2).hex()
 
     count = model.GROUP_ARRAYS_MAX
-    volumes = tuple(
-        model.Volume(uuid(rng.getrandbits(128)), text(model.CONFIG_BYTES_MAX // count))
-        for _ in range(count)
-    )
+
+    def services():
+        points = (text(model.CONFIG_BYTES_MAX // count) for _ in range(count))
+        return model.Services(tuple(model.Volume(uuid(rng.getrandbits(128)), x) for x in points))
+
     group = model.Group(
-        model.FailoverConfig(model.Services(volumes)),
+        model.FailoverConfig(services()),
         ownership=model.Ownership(INCARNATIONS[0], (1 << 31,) * count, model.Stage.RELEASING, 999),
         cause=model.Cause.SERVICE_FAILED,
         former_owner=NAME,
@@ -37,6 +38,8 @@ def _group(rng):
         failed_move=text(model.DETAIL_BYTES_MAX),
         restarts=999,
         readonly=tuple(range(count)),
+        former_services=services() if is_changing else None,
+        failed_change="" if is_changing else text(model.DETAIL_BYTES_MAX),
     )
     for _ in INCARNATIONS:
         group = with_failed_start(group, text(len(NAME) + 1)[1:], text(model.DETAIL_BYTES_MAX))
@@ -51,7 +54,7 @@ def cluster_entry():
         tuple(Voter(NAME, incarnation.node) for incarnation in INCARNATIONS),
         tuple(Tombstone(uuid(n), VERSION, 1 << 31) for n in range(2 * ARRAYS_MAX)),
         level=MAX_FEATURE_LEVEL,
-        failovers=tuple(_group(rng) for _ in range(model.GROUPS_MAX)),
+        failovers=tuple(_group(rng, n < model.CHANGES_MAX) for n in range(model.GROUPS_MAX)),
         drained=(NAME,) * len(INCARNATIONS),
         failed_fences=tuple(
             FailedFence(NAME, provider, rng.randbytes(model.DETAIL_BYTES_MAX // 2).hex())

@@ -23,7 +23,10 @@ class ServiceAgent:
         self.cannot_stop = False
         self.wants_reboot = False
         self.without_carrier = ()  # the groups whose address is on a dead link
-        self.step = ""  # no start ends while this is set
+        self.step = ""  # no start or change ends while this is set
+        self.fails_changes = False
+        self.orders = {}  # the latest `RUN` of each group
+        self.services = {}  # of each started group
 
     @property
     def observed(self):
@@ -56,10 +59,14 @@ class ServiceAgent:
 
     def _take(self, order):
         status, runs = self.statuses.get(order.group), order.action is Action.RUN
+        if runs:
+            self.orders[order.group] = order
         if status is None or status.epoch != order.epoch:
             assert not (runs and order.group in self.started), "a start overtakes a stop"
             state = ServiceState.STARTING if runs else ServiceState.STOPPING
-            self.statuses[order.group] = ServiceStatus(order.group, order.epoch, state)
+            self.statuses[order.group] = ServiceStatus(
+                order.group, order.epoch, state, revision=order.revision
+            )
         elif not runs and status.state not in (ServiceState.DOWN, ServiceState.STUCK):
             self._set(status, ServiceState.STOPPING)
 
@@ -70,13 +77,23 @@ class ServiceAgent:
                     self._set(status, ServiceState.STUCK, "the mount is busy")
                 else:
                     self.started.discard(status.group)
+                    self.services.pop(status.group, None)
                     self._set(status, ServiceState.DOWN)
             elif status.state in (ServiceState.STARTING, ServiceState.UP) and self.has_lease:
                 self.started.add(status.group)
+                self.services.setdefault(status.group, self.orders[status.group].services)
                 if self.fails:
                     self._set(status, ServiceState.FAILED, "a unit has failed")
                 elif not self.step:
-                    self._set(status, ServiceState.UP)
+                    self._set(self._changed(status), ServiceState.UP)
+
+    def _changed(self, status):
+        if (order := self.orders[status.group]).revision <= status.revision:
+            return status
+        if self.fails_changes and order.services != self.services[status.group]:
+            return replace(status, revision=order.revision, change_error="a new unit has failed")
+        self.services[status.group] = order.services
+        return replace(status, revision=order.revision, change_error="")
 
     def _set(self, status, state, detail=""):
-        self.statuses[status.group] = ServiceStatus(status.group, status.epoch, state, detail)
+        self.statuses[status.group] = replace(status, state=state, detail=detail)

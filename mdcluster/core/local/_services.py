@@ -11,6 +11,7 @@ Two hosts never run a group's services at once, because they never both have its
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.env import Env
@@ -41,6 +42,11 @@ from mdcluster.core.rules import _failover_policy as policy
 from mdcluster.core.rules._fitness import Condition, doubtful_groups
 
 _URGENCY = {Action.RUN: 0, Action.STOP: 1, Action.ABORT: 2}
+
+
+def _rank(order: Order) -> tuple[int, int]:
+    """Within one epoch, an order replaces only one of a lower rank."""
+    return _URGENCY[order.action], order.revision
 
 
 class LocalServices:
@@ -92,7 +98,7 @@ class LocalServices:
 
     def holds(self, array: ArrayId) -> bool:
         """Return whether services on this host may depend on the array."""
-        group = rules.group_of(self._stable_state.cluster, array)
+        group = rules.holder_of(self._stable_state.cluster, array)
         return group is not None and self._unfinished_ownership(group) is not None
 
     @property
@@ -153,16 +159,17 @@ class LocalServices:
         if is_stopping and group.cause is Cause.STORAGE_LOST:
             self._give(Order(group.key, ownership.epoch, Action.ABORT))
             # Leaving makes new I/O fail, without which nothing could be unmounted.
-            for array in group.arrays:
+            for array in group.held_arrays:
                 if array not in departures.left and departures.still_runs(array):
                     departures.leave(array, "only this node has lost the storage of its failover")
-        elif self._is_fenced or any(array in departures.left for array in group.arrays):
+        elif self._is_fenced or any(array in departures.left for array in group.held_arrays):
             self._give(Order(group.key, ownership.epoch, Action.ABORT))
         elif is_stopping or self._readiness is Readiness.LEAVING:
             self._give(Order(group.key, ownership.epoch, Action.STOP))
         elif self._may_start(group, ownership):
             names = tuple(self._replica.states[array].name for array in group.arrays)
-            self._give(Order(group.key, ownership.epoch, Action.RUN, group.config.services, names))
+            order = Order(group.key, ownership.epoch, Action.RUN, group.config.services, names)
+            self._give(replace(order, revision=ownership.revision))
 
     def _keep_movable(self, group: Group, array: ArrayId) -> None:
         """Let the group go elsewhere if md here cannot start or stop one of its arrays."""
@@ -206,7 +213,7 @@ class LocalServices:
 
     def _give(self, order: Order) -> None:
         last = self._orders.get(order.group)
-        if not last or last.epoch != order.epoch or _URGENCY[last.action] < _URGENCY[order.action]:
+        if not last or last.epoch != order.epoch or _rank(last) < _rank(order):
             self._orders[order.group] = order
             self._env.emit(ControlServices(order))
 

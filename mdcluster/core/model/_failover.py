@@ -15,6 +15,8 @@ GROUPS_MAX: Final = 32
 GROUP_ARRAYS_MAX: Final = 8
 CONFIG_BYTES_MAX: Final = 1024
 """The limit on all paths and names of one group, so that the cluster entry fits onto a witness."""
+CHANGES_MAX: Final = 4
+"""This many running groups can change at once, since each of them then stores two lists."""
 DETAIL_BYTES_MAX: Final = 240
 FAILURES_MAX: Final = 4
 """A group lists this many failures. Below feature level 8, it then stays stopped."""
@@ -52,8 +54,28 @@ class FileSystem:
 
 
 @dataclass(frozen=True, slots=True)
+class ArrayPart:
+    """A mount of one of an array's partitions, or of a further btrfs subvolume on the array."""
+
+    array: ArrayId
+    partition: int  # 0 means the whole array
+    mount_point: str
+    mount_options: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Bind:
+    source: str  # a path on one of the group's file systems
+    mount_point: str
+    mount_options: str = ""
+
+
+AnyMount = Volume | FileSystem | ArrayPart | Bind
+
+
+@dataclass(frozen=True, slots=True)
 class Services:
-    """Everything that the owner starts: the layers, the mounts, the address, then the units."""
+    """Everything that the owner starts: the layers, the mounts, the addresses, then the units."""
 
     volumes: tuple[Volume, ...]  # the first array identifies the group, and gives it its name
     address: str = ""  # with its prefix length, as in 192.0.2.10/24
@@ -61,10 +83,22 @@ class Services:
     units: tuple[str, ...] = ()
     layers: tuple[Layer, ...] = added((), since=8)  # the lowest first
     mapped: tuple[FileSystem, ...] = added((), since=8)  # the file systems on the layers
+    array_parts: tuple[ArrayPart, ...] = added((), since=9)
+    binds: tuple[Bind, ...] = added((), since=9)
+    more_addresses: tuple[str, ...] = added((), since=9)  # those after `address`
 
     @property
-    def mounts(self) -> tuple[Volume | FileSystem, ...]:
-        return (*(one for one in self.volumes if one.mount_point), *self.mapped)
+    def arrays(self) -> tuple[ArrayId, ...]:
+        return tuple(volume.array for volume in self.volumes)
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        return (self.address, *self.more_addresses) if self.address else ()
+
+    @property
+    def mounts(self) -> tuple[AnyMount, ...]:
+        direct = (one for one in self.volumes if one.mount_point)
+        return (*direct, *self.mapped, *self.array_parts, *self.binds)
 
     @property
     def mount_points(self) -> tuple[str, ...]:
@@ -112,6 +146,7 @@ class Ownership:
     join_epochs: tuple[int, ...]  # the owner's `BitmapSlot.join_epoch` in each array
     stage: Stage
     restarts: int = added(0, since=8)  # `Group.restarts` when this run began
+    revision: int = added(0, since=9)  # how often the services have changed during this run
 
     @property
     def epoch(self) -> int:
@@ -146,6 +181,9 @@ class Group:
     readonly: tuple[int, ...] = added((), since=8)  # the read-only arrays, as indexes of `arrays`
     # The nodes on which the latest start has failed. Unlike `failures`, these do not expire.
     failed_starts: tuple[Failure, ...] = added((), since=9)
+    # The services before a change, for as long as the owner may still run any of them.
+    former_services: Services | None = added(None, since=9)
+    failed_change: str = added("", since=9)  # why the owner has undone the latest change
 
     @property
     def failure_count(self) -> int:
@@ -157,7 +195,13 @@ class Group:
 
     @property
     def arrays(self) -> tuple[ArrayId, ...]:
-        return tuple(volume.array for volume in self.config.services.volumes)
+        return self.config.services.arrays
+
+    @property
+    def held_arrays(self) -> tuple[ArrayId, ...]:
+        """The group's arrays, and those that a change has dropped but the owner may still use."""
+        former = self.former_services.arrays if self.former_services else ()
+        return tuple(dict.fromkeys((*self.arrays, *former)))
 
 
 # --- between the core and the agent that runs the services on each host ------------------------
@@ -178,6 +222,7 @@ class Order:
     action: Action
     services: Services | None = None  # only for `RUN`; the agent remembers what it has started
     array_names: tuple[str, ...] = ()  # for each of `services.volumes`
+    revision: int = 0  # A higher one asks the agent to change the running services.
 
 
 class ServiceState(StrEnum):
@@ -199,6 +244,10 @@ class ServiceStatus:
     step: Text = added("", since=8, optional=True)
     # Why clients are not served, if a restart on this host would not help, as without a carrier.
     fault: Text = added("", since=8, optional=True)
+    # The agent has finished with the order of this revision. With a `change_error`, it has gone
+    # back to the services that it ran before.
+    revision: int = added(0, since=9, optional=True)
+    change_error: Text = added("", since=9, optional=True)
 
 
 @dataclass(frozen=True, slots=True)

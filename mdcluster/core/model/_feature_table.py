@@ -56,6 +56,8 @@ class Feature(Enum):
 
     FITNESS_IN_TIES = 9, "A bid says what its node could not serve, and the fitter side wins."
     REMEMBERED_FAILURES = 9, "The state lists failed starts and fences until one has succeeded."
+    LIVE_CHANGES = 9, "The services of a failover can change while it runs."
+    WHOLE_STACKS = 9, "A failover has bind mounts, partitions, timers and several addresses."
 
     def __init__(self, level: int, purpose: str) -> None:
         self.level = level

@@ -2,11 +2,20 @@
 
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import assert_never
+from typing import Final, assert_never
 
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model import changes
-from mdcluster.core.model._failover import FailoverConfig, Group, Mode, Ownership, Services
+from mdcluster.core.model._failover import (
+    Cause,
+    FailoverConfig,
+    Group,
+    Mode,
+    Ownership,
+    Services,
+    Stage,
+)
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import NODE, Hint, mdcadm, run_first
@@ -16,10 +25,16 @@ from mdcluster.core.rules.exclusive import not_exclusive_refusal
 from mdcluster.core.timing import Timing
 
 Arrays = Mapping[ArrayId, ArrayState]
+_ELLIPSIS: Final = " ..."
 
 
 def group_of(cluster: ClusterState, array: str) -> Group | None:
     return next((group for group in cluster.failovers if array in group.arrays), None)
+
+
+def holder_of(cluster: ClusterState, array: str) -> Group | None:
+    """Like `group_of`, but also find the group that is still dropping the array."""
+    return next((group for group in cluster.failovers if array in group.held_arrays), None)
 
 
 def join_epoch_of(state: ArrayState | None, node: Incarnation) -> int:
@@ -50,7 +65,13 @@ def service_lease_extra_ms(timing: Timing, restart_window_ms: int) -> int:
 
 
 def clipped(detail: str) -> str:
-    return detail.encode(errors="replace")[: model.DETAIL_BYTES_MAX].decode(errors="ignore")
+    """Shorten a text to the size that the cluster stores, if possible at the end of a word."""
+    data = detail.encode(errors="replace")
+    if len(data) <= model.DETAIL_BYTES_MAX:
+        return data.decode()
+    start = data[: model.DETAIL_BYTES_MAX - len(_ELLIPSIS)].decode(errors="ignore")
+    words = start.rpartition(" ")[0]
+    return (words if len(words) > len(start) // 2 else start) + _ELLIPSIS
 
 
 # --- the choice of the owner -----------------------------------------------------------------
@@ -73,6 +94,7 @@ def best_node(
     `doubted` ones may well work, so they get their turn once the others have failed."""
     preferred = group.config.preferred
     target = group.origin if group.failed_move else group.target
+    stopped_on = group.former_owner if group.cause is Cause.COMMAND and not group.origin else ""
 
     def rank(name: str) -> tuple[int | str, ...]:
         site = sites.get(name, "")
@@ -84,6 +106,7 @@ def best_node(
             name in doubted,
             not join_epoch_of(states[0], nodes[name]),
             preferred.index(name) if name in preferred else len(preferred),
+            name != stopped_on,
             not all(any(member.site == site for member in state.in_sync) for state in states),
             site != sites.get(group.former_owner, ""),
             name,
@@ -199,17 +222,61 @@ def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) ->
     for other in others:
         if refusal := _overlap_refusal(config.services, other, arrays):
             return refusal
-    if old and old.ownership and old.config.services != config.services:
+    if old is None:
+        return new
+    group = _reconfigured(old, new, _owner_name(cluster, old))
+    if not old.ownership or old.config.services == config.services:
+        return group
+    if refusal := live_change_refusal(cluster, old, name):
+        return refusal
+    if changed := revised(group, arrays):
+        return replace(changed, former_services=old.config.services, failed_change="")
+    owner = _owner_name(cluster, old)
+    cause = f"an array can join {name} only while it is active on {owner}, where {name} runs"
+    return Reason(Code.CONFLICT, cause, f"activate it on {owner}, and repeat the command")
+
+
+def live_change_refusal(cluster: ClusterState, group: Group, name: str) -> Reason | None:
+    """Return why the services of this group, which has an owner, cannot change at present."""
+    assert group.ownership is not None
+    stop_first = run_first("--failover-stop", name)
+    if not cluster.supports(Feature.LIVE_CHANGES):
         cause = f"the arrays, mounts, address and units of {name} cannot change while it runs"
-        return Reason(Code.CONFLICT, cause, run_first("--failover-stop", name))
-    return _reconfigured(old, new, _owner_name(cluster, old)) if old else new
+        return Reason(Code.CONFLICT, cause, stop_first)
+    is_wanted = group.mode in (Mode.AUTOMATIC, Mode.SUSPENDED)
+    if group.ownership.stage is not Stage.RUNNING or not is_wanted:
+        cause = f"the services of {name} cannot change while they are starting or stopping"
+        return Reason(Code.CONFLICT, cause, Hint("wait for that, or ", stop_first))
+    if group.former_services:
+        return Reason(Code.BUSY, f"{name} is still being changed", "try again afterwards")
+    if sum(1 for one in cluster.failovers if one.former_services) >= model.CHANGES_MAX:
+        cause = f"{model.CHANGES_MAX} other failovers are being changed"
+        return Reason(Code.BUSY, cause, "try again afterwards")
+    return None
+
+
+def revised(group: Group, arrays: Arrays) -> Group | None:
+    """Have the owner run the group's present services. Return None if it lacks an array."""
+    ownership = group.ownership
+    assert ownership is not None
+    epochs = tuple(join_epoch_of(arrays.get(array), ownership.owner) for array in group.arrays)
+    if not all(epochs) or epochs[0] != ownership.join_epochs[0]:
+        return None
+    ownership = replace(ownership, join_epochs=epochs, revision=ownership.revision + 1)
+    return replace(group, ownership=ownership)
+
+
+def with_config(group: Group, config: FailoverConfig) -> Group:
+    """Replace the settings, and adapt the fields that refer to them."""
+    arrays = config.services.arrays
+    readonly = tuple(at for at, array in enumerate(arrays) if is_readonly(group, array))
+    return replace(group, config=config, readonly=readonly)
 
 
 def _reconfigured(old: Group, new: Group, owner: str) -> Group:
     mode = Mode.AUTOMATIC if old.mode is Mode.REMOVED else old.mode
-    readonly = tuple(at for at, array in enumerate(new.arrays) if is_readonly(old, array))
     failed_move = old.failed_move if old.config.nodes == new.config.nodes else ""
-    group = replace(old, config=new.config, mode=mode, readonly=readonly, failed_move=failed_move)
+    group = replace(with_config(old, new.config), mode=mode, failed_move=failed_move)
     is_excluded = owner and new.config.nodes and owner not in new.config.nodes
     # A command that changes only other settings does not ask for another move.
     asks_to_move = old.config.nodes != new.config.nodes or old.config == new.config
@@ -218,9 +285,10 @@ def _reconfigured(old: Group, new: Group, owner: str) -> Group:
 
 def _overlap_refusal(services: Services, other: Group, arrays: Arrays) -> Reason | None:
     name = _name_of(other.key, arrays)
-    for shared in _resources(other.config.services, arrays):
-        if shared in _resources(services, arrays):
-            return Reason(Code.CONFLICT, f"{shared} belongs to the failover of {name}")
+    wanted = _resources(services, arrays)
+    for theirs in filter(None, (other.config.services, other.former_services)):
+        if shared := [one for one in _resources(theirs, arrays) if one in wanted]:
+            return Reason(Code.CONFLICT, f"{shared[0]} belongs to the failover of {name}")
     return None
 
 
@@ -234,15 +302,24 @@ def unfit_array_refusal(array: ArrayId, state: ArrayState | None) -> Reason | No
     return None
 
 
+def exceeds_size(config: FailoverConfig) -> bool:
+    services = config.services
+    words = [volume.mount_point + volume.mount_options for volume in services.volumes]
+    words += [f"{one.name} {one.mount_point} {one.mount_options}" for one in services.mapped]
+    words += [f"{x.array} {x.mount_point} {x.mount_options}" for x in services.array_parts]
+    words += [f"{one.source} {one.mount_point} {one.mount_options}" for one in services.binds]
+    words += [*map(str, services.layers), services.address, *services.more_addresses]
+    words += [services.interface, *services.units, *config.nodes, *config.preferred]
+    return len(" ".join(words).encode()) > model.CONFIG_BYTES_MAX
+
+
 def _config_refusal(cluster: ClusterState, config: FailoverConfig) -> Reason | None:
     services, nodes = config.services, (*config.nodes, *config.preferred)
     if not 0 < len(services.volumes) <= model.GROUP_ARRAYS_MAX:
         return Reason(Code.LIMIT, f"a failover has 1 to {model.GROUP_ARRAYS_MAX} arrays")
-    mounts = [volume.mount_point + volume.mount_options for volume in services.volumes]
-    mounts += [f"{one.name} {one.mount_point} {one.mount_options}" for one in services.mapped]
-    mounts += map(str, services.layers)
-    words = " ".join((*mounts, services.address, services.interface, *services.units, *nodes))
-    if len(words.encode()) > model.CONFIG_BYTES_MAX:
+    if any(one.array not in services.arrays for one in services.array_parts):
+        return Reason(Code.INVALID, "a mount lies on an array that the failover does not have")
+    if exceeds_size(config):
         cause = f"the paths and names of a failover exceed {model.CONFIG_BYTES_MAX} bytes"
         return Reason(Code.LIMIT, cause, "name fewer units or nodes")
     resources = _resources(services, {})
@@ -262,7 +339,7 @@ def _resources(services: Services, arrays: Arrays) -> list[str]:
         *(f"the {layer}" for layer in services.layers),
         *(f"the mount point {point}" for point in services.mount_points),
         *(f"the unit {unit}" for unit in services.units),
-        *([f"the address {services.address.partition('/')[0]}"] if services.address else []),
+        *(f"the address {address.partition('/')[0]}" for address in services.addresses),
     ]
 
 
@@ -270,7 +347,7 @@ def command_refusal(
     cluster: ClusterState, state: ArrayState, change: changes.Change
 ) -> Reason | None:
     """Refuse an administrator's change that would take an array away from its group."""
-    if (group := group_of(cluster, state.uuid)) is None:
+    if (group := holder_of(cluster, state.uuid)) is None:
         return None
     cause = f"{state.name} is managed by its failover"
     is_managed = group.ownership is not None or group.mode is Mode.AUTOMATIC

@@ -10,7 +10,7 @@ from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import NodeId
-from mdcluster.core.rules._failover import clipped, is_candidate
+from mdcluster.core.rules._failover import Arrays, clipped, is_candidate, revised, with_config
 from mdcluster.core.rules.cluster._votes import is_host_quorum
 from mdcluster.core.timing import Timing
 
@@ -110,6 +110,21 @@ def moves_for_fault(group: Group, lasted_ms: int, timing: Timing) -> bool:
 def fit_nodes(nodes: Iterable[str], unfit: Collection[str]) -> list[str]:
     """Return the nodes for whose sake services may be stopped."""
     return [name for name in nodes if name not in unfit]
+
+
+# --- changes of running services -------------------------------------------------------------
+
+
+def after_change(group: Group, status: ServiceStatus, arrays: Arrays) -> Group:
+    """End a change once the owner reports on it. If the owner has undone it, so does the record."""
+    former, ownership = group.former_services, group.ownership
+    if not (former and ownership) or status.revision != ownership.revision:
+        return group
+    ended = replace(group, former_services=None, failed_change=clipped(status.change_error))
+    if not status.change_error:
+        return ended
+    # An owner that has lost one of the former arrays is about to stop all services.
+    return revised(with_config(ended, replace(group.config, services=former)), arrays) or group
 
 
 # --- failed moves ----------------------------------------------------------------------------

@@ -8,6 +8,9 @@
 * A fenced host may still be running, so the writer also waits until its service lease has ended.
 * Only a command or a fault moves a running group. A better node never does.
 * If an array cannot be deactivated, the group goes back to that node, and runs in a new epoch.
+* A change of running services replaces the whole list in one commit, so a takeover runs either the
+  old list or the new one. The old list stays reserved until the owner has reported on the change,
+  or is down, so no other group can take a dropped array or address too early.
 """
 
 from dataclasses import dataclass, replace
@@ -18,7 +21,7 @@ from mdcluster.core.env import Env
 from mdcluster.core.leader._failover.failed_starts import FailedStarts
 from mdcluster.core.leader._failover.placement import Placement, wake_in
 from mdcluster.core.leader._failover.storage_watch import StorageWatch, Survey
-from mdcluster.core.leader.commit._shared import pending_proposals
+from mdcluster.core.leader.commit._shared import is_starting_or_stopping, pending_proposals
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.evaluation import committed_state
 from mdcluster.core.leader.commit.rounds import Rounds
@@ -36,7 +39,7 @@ from mdcluster.core.model._failover import (
     Stage,
 )
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.changes import AdvanceFailover, StartArray, StopArray
+from mdcluster.core.model.changes import AdvanceFailover
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
@@ -206,13 +209,8 @@ class FailoverReconciler:
         return is_early and not wanted <= self._ready_nodes(group).keys()
 
     def _is_settled(self, group: Group) -> bool:
-        """Return whether no start or stop is under way, including one of an earlier writer."""
-        return not any(
-            any(commit.proposal is None for commit in pipeline.unapplied)
-            or self._commits.has_pending(pipeline, StartArray)
-            or self._commits.has_pending(pipeline, StopArray)
-            for pipeline in (self._commits.pipelines[one.uuid] for one in self._states(group))
-        )
+        pipelines = (self._commits.pipelines[one.uuid] for one in self._states(group))
+        return not any(map(is_starting_or_stopping, pipelines))
 
     def _next(self, group: Group) -> Group:
         """Return the group after its next step, and propose any start or stop that it needs."""
@@ -306,6 +304,10 @@ class FailoverReconciler:
         if group.mode is Mode.AUTOMATIC and self._has_lost_storage(group, ownership.owner):
             left = self._leave(group, Stage.STOPPING, Cause.STORAGE_LOST)
             return replace(left, cause=Cause.STORAGE_LOST, problem=group.problem)
+        if status and group.former_services:
+            held = {array: one for array in group.held_arrays if (one := self._state(array))}
+            if (changed := policy.after_change(group, status, held)) != group:
+                return changed
         if ownership.stage is Stage.STOPPING:
             return group
         if group.mode not in (Mode.AUTOMATIC, Mode.SUSPENDED):
@@ -329,6 +331,8 @@ class FailoverReconciler:
         """Begin a move, but only if the group has somewhere better to go."""
         if group.target == owner:
             return replace(group, target="")
+        if group.former_services and not fault:
+            return group  # The owner may yet undo the change, which the next owner could not.
         ready = self._ready_nodes(group)
         unfit = {name: why for name, why in self._unfit(group).items() if name != owner}
         nodes = {name: ready[name] for name in policy.fit_nodes(ready, unfit) if name != owner}
@@ -408,6 +412,8 @@ class FailoverReconciler:
         assert ownership is not None
         group = replace(group, ownership=replace(ownership, stage=stage))
         group = replace(group, problem="", has_fault=False, step="", failed_move="")
+        if stage is Stage.RELEASING:
+            group = replace(group, former_services=None)
         if ownership.stage is Stage.STOPPING:
             return group
         name = self._env.name_of(ownership.owner.node)

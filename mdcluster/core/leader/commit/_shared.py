@@ -85,6 +85,14 @@ def pending_proposals(pipeline: Pipeline) -> list[Proposal]:
     return [a for a in proposals if a is not None]
 
 
+def is_starting_or_stopping(pipeline: Pipeline) -> bool:
+    """Return whether a start or stop may be under way, including one of an earlier writer."""
+    return any(commit.proposal is None for commit in pipeline.unapplied) or any(
+        isinstance(one.change, changes.StartArray | changes.StopArray)
+        for one in pending_proposals(pipeline)
+    )
+
+
 def is_still_queued(proposal: Proposal, pipeline: Pipeline) -> bool:
     """Return whether the proposal is queued, and is not a `ReleaseArray` (which counts as done)."""
     return proposal in pipeline.queue and not isinstance(proposal.change, changes.ReleaseArray)

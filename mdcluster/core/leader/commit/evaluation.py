@@ -10,6 +10,7 @@ from dataclasses import asdict, replace
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commit._blank_slots import BlankSlots
 from mdcluster.core.leader.commit._dropped_members import with_full_recoveries
+from mdcluster.core.leader.commit._shared import is_starting_or_stopping
 from mdcluster.core.leader.commit.activation import activation_wait
 from mdcluster.core.leader.commit.pipeline import (
     FailoverProposal,
@@ -43,6 +44,7 @@ from mdcluster.core.model.changes import (
     RecordFence,
     RemoveMember,
     RemoveRunningNode,
+    SetFailover,
     SetRestart,
     SetSyncBudget,
     StartArray,
@@ -158,8 +160,22 @@ class ProposalEvaluator:
             result = _remembered.change_failures(cluster, change)
         else:
             arrays = {state.uuid: state for state in self.other_arrays(CLUSTER_KEY)}
-            result = _failover.change_failover(cluster, change, arrays)
+            result = self._joining_refusal(cluster, change) or _failover.change_failover(
+                cluster, change, arrays
+            )
         return Refused(result) if isinstance(result, Reason) else result
+
+    def _joining_refusal(self, cluster: ClusterState, change: _Setting) -> Reason | None:
+        """Keep an array out of a running failover while the owner may be about to lose it."""
+        arrays = change.config.services.arrays if isinstance(change, SetFailover) else ()
+        group = _failover.group_of(cluster, arrays[0]) if arrays else None
+        if not (group and group.ownership):
+            return None
+        for pipeline in map(self._pipelines().get, sorted({*arrays} - {*group.arrays})):
+            if pipeline and is_starting_or_stopping(pipeline):
+                cause = "an array cannot join a failover while it is being started or stopped"
+                return Reason(Code.BUSY, cause, "try again")
+        return None
 
     def _why_over_capacity(
         self, pipeline: Pipeline, after: ArrayState | ClusterState, first: tuple[Change, ...]
