@@ -7,17 +7,22 @@ from typing import Final
 from mdcluster.blockdev import read_attribute
 from mdcluster.core.model._failover import Layer, LayerKind
 from mdcluster.daemon._failover import systemd
-from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.host import Host, array_device
 from mdcluster.daemon._failover.layers import GroupReport, VolumeGroup, devices_of, name_clashes
+from mdcluster.daemon._failover.lvm_settings import Admission, Run, visible_devices, volume_list
 from mdcluster.daemon._failover.names import luks_unit_name
 from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.records import Hazard, HostSetup, Problem, Spec
+from mdcluster.daemon._failover.records import MAPPER, Hazard, HostSetup, Problem, Spec
 
 _TOOLS: Final = {LayerKind.LUKS: ("dmsetup", "dmsetup"), LayerKind.LVM: ("lvm", "lvm2")}
 """Each kind needs this program, from this package."""
 _PROGRAM_DIRECTORIES: Final = ("usr/local/sbin", "usr/sbin", "usr/bin", "sbin")
-_TOKEN_OPTIONS: Final = {"tpm2-device", "pkcs11-uri", "fido2-device", "_netdev"}
-"""With these options, a token or a key server can stand in for a key file."""
+_TOKEN_OPTIONS: Final = {"tpm2-device", "pkcs11-uri", "fido2-device"}
+"""With these options, a token can stand in for a key file."""
+_NETWORK_OPTION: Final = "_netdev"
+"""This option only waits for the network. It takes Clevis to fetch a key from there."""
+_CLEVIS_UNIT: Final = "systemd/system/clevis-luks-askpass.path"
+_NO_KEY_FILE: Final = ("", "-", "none")
 _RELOAD: Final = "run systemctl daemon-reload"
 
 
@@ -31,7 +36,7 @@ async def layer_problems(
     for layer in spec.layers:
         program, package = _TOOLS[layer.kind]
         found = list[Problem]()
-        if not any((host.root / one / program).exists() for one in _PROGRAM_DIRECTORIES):
+        if not _is_installed(host.root, program):
             found.append(f"the {layer} needs {program}; install {package}")
         elif layer.kind is LayerKind.LUKS:
             found += [*_crypttab_problems(host.root, layer)] or await _unit_problems(host, layer)
@@ -45,6 +50,77 @@ async def layer_problems(
             yield problem
 
 
+async def layer_obstacles(run: Run, root: Path, spec: Spec) -> list[str]:
+    """Return further reasons why a start would fail here.
+
+    Earlier releases have accepted such hosts, so `--failover` only warns of these.
+    """
+    found = []
+    for layer in spec.layers:
+        if layer.kind is LayerKind.LUKS and _lacks_clevis(root, layer.name):
+            cure = "name a key file in /etc/crypttab, or install clevis-systemd"
+            found.append(f"the {layer} would ask for a passphrase despite _netdev; {cure}")
+    if groups := _volume_groups(root, spec):
+        allowed = await volume_list(run)
+        found += [
+            f"LVM would skip volumes of the {layer}; {allowed.cure(layer.name)}"
+            for layer in groups
+            if allowed.admission(layer.name, _mounted_volumes(spec)) is Admission.SKIPPED
+        ]
+    return found
+
+
+async def layer_advice(run: Run, root: Path, spec: Spec) -> list[str]:
+    """Return the findings that may do harm, but need not keep the services from starting."""
+    if not (groups := _volume_groups(root, spec)):
+        return []
+    allowed, visible = await volume_list(run), await visible_devices(run, root)
+    found = []
+    for layer in groups:
+        if allowed.admission(layer.name, _mounted_volumes(spec)) is Admission.DEPENDS_ON_TAGS:
+            cause = f"LVM activates the {layer} only if it has a matching tag"
+            found.append(f"{cause}, which a failover does not set; {allowed.cure(layer.name)}")
+        for device, alias in _physical_volumes(root, spec, layer):
+            if visible is not None and not visible & {device, alias}:
+                # LVM would otherwise go by md's own UUID, which external metadata does not set.
+                command = f"lvmdevices --adddev {device} --deviceidtype devname"
+                found.append(
+                    f"LVM's devices file lacks {device}, so lvextend and dmeventd would not find "
+                    f"the {layer}; while the failover runs on this host, run {command}"
+                )
+    return found
+
+
+def _is_installed(root: Path, program: str) -> bool:
+    return any((root / one / program).exists() for one in _PROGRAM_DIRECTORIES)
+
+
+def _volume_groups(root: Path, spec: Spec) -> list[Layer]:
+    """Return none without LVM, whose absence `layer_problems` reports."""
+    groups = [layer for layer in spec.layers if layer.kind is LayerKind.LVM]
+    return groups if groups and _is_installed(root, "lvm") else []
+
+
+def _luks_devices(layers: tuple[Layer, ...]) -> list[str]:
+    return [MAPPER + layer.name for layer in layers if layer.kind is LayerKind.LUKS]
+
+
+def _mounted_volumes(spec: Spec) -> set[str]:
+    return {one.array for one in spec.volumes if not one.is_array} - {*_luks_devices(spec.layers)}
+
+
+def _physical_volumes(root: Path, spec: Spec, group: Layer) -> list[tuple[str, str]]:
+    """Return two names for each device on which the group is likely to lie.
+
+    Only the owner could tell for sure, since the record has just the order of the layers.
+    """
+    mounted = {one.array for one in spec.volumes if one.mount_point}
+    earlier = _luks_devices(spec.layers[: spec.layers.index(group)])
+    if below := [(device, device) for device in earlier if device not in mounted]:
+        return below
+    return [(array_device(root, x), f"/dev/md/{x}") for x in spec.arrays if x not in mounted]
+
+
 def _group_problems(layer: Layer, report: GroupReport) -> Iterator[str]:
     if report.vg_missing_pv_count != "0":
         cure = "name its array with --with-array, or remove it with vgreduce"
@@ -55,21 +131,41 @@ def _group_problems(layer: Layer, report: GroupReport) -> Iterator[str]:
         yield f"the {layer} belongs to one host; run vgchange --systemid '' {layer.name}"
 
 
-def _crypttab_problems(root: Path, layer: Layer) -> Iterator[Problem]:
-    name, lines = layer.name, map(str.split, read_attribute(root, "etc/crypttab").splitlines())
+def _crypttab_entry(root: Path, name: str) -> tuple[str, set[str]] | None:
+    """Return the key file and the names of the options."""
+    lines = map(str.split, read_attribute(root, "etc/crypttab").splitlines())
     if (words := next((one for one in lines if one[:1] == [name]), None)) is None:
+        return None
+    _, _, key, text, *_ = *words, "", "", ""
+    return key, {option.partition("=")[0] for option in text.split(",")}
+
+
+def _has_implied_key(root: Path, name: str, options: set[str]) -> bool:
+    defaults = (root / f"{top}/cryptsetup-keys.d/{name}.key" for top in ("etc", "run"))
+    return bool(options & _TOKEN_OPTIONS) or any(path.exists() for path in defaults)
+
+
+def _lacks_clevis(root: Path, name: str) -> bool:
+    key, options = _crypttab_entry(root, name) or ("", set())
+    if key not in _NO_KEY_FILE or _NETWORK_OPTION not in options:
+        return False
+    units = (root / top / _CLEVIS_UNIT for top in ("etc", "usr/local/lib", "usr/lib", "lib"))
+    return not (_has_implied_key(root, name, options) or any(path.exists() for path in units))
+
+
+def _crypttab_problems(root: Path, layer: Layer) -> Iterator[Problem]:
+    name = layer.name
+    if (entry := _crypttab_entry(root, name)) is None:
         line = f"{name} DEVICE KEY-FILE noauto,headless"
         yield f"/etc/crypttab lacks the {layer}; add '{line}', and {_RELOAD}"
         return
-    _, _, key, text, *_ = *words, "", "", ""
-    options = {option.partition("=")[0] for option in text.split(",")}
+    key, options = entry
     if "noauto" not in options:
         yield Hazard(f"/etc/crypttab opens {name} at boot; add the option noauto, and {_RELOAD}")
     if "keyscript" in options:
         yield f"systemd ignores the keyscript of {name}; name a key file in /etc/crypttab"
-    elif key in ("", "-", "none"):
-        defaults = (root / f"{top}/cryptsetup-keys.d/{name}.key" for top in ("etc", "run"))
-        if not (options & _TOKEN_OPTIONS or any(path.exists() for path in defaults)):
+    elif key in _NO_KEY_FILE:
+        if _NETWORK_OPTION not in options and not _has_implied_key(root, name, options):
             yield f"the {layer} would ask for a passphrase; name a key file in /etc/crypttab"
     elif ":" not in key and not (root / key.lstrip("/")).exists():  # FILE:DEVICE is not mounted.
         yield f"the key file {key} of {name} is missing; copy it to this host"

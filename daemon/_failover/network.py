@@ -99,7 +99,11 @@ def has_link(interface: Path) -> bool:
 
 
 def _uplinks(interface: Path) -> list[Path]:
-    """Return the interfaces directly below this one that lead to a network card."""
+    """Return the interfaces directly below this one that lead to a network card.
+
+    A port of Open vSwitch has none. The cards of all its bridges hang below one datapath, and
+    sysfs does not say which of them serves the port.
+    """
     if (interface / "device").exists():
         return []
     with suppress(OSError):  # The interface has just been removed.

@@ -10,8 +10,10 @@ from mdcluster._programs import run_program
 from mdcluster.control.checkup import Finding, Topic, warnings
 from mdcluster.core.model.ids import NodeId
 from mdcluster.daemon._failover import nfs
+from mdcluster.daemon._failover.commands import PATH, Outcome
 from mdcluster.daemon._failover.host import array_device
 from mdcluster.daemon._failover.interpreters import interpreter_problems
+from mdcluster.daemon._failover.layer_check import layer_advice, layer_obstacles
 from mdcluster.daemon._failover.records import HostSetup, Spec
 from mdcluster.daemon._failover.stack import find_stack
 from mdcluster.requests._failover.mount_warnings import NESTING_RISK, are_nested
@@ -20,6 +22,7 @@ from mdcluster.requests._failover.values import NFS_UNIT
 
 _ROOT: Final = Path("/")
 _SYSTEMD_TIMEOUT_S: Final = 10.0
+_LVM_TIMEOUT_S: Final = 5.0
 
 
 class HostQueries:
@@ -45,11 +48,17 @@ class HostQueries:
         programs = setup.start_program, setup.stop_program
         return await asyncio.to_thread(list, interpreter_problems(*programs))
 
+    async def layer_warnings(self, spec: Spec) -> list[str]:
+        return await layer_obstacles(_run, _ROOT, spec) + await layer_advice(_run, _ROOT, spec)
+
     async def advice(self) -> list[Finding]:
         found = warnings(Topic.HOST, *_nested_mounts(self._candidacies()))
         if self._candidacies():  # The forecast reports only the start program's interpreter.
             problems = interpreter_problems(self._setup().stop_program)
             found += warnings(Topic.HOST, *await asyncio.to_thread(list, problems))
+        for spec in self._candidacies():  # The forecast reports the layers' obstacles.
+            texts = await layer_advice(_run, _ROOT, spec)
+            found += warnings(Topic.HOST, *(f"the failover of {spec.name}: {x}" for x in texts))
         for spec in (one for one in self._candidacies() if NFS_UNIT in one.units):
             texts = await self._nfs_warnings([x.mount_point for x in spec.volumes if x.mount_point])
             found += warnings(Topic.HOST, *(f"the failover of {spec.name}: {x}" for x in texts))
@@ -71,6 +80,11 @@ def _nested_mounts(specs: Sequence[Spec]) -> Iterator[str]:
                 f"{pair[0]} and {pair[1]}; if both run on one host, {NESTING_RISK}; "
                 "give them separate --candidates"
             )
+
+
+async def _run(*command: str) -> Outcome:
+    done = await asyncio.to_thread(run_program, command, _LVM_TIMEOUT_S, env={"PATH": PATH})
+    return Outcome(done.returncode, done.stdout)
 
 
 def _unit_property(unit: str, names: str) -> str:

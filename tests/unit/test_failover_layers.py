@@ -29,6 +29,7 @@ class MapperHost(FakeHost):
     def __init__(self, root):
         super().__init__(root)
         self.report, self.busy, self._numbers = "0|0|1|", set(), count()
+        self.lvm_answers = {}
         self.dirs = {name: root / "sys/block" / name for name in ("md_data", "md_logs", "sda")}
         for name in self.dirs:
             self.write(f"sys/block/{name}/size", "8")
@@ -54,6 +55,8 @@ class MapperHost(FakeHost):
             print(next(self._numbers), 1, number, "/", point, "rw - xfs x", options, file=table)
 
     async def run(self, program, *words):
+        if words[0] in ("lvmconfig", "tags"):
+            return Outcome(0, self.lvm_answers.get(words[-1], "  WARNING: any\n"))
         if program not in ("lvm", "dmsetup") and words[0] not in ("start", "stop"):
             return await super().run(program, *words)
         self.steps.append(" ".join(words))
@@ -208,7 +211,7 @@ def test_an_nfs_server_is_warned_of_until_every_part_of_the_recipe_is_there(host
     def warning():
         return "".join(nfs.lock_warnings(host.root, lambda unit, _: units[unit], ["/srv/a"]))
 
-    host.write("etc/nfs.conf", "[nfsdcld]\nstoragedir=/srv/ab\n[nfsd]\n# scope=a")
+    host.write("etc/nfs.conf", "[nfsdcld]\nstoragedir=/srv/ab\n[nfsd]\n# scope=a\nvers3=n")
     assert "because /srv/ab is not on the array" in warning()
     host.write("etc/nfs.conf.d/a.conf", "[nfsdcld]\n storagedir = /srv/a/nfs # shared")
     assert "because nfsdcld does not stop" in warning()
