@@ -1,6 +1,7 @@
 """The agent's child processes. A cancelled one is killed, but not awaited, since it may hang."""
 
 import asyncio
+import logging
 import os
 import signal
 import subprocess
@@ -12,8 +13,12 @@ from typing import IO, Final, NamedTuple
 
 from mdcluster.daemon._shutdown_guard.processes import stat_fields
 
+log = logging.getLogger("mdcluster.daemon")
+
 PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _POLL_S: Final = 0.1
+_SUMMARY_BYTES_MAX: Final = 180
+"""The cluster stores 240 bytes of an error, which also has to name the step that has failed."""
 
 
 class _Kind(StrEnum):
@@ -31,7 +36,33 @@ class Outcome(NamedTuple):
 
     @property
     def summary(self) -> str:
-        return " ".join(self.output.split())[:200] or f"exit code {self.code}"
+        return summarise(self.output) or f"exit code {self.code}"
+
+    def logged_summary(self, command: str) -> str:
+        """Return the summary for an error, and keep the whole output in the agent's log."""
+        log.warning("%s has exited with code %d:\n%s", command, self.code, self.output.rstrip())
+        return self.summary
+
+
+def summarise(output: str, bytes_max: int = _SUMMARY_BYTES_MAX) -> str:
+    """Return the first lines that fit whole. Warnings count only if there is nothing else."""
+    lines = [" ".join(line.split()) for line in output.splitlines() if line.strip()]
+    lines = [line for line in lines if not line.lower().startswith("warning:")] or lines
+    if not lines:
+        return ""
+    if len(lines[0].encode()) <= bytes_max:
+        return _leading(lines, bytes_max)
+    return _leading(lines[0].split(), bytes_max - len(" ...")) + " ..."
+
+
+def _leading(pieces: list[str], bytes_max: int) -> str:
+    """Join the first piece with as many of the next ones as fit."""
+    text = pieces[0]
+    for piece in pieces[1:]:
+        if len((longer := f"{text} {piece}").encode()) > bytes_max:
+            break
+        text = longer
+    return text
 
 
 class Commands:

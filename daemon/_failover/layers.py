@@ -11,9 +11,11 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from mdcluster.core.model._failover import Layer, LayerKind
+from mdcluster.daemon._failover.causes import why_unit_failed
 from mdcluster.daemon._failover.cgroups import Cgroups
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.lvm_settings import Admission, volume_list
 from mdcluster.daemon._failover.names import luks_unit_name, luks_units
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.records import MAPPER, HostSetup, Spec
@@ -62,6 +64,15 @@ class VolumeGroup:
         raise PartError(f"vgs does not list the volume group {self._name}; see vgs --foreign")
 
     async def activate(self) -> None:
+        await self._activate()
+        if Layer(LayerKind.LVM, self._name) in self._devices.open_layers():
+            return
+        allowed = await volume_list(self._commands.run)
+        if allowed.admission(self._name) is not Admission.ADMITTED:
+            cause = f"LVM's activation filter has skipped the volume group {self._name}"
+            raise PartError(f"{cause}; {allowed.cure(self._name)}")
+
+    async def _activate(self) -> None:
         if self._devices.are_read_only:
             setting = f'--config=activation/read_only_volume_list=["{self._name}"]'
             await self._lvm("vgchange", setting, "--activate=y")
@@ -77,7 +88,7 @@ class VolumeGroup:
         only = f"--devices={','.join(map(devices.path, below))}"
         done = await self._commands.run("lvm", verb, only, *options, self._name)
         if done.code:
-            raise PartError(f"{verb} has failed for {self._name}: {done.summary}")
+            raise PartError(f"{verb} has failed for {self._name}: {done.logged_summary(verb)}")
         return done.output
 
 
@@ -105,6 +116,8 @@ class Layers(Part):
         for verb in ("stop", "reset-failed", "start"):
             await self._commands.run("systemctl", verb, "--", unit)
         if layer not in self._devices.open_layers():
+            if cause := await why_unit_failed(self._commands, unit):
+                raise PartError(f"cannot open the {layer}: {cause}; see /etc/crypttab")
             cure = f"see /etc/crypttab and journalctl -u '{unit}'"
             raise PartError(f"cannot open the {layer}; {cure}")
 

@@ -92,6 +92,8 @@ class FakeHost:
         verb = words[0] if program == "systemctl" else program
         if verb == "is-system-running":
             return Outcome(0, self.system_state)
+        if verb in ("journalctl", "status"):
+            return Outcome(0, "")
         if verb == "show":
             self.shows += 1
             units = (({"Id": name} | self.units[name]).items() for name in words[3:])
