@@ -12,7 +12,7 @@ from mdcluster.daemon._failover.address import FloatingAddress
 from mdcluster.daemon._failover.cgroups import unified_hierarchy
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.interpreters import interpreter_problems, is_executable
-from mdcluster.daemon._failover.layer_check import layer_problems
+from mdcluster.daemon._failover.layer_check import layer_obstacles, layer_problems
 from mdcluster.daemon._failover.names import mount_unit_name, spec_problems
 from mdcluster.daemon._failover.part import PartError
 from mdcluster.daemon._failover.records import MAPPER, Hazard, HostSetup, Problem, Spec, Volume
@@ -40,6 +40,7 @@ async def host_problems(
         # That of the stop program keeps nothing from starting, so it must not refuse a move.
         if only_fatal:
             found += await in_thread(interpreter_problems(setup.start_program))
+            found += await layer_obstacles(host.commands_of("agent").run, host.root, spec)
         if spec.address and not setup.is_embedded:
             found += await in_thread(_address_problems(host, spec, running))
         is_running = any(one.name == spec.name for one in running)

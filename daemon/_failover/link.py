@@ -81,6 +81,7 @@ class AgentLink:
         runtime.remote_calls.methods["failover_stack"] = self.queries.on_stack
         runtime.remote_calls.methods["failover_nfs_check"] = self.queries.on_nfs_check
         runtime.remote_calls.methods["failover_program_check"] = self.queries.on_program_check
+        runtime.remote_calls.methods["failover_layer_check"] = self._on_layer_check
         runtime.remote_calls.methods["failover_users"] = self._on_users
         runtime.route(ControlServices, self._on_order)
         runtime.route(AllowServices, self._on_lease)
@@ -314,6 +315,9 @@ class AgentLink:
 
     async def _on_check(self, _: NodeId, argument: str) -> list[str]:
         return await self._check(self._asked_spec(argument))
+
+    async def _on_layer_check(self, _: NodeId, argument: str) -> list[str]:
+        return await self.queries.layer_warnings(self._asked_spec(argument))
 
     async def _on_address_check(self, _: NodeId, argument: str) -> list[str]:
         try:

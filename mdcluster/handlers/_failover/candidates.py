@@ -31,6 +31,9 @@ async def warnings(calls: RemoteCalls, cluster: ClusterState, config: FailoverCo
     services, questions = config.services, {"failover_program_check": ""}
     if NFS_UNIT in services.units:
         questions["failover_nfs_check"] = "\n".join(services.mount_points)
+    # The check needs all layers at once. If they do not fit, the doctor and the forecast remain.
+    if services.layers and len(parts := arguments(_storage_only(services))) == 1:
+        questions["failover_layer_check"] = parts[0]
     # The owner of a group answers for its address, so only a new address has to be free.
     if services.address not in ("", *(x.config.services.address for x in cluster.failovers)):
         questions["failover_address_check"] = _json(_address_only(services))
@@ -85,6 +88,10 @@ def arguments(services: Services) -> list[str]:
         _json(_address_only(services)),
         *(_json(Services(bare, units=(unit,))) for unit in services.units),
     ]
+
+
+def _storage_only(services: Services) -> Services:
+    return Services(services.volumes, layers=services.layers, mapped=services.mapped)
 
 
 def _address_only(services: Services) -> Services:
