@@ -15,6 +15,8 @@ class Mount(NamedTuple):
     options: tuple[str, ...] = ()  # those of the mount, then those of its file system
     kind: str = ""  # the type of the file system
     parent: str = ""  # the ID of the mount on which it lies
+    root: str = "/"  # the directory of the file system that it shows
+    flags: tuple[str, ...] = ()  # the options of the mount alone
 
 
 def mounts_of(process: Path) -> dict[str, Mount]:
@@ -26,13 +28,14 @@ def _parse_mounts(table: str) -> dict[str, Mount]:
     """Parse proc_pid_mountinfo(5) into mounts by their IDs."""
     mounts = {}
     for line in filter(None, table.split("\n")):
-        mount_id, parent, number, _, point, *rest = line.split(" ")
+        mount_id, parent, number, root, point, *rest = line.split(" ")
         upper = re.search(r"\bupperdir=([^,]+)", rest[-1])
         kind, source, *_ = rest[rest.index("-") + 1 :]
         source = upper[1] if upper else source
         options = tuple(unescape(f"{rest[0]},{rest[-1]}").split(","))
-        path = Path(unescape(point))
-        mounts[mount_id] = Mount(number, path, unescape(source), options, kind, parent)
+        path, flags = Path(unescape(point)), tuple(rest[0].split(","))
+        source, root = unescape(source), unescape(root)
+        mounts[mount_id] = Mount(number, path, source, options, kind, parent, root, flags)
     return mounts
 
 

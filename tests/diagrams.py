@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from mdcluster.core.leader.sync import phases
+from mdcluster.daemon._failover import phases as run
 from mdcluster.md.kernel.error_gates import state
 
 PAGE = Path(__file__).parents[1] / "ARCHITECTURE.md"
@@ -26,6 +27,7 @@ class Machine(NamedTuple):
 
 MACHINES = {
     "sync": Machine(phases.TRANSITIONS, (phases.SyncPhase.NEW,), phases.SyncPhase.DONE),
+    "failover run": Machine(run.TRANSITIONS, (run.RunPhase.NEW,), run.RunPhase.DOWN),
     "error gate": Machine(
         state.TRANSITIONS, tuple(state.INITIAL_PHASE_BY_POSITION.values()), state.GatePhase.RELEASED
     ),

@@ -1,5 +1,7 @@
 """The part that keeps a group's floating address on this host."""
 
+import asyncio
+from concurrent.futures import Future
 from contextlib import suppress
 from ipaddress import ip_interface
 from typing import Final
@@ -7,7 +9,6 @@ from typing import Final
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.network import Assignment, Network
 from mdcluster.daemon._failover.part import Part, PartError
-from mdcluster.daemon._failover.records import Spec
 
 GAP_MAX_MS: Final = 10_000
 """How long the interface or the host's own address may be missing, as in a network's restart."""
@@ -16,9 +17,9 @@ GAP_MAX_MS: Final = 10_000
 class FloatingAddress:
     """Questions about an address, which this host need not have."""
 
-    def __init__(self, network: Network, spec: Spec) -> None:
-        self._network, self._interface = network, spec.interface
-        self._address = ip_interface(spec.address)
+    def __init__(self, network: Network, address: str, interface: str = "") -> None:
+        self._network, self._interface = network, interface
+        self._address = ip_interface(address)
 
     def present(self) -> list[Assignment]:
         return [one for one in self._network.assignments() if one.address.ip == self._address.ip]
@@ -51,12 +52,18 @@ class FloatingAddress:
 
 
 class HeldAddress(FloatingAddress, Part):
-    def __init__(self, host: Host, spec: Spec) -> None:
-        super().__init__(host.network, spec)
+    def __init__(self, host: Host, address: str, interface: str) -> None:
+        super().__init__(host.network, address, interface)
         self._host = host
         self._missing_since_ms: int | None = None
+        self._removal: Future[None] | None = None
 
     async def start(self) -> None:
+        self._removal = None
+        await asyncio.wrap_future(self._host.network_thread.submit(self._add))
+        self._missing_since_ms = None
+
+    def _add(self) -> None:
         with suppress(OSError):
             self._yield_to_host()
         try:
@@ -64,7 +71,6 @@ class HeldAddress(FloatingAddress, Part):
                 self._network.add(self.wanted())
         except OSError as error:
             raise PartError(f"cannot add the address {self._address}: {error.strerror}") from None
-        self._missing_since_ms = None
         with suppress(OSError):  # The link is down. Every check announces the address again.
             for one in self.present():
                 self._network.announce(one)
@@ -73,7 +79,8 @@ class HeldAddress(FloatingAddress, Part):
         """Leave the subnet's first place to the host, whose connections take it as their source."""
         for one in self.present() if self._address.version == 4 else ():
             plan = self._host.mailbox.plan()
-            floating = {x.address for x in (*plan.candidacies, *(job.spec for job in plan.jobs))}
+            specs = *plan.candidacies, *(job.spec for job in plan.jobs)
+            floating = {address for spec in specs for address in spec.addresses}
             subnet = [
                 address
                 for interface, address in self._network.assignments()
@@ -93,8 +100,16 @@ class HeldAddress(FloatingAddress, Part):
         return True
 
     async def stop(self) -> None:
-        self.pause()
+        await asyncio.wrap_future(self._host.network_thread.submit(self._remove))
 
     def pause(self) -> None:
+        """The agent repeats this throughout a pause, so an error is raised by the next call."""
+        earlier = self._removal
+        if earlier is None or earlier.done():
+            self._removal = self._host.network_thread.submit(self._remove)
+            if earlier:
+                earlier.result()
+
+    def _remove(self) -> None:
         for one in self.present():
             self._network.remove(one)

@@ -2,8 +2,8 @@
 
 The daemon stays connected to the agent's socket, where a newline from either side means that its
 file has changed. A connection that begins with a `Spec` asks for a check instead, and one with
-`USERS_KEY` for the other users of a group. The agent ends when no daemon is connected and nothing
-runs.
+one of the keys in `records.py` for what that key describes. The agent ends when no daemon is
+connected and nothing runs.
 """
 
 import asyncio
@@ -22,14 +22,17 @@ from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.records import (
     CLAIMS_KEY,
     FATAL_KEY,
+    TRANSIENT_KEY,
     USERS_KEY,
     HostSetup,
     Progress,
     Report,
     Spec,
+    Transient,
     json_line,
 )
 from mdcluster.daemon._failover.run import Run
+from mdcluster.daemon._failover.transients import Transients
 from mdcluster.errors import MdclusterError
 from mdcluster.fence._service_locks import ServiceLocks
 
@@ -54,13 +57,14 @@ class Agent:
         self._host, self._is_outdated = host, is_outdated
         self._commands = host.commands_of("agent")
         self._unit_files = systemd.UnitFiles(host)
-        self._links = link_watch.LinkWatch(host)
+        self._wake = asyncio.Event()
+        self._links = link_watch.LinkWatch(host, self._wake.set)
+        self._transients = Transients(host)
         self._locks = ServiceLocks()
         self._plan, self._saved = host.mailbox.plan(), host.mailbox.report()
         self._runs = {one.job.group: Run(host, self, one) for one in self._saved.runs}
         self._daemons: set[asyncio.StreamWriter] = set()
         self._awaits_daemon_until_ms = host.now_ms() + FIRST_CONTACT_MS
-        self._wake = asyncio.Event()
         self._workers: set[asyncio.Task[None]] = set()
         self._chores: set[asyncio.Task[None]] = set()  # These must end before the agent does.
         self._installed: tuple[list[Spec], HostSetup] | None = None
@@ -169,6 +173,7 @@ class Agent:
             if self._is_rebooting or lost_arrays or (group, run.progress.job.epoch) not in ordered:
                 action = Action.ABORT
             else:
+                run.want(jobs[group])
                 action = (
                     jobs[group].escalated(Action.STOP if self._is_leaving else Action.RUN).action
                 )
@@ -192,7 +197,8 @@ class Agent:
 
     def _specs(self) -> list[Spec]:
         running = (run.progress.job.spec for run in self._live_runs)
-        return [*dict.fromkeys((*self._plan.candidacies, *running))]
+        # A running group comes last, so that its unit files stay as they are until it has changed.
+        return [*reversed(dict.fromkeys(reversed((*self._plan.candidacies, *running))))]
 
     async def install_unit_files(self, spec: Spec) -> None:
         setup = self._plan.setup
@@ -237,6 +243,12 @@ class Agent:
         if USERS_KEY in request:
             runs = [x for x in self._live_runs if x.progress.job.group == request[USERS_KEY]]
             return {USERS_KEY: await runs[0].other_users() if runs else []}
+        if TRANSIENT_KEY in request:
+            runs = [
+                x for x in self._live_runs if x.progress.job.spec.name == request[TRANSIENT_KEY]
+            ]
+            found = await self._transients.of(runs[0].progress) if runs else Transient()
+            return {TRANSIENT_KEY: found}
         if CLAIMS_KEY in request:
             spec = from_json(Spec, request[CLAIMS_KEY], "check", strict=False)
             return {

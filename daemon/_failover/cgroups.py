@@ -9,6 +9,7 @@ from pathlib import Path
 
 from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.names import template_of
 
 
 def unified_hierarchy(host: Host) -> Path | None:
@@ -53,7 +54,7 @@ class Cgroups:
 
     def _groups(self, parent: Path | None) -> Iterator[Path]:
         for child in _children(parent) if parent else ():
-            if child.name in self._names:
+            if child.name in self._names or template_of(child.name) in self._names:
                 yield child
             elif child.suffix == ".slice":
                 yield from self._groups(child)

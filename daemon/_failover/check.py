@@ -3,6 +3,7 @@
 import os
 import re
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 from mdcluster._mounts import unescape
@@ -13,7 +14,7 @@ from mdcluster.daemon._failover.cgroups import unified_hierarchy
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.interpreters import interpreter_problems, is_executable
 from mdcluster.daemon._failover.layer_check import layer_obstacles, layer_problems
-from mdcluster.daemon._failover.names import mount_unit_name, spec_problems
+from mdcluster.daemon._failover.names import is_trigger, mount_unit_name, spec_problems
 from mdcluster.daemon._failover.part import PartError
 from mdcluster.daemon._failover.records import MAPPER, Hazard, HostSetup, Problem, Spec, Volume
 from mdcluster.workers import IoTimeoutError
@@ -35,7 +36,7 @@ async def host_problems(
 
     found: list[Problem] = []
     try:
-        found += await in_thread(_file_problems(host, setup, spec))
+        found += await in_thread(_file_problems(host, setup, spec, running))
         # `--failover` only warns of a missing interpreter, since other hosts may run the group.
         # That of the stop program keeps nothing from starting, so it must not refuse a move.
         if only_fatal:
@@ -65,30 +66,34 @@ async def address_claims(host: Host, setup: HostSetup, spec: Spec) -> list[str]:
     """
     if not spec.address or setup.is_embedded or any(spec_problems(spec, setup)):
         return []
-    address = FloatingAddress(host.network, spec)
-    try:
-        mac = await host.check_threads.run(spec.name, _FILES_DEADLINE_MS, address.claimant)
-    except (OSError, PartError, IoTimeoutError):
-        return []
-    text = f"the host {mac} already answers for {spec.address}, so clients may reach either host"
-    return [text] if mac else []
+    found = []
+    for address in spec.addresses:
+        probe = FloatingAddress(host.network, address, spec.interface).claimant
+        with suppress(OSError, PartError, IoTimeoutError):
+            if mac := await host.check_threads.run(spec.name, _FILES_DEADLINE_MS, probe):
+                risk = "so clients may reach either host"
+                found.append(f"the host {mac} already answers for {address}, {risk}")
+    return found
 
 
-def _file_problems(host: Host, setup: HostSetup, spec: Spec) -> Iterator[Problem]:
+def _file_problems(
+    host: Host, setup: HostSetup, spec: Spec, running: Sequence[Spec]
+) -> Iterator[Problem]:
     for path in sorted({setup.start_program, setup.stop_program} - {""}):
         if not is_executable(path):
             yield f"{path} is not an executable file; install it, or correct [failover]"
+    known = {x.mount_point for one in (spec, *running) if one.name == spec.name for x in one.mounts}
     for volume in () if setup.is_embedded else spec.volumes:
-        device = host.device(volume.array, setup)
-        yield from _fstab_problems(host, volume, device)
+        yield from _fstab_problems(host, volume, host.device(volume.array, setup))
         if volume.mount_point:
-            yield from _mount_problems(host, volume, device)
+            device = host.device(spec.holder(volume.array), setup)
+            yield from _mount_problems(host, volume, device, known)
 
 
 def _fstab_problems(host: Host, volume: Volume, device: str) -> Iterator[Problem]:
     for line in read_attribute(host.root, "etc/fstab").splitlines():
         source, point, _, options, *_ = *map(unescape, line.split()), "", "", "", ""
-        is_ours = source in (device, _alias(volume))
+        is_ours = source in (device, _alias(volume)) and not volume.is_bind
         is_ours |= os.path.normpath(point) == volume.mount_point
         is_manual = "noauto" in options.split(",") and "x-systemd.automount" not in options
         if is_ours and not is_manual and not source.startswith("#"):
@@ -101,11 +106,14 @@ def _alias(volume: Volume) -> str:
     """Return /dev/md/NAME or /dev/GROUP/VOLUME."""
     if volume.is_array:
         return f"/dev/md/{volume.array}"
+    if not volume.is_mapped:
+        return volume.array
     name = volume.array.removeprefix(MAPPER)
     return "/dev/" + "-".join(part.replace("-", "/") for part in name.split("--"))
 
 
-def _mount_problems(host: Host, volume: Volume, device: str) -> Iterator[Problem]:
+def _mount_problems(host: Host, volume: Volume, device: str, known: set[str]) -> Iterator[Problem]:
+    """`known` has the group's mount points, before and after the change that is being checked."""
     point, (own, others) = volume.mount_point, host.mount_points(device)
     path, unit_file = host.root / point[1:], f"etc/systemd/system/{mount_unit_name(point)}"
     if os.path.lexists(host.root / unit_file):
@@ -116,24 +124,26 @@ def _mount_problems(host: Host, volume: Volume, device: str) -> Iterator[Problem
         yield f"another file system is mounted on {point}; unmount it"
     elif point in own:
         return
-    elif own:
+    elif own and own.isdisjoint(known):
         yield f"{volume.array} is mounted on {min(own)}; unmount it, or use that mount point"
     elif os.path.realpath(path) != str(path):
         yield f"{point} leads through a symbolic link; use {os.path.realpath(path)}"
-    elif not next(one for one in (path, *path.parents) if one.exists()).is_dir():
+    elif not (volume.is_bind or next(x for x in (path, *path.parents) if x.exists()).is_dir()):
         yield f"{point} is not a directory; choose another mount point"
 
 
 def _address_problems(host: Host, spec: Spec, running: Sequence[Spec]) -> Iterator[Problem]:
-    address = FloatingAddress(host.network, spec)
-    if address.present() and not any(one.address == spec.address for one in running):
-        yield Hazard(
-            f"this host already has the address {spec.address}; remove it, or choose a free one"
-        )
-    try:
-        address.wanted()
-    except PartError as error:
-        yield str(error)
+    floating = {text.partition("/")[0] for one in running for text in one.addresses}
+    for text in spec.addresses:
+        address = FloatingAddress(host.network, text, spec.interface)
+        if address.present() and text.partition("/")[0] not in floating:
+            yield Hazard(
+                f"this host already has the address {text}; remove it, or choose a free one"
+            )
+        try:
+            address.wanted()
+        except PartError as error:
+            yield str(error)
 
 
 async def _boot_hazards(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterator[Problem]:
@@ -159,7 +169,7 @@ async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIt
         # The drop-ins of a group's present settings have an order of their own.
         is_new = not systemd.has_drop_in(host, name)
         for later in units[units.index(name) + 1 :] if is_new else ():
-            if later in found["After"].split():
+            if later in found["After"].split() and not is_trigger(later):
                 yield Hazard(f"{name} starts after {later}; name {later} first")
         for text in _unit_problems(name, found):
             yield text
@@ -180,7 +190,8 @@ def _unit_problems(name: str, unit: systemd.Properties) -> Iterator[Problem]:
             f"{name} only groups other units, and hides their failures; name {parts} instead"
         )
     elif (unit["Type"], unit["RemainAfterExit"]) == ("oneshot", "no"):
-        yield f"{name} ends at once, which counts as a failure; give it RemainAfterExit=yes"
+        cure = "if a timer runs it, name the timer instead; otherwise give it RemainAfterExit=yes"
+        yield f"{name} ends at once, which counts as a failure; {cure}"
 
 
 async def _boot_starter(host: Host, unit: str) -> str | None:

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable
+from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -38,6 +39,9 @@ class Host:
     check_threads: Workers = field(default_factory=Workers)
     prober: Prober = field(default_factory=Prober)
     unit_queries: Batches[dict[str, str]] = field(default_factory=Batches)
+    # A hung network driver blocks every call about addresses and links, which must not delay
+    # a pause. With only one thread, the removal of an address never overtakes its addition.
+    network_thread: Executor = field(default_factory=lambda: ThreadPoolExecutor(1))
 
     def lease_left_ms(self) -> int:
         return self.mailbox.lease_ms() - self.now_ms()
@@ -48,17 +52,22 @@ class Host:
 
     def device(self, array: str, setup: HostSetup) -> str:
         """Return the device of a `Volume`, present or future."""
-        if array.startswith(MAPPER):
+        if array.startswith("/"):
             return array
+        name, _, partition = array.partition("/")
         if setup.is_embedded:
-            return f"{setup.nbd_dir}/{array}.sock"
-        return array_device(self.root, array)
+            return f"{setup.nbd_dir}/{name}.sock"
+        device = array_device(self.root, name)
+        if partition in ("", "0"):
+            return device
+        return f"{device}p{partition}" if device[-1].isdigit() else device + partition
 
     def block_dir(self, device: str) -> Path:
         """Return the device's directory in sysfs, which does not exist if the device does not."""
         block, name = self.root / "sys/block", os.path.basename(device)
         if not device.startswith(MAPPER):
-            return block / name
+            partition = self.root / "sys/class/block" / name
+            return partition if (partition / "partition").exists() else block / name
         found = (one for one in block.glob("dm-*") if read_attribute(one, "dm/name") == name)
         return next(found, block / "dm-absent")
 

@@ -63,6 +63,18 @@ class VolumeGroup:
                 return GroupReport(*fields)
         raise PartError(f"vgs does not list the volume group {self._name}; see vgs --foreign")
 
+    async def snapshots(self) -> list[str]:
+        """Return the names in /dev/mapper of the snapshots. A thin snapshot that `vgchange` would
+        activate does not count, since somebody has made it a volume of its own."""
+        columns = "--options=lv_dm_path,lv_attr,origin"
+        output = await self._lvm("lvs", "--readonly", "--noheadings", "--separator=|", columns)
+        rows = (row for line in output.splitlines() if len(row := line.strip().split("|")) == 3)
+        return [
+            path.removeprefix(MAPPER)
+            for path, attributes, origin in rows
+            if origin and (attributes.startswith(("s", "S")) or attributes.endswith("k"))
+        ]
+
     async def activate(self) -> None:
         await self._activate()
         if Layer(LayerKind.LVM, self._name) in self._devices.open_layers():
@@ -127,7 +139,7 @@ class Layers(Part):
             {*map(self._devices.path, self._devices.above())},
         )
         missing = [f"the {layer}" for layer in self._spec.layers if layer not in layers]
-        missing += [x.array for x in self._spec.volumes if not x.is_array and x.array not in paths]
+        missing += [x.array for x in self._spec.volumes if x.is_mapped and x.array not in paths]
         if missing:
             raise PartError(f"{missing[0]} is not active; see lsblk")
         return True

@@ -5,6 +5,8 @@ import json
 import logging
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
+from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from mdcluster._tasks import start_monitor
@@ -15,27 +17,32 @@ from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.events import ServicesObserved
 from mdcluster.core.model import _failover as model
 from mdcluster.core.model._failover import Action, Readiness, ServiceState
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.rules._failover import clipped
+from mdcluster.core.rules._forecast.facts import Difference
 from mdcluster.daemon._failover.launcher import POLL_S, Launcher
 from mdcluster.daemon._failover.names import full_unit_name
 from mdcluster.daemon._failover.queries import HostQueries
 from mdcluster.daemon._failover.records import (
     CLAIMS_KEY,
     FATAL_KEY,
-    MAPPER,
+    TRANSIENT_KEY,
     USERS_KEY,
     HostSetup,
     Job,
     Plan,
     Progress,
     Spec,
+    Transient,
     Volume,
     json_line,
 )
 from mdcluster.errors import MdclusterError
 from mdcluster.fence._service_locks import lock_path
+from mdcluster.requests._failover.differences import difference
+from mdcluster.requests._failover.layout import source_of
 from mdcluster.runtime.loop import Runtime
 
 log = logging.getLogger("mdcluster.daemon")
@@ -66,7 +73,7 @@ class AgentLink:
         self._recent_checks = 0
         self._is_leaving = False
         self._agent_error = self._lease_error = ""
-        self.queries = HostQueries(self._setup, self._candidacies)
+        self.queries = HostQueries(self._setup, self._candidacies, self._transient)
 
     def start(self) -> None:
         runtime, on_stored = self._runtime, self._runtime.on_cluster_stored
@@ -119,9 +126,12 @@ class AgentLink:
 
     def _on_order(self, effect: ControlServices) -> None:
         order, job = effect.order, self._jobs.get(effect.order.group)
+        spec = _spec(order.services, order.array_names) if order.services else Spec()
         if job is None or job.epoch != order.epoch:
-            spec = _spec(order.services, order.array_names) if order.services else Spec()
-            job = Job(order.group, order.epoch, order.action, spec, self._service_lock())
+            lock = self._service_lock()
+            job = Job(order.group, order.epoch, order.action, spec, lock, order.revision)
+        elif order.revision > job.revision:
+            job = job._replace(spec=spec, revision=order.revision)
         self._jobs[order.group] = job.escalated(order.action)
         self.publish()
 
@@ -271,7 +281,8 @@ class AgentLink:
             # This outage moves nothing, since the agent could not carry out a stop either.
             run = run._replace(state=ServiceState.STARTING, detail=doubt, step="", fault="")
         group, epoch = ArrayId(run.job.group), run.job.epoch
-        return model.ServiceStatus(group, epoch, run.state, run.detail, run.step, run.fault)
+        status = model.ServiceStatus(group, epoch, run.state, run.detail, run.step, run.fault)
+        return replace(status, revision=run.job.revision, change_error=run.change_error)
 
     # --- checks ----------------------------------------------------------------------------
 
@@ -363,6 +374,37 @@ class AgentLink:
             return [*users[:USERS_NAMED_MAX], f"{len(users) - USERS_NAMED_MAX} more"]
         return users
 
+    async def _transient(self, name: str) -> Transient:
+        """Raise `MdclusterError` if the group runs here, but the agent cannot tell."""
+        if not any(
+            x.job.spec.name == name and x.state is not ServiceState.DOWN for x in self._report.runs
+        ):
+            return Transient()
+        with suppress(TimeoutError):
+            answer = await asyncio.wait_for(self._ask({TRANSIENT_KEY: name}), USERS_TIMEOUT_S)
+            # An agent of 0.8 or older takes the question for a check, and answers with a list.
+            if isinstance(answer, dict) and answer[TRANSIENT_KEY] is not None:
+                return from_json(Transient, answer[TRANSIENT_KEY], "transient", strict=False)
+        raise MdclusterError(
+            f"the failover agent cannot examine {name}; see {self._launcher.log_hint}"
+        )
+
+    async def differences(self) -> tuple[Difference, ...]:
+        """Compare each group that runs here with its record, unless it is being changed."""
+        stable_state, found = self._node.stable_state, []
+        groups, me = stable_state.cluster.failovers, self._node.env.me
+        names = {ArrayId(key): self._name_of(key) for key in stable_state.entries}
+        taken = {array for group in groups for array in group.held_arrays}
+        for group in groups if stable_state.cluster.supports(Feature.WHOLE_STACKS) else ():
+            owned, services = group.ownership, group.config.services
+            is_here = owned and (owned.owner, owned.stage) == (me, model.Stage.RUNNING)
+            if is_here and not group.former_services:
+                spec = _spec(services, map(self._name_of, group.arrays))
+                compare = partial(difference, services, names=names, taken=taken)
+                with suppress(MdclusterError):  # The next round asks the agent again.
+                    found.append(await self.queries.difference(spec, compare))
+        return tuple(filter(None, found))
+
     async def _ask(self, question: object) -> Any:
         while True:
             await self._is_connected.wait()
@@ -379,10 +421,15 @@ class AgentLink:
 
 
 def _spec(services: model.Services, names: Iterable[str]) -> Spec:
-    mounts = [(one.mount_point, one.mount_options) for one in services.volumes]
-    volumes = tuple(Volume(name, *mount) for name, mount in zip(names, mounts, strict=True))
-    volumes += tuple(
-        Volume(MAPPER + x.name, x.mount_point, x.mount_options) for x in services.mapped
-    )
+    named = dict(zip(services.arrays, names, strict=True))
+    listed = dict.fromkeys((*services.volumes, *services.mounts))
+    volumes = tuple(Volume(source_of(x, named), x.mount_point, x.mount_options) for x in listed)
     units = tuple(map(full_unit_name, services.units))
-    return Spec(volumes, services.address, services.interface, units, services.layers)
+    return Spec(
+        volumes,
+        services.address,
+        services.interface,
+        units,
+        services.layers,
+        services.more_addresses,
+    )

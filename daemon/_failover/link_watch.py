@@ -1,6 +1,8 @@
-"""Whether clients could reach each group's address on this host, which need not be the owner."""
+"""Whether clients could reach each group's addresses on this host, which need not be the owner."""
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -24,26 +26,43 @@ class _Outage(NamedTuple):
 
 
 class LinkWatch:
-    def __init__(self, host: Host) -> None:
-        self._host = host
+    def __init__(self, host: Host, on_result: Callable[[], None]) -> None:
+        self._host, self._on_result = host, on_result
         self._outages: dict[Spec, _Outage] = {}
-        self._polled_ms = -POLL_MS
+        self._polled_ms = self._asked_ms = -POLL_MS
+        self._pending: Future[dict[Spec, str]] | None = None
 
     def poll(self, specs: Iterable[Spec], setup: HostSetup) -> None:
-        if (now_ms := self._host.now_ms()) < self._polled_ms + POLL_MS or setup.is_embedded:
-            return
+        """Begin a look at the links if one is due, and take the result of one that has ended."""
+        now_ms = self._host.now_ms()
+        if not (self._pending or setup.is_embedded) and now_ms >= self._asked_ms + POLL_MS:
+            valid = [x for x in specs if x.address and not any(spec_problems(x, setup))]
+            if not (valid or self._outages):
+                return
+            self._asked_ms = now_ms
+            self._pending = self._host.network_thread.submit(self._problems, valid)
+            if not self._pending.done():
+                asyncio.wrap_future(self._pending).add_done_callback(lambda _: self._on_result())
+        if self._pending and self._pending.done():
+            self._note(self._pending.result(), now_ms)
+            self._pending = None
+
+    def _note(self, problems: dict[Spec, str], now_ms: int) -> None:
         before, self._outages, self._polled_ms = self._outages, {}, now_ms
-        for spec in specs:
+        for spec, detail in problems.items():
             old = before.get(spec)
-            if detail := self._problem(spec, setup):
+            if detail:
                 self._outages[spec] = _Outage(detail, old.first_ms if old else now_ms, now_ms)
             elif old and now_ms - old.last_ms < SETTLE_MS:
                 self._outages[spec] = old
 
-    def _problem(self, spec: Spec, setup: HostSetup) -> str:
-        if spec.address and not any(spec_problems(spec, setup)):
-            with suppress(OSError):  # The interface has just vanished, as the next poll will see.
-                return FloatingAddress(self._host.network, spec).link_problem()
+    def _problems(self, specs: list[Spec]) -> dict[Spec, str]:
+        return {spec: self._problem(spec) for spec in specs}
+
+    def _problem(self, spec: Spec) -> str:
+        addresses = (FloatingAddress(self._host.network, x, spec.interface) for x in spec.addresses)
+        with suppress(OSError):  # The interface has just vanished, as the next poll will see.
+            return next(filter(None, (one.link_problem() for one in addresses)), "")
         return ""
 
     @property

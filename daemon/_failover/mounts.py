@@ -1,19 +1,22 @@
-"""The part that checks, mounts and watches a file system."""
+"""The parts that check, mount and watch a file system, or bind a part of one."""
 
+import os
 import signal
 from typing import Final
 
 from mdcluster._mounts import mounts_of
 from mdcluster.blockdev import read_attribute
+from mdcluster.daemon._failover.causes import why_unit_failed
 from mdcluster.daemon._failover.cgroups import Cgroups
 from mdcluster.daemon._failover.commands import Commands, Outcome
 from mdcluster.daemon._failover.file_system_watch import FileSystemWatch
 from mdcluster.daemon._failover.host import Host
-from mdcluster.daemon._failover.names import mount_unit_name
+from mdcluster.daemon._failover.names import mount_unit_name, options_of
 from mdcluster.daemon._failover.part import Part, PartError
-from mdcluster.daemon._failover.records import Volume
+from mdcluster.daemon._failover.records import Progress, Volume
 from mdcluster.daemon._failover.units import stop_units
 from mdcluster.daemon._failover.users import unmount_in_other_namespaces
+from mdcluster.requests._failover.mount_options import OPPOSITES, flags, own_options
 
 _FSCK_FATAL_BITS: Final = 2 | 4
 """As at boot, only a due reboot and uncorrected errors prevent the mount."""
@@ -21,10 +24,13 @@ _READ_ONLY_KINDS: Final = frozenset(("cramfs", "erofs", "iso9660", "romfs", "squ
 
 
 class Mount(Part):
-    def __init__(self, host: Host, commands: Commands, volume: Volume, device: str) -> None:
-        self._host, self._commands, self._device = host, commands, device
+    def __init__(self, host: Host, commands: Commands, progress: Progress, volume: Volume) -> None:
+        self._host, self._commands, self._volume = host, commands, volume
+        self._spec, self._setup = progress.job.spec, progress.setup
+        sources = [one.array for one in self._spec.volumes]
+        self._device = progress.devices[sources.index(self._spec.holder(volume.array))]
         self._point, self._options = volume.mount_point, volume.mount_options
-        self._watch = FileSystemWatch(host, device, self._point)
+        self._watch = FileSystemWatch(host, self._device, self._point)
         self._had_read_only_device = False
 
     @property
@@ -52,8 +58,7 @@ class Mount(Part):
             return
         self._had_read_only_device = self._has_read_only_device
         try:
-            if not self._had_read_only_device:  # mount(8) falls back to `ro` by itself.
-                await self._check()
+            await self._prepare()
             # The other group's services would go on writing, but into this file system. That group
             # may have started during fsck, so this check comes last.
             if inner := self._inner_mount_of_other_group():
@@ -66,15 +71,35 @@ class Mount(Part):
         finally:
             self.step = ""
         if not self.is_mounted:
-            raise PartError(f"cannot mount {self._point}: {done.summary}")
+            raise PartError(f"cannot mount {self._point}: {await self._cause(done)}")
         self._watch.postpone()  # The mount has just shown that the file system works.
+
+    async def _cause(self, done: Outcome) -> str:
+        unit = mount_unit_name(self._point)
+        cause = await why_unit_failed(self._commands, unit) if self._setup.has_systemd else ""
+        return cause or done.logged_summary("mount")
+
+    async def _prepare(self) -> None:
+        array, _, number = self._volume.array.partition("/")
+        if array and number not in ("", "0"):
+            await self._find_partition(self._host.device(array, self._setup), number)
+        if not self._has_read_only_device:  # mount(8) falls back to `ro` by itself.
+            await self._check()
+
+    async def _find_partition(self, array: str, number: str) -> None:
+        """Look below the array itself, since another array may have the partition's name."""
+        partition = self._host.block_dir(array) / os.path.basename(self._device)
+        if not partition.exists():
+            await self._commands.run("partx", "--add", array)
+        if not partition.exists():
+            raise PartError(f"{array} has no partition {number}; see partx --show {array}")
 
     async def _check(self) -> None:
         """A pause does not end fsck, since the array holds its I/O meanwhile."""
         self.step = f"checking the file system of {self._point} with fsck"
         done = await self._commands.run_to_end("fsck", "-a", "-T", "-M", self._device)
         if done.code < 0 or done.code & _FSCK_FATAL_BITS:
-            raise PartError(f"{self._device} needs a manual fsck: {done.summary}")
+            raise PartError(f"{self._device} needs a manual fsck: {done.logged_summary('fsck')}")
 
     async def is_up(self) -> bool:
         mounts = {str(x.point): x for x in mounts_of(self._host.root / "proc/self").values()}
@@ -106,27 +131,59 @@ class Mount(Part):
         spares_inner = not self.is_mounted and self._inner_mount_of_other_group()
         if not spares_inner and self._point not in self._host.mount_points(self._device)[1]:
             await self._unmount()
-        if left := self._host.mount_points(self._device)[0]:
+        mounted = self._host.mount_points(self._device)[0]
+        siblings = {one.mount_point for one in self._spec.mounts} - {self._point}
+        if left := mounted - siblings:
             raise PartError(f"{min(left)} is still mounted; find its users with fuser -vm")
-        await unmount_in_other_namespaces(self._host, self._commands, self._device)
-
-    async def _mount(self) -> Outcome:
-        options = f"--options=X-mount.mkdir,{self._options or 'defaults'}"
-        return await self._commands.run_to_end("mount", options, "--", self._device, self._point)
-
-    async def _unmount(self) -> None:
-        await self._commands.run("umount", "--no-canonicalize", "--", self._point)
-
-
-class UnitMount(Mount):
-    async def _mount(self) -> Outcome:
-        return await self._commands.run("systemctl", "start", "--", mount_unit_name(self._point))
-
-    async def _unmount(self) -> None:
-        await stop_units(self._commands, mount_unit_name(self._point))
-
-    async def stop(self) -> None:
-        await super().stop()
+        if not mounted:
+            await unmount_in_other_namespaces(self._host, self._commands, self._device)
         # The mount of a hung umount has already left the table.
-        if Cgroups(self._host, [mount_unit_name(self._point)]).pids():
+        if self._setup.has_systemd and Cgroups(self._host, [mount_unit_name(self._point)]).pids():
             raise PartError(f"the unmount of {self._point} hangs; see mdcadm --why")
+
+    async def drop(self) -> None:
+        """Unmount without systemd, which would first stop the units that need this mount."""
+        self._watch.stop()
+        await self._commands.interrupt()
+        if self.is_mounted:
+            done = await self._commands.run("umount", "--no-canonicalize", "--", self._point)
+            if self.is_mounted:
+                cure = f"find its users with fuser -vm {self._point}"
+                raise PartError(f"cannot unmount {self._point}: {done.summary.rstrip('.')}; {cure}")
+        if not self._host.mount_points(self._device)[0]:
+            await unmount_in_other_namespaces(self._host, self._commands, self._device)
+
+    async def _mount(self) -> Outcome:
+        if self._setup.has_systemd:
+            unit = mount_unit_name(self._point)
+            return await self._commands.run("systemctl", "start", "--", unit)
+        options = f"--options=X-mount.mkdir,{options_of(self._volume) or 'defaults'}"
+        source = self._host.device(self._volume.array, self._setup)
+        return await self._commands.run_to_end("mount", options, "--", source, self._point)
+
+    async def _unmount(self) -> None:
+        if self._setup.has_systemd:
+            await stop_units(self._commands, mount_unit_name(self._point))
+        else:
+            await self._commands.run("umount", "--no-canonicalize", "--", self._point)
+
+
+class BindMount(Mount):
+    async def start(self) -> None:
+        if self.is_mounted:
+            return
+        await super().start()
+        table = {str(x.point): x for x in mounts_of(self._host.root / "proc/self").values()}
+        # A bind mount inherits the flags of its source, and mount(8) does not always clear them.
+        wanted = flags(self._options.split(","))
+        if extra := [x for x in flags(own_options(table[self._point])) if x not in wanted]:
+            options = ",".join(("remount,bind", *(OPPOSITES[flag] for flag in extra)))
+            await self._commands.run("mount", f"--options={options}", "--", self._point)
+
+    async def _prepare(self) -> None:
+        """systemd would create a missing source, and the services would start without its files."""
+        source, holder = self._volume.array, self._spec.file_system_of(self._volume.array)
+        is_there = holder and holder.mount_point in self._host.mount_points(self._device)[0]
+        if not is_there or (await self._commands.run("test", "-e", source)).code:
+            cure = f"restore it, or run mdcadm --failover with --drop-mount={self._point}"
+            raise PartError(f"{source}, which is to be bound to {self._point}, is missing; {cure}")

@@ -4,17 +4,21 @@ import ipaddress
 import os
 import re
 from collections.abc import Iterator
+from itertools import filterfalse
 from typing import Final
 
 from mdcluster.core.model._failover import LayerKind
 from mdcluster.daemon._failover.records import MAPPER, HostSetup, Spec, Volume
+from mdcluster.requests._failover.values import TRIGGER_SUFFIXES, are_plain_options
 
 AGENT_UNIT: Final = "mdcluster-failover.service"
 DAEMON_UNIT: Final = "mdclusterd.service"
 _UNIT_TYPES: Final = "service|socket|timer|path|mount|target|automount|swap|device|slice|scope"
 _UNIT_CHARS: Final = r"(?:[\w:.-]|\\x[0-9a-f]{2})"
-_UNIT: Final = re.compile(rf"\w{_UNIT_CHARS}*(@{_UNIT_CHARS}+)?\.service", re.ASCII)
-"""Other types start services that the agent would not freeze, and stop only after the daemon."""
+_UNIT: Final = re.compile(
+    rf"\w{_UNIT_CHARS}*(@{_UNIT_CHARS}+)?\.(service|timer|socket|path)", re.ASCII
+)
+"""Other types start services that the agent would not know, and so would not freeze."""
 _UNIT_CHARS_MAX: Final = 250
 _SYSTEM_DIRECTORY: Final = re.compile(
     r"/(|etc|usr|run|var|var/lib|(usr/)?(s?bin|lib|lib64))"
@@ -28,6 +32,24 @@ def full_unit_name(unit: str) -> str:
 
 def mount_unit_name(point: str) -> str:
     return f"{_escaped(point.strip('/'))}.mount"
+
+
+def is_trigger(unit: str) -> bool:
+    return unit.endswith(TRIGGER_SUFFIXES)
+
+
+def is_movable_service(unit: str) -> bool:
+    return unit.endswith(".service") and unit not in (AGENT_UNIT, DAEMON_UNIT)
+
+
+def template_of(unit: str) -> str:
+    """Return a@.service for a@1.service. Any other name stays as it is."""
+    return re.sub(r"@.*\.", "@.", unit)
+
+
+def options_of(volume: Volume) -> str:
+    """Return the options for mount(8)."""
+    return ",".join(filter(None, ("bind" if volume.is_bind else "", volume.mount_options)))
 
 
 def luks_unit_name(name: str) -> str:
@@ -48,14 +70,18 @@ def spec_problems(spec: Spec, setup: HostSetup) -> Iterator[str]:
     """Yield the reasons why no name of this group may reach a unit file or a command."""
     for volume in spec.volumes:
         yield from _volume_problems(volume)
+        if volume.is_bind and not (
+            _is_plain_path(volume.array) and spec.file_system_of(volume.array)
+        ):
+            yield f"{volume.array!r} cannot be bound; it must be a plain path on a file system"
     yield from _layer_problems(spec, setup)
     for unit in spec.units:
         if not _UNIT.fullmatch(unit) or len(unit) > _UNIT_CHARS_MAX:
-            yield f"{unit!r} is not a service; name the services that use the array"
+            yield f"{unit!r} is not a service, timer, socket or path unit; name those instead"
         elif unit in (AGENT_UNIT, DAEMON_UNIT):
             yield f"{unit} must run on every node; leave it out"
-    if spec.address and not _is_host_address(spec.address):
-        yield f"{spec.address!r} is not a host's address with a prefix; write it as 192.0.2.10/24"
+    for address in filterfalse(_is_host_address, spec.addresses):
+        yield f"{address!r} is not a host's address with a prefix; write it as 192.0.2.10/24"
     if not re.fullmatch(r"(\w[\w.-]{0,14})?", spec.interface, re.ASCII):
         yield f"{spec.interface!r} is not the name of an interface; see ip link"
     if setup.start_program:
@@ -68,7 +94,7 @@ def spec_problems(spec: Spec, setup: HostSetup) -> Iterator[str]:
 
 
 def _layer_problems(spec: Spec, setup: HostSetup) -> Iterator[str]:
-    mapped = (one.array.removeprefix(MAPPER) for one in spec.volumes if not one.is_array)
+    mapped = (one.array.removeprefix(MAPPER) for one in spec.volumes if one.is_mapped)
     for name in (*(layer.name for layer in spec.layers), *mapped):
         if not re.fullmatch(r"\w[\w.+-]{0,126}", name, re.ASCII):
             yield f"{name!r} cannot be a volume's name; use only letters, digits and . _ + -"
@@ -80,13 +106,13 @@ def _layer_problems(spec: Spec, setup: HostSetup) -> Iterator[str]:
 
 def _volume_problems(volume: Volume) -> Iterator[str]:
     array, point, options = volume
-    if volume.is_array and not re.fullmatch(r"\w[\w.:+-]{0,63}", array, re.ASCII):
+    if not (array.startswith("/") or re.fullmatch(r"\w[\w.:+-]{0,63}(/\d{1,3})?", array, re.ASCII)):
         yield f"{array!r} is not the name of an array; see mdcadm --detail --scan"
     if _SYSTEM_DIRECTORY.fullmatch(point):
         yield f"the host itself needs {point}; choose another mount point"
     elif point and not _is_plain_path(point):
         yield f"{point!r} cannot be a mount point; use a short absolute path, such as /srv/data"
-    is_plain = re.fullmatch(r'[\w=,.:/@+%"-]*', options, re.ASCII)
+    is_plain = are_plain_options(options)
     if not is_plain or {"bind", "rbind", "move", "remount", "loop"} & {*options.split(",")}:
         yield f"{options!r} are not a file system's options; write them as noatime,nodev"
 

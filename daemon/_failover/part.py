@@ -24,6 +24,10 @@ class Part:
     async def stop(self) -> None:
         raise NotImplementedError
 
+    async def drop(self) -> None:
+        """Stop the part without disturbing the others, or raise `PartError`."""
+        await self.stop()
+
     async def is_up(self) -> bool:
         """Return False while the part is changing. Raise `PartError` if it has failed."""
         raise NotImplementedError

@@ -1,35 +1,60 @@
 """The parts that a group has on this host, and their order."""
 
+from typing import NamedTuple
+
 from mdcluster.daemon._failover.address import HeldAddress
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
-from mdcluster.daemon._failover.layers import Layers
-from mdcluster.daemon._failover.mounts import Mount, UnitMount
-from mdcluster.daemon._failover.part import Part
+from mdcluster.daemon._failover.layers import Layers, name_clashes
+from mdcluster.daemon._failover.mount_order import in_order
+from mdcluster.daemon._failover.mounts import BindMount, Mount
+from mdcluster.daemon._failover.names import spec_problems
+from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.programs import Programs
-from mdcluster.daemon._failover.records import Progress, Volume
+from mdcluster.daemon._failover.records import HostSetup, Progress, Spec
 from mdcluster.daemon._failover.units import Units
 from mdcluster.daemon._failover.users import OtherUsers
 
 
-def parts_of(host: Host, commands: Commands, progress: Progress) -> list[Part]:
-    """Return the parts that may exist, in the order of their start."""
+class Selection(NamedTuple):
+    """The parts that a change of a running group stops or starts."""
+
+    has_layers: bool
+    points: frozenset[str]
+    addresses: tuple[str, ...]
+    units: tuple[str, ...]
+    has_programs: bool
+
+
+def require_valid(host: Host, setup: HostSetup, spec: Spec) -> None:
+    if problems := [*spec_problems(spec, setup)] or [*name_clashes(host, setup, spec)]:
+        raise PartError(problems[0])
+
+
+def parts_of(
+    host: Host, commands: Commands, progress: Progress, selection: Selection | None = None
+) -> list[Part]:
+    """Return the parts that may exist, or the selected ones, in the order of their start."""
     spec, setup, parts = progress.job.spec, progress.setup, list[Part]()
     if not progress.devices:
         return []
+    points = frozenset(one.mount_point for one in spec.mounts)
+    chosen = selection or Selection(True, points, spec.addresses, spec.units, True)
     if not setup.is_embedded:
-        if spec.layers:
+        if spec.layers and chosen.has_layers:
             parts.append(Layers(host, commands, setup, spec))
-        kind = UnitMount if setup.has_systemd else Mount
-        pairs = sorted(zip(spec.volumes, progress.devices, strict=True), key=_depth)
-        parts += [kind(host, commands, one, device) for one, device in pairs if one.mount_point]
-        parts.append(OtherUsers(host, commands, progress))
-        if spec.address:
-            parts.append(HeldAddress(host, spec))
+        parts += [
+            (BindMount if one.is_bind else Mount)(host, commands, progress, one)
+            for one in in_order(spec)
+            if one.mount_point in chosen.points
+        ]
+        if selection is None:
+            parts.append(OtherUsers(host, commands, progress))
+        parts += [HeldAddress(host, address, spec.interface) for address in chosen.addresses]
     if setup.start_program:
-        parts.append(Programs(commands, progress))
-    elif spec.units:
-        parts.append(Units(host, commands, progress))
+        parts += [Programs(commands, progress)] if chosen.has_programs else []
+    elif chosen.units:
+        parts.append(Units(host, commands, progress, chosen.units))
     return parts
 
 
@@ -39,7 +64,3 @@ async def stop_premature_units(parts: list[Part]) -> None:
         for part in parts:
             if isinstance(part, Units) and part.has_processes:
                 await part.stop()
-
-
-def _depth(pair: tuple[Volume, str]) -> int:
-    return pair[0].mount_point.count("/")

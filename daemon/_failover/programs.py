@@ -5,11 +5,26 @@ import asyncio
 from mdcluster.daemon._failover.commands import Commands, ExecError
 from mdcluster.daemon._failover.interpreters import missing_interpreter
 from mdcluster.daemon._failover.part import Part, PartError
-from mdcluster.daemon._failover.records import Progress
+from mdcluster.daemon._failover.records import Progress, Spec
 
 
 class NotBegunError(PartError):
     """Nothing of the program has run."""
+
+
+def described(spec: Spec) -> dict[str, str]:
+    """Return the variables that tell the programs about the services."""
+    volumes = [one for one in spec.volumes if not one.is_bind]
+    return {
+        "MDCLUSTER_ARRAY": spec.name,
+        "MDCLUSTER_ARRAYS": "\n".join(spec.arrays),
+        "MDCLUSTER_MOUNT_POINTS": "\n".join(one.mount_point for one in volumes),
+        "MDCLUSTER_MOUNT_OPTIONS": "\n".join(one.mount_options for one in volumes),
+        "MDCLUSTER_ADDRESS": spec.address,
+        "MDCLUSTER_ADDRESSES": "\n".join(spec.addresses),
+        "MDCLUSTER_INTERFACE": spec.interface,
+        "MDCLUSTER_UNITS": "\n".join(one.removesuffix(".service") for one in spec.units),
+    }
 
 
 class Programs(Part):
@@ -29,16 +44,12 @@ class Programs(Part):
 
     async def _run(self, action: str, path: str) -> None:
         spec, setup = self._progress.job.spec, self._progress.setup
+        pairs = zip(spec.volumes, self._progress.devices, strict=True)
         env = {
             "MDCLUSTER_ACTION": action,
             "MDCLUSTER_NODE": setup.node,
-            "MDCLUSTER_ARRAY": spec.name,
-            "MDCLUSTER_DEVICES": "\n".join(self._progress.devices),
-            "MDCLUSTER_MOUNT_POINTS": "\n".join(one.mount_point for one in spec.volumes),
-            "MDCLUSTER_MOUNT_OPTIONS": "\n".join(one.mount_options for one in spec.volumes),
-            "MDCLUSTER_ADDRESS": spec.address,
-            "MDCLUSTER_INTERFACE": spec.interface,
-            "MDCLUSTER_UNITS": "\n".join(one.removesuffix(".service") for one in spec.units),
+            "MDCLUSTER_DEVICES": "\n".join(device for one, device in pairs if not one.is_bind),
+            **described(spec),
         }
         cannot_run = f"cannot run {action}_program {path}"
         # If `env` misses the interpreter, its exit code could as well be the program's own.

@@ -1,7 +1,7 @@
-"""The questions about a failover that the daemon answers without its agent."""
+"""The questions about a failover that the daemon answers by looking at its host."""
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from itertools import combinations, product
 from pathlib import Path
 from typing import Final
@@ -9,12 +9,13 @@ from typing import Final
 from mdcluster._programs import run_program
 from mdcluster.control.checkup import Finding, Topic, warnings
 from mdcluster.core.model.ids import NodeId
+from mdcluster.core.rules._forecast.facts import Difference
 from mdcluster.daemon._failover import nfs
 from mdcluster.daemon._failover.commands import PATH, Outcome
 from mdcluster.daemon._failover.host import array_device
 from mdcluster.daemon._failover.interpreters import interpreter_problems
 from mdcluster.daemon._failover.layer_check import layer_advice, layer_obstacles
-from mdcluster.daemon._failover.records import HostSetup, Spec
+from mdcluster.daemon._failover.records import MAPPER, HostSetup, Spec, Transient
 from mdcluster.daemon._failover.stack import find_stack
 from mdcluster.requests._failover.mount_warnings import NESTING_RISK, are_nested
 from mdcluster.requests._failover.stacks import Stack
@@ -29,15 +30,42 @@ class HostQueries:
     """The argument of each remote call has one item per line."""
 
     def __init__(
-        self, setup: Callable[[], HostSetup], candidacies: Callable[[], Sequence[Spec]]
+        self,
+        setup: Callable[[], HostSetup],
+        candidacies: Callable[[], Sequence[Spec]],
+        transient: Callable[[str], Awaitable[Transient]],
     ) -> None:
-        self._setup, self._candidacies = setup, candidacies
+        self._setup, self._candidacies, self._transient = setup, candidacies, transient
 
     async def on_stack(self, _: NodeId, arrays: str) -> Stack:
-        if self._setup().is_embedded:
-            return Stack()
+        names, found = arrays.splitlines(), Stack()
+        if names and not self._setup().is_embedded:
+            ignored = await self._transient(names[0])
+            found = await self._stack(names, names[0], ignored)
+            cure = "a failover takes it only while it is stopped"
+            notes = (
+                f"{MAPPER}{x} is a snapshot, and does not move; {cure}" for x in ignored.devices
+            )
+            found = found._replace(notes=(*found.notes, *notes))
+        return found._replace(has_programs=bool(self._setup().start_program))
+
+    async def difference(
+        self, spec: Spec, compare: Callable[[Stack], Difference | None]
+    ) -> Difference | None:
+        """Compare a running group with its record. The agent is asked only if they differ."""
+        if self._setup().is_embedded or not spec.managed:
+            return None
+        if compare(await self._stack(spec.managed, spec.name, Transient())) is None:
+            return None
+        return compare(await self._stack(spec.managed, spec.name, await self._transient(spec.name)))
+
+    async def _stack(self, arrays: Sequence[str], group: str, ignored: Transient) -> Stack:
+        """The mounts of other groups are ignored too, since they may lie inside this one's."""
+        specs = self._candidacies()
+        theirs = {x.mount_point for spec in specs if group not in spec.arrays for x in spec.mounts}
+        ignored = ignored._replace(mount_points=(*ignored.mount_points, *theirs))
         return await asyncio.to_thread(
-            lambda: find_stack(_ROOT, {x: array_device(_ROOT, x) for x in arrays.splitlines()})
+            lambda: find_stack(_ROOT, {x: array_device(_ROOT, x) for x in arrays}, ignored)
         )
 
     async def on_nfs_check(self, _: NodeId, mount_points: str) -> list[str]:

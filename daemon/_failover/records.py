@@ -13,16 +13,20 @@ from typing import Any, Final, NamedTuple
 
 from mdcluster.control.json_records import from_json, to_json
 from mdcluster.core.model._failover import Action, Layer, ServiceState
+from mdcluster.requests._failover import layout
+from mdcluster.requests._failover.restarts import is_within
 
 UNIT_RUN_DIR: Final = Path("/run/mdcluster")
 """The run directory of an agent that systemd starts."""
-MAPPER: Final = "/dev/mapper/"
+MAPPER: Final = layout.MAPPER
 FATAL_KEY: Final = "only_fatal"
 """A check with this key leaves out each `Hazard`."""
 CLAIMS_KEY: Final = "claims"
 """The only key of the question whether another host answers for an address, and of its answer."""
 USERS_KEY: Final = "users"
 """The only key of the question for a group's other users, and of its answer."""
+TRANSIENT_KEY: Final = "transient"
+"""The only key of the question for a group's `Transient`, and of its answer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,15 +41,24 @@ Problem = str | Hazard
 
 
 class Volume(NamedTuple):
-    # An array's name, or a layer's device in `MAPPER`. An agent that knows no layers refuses
-    # the latter, instead of starting the units without their mounts.
+    # An array's name, ARRAY/N for its partition N (or for the whole array again if N is 0),
+    # a layer's device in `MAPPER`, or the source of a bind mount. An older agent refuses the
+    # forms that it does not know, instead of starting the units without their mounts.
     array: str
     mount_point: str = ""
     mount_options: str = ""
 
     @property
     def is_array(self) -> bool:
-        return not self.array.startswith(MAPPER)
+        return "/" not in self.array
+
+    @property
+    def is_mapped(self) -> bool:
+        return self.array.startswith(MAPPER)
+
+    @property
+    def is_bind(self) -> bool:
+        return self.array.startswith("/") and not self.is_mapped
 
 
 class Spec(NamedTuple):
@@ -56,6 +69,7 @@ class Spec(NamedTuple):
     interface: str = ""
     units: tuple[str, ...] = ()
     layers: tuple[Layer, ...] = ()
+    more_addresses: tuple[str, ...] = ()
 
     @property
     def arrays(self) -> tuple[str, ...]:
@@ -64,6 +78,30 @@ class Spec(NamedTuple):
     @property
     def name(self) -> str:
         return self.volumes[0].array if self.volumes else ""
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        return (self.address, *self.more_addresses) if self.address else ()
+
+    @property
+    def mounts(self) -> tuple[Volume, ...]:
+        return tuple(volume for volume in self.volumes if volume.mount_point)
+
+    @property
+    def managed(self) -> tuple[str, ...]:
+        """The arrays on which the agent sets up mounts or layers. The services use the others."""
+        mounted = {one.array.partition("/")[0] for one in self.mounts}
+        return tuple(array for array in self.arrays if self.layers or array in mounted)
+
+    def file_system_of(self, path: str) -> Volume | None:
+        """Return the mount that has this path, leaving out the bind mounts."""
+        above = (x for x in self.mounts if not x.is_bind and is_within(path, x.mount_point))
+        return max(above, key=lambda one: len(one.mount_point), default=None)
+
+    def holder(self, source: str) -> str:
+        """Return the `Volume.array` whose device stores the data of this one."""
+        found = self.file_system_of(source) if Volume(source).is_bind else None
+        return found.array if found else source
 
 
 class HostSetup(NamedTuple):
@@ -91,6 +129,7 @@ class Job(NamedTuple):
     action: Action
     spec: Spec = Spec()
     lock: str = ""  # a file that the agent keeps locked until the services are down
+    revision: int = 0  # In `Progress`, it is the latest one with which the agent has finished.
 
     def escalated(self, action: Action) -> "Job":
         """Return the job with the more urgent action, so that a stop is never taken back."""
@@ -107,6 +146,28 @@ class Plan(NamedTuple):
     reboot_reason: str = ""
 
 
+class Change(NamedTuple):
+    """A change of the running services that has begun."""
+
+    revision: int
+    former: Spec
+    target: Spec
+    adopted: tuple[str, ...] = ()  # the mount points that already were as `target` wants them
+    error: str = ""  # Once this is set, the change is being undone.
+
+
+class Trigger(NamedTuple):
+    unit: str  # a timer, socket or path unit
+    service: str  # It is a template, such as a@.service, if each connection gets an instance.
+
+
+class Transient(NamedTuple):
+    """Things on a running group's arrays that the next owner is not meant to set up."""
+
+    mount_points: tuple[str, ...] = ()  # The services mount these by themselves.
+    devices: tuple[str, ...] = ()  # LVM's snapshots, by their names in `MAPPER`
+
+
 class Progress(NamedTuple):
     job: Job
     setup: HostSetup
@@ -120,6 +181,10 @@ class Progress(NamedTuple):
     # The start program has certainly not run in this epoch, so the stop program is not needed.
     # The default is the safe value for the file of an agent that does not know this field.
     is_program_unused: bool = False
+    triggers: tuple[Trigger, ...] = ()  # set before those units start
+    own_mounts: tuple[str, ...] = ()  # the mount points that appeared while the services started
+    change: Change | None = None
+    change_error: str = ""  # as in `ServiceStatus`
 
 
 class Unfit(NamedTuple):

@@ -1,4 +1,4 @@
-"""One epoch of a group on this host, from its start until it is down.
+"""One epoch of a group on this host, from its start until it is down. `phases.py` has its table.
 
 * `steer` never waits, so no hung command delays a pause or a kill.
 * The progress is saved before a part starts, so the next agent knows what to stop.
@@ -10,19 +10,32 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from enum import Enum, auto
 from typing import Any, Final, NamedTuple, Protocol
 
+from mdcluster._mounts import mounts_of
 from mdcluster.core._backoff import doubled
 from mdcluster.core.model._failover import Action, ServiceState
+from mdcluster.daemon._failover.change import Changer
 from mdcluster.daemon._failover.host import Host
-from mdcluster.daemon._failover.layers import name_clashes
-from mdcluster.daemon._failover.names import spec_problems
 from mdcluster.daemon._failover.part import Part, PartError
-from mdcluster.daemon._failover.parts import parts_of, stop_premature_units
+from mdcluster.daemon._failover.parts import (
+    Selection,
+    parts_of,
+    require_valid,
+    stop_premature_units,
+)
+from mdcluster.daemon._failover.phases import (
+    FROZEN,
+    SERVING,
+    TRANSITIONS,
+    RunEvent,
+    RunPhase,
+    steering_event,
+)
 from mdcluster.daemon._failover.programs import NotBegunError, Programs
-from mdcluster.daemon._failover.records import HostSetup, Progress, Spec
-from mdcluster.daemon._failover.systemd import SystemdError
+from mdcluster.daemon._failover.records import HostSetup, Job, Progress, Spec
+from mdcluster.daemon._failover.systemd import SystemdError, triggers_of
+from mdcluster.daemon._failover.units import Units
 from mdcluster.daemon._failover.users import OtherUsers
 from mdcluster.errors import MdclusterError
 
@@ -36,13 +49,6 @@ FAILING_STOP_MS: Final = 10_000
 """How long a stop may keep failing before it counts as stuck."""
 SLOW_STEP_MS: Final = 4000
 """A step is reported only after this time, since each report costs the cluster a commit."""
-
-
-class Goal(Enum):
-    RUN = auto()
-    PAUSE = auto()
-    STOP = auto()
-    KILL = auto()
 
 
 class _Failures(NamedTuple):
@@ -69,22 +75,29 @@ class Run:
         self.wake = asyncio.Event()
         self._host, self._supervisor = host, supervisor
         self._commands = host.commands_of(progress.job.group)
-        self._goal: Goal | None = None
+        self._phase = RunPhase.DOWN if progress.state is ServiceState.DOWN else RunPhase.NEW
+        self._wanted = progress.job
         self._stopping_since_ms: int | None = None
         self._interruptible: asyncio.Task[float] | None = None
         self._failures = _Failures(None, 0, 0)
-        self._has_stopped_programs = False
+        self._points_before_services: set[str] | None = None
         self._retry_s = RETRY_MIN_S
         self._built_parts: tuple[object, list[Part]] = None, []
         self._step_since_ms: int | None = None
 
     @property
     def is_down(self) -> bool:
-        return self.progress.state is ServiceState.DOWN
+        return self._phase is RunPhase.DOWN
 
     @property
     def is_steady(self) -> bool:
-        return self.is_down or (self._goal is Goal.RUN and self.progress.is_started)
+        return self._phase in (RunPhase.WATCHING, RunPhase.DOWN)
+
+    def want(self, job: Job) -> None:
+        """Take note of the latest order's services. They are started once the present ones are."""
+        if job.revision > self._wanted.revision:
+            self._wanted = job
+            self.wake.set()
 
     def steer(self, action: Action, setup: HostSetup, known_lease_ms: int = 0) -> None:
         """`known_lease_ms` was just read for all runs. Only a fresh reading can end the lease."""
@@ -93,18 +106,20 @@ class Run:
         job = self.progress.job.escalated(action)
         if job.action is Action.STOP and self._stopping_ms >= self.progress.setup.timeout_ms:
             job = job.escalated(Action.ABORT)
-        if known_lease_ms > self._host.now_ms() or self._host.lease_left_ms() > 0:
-            goals = {Action.RUN: Goal.RUN, Action.STOP: Goal.STOP}
-        else:
-            goals = {Action.RUN: Goal.PAUSE}
-        before, self._goal = self._goal, goals.get(job.action, Goal.KILL)
-        if self._goal is not before:
+        has_lease = known_lease_ms > self._host.now_ms() or self._host.lease_left_ms() > 0
+        before = self._phase
+        if self._on(steering_event(job.action, has_lease=has_lease)):
             self._change_course(before)
-        elif self._goal is Goal.PAUSE:
+        elif self._phase in FROZEN:
             self._tell_parts(lambda part: part.pause())  # A unit may have been about to start.
         self._update(job=job, setup=_reloaded(self.progress.setup, setup))
         self._report_slow_stop()
         self._report_slow_step()
+
+    def _on(self, event: RunEvent) -> bool:
+        """Return whether the event has led to another phase."""
+        before, self._phase = self._phase, TRANSITIONS[self._phase].get(event, self._phase)
+        return self._phase is not before
 
     def report_fault(self, fault: str) -> None:
         if self.progress.job.action is Action.RUN:
@@ -116,24 +131,24 @@ class Run:
         parts = (part for part in self._parts() if isinstance(part, OtherUsers))
         return [name for part in parts for name in await part.names()]
 
-    def _change_course(self, before: Goal | None) -> None:
+    def _change_course(self, before: RunPhase) -> None:
         if self._interruptible:
             self._interruptible.cancel()
         self.wake.set()
         if not self.progress.devices:
             return
         spec = self.progress.job.spec
-        if self._goal is not Goal.RUN:
+        if self._phase not in SERVING:
             self._host.permit(spec).unlink(missing_ok=True)
-        if self._goal is Goal.PAUSE:
+        if self._phase is RunPhase.PAUSING:
             self._tell_parts(lambda part: part.pause())
             log.warning("%s: paused, because this host's lease has ended", spec.name)
-        elif self._goal is Goal.KILL:
+        elif self._phase is RunPhase.KILLING:
             self._tell_parts(lambda part: part.kill())
             log.warning("%s: stopping by force", spec.name)
         else:
             self._tell_parts(lambda part: part.resume())
-            if before is Goal.PAUSE:
+            if before in FROZEN:
                 log.info("%s: the lease is renewed", spec.name)
                 if self.progress.state is not ServiceState.FAILED:
                     self._update(is_started=False)  # A timeout may have ended a frozen unit.
@@ -152,7 +167,7 @@ class Run:
     def _report_slow_stop(self) -> None:
         # The next attempt of an orderly stop may be slow and succeed, as an unmount that flushes.
         keeps_failing = self._failures.last_ms - self._failures.first_ms >= FAILING_STOP_MS
-        is_hopeless = self.stop_error and (keeps_failing or self._goal is not Goal.STOP)
+        is_hopeless = self.stop_error and (keeps_failing or self._phase is not RunPhase.STOPPING)
         kill_ms = 0 if is_hopeless else self.progress.setup.timeout_ms
         if self._stopping_ms >= kill_ms + FAILING_STOP_MS:
             detail = self.stop_error or "the stop has exceeded [failover] timeout_ms"
@@ -161,7 +176,7 @@ class Run:
     def _report_slow_step(self) -> None:
         is_running = self.progress.state in (ServiceState.STARTING, ServiceState.UP)
         busy = next((part for part in self._parts() if part.step), None)
-        if not (busy and is_running and self._goal is Goal.RUN):
+        if not (busy and is_running and self._phase in SERVING):
             self._step_since_ms = None
             self._update(step="")
         elif self._step_since_ms is None:
@@ -172,7 +187,13 @@ class Run:
     def _parts(self) -> list[Part]:
         """Keep the parts while their inputs are the same, since they remember what they saw."""
         progress = self.progress
-        inputs = progress.setup, progress.devices, progress.start_error
+        inputs = (
+            progress.job.spec,
+            progress.setup,
+            progress.devices,
+            progress.start_error,
+            progress.triggers,
+        )
         if inputs != self._built_parts[0]:
             self._built_parts = inputs, parts_of(self._host, self._commands, progress)
         return self._built_parts[1]
@@ -187,16 +208,21 @@ class Run:
         if (state, detail) != (before.state, _remark(before)) and before.job.spec.name:
             log.info("%s: %s%s", before.job.spec.name, state, detail and f": {detail}")
 
+    def record(self, **changes: Any) -> None:
+        self._update(**changes)
+        if not self._supervisor.save():
+            raise PartError(self._cannot_save)
+
     async def work(self) -> None:
-        """Pursue the goal until the group is down. Each step returns the delay before the next."""
+        """Work until the group is down. Each phase's step returns the delay before the next."""
         while not self.is_down:
             self.wake.clear()
-            if self._goal in (Goal.STOP, Goal.KILL):
+            if self._phase in (RunPhase.STOPPING, RunPhase.KILLING):
                 delay_s = await self._stop()
-            elif self._goal is Goal.PAUSE and not self._has_stopped_programs:
+            elif self._phase is RunPhase.PAUSING:
                 delay_s = await self._stop_programs()
             else:
-                step = self._keep_running if self._goal is Goal.RUN else self._stay_paused
+                step = self._serve if self._phase in SERVING else self._stay_paused
                 self._interruptible = task = asyncio.create_task(step())
                 await asyncio.wait([task])
                 delay_s = 0 if task.cancelled() else task.result()
@@ -204,12 +230,18 @@ class Run:
                 async with asyncio.timeout(delay_s):
                     await self.wake.wait()
 
-    async def _keep_running(self) -> float:
-        self._has_stopped_programs, self._stopping_since_ms, self.stop_error = False, None, ""
+    async def _serve(self) -> float:
+        self._stopping_since_ms, self.stop_error = None, ""
         try:
             self._permit()
             if not self.progress.is_started:
                 await self._start()
+            self._on(RunEvent.STARTED)
+            if self.progress.change or self._wanted.revision > self.progress.job.revision:
+                self._on(RunEvent.REVISED)
+                await Changer(self._host, self._commands, self).change(self._wanted)
+                self.wake.set()  # A later revision may be waiting.
+            self._on(RunEvent.CHANGED)
             for part in self._parts():
                 await self._require_lease()
                 if not await part.is_up():
@@ -220,10 +252,11 @@ class Run:
             return RETRY_MAX_S
         except (PartError, OSError) as error:
             await self._supervisor.notice_shutdown()
-            if self._goal is Goal.RUN:
+            if self._phase in SERVING:
                 detail = self.progress.start_error or str(error)
                 self._update(state=ServiceState.FAILED, detail=detail)
         else:
+            self._note_own_mounts()
             self._update(state=ServiceState.UP, detail="", start_error="")
         # All groups poll at the same moments, so that they can share their queries to systemd.
         return POLL_S - asyncio.get_running_loop().time() % POLL_S
@@ -231,30 +264,46 @@ class Run:
     def _permit(self) -> None:
         spec, setup = self.progress.job.spec, self.progress.setup
         if not self.progress.devices:
-            if problems := [*spec_problems(spec, setup)] or [
-                *name_clashes(self._host, setup, spec)
-            ]:
-                raise PartError(problems[0])
+            require_valid(self._host, setup, spec)
             devices = tuple(self._host.device(x.array, setup) for x in spec.volumes)
             self._update(devices=devices, is_program_unused=True)
         self._host.permit(spec).touch()
 
     async def _start(self) -> None:
-        self._update(state=ServiceState.STARTING, detail="", start_error="")
-        if not self._supervisor.save():
-            raise PartError(self._cannot_save)
+        self.record(state=ServiceState.STARTING, detail="", start_error="")
         while self._commands.kill_leftovers():  # noqa: ASYNC110 - they are not all our children
             await asyncio.sleep(RETRY_MIN_S)
         try:
-            await self._supervisor.install_unit_files(self.progress.job.spec)
-            await stop_premature_units(self._parts())
-            for part in self._parts():
-                await self._require_lease()
-                await (self._start_program(part) if isinstance(part, Programs) else part.start())
+            await self.start_parts()
         except (MdclusterError, OSError) as error:
             self._update(is_started=True, start_error=str(error))
         else:
             self._update(is_started=True)
+
+    async def start_parts(self, selection: Selection | None = None) -> None:
+        spec, setup = self.progress.job.spec, self.progress.setup
+        await self._supervisor.install_unit_files(spec)
+        if triggers := await triggers_of(self._host, spec.units if setup.runs_units else ()):
+            self.record(triggers=tuple(dict.fromkeys((*self.progress.triggers, *triggers))))
+        parts = self._parts()
+        if selection is not None:
+            parts = parts_of(self._host, self._commands, self.progress, selection)
+        await stop_premature_units(parts)
+        for part in parts:
+            await self._require_lease()
+            if isinstance(part, Programs | Units):
+                self._points_before_services = self._mount_points()
+            await (self._start_program(part) if isinstance(part, Programs) else part.start())
+
+    def _mount_points(self) -> set[str]:
+        return {str(one.point) for one in mounts_of(self._host.root / "proc/self").values()}
+
+    def _note_own_mounts(self) -> None:
+        """Remember what the services have mounted, because they will do that on any host."""
+        if (before := self._points_before_services) is not None:
+            self._points_before_services = None
+            own = {*self.progress.own_mounts, *(self._mount_points() - before)}
+            self._update(own_mounts=tuple(sorted(own)))
 
     async def _start_program(self, programs: Programs) -> None:
         """Save that the program may have run, and take that back only if it certainly has not."""
@@ -274,7 +323,7 @@ class Run:
 
     async def _require_lease(self) -> None:
         """Cancel the calling step if the lease has ended, as it has after a freeze of the host."""
-        while self._goal is not Goal.RUN or self._host.lease_left_ms() <= 0:
+        while self._phase not in SERVING or self._host.lease_left_ms() <= 0:
             self.steer(Action.RUN, self.progress.setup)
             await asyncio.sleep(0)
 
@@ -289,7 +338,7 @@ class Run:
             if not await self._try_to_stop(programs):
                 return self._retry_s
             self._update(state=ServiceState.STARTING, detail="")
-        self._has_stopped_programs = True
+        self._on(RunEvent.PROGRAMS_STOPPED)
         return 0
 
     async def _stop(self) -> float:
@@ -297,6 +346,7 @@ class Run:
             self._update(state=ServiceState.STOPPING, detail="", fault="")
         if not await self._try_to_stop(self._parts()):
             return self._retry_s
+        self._on(RunEvent.STOPPED)
         self._update(state=ServiceState.DOWN, detail="")
         return 0
 

@@ -1,29 +1,32 @@
 """The devices above a group's arrays, as sysfs shows them. Nothing here waits for held I/O."""
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from typing import Final
 
 from mdcluster._mounts import Mount, mounts_of
 from mdcluster.blockdev import partitions_and_holders, read_attribute
-from mdcluster.core.model._failover import FileSystem, Layer, LayerKind
-from mdcluster.daemon._failover.records import MAPPER
-from mdcluster.requests._failover.stacks import Stack
+from mdcluster.core.model._failover import ArrayPart, Bind, FileSystem, Layer, LayerKind
+from mdcluster.core.model.ids import ArrayId
+from mdcluster.daemon._failover import mount_search
+from mdcluster.daemon._failover.records import MAPPER, Transient
+from mdcluster.requests._failover.restarts import is_within
+from mdcluster.requests._failover.stacks import Outsider, Stack
 
-_IMPLIED_OPTION: Final = re.compile(
-    r"rw|relatime|seclabel|data=ordered|attr2|inode64|logbufs=8|logbsize=32k|noquota|ssd"
-    r"|space_cache=v2|subvol=/|(stripe|sunit|swidth|subvolid)=\d+"
-)
-"""The kernel lists these mount options unasked, and a later kernel may refuse them."""
+_NOTED_MAX: Final = 3
 
 
 class Devices:
-    """A device is known by its kernel name, such as dm-3. `arrays` may also be paths."""
+    """A device is known by its kernel name, such as dm-3. `arrays` may also be paths.
 
-    def __init__(self, root: Path, arrays: Iterable[str]) -> None:
-        self._block = root / "sys/class/block"
+    The devices that `ignored` names in /dev/mapper, and those above them, do not count as above
+    the arrays.
+    """
+
+    def __init__(self, root: Path, arrays: Iterable[str], ignored: Collection[str] = ()) -> None:
+        self._block, self._ignored = root / "sys/class/block", ignored
         self.arrays = [Path(array).name for array in arrays]
 
     def exists(self, device: str) -> bool:
@@ -43,6 +46,8 @@ class Devices:
     def above(self) -> list[str]:
         """Return all devices above the arrays, each before the devices below it."""
         found = {device for array in self.arrays for device in self._users(array)}
+        for device in [one for one in found if self._ignored and self.name(one) in self._ignored]:
+            found -= {device, *self._users(device)}
         return sorted(found, key=lambda device: (len(self._users(device)), self.name(device)))
 
     def _users(self, device: str) -> set[str]:
@@ -68,10 +73,11 @@ class Devices:
     def ordered_layers(self) -> tuple[Layer, ...]:
         """Return the open layers, each after those that it needs. Raise `CycleError` otherwise."""
         order: TopologicalSorter[Layer] = TopologicalSorter()
-        for device in sorted(self.above(), key=self.name):
+        for device in (above := sorted(self.above(), key=self.name)):
             if layer := self.layer(device):
                 order.add(layer)
-                for upper in map(self.layer, sorted(self._users(device), key=self.name)):
+                users = self._users(device)
+                for upper in (self.layer(one) for one in above if one in users):
                     if upper and upper != layer:
                         order.add(upper, layer)
         return tuple(order.static_order())
@@ -80,50 +86,120 @@ class Devices:
         number, path = read_attribute(self._block / device, "dev"), self.path(device)
         return [one for one in table if one.number == number or one.source == path]
 
+    def partition(self, device: str) -> tuple[str, int]:
+        """Return the array and the number of one of its partitions. An array itself has 0."""
+        for array in self.arrays:
+            if number := read_attribute(self._block / array, f"{device}/partition"):
+                return array, int(number)
+        return device, 0
+
+    def is_read_only(self, device: str) -> bool:
+        return read_attribute(self._block / device, "ro") == "1"
+
+    def outside(self, device: str) -> list[str]:
+        """Return the devices directly below this one that are not on the arrays."""
+        slaves = {slave.name for slave in self._block.glob(f"{device}/slaves/*")}
+        return sorted(slaves - {*self.arrays, *self.above()}) if slaves else []
+
+    def lowest(self, device: str) -> set[str]:
+        """Return the arrays and disks that store the device's data."""
+        directory = self._block / device
+        if read_attribute(directory, "partition"):
+            return self.lowest(directory.resolve().parent.name)
+        slaves = [] if (directory / "md").exists() else [*directory.glob("slaves/*")]
+        return {one for slave in slaves for one in self.lowest(slave.name)} or {device}
+
+    def by_number(self, number: str) -> str:
+        found = (x.name for x in self._block.iterdir() if read_attribute(x, "dev") == number)
+        return "" if number.startswith("0:") else next(found, "")
+
     def problems(self, device: str) -> Iterator[str]:
         """Yield the reasons why another host could not set up this device."""
         directory, path = self._block / device, self.path(device)
         is_integrity = read_attribute(directory, "dm/uuid").startswith("CRYPT-SUBDEV")
         if not (self.layer(device) or is_integrity or read_attribute(directory, "partition")):
             yield f"{path} is neither a logical volume nor a LUKS device; remove it"
-        slaves = {slave.name for slave in directory.glob("slaves/*")}
-        for other in sorted(slaves - {*self.arrays, *self.above()}):
+        for other in self.outside(device):
             cure = "name its array with --with-array, or move the data off it"
             yield f"{path} also uses {self.path(other)}; {cure}"
 
 
-def find_stack(root: Path, arrays: Mapping[str, str]) -> Stack:
+def find_stack(root: Path, arrays: Mapping[str, str], ignored: Transient | None = None) -> Stack:
     """Describe what is open and mounted on the arrays, which are given as devices by name."""
-    devices = Devices(root, arrays.values())
-    names = dict(zip(devices.arrays, arrays, strict=True))
+    ignored = ignored or Transient()
+    devices = Devices(root, arrays.values(), ignored.devices)
+    names, above = dict(zip(devices.arrays, arrays, strict=True)), devices.above()
     # The daemon has a mount namespace of its own, in which most mounts are read-only.
-    table = mounts_of(root / "proc/1").values()
-    problems = [
-        f"{name} is not active there; run mdcadm --activate {name} on that node"
-        for device, name in names.items()
-        if not devices.exists(device)
-    ]
-    problems += [text for device in devices.above() for text in devices.problems(device)]
-    mapped, direct = list[FileSystem](), list[FileSystem]()
-    for device in (*names, *devices.above()):
-        mounts, path = devices.mounts(device, table), devices.path(device)
-        if len(mounts) > 1:
-            problems.append(f"{path} is mounted twice; unmount {mounts[-1].point}")
-        if mounts and device in names:
-            direct.append(_file_system(names[device], mounts[0]))
-        elif mounts and devices.name(device):
-            mapped.append(_file_system(devices.name(device), mounts[0]))
-        elif mounts:
-            problems.append(f"a failover cannot mount the partition {path}; use LVM instead")
+    table = [*mounts_of(root / "proc/1").values()]
+    wanted = [one for one in table if str(one.point) not in ignored.mount_points]
+    found = _mounts(devices, names, wanted, table)
+    problems = [text for device in above for text in devices.problems(device)]
     try:
         layers = devices.ordered_layers()
     except CycleError:
         layers = ()
         problems.append("a volume group lies on one of its own volumes; split it with vgsplit")
-    mapped.sort(key=lambda one: one.mount_point)
-    return Stack(layers, tuple(mapped), tuple(direct), tuple(problems))
+    below = {
+        low for one in above for other in devices.outside(one) for low in devices.lowest(other)
+    }
+    found = found._replace(
+        layers=layers,
+        problems=(*problems, *found.problems),
+        outsiders=tuple(map(Outsider, sorted(below))),
+        inactive=tuple(
+            f"{name} is not active there; run mdcadm --activate {name} on that node"
+            for device, name in names.items()
+            if not devices.exists(device)
+        ),
+    )
+    return _with_inner_mounts(found, Devices(root, arrays.values()), wanted)
 
 
-def _file_system(name: str, mount: Mount) -> FileSystem:
-    chosen = (one for one in mount.options if not _IMPLIED_OPTION.fullmatch(one))
-    return FileSystem(name, str(mount.point), ",".join(dict.fromkeys(chosen)))
+def _mounts(
+    devices: Devices, names: Mapping[str, str], wanted: Sequence[Mount], table: Sequence[Mount]
+) -> Stack:
+    mapped, direct, parts = list[FileSystem](), list[FileSystem](), list[ArrayPart]()
+    binds, problems, notes = list[Bind](), list[str](), list[str]()
+    for device in (*names, *devices.above()):
+        found = mount_search.sort_out(devices.mounts(device, wanted), table)
+        binds += found.binds
+        problems += found.problems
+        array, number = devices.partition(device)
+        for at, mount in enumerate(found.whole):
+            is_read_only, point = devices.is_read_only(device), str(mount.point)
+            options, more = mount_search.options_of(mount, is_device_read_only=is_read_only)
+            notes += more
+            if array not in names:
+                mapped.append(FileSystem(devices.name(device), point, options))
+            elif number or at:
+                parts.append(ArrayPart(ArrayId(names[array]), number, point, options))
+            else:
+                direct.append(FileSystem(names[array], point, options))
+    return Stack(
+        mapped=tuple(sorted(mapped, key=lambda one: one.mount_point)),
+        direct=tuple(direct),
+        problems=tuple(problems),
+        array_parts=tuple(sorted(parts, key=lambda one: one.mount_point)),
+        binds=tuple(sorted(binds, key=lambda one: one.mount_point)),
+        notes=tuple(notes),
+    )
+
+
+def _with_inner_mounts(found: Stack, devices: Devices, table: Sequence[Mount]) -> Stack:
+    """Add the mounts of other devices that lie inside the group's file systems."""
+    ours = {x for one in (*devices.arrays, *devices.above()) for x in devices.mounts(one, table)}
+    points = {str(one.point) for one in ours}
+    inner = [
+        one
+        for one in table
+        if one not in ours and any(is_within(str(one.point.parent), point) for point in points)
+    ]
+    outsiders = [
+        Outsider(low, str(one.point))
+        for one in inner
+        if (device := devices.by_number(one.number))
+        for low in sorted(devices.lowest(device))
+    ]
+    cure = "let one of the units mount it, or name its array with --with-array"
+    notes = [f"the {x.kind} mount on {x.point} does not move; {cure}" for x in inner[:_NOTED_MAX]]
+    return found._replace(outsiders=(*found.outsiders, *outsiders), notes=(*found.notes, *notes))

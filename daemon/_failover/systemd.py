@@ -10,8 +10,16 @@ from typing import Final
 
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
-from mdcluster.daemon._failover.names import DAEMON_UNIT, luks_units, mount_unit_name, spec_problems
-from mdcluster.daemon._failover.records import HostSetup, Spec
+from mdcluster.daemon._failover.names import (
+    DAEMON_UNIT,
+    is_movable_service,
+    is_trigger,
+    luks_units,
+    mount_unit_name,
+    options_of,
+    spec_problems,
+)
+from mdcluster.daemon._failover.records import HostSetup, Spec, Trigger
 from mdcluster.errors import MdclusterError
 
 _HEADER: Final = "# Written by mdclusterd --run-failover.\n[Unit]\n"
@@ -50,6 +58,19 @@ async def stopped_with(commands: Commands, units: set[str]) -> set[str]:
         shown = await show(commands, sorted(new), *kinds)
         units = {name for unit in shown.values() for name in related_units(unit, kinds)}
     return found
+
+
+async def triggers_of(host: Host, units: Iterable[str]) -> tuple[Trigger, ...]:
+    """Return the services that the timer, socket and path units among `units` start."""
+    if not (triggers := sorted({*filter(is_trigger, units)})):
+        return ()
+    found = []
+    for name, unit in (await show_shared(host, triggers, "Triggers", "Accept")).items():
+        services = related_units(unit, ["Triggers"])
+        if unit["Accept"] == "yes":
+            services = {f"{name.rpartition('.')[0].partition('@')[0]}@.service"}
+        found += [Trigger(name, one) for one in sorted(services) if is_movable_service(one)]
+    return tuple(found)
 
 
 def related_units(unit: Properties, kinds: Iterable[str]) -> set[str]:
@@ -97,7 +118,7 @@ class UnitFiles:
     async def install(self, specs: Iterable[Spec], setup: HostSetup) -> None:
         """Write the files of these groups, and remove those of all others."""
         async with self._lock:
-            wanted, present = self._wanted(specs, setup), self._present()
+            wanted, present = await self._wanted(specs, setup), self._present()
             if present != wanted:
                 only_adds = present.items() <= wanted.items() and not self._reload_due.exists()
                 self._reload_due.touch()
@@ -119,7 +140,7 @@ class UnitFiles:
         """Return whether systemd has this group's files, without looking at those of others."""
         async with self._lock:
             try:
-                wanted = self._wanted([spec], setup).items()
+                wanted = (await self._wanted([spec], setup)).items()
                 is_written = all(path.read_text(errors="replace") == text for path, text in wanted)
             except OSError:
                 return False
@@ -143,12 +164,14 @@ class UnitFiles:
             for path, unit in units.items()
         )
 
-    def _wanted(self, specs: Iterable[Spec], setup: HostSetup) -> dict[Path, str]:
-        valid = (spec for spec in specs if spec.volumes and not any(spec_problems(spec, setup)))
+    async def _wanted(self, specs: Iterable[Spec], setup: HostSetup) -> dict[Path, str]:
+        valid = [spec for spec in specs if spec.volumes and not any(spec_problems(spec, setup))]
+        units = (unit for spec in valid if setup.runs_units for unit in spec.units)
+        triggers = await triggers_of(self._host, units)
         return {
             self._directory / name: _HEADER + "".join(f"{x}\n" for x in lines).replace("%", "%%")
             for spec in valid
-            for name, lines in self._files(spec, setup)
+            for name, lines in self._files(spec, setup, triggers)
         }
 
     def _present(self) -> dict[Path, str]:
@@ -158,25 +181,48 @@ class UnitFiles:
                 found[path] = path.read_text(errors="replace")
         return {path: text for path, text in found.items() if text.startswith(_HEADER)}
 
-    def _files(self, spec: Spec, setup: HostSetup) -> Iterator[tuple[str, list[str]]]:
+    def _files(
+        self, spec: Spec, setup: HostSetup, triggers: Sequence[Trigger]
+    ) -> Iterator[tuple[str, list[str]]]:
         permit = f"AssertPathExists={self._host.permit(spec)}"
         # With Requires=, a restart of the daemon would stop the units.
         order, asserts = [f"After={DAEMON_UNIT}"], [permit]
         for unit in luks_units(spec):
             # `Layers` closes the device. The timeout ends a question for the passphrase.
             yield f"{unit}.d/{_DROP_IN}", [permit, "[Service]", "ExecStop=", "TimeoutStartSec=90"]
-        for array, point, options in spec.volumes:
-            if point and not setup.is_embedded:
-                lines = [f"Description=mdcluster: array {array}", permit, f"After={DAEMON_UNIT}"]
-                lines += ["StartLimitIntervalSec=0"]  # The writer limits the tries.
-                # By default a local mount comes before the daemon, which would make a cycle.
-                lines += ["DefaultDependencies=no", "Conflicts=umount.target"]
-                lines += ["Before=umount.target", "[Mount]"]
-                # The recovery of a log can take longer than any timeout.
-                lines += ["TimeoutSec=infinity", f"Where={point}", f"Options={options}"]
-                yield mount_unit_name(point), [*lines, f"What={self._host.device(array, setup)}"]
-                order.append(f"After={mount_unit_name(point)}")
-                asserts.append(f"AssertPathIsMountPoint={point}")
-        for unit in spec.units if setup.runs_units else ():
-            yield f"{unit}.d/{_DROP_IN}", [*asserts, *order]
-            order.append(f"After={unit}")
+        for volume in () if setup.is_embedded else spec.mounts:
+            point, what = volume.mount_point, self._host.device(volume.array, setup)
+            kind = "bind mount of" if volume.is_bind else "array"
+            lines = [
+                f"Description=mdcluster: {kind} {volume.array}",
+                permit,
+                f"After={DAEMON_UNIT}",
+            ]
+            lines += ["StartLimitIntervalSec=0"]  # The writer limits the tries.
+            # By default a local mount comes before the daemon, which would make a cycle.
+            lines += ["DefaultDependencies=no", "Conflicts=umount.target"]
+            lines += ["Before=umount.target", "[Mount]"]
+            # The recovery of a log can take longer than any timeout.
+            lines += ["TimeoutSec=infinity", f"Where={point}", f"Options={options_of(volume)}"]
+            yield mount_unit_name(point), [*lines, f"What={what}"]
+            order.append(f"After={mount_unit_name(point)}")
+            asserts.append(f"AssertPathIsMountPoint={point}")
+        if setup.runs_units:
+            for unit, lines in _unit_orders(spec.units, triggers):
+                yield f"{unit}.d/{_DROP_IN}", [*asserts, *order, *lines]
+
+
+def _unit_orders(
+    units: Sequence[str], triggers: Sequence[Trigger]
+) -> Iterator[tuple[str, list[str]]]:
+    """Yield each unit and triggered service, with the lines that order it after the others."""
+    for at, unit in enumerate(units):
+        services = {one.service for one in triggers if one.unit == unit}
+        # A trigger comes before its own service, and a socket often before its clients too.
+        is_early = unit.endswith(".socket") or not services.isdisjoint(units)
+        lines = [f"After={earlier}" for earlier in (() if is_early else units[:at])]
+        if is_trigger(unit):  # By default it comes before the daemon, as a local mount does.
+            lines += ["DefaultDependencies=no", "Conflicts=shutdown.target"]
+            lines += ["Before=shutdown.target", "After=time-sync.target"]
+        yield unit, lines
+        yield from ((service, []) for service in sorted(services.difference(units)))

@@ -1,12 +1,15 @@
 """The part that runs and watches a group's systemd units."""
 
+from collections.abc import Sequence
 from typing import Final
 
 from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover import systemd
+from mdcluster.daemon._failover.causes import why_unit_failed
 from mdcluster.daemon._failover.cgroups import Cgroups
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.names import is_trigger
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.records import Progress
 from mdcluster.daemon._failover.unit_watch import IdleTimer, RestartWatch
@@ -17,10 +20,20 @@ _WORKING_CPU_SHARE: Final = 0.1
 
 
 class Units(Part):
-    def __init__(self, host: Host, commands: Commands, progress: Progress) -> None:
-        self._host, self._commands, self._units = host, commands, progress.job.spec.units
-        self._devices, self._timeout_ms = progress.devices, progress.setup.timeout_ms
-        self._cgroups = Cgroups(host, self._units)
+    """It runs `units`, which are some or all of the group's, and the services that they trigger."""
+
+    def __init__(
+        self, host: Host, commands: Commands, progress: Progress, units: Sequence[str] = ()
+    ) -> None:
+        listed = progress.job.spec.units
+        self._host, self._commands, self._units = host, commands, units or listed
+        pairs = zip(progress.job.spec.volumes, progress.devices, strict=False)
+        self._devices = [device for volume, device in pairs if not volume.is_bind]
+        self._timeout_ms, others = progress.setup.timeout_ms, {*listed} - {*self._units}
+        shared = {*listed, *(one.service for one in progress.triggers if one.unit in others)}
+        ours = {one.service for one in progress.triggers if one.unit in self._units}
+        self._triggered = sorted(ours - shared)
+        self._cgroups = Cgroups(host, [*self._units, *self._triggered])
         self._restarts: dict[str, RestartWatch] = {}
         self._idle = IdleTimer()
 
@@ -40,7 +53,8 @@ class Units(Part):
             if systemd.has_ended(unit):
                 self._idle = IdleTimer()
                 what = "has failed" if unit["ActiveState"] == "failed" else "is not running"
-                raise PartError(f"{name} {what}; see journalctl -u {name}")
+                cause = await why_unit_failed(self._commands, name) or f"{name} {what}"
+                raise PartError(f"{cause}; see journalctl -u {name}")
             self._restarts.setdefault(name, RestartWatch(name, unit, now_ms)).check(unit, now_ms)
         for name, unit in units.items():
             if unit["ActiveState"] not in ("active", "reloading", "refreshing"):
@@ -64,6 +78,10 @@ class Units(Part):
             raise PartError(f"{cause}; see systemctl list-jobs, and journalctl -u {name}")
 
     async def stop(self) -> None:
+        if self._triggered:  # Their triggers stop first, or they could start them again.
+            await stop_units(self._commands, *filter(is_trigger, self._units))
+            patterns = (one.replace("@.", "@*.") for one in self._triggered)
+            await self._commands.run("systemctl", "stop", "--", *patterns)
         await stop_units(self._commands, *reversed(self._units))
         if pids := self._cgroups.pids():
             self.kill()

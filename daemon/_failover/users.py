@@ -18,7 +18,7 @@ from mdcluster.daemon._failover import systemd
 from mdcluster.daemon._failover.cgroups import Cgroups
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
-from mdcluster.daemon._failover.names import AGENT_UNIT, mount_unit_name
+from mdcluster.daemon._failover.names import AGENT_UNIT, mount_unit_name, template_of
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.records import Progress
 from mdcluster.daemon._shutdown_guard import host as guard
@@ -49,6 +49,7 @@ class OtherUsers(Part):
         pairs = zip(self._spec.volumes, progress.devices, strict=True)
         self._arrays = {device: volume for volume, device in pairs if volume.is_array}
         self._points = {one.mount_point for one in self._spec.volumes} - {""}
+        self._units = {*self._spec.units, *(one.service for one in progress.triggers)}
         self._proc_host = _guard_host(host)
         self._stopping_units = set[str]()
         self._is_forced = False
@@ -61,15 +62,15 @@ class OtherUsers(Part):
 
     async def names(self) -> list[str]:
         """Describe the users that the stop of the services would leave behind."""
-        listed = self._spec.units if self._setup.has_systemd else ()
+        listed = self._units if self._setup.has_systemd else ()
         # Every move waits for this answer, so systemd is asked only about what has been found.
         if users := _outside(await asyncio.to_thread(self._processes), {AGENT_UNIT, *listed}):
-            users = _outside(users, await self._own_units())
+            users = _outside(users, await self.own_units())
         services = await self._possible_services(users)
         found = [f"{_label(one)} uses {self._spec.name}" for one in users if one not in services]
         if not self._setup.start_program:
             # The services themselves may have mounted a volume that has no mount point.
-            managed = (x for x, one in self._arrays.items() if one.mount_point or self._spec.layers)
+            managed = (x for x, one in self._arrays.items() if one.array in self._spec.managed)
             stack = _stack(self._host, managed)
             if points := self._other_mounts(stack):
                 dependents = await self._dependent_units()
@@ -126,7 +127,7 @@ class OtherUsers(Part):
         units = {*self._spec.units, *map(mount_unit_name, self._points)}
         return await systemd.stopped_with(self._commands, units)
 
-    async def _own_units(self) -> set[str]:
+    async def own_units(self) -> set[str]:
         """Return the units that stop with the services, or both start and stop with the group."""
         if not (dependents := await self._dependent_units()):
             return set()
@@ -218,7 +219,7 @@ def _guard_host(host: Host) -> guard.Host:
 
 
 def _outside(users: list[Process], units: set[str]) -> list[Process]:
-    return [one for one in users if one.units.isdisjoint(units)]
+    return [one for one in users if units.isdisjoint({*one.units, *map(template_of, one.units)})]
 
 
 def _is_guest(process: Process) -> bool:

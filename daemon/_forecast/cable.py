@@ -12,7 +12,6 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.daemon._failover.address import FloatingAddress
 from mdcluster.daemon._failover.network import INTERFACES, Network, has_link
 from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.records import Spec
 
 
 class Cabling(NamedTuple):
@@ -41,11 +40,10 @@ def find_cabling(
         return Cabling()
     sharing = []
     for key, services in failovers:
-        if services.address:
-            spec = Spec(address=services.address, interface=services.interface)
-            with suppress(PartError):  # The failover agent reports a missing interface.
-                if only_cable([FloatingAddress(network, spec).wanted().interface]) == cable:
-                    sharing.append(key)
+        addresses = (FloatingAddress(network, x, services.interface) for x in services.addresses)
+        with suppress(PartError):  # The failover agent reports a missing interface.
+            if any(only_cable([one.wanted().interface]) == cable for one in addresses):
+                sharing.append(key)
     return Cabling(True, tuple(sharing))
 
 

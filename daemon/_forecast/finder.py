@@ -71,8 +71,11 @@ class FactFinder:
             lambda _: agent_link.start_problems(),
             lambda failing: SHORT_PERIOD_MS if failing else PERIOD_MAX_MS,
         )
+        self._differences = PeriodicCheck(
+            self._owned_services, lambda _: agent_link.differences(), lambda _: SHORT_PERIOD_MS
+        )
         own = self._members, self._manual_members, self._methods, self._starts
-        self._checks = *own, *self._host.checks
+        self._checks = *own, self._differences, *self._host.checks
 
     def start_due_checks(self) -> None:
         for check in self._checks:
@@ -114,6 +117,7 @@ class FactFinder:
             unheard=self._unheard(),
             has_cable=host.cabling.has_cable,
             on_cable=host.cabling.on_cable,
+            differences=self._differences.result or (),
         )
 
     async def after_reload(self, situation: Situation) -> Situation:
@@ -242,6 +246,11 @@ class FactFinder:
         if view.cluster.witness is None or view.witness_usable:
             return ""
         return clipped(view.witness_warning or "it does not show the writer's heartbeats there")
+
+    def _owned_services(self) -> object:
+        groups, me = self._node.stable_state.cluster.failovers, self._node.env.me
+        mine = (one for one in groups if one.ownership and one.ownership.owner == me)
+        return [(one.ownership, one.former_services) for one in mine]
 
     def _failover_setup(self) -> object:
         groups = self._node.stable_state.cluster.failovers

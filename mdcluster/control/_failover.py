@@ -41,6 +41,19 @@ class MappedInfo(NamedTuple):
     mount_options: str = ""
 
 
+class PartitionInfo(NamedTuple):
+    array: str
+    partition: int  # 0 for a further btrfs subvolume on the whole array
+    mount_point: str
+    mount_options: str = ""
+
+
+class BindInfo(NamedTuple):
+    source: str
+    mount_point: str
+    mount_options: str = ""
+
+
 class ServiceFailure(NamedTuple):
     node: str
     detail: str
@@ -74,6 +87,11 @@ class FailoverInfo(NamedTuple):
     failed_move: str = ""
     earlier_failures: int = 0
     failed_starts: tuple[FailedStartInfo, ...] = ()
+    partitions: tuple[PartitionInfo, ...] = ()
+    binds: tuple[BindInfo, ...] = ()
+    more_addresses: tuple[str, ...] = ()
+    is_changing: bool = False
+    failed_change: str = ""
 
 
 def failure_count(info: FailoverInfo) -> int:
@@ -97,6 +115,7 @@ def state_text(info: FailoverInfo) -> str:
     text += f" on {info.owner}" if info.owner else ""
     text += f", to move to {info.target}" if info.target not in ("", info.owner) else ""
     text += f", {info.step}" if info.step else ""
+    text += ", being changed" if info.is_changing else ""
     text += ", not serving" if info.has_fault and info.state == "running" else ""
     return text + _MODE_TEXTS.get(info.mode, "")
 
@@ -123,14 +142,20 @@ def _command_text(info: FailoverInfo) -> str:
 
 def settings_of(info: FailoverInfo) -> dict[str, str]:
     """Return the text of each setting by its label. It is empty if the setting is not in use."""
-    mounts = [one for one in info.volumes if one.mount_point or not info.layers]
-    mounts += [VolumeInfo(*one) for one in info.mapped]
+    divided = {one.array for one in info.partitions}
+    mounts = [x for x in info.volumes if x.mount_point or not (info.layers or x.array in divided)]
+    mounts += [
+        VolumeInfo(f"partition {number} of {array}" if number else array, point, options)
+        for array, number, point, options in info.partitions
+    ]
+    mounts += [VolumeInfo(*one) for one in (*info.mapped, *info.binds)]
+    addresses = ", ".join((info.address, *info.more_addresses))
     below = ", ".join(one.array for one in info.volumes if not one.mount_point)
     layers = ", ".join(f"{one.kind.upper()} {one.name}" for one in info.layers)
     return {
         "Layers": layers and f"{layers} (on {below})",
         "Mounts": ", ".join(map(_volume_text, mounts)),
-        "Address": " on ".join(filter(None, (info.address, info.interface))),
+        "Address": " on ".join(filter(None, (addresses, info.interface))),
         "Units": ", ".join(info.units),
         "Candidates": ", ".join(info.candidates) or "all voters",
         "Preferred": ", ".join(info.preferred),

@@ -378,6 +378,7 @@ class SyncBudgetArgs(NamedTuple):
     parallel: bool | None = None  # True lets arrays that share a disk sync at the same time.
 
 
+@tuple_length(12)
 class FailoverArgs(NamedTuple):
     """Sets up or changes an array's failover. None keeps a setting; an empty value clears it."""
 
@@ -386,13 +387,14 @@ class FailoverArgs(NamedTuple):
     mount: str | None = None
     mount_options: str | None = None
     units: tuple[str, ...] | None = None
-    address: str | None = None  # with its prefix length
+    address: str | None = None  # with its prefix length; commas separate several
     interface: str | None = None
     prefer: tuple[str, ...] | None = None  # nodes, best first
     candidates: tuple[str, ...] | None = None  # () means every voter
     with_arrays: tuple[str, ...] | None = None  # each is ARRAY or ARRAY:DIRECTORY
     reboot: bool | None = None  # True lets a fenced or stuck host reboot itself.
     force: bool = False  # True accepts candidates that fail their check.
+    drop_mounts: tuple[str, ...] = ()  # mount points that the failover no longer has
 
 
 @tuple_length(3)

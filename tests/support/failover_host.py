@@ -4,15 +4,27 @@ import asyncio
 import shutil
 import signal
 from collections import defaultdict
+from concurrent.futures import Executor, Future
 from ipaddress import ip_interface
 
 from mdcluster.daemon._failover.commands import Outcome
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.network import Assignment
+from mdcluster.daemon._failover.part import PartError
 from mdcluster.daemon._failover.records import Mailbox
 
-MOUNT_LINE = "30 1 9:512 / /srv/data rw - ext4 /dev/md_data rw\n"
+MOUNT_LINE = "30 1 9:512 / /srv/data rw,relatime - ext4 /dev/md_data rw\n"
 DB_GROUP = "sys/fs/cgroup/system.slice/system-db.slice/db.service"
+
+
+class InlineExecutor(Executor):
+    def submit(self, call, /, *arguments):
+        future = Future()
+        try:
+            future.set_result(call(*arguments))
+        except (OSError, PartError) as error:
+            future.set_exception(error)
+        return future
 
 
 class FakeHost:
@@ -38,7 +50,9 @@ class FakeHost:
             lambda: self.now_ms,
             lambda: self.steps.append("deadline"),
         )
-        self.host = Host(root, self.mailbox, self, *access, prober=self)
+        self.host = Host(
+            root, self.mailbox, self, *access, prober=self, network_thread=InlineExecutor()
+        )
 
     def write(self, name, text):
         (self.root / name).parent.mkdir(parents=True, exist_ok=True)

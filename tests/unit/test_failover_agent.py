@@ -265,7 +265,7 @@ async def test_a_bad_name_reaches_no_file_and_no_command(rig):
 
 def test_bad_names_are_refused():
     points = "/", "/etc", "/proc/x", "srv", "//srv", "/a/../b", "/a\nb", "/a\\", "/a ", "/a" * 200
-    units = "-x.service", "*.service", "a@.service", "a.socket", "a b.service", "mdclusterd.service"
+    units = "-x.service", "*.service", "a@.service", "a.target", "a b.service", "mdclusterd.service"
     for spec in (
         *(Spec((Volume("data", point),)) for point in points),
         *(Spec((Volume("data", "/a", options),)) for options in ("ro\nrw", "ro,bind", "a\\")),
@@ -345,6 +345,7 @@ async def test_units_that_change_together_cause_one_check(rig, monkeypatch):
     await rig.up()
     await rig.kill_agent()
     await rig.start_agent()
+    checks.clear()  # The first agent has watched the real directory.
     for burst in (1, 2):
         for _ in range(32):
             callbacks[0]()

@@ -36,7 +36,7 @@ async def test_one_command_watches_the_units_of_all_groups(fake):
     first, *others = await asyncio.gather(*(x.is_up() for x in parts), return_exceptions=True)
     assert "db0.service is not running" in str(first)
     assert others == [True] * 31
-    assert fake.shows == 1
+    assert fake.shows == 2  # The second one asks why db0 is not running.
 
 
 class Source:
@@ -179,5 +179,5 @@ async def test_groups_that_start_at_different_times_poll_together(fake, monkeypa
         one.steer(Action.RUN, PROGRAMS)
         with monkeypatch.context() as patch:
             patch.setattr(loop, "time", lambda now_s=now_s: now_s)
-            polls_s.append(now_s + await one._keep_running())
+            polls_s.append(now_s + await one._serve())
     assert polls_s == [run.POLL_S] * 3

@@ -239,7 +239,7 @@ async def test_the_address_yields_to_the_hosts_own_but_not_to_another_floating_o
 
 
 async def test_a_gap_in_the_hosts_address_is_a_failure_only_if_it_lasts(rig):
-    part, own = address.HeldAddress(rig.host, SPEC), rig.addresses.pop()
+    part, own = address.HeldAddress(rig.host, SPEC.address, ""), rig.addresses.pop()
     assert not await part.is_up()
     rig.now_ms += address.GAP_MAX_MS
     with pytest.raises(address.PartError, match="no interface"):

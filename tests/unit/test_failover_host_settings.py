@@ -27,7 +27,7 @@ def host(tmp_path, monkeypatch):
 async def findings(host):
     """Return what the forecast, the warnings of --failover and the doctor's advice have."""
     assert await host.problems() == []  # --failover refuses for none of these.
-    asked = queries.HostQueries(lambda: SETUP, lambda: [SPEC])
+    asked = queries.HostQueries(lambda: SETUP, lambda: [SPEC], None)
     forecast = await host_problems(host.host, SETUP, SPEC, [], only_fatal=True)
     return forecast, await asked.layer_warnings(SPEC), await asked.advice()
 

@@ -15,6 +15,7 @@ from mdcluster.daemon._failover.records import HostSetup, Job, Progress, Spec, V
 from mdcluster.daemon._failover.stack import find_stack
 from mdcluster.daemon._failover.users import OtherUsers
 from mdcluster.handlers._failover.stacks import layer_name
+from mdcluster.requests._failover.stacks import Stack
 from tests.support.failover_host import FakeHost
 
 LUKS, LVM = Layer(LayerKind.LUKS, "secret"), Layer(LayerKind.LVM, "my-vg")
@@ -52,7 +53,16 @@ class MapperHost(FakeHost):
     def mount(self, name, point, options="rw"):
         number = (self.dirs[name] / "dev").read_text()
         with (self.root / "proc/1/mountinfo").open("a") as table:
-            print(next(self._numbers), 1, number, "/", point, "rw - xfs x", options, file=table)
+            print(
+                next(self._numbers),
+                1,
+                number,
+                "/",
+                point,
+                "rw,relatime - xfs x",
+                options,
+                file=table,
+            )
 
     async def run(self, program, *words):
         if words[0] in ("lvmconfig", "tags"):
@@ -95,14 +105,14 @@ def test_luks_is_found_on_lvm_with_the_options_that_were_chosen(host):
     host.mount("my--vg-b", "/srv/a/b", "rw,attr2,inode64,prjquota")
     host.mount("secret", "/srv/a")
     mapped = FileSystem("secret", "/srv/a"), FileSystem("my--vg-b", "/srv/a/b", "prjquota")
-    assert host.found("data") == ((LVM, LUKS), mapped, (), ())
+    assert host.found("data") == Stack((LVM, LUKS), mapped)
 
 
 def test_a_group_on_two_arrays_needs_both_and_comes_after_the_luks_device_of_either(host):
     host.map("my--vg-a", "LVM-1", "md_data")
     host.map("secret", "CRYPT-LUKS2-1", "md_logs")
     host.map("my--vg-b", "LVM-2", "md_data", "secret")
-    assert host.found("data", "logs") == ((LUKS, LVM), (), (), ())
+    assert host.found("data", "logs") == Stack((LUKS, LVM))
     assert "my--vg-b also uses /dev/mapper/secret" in host.found("data").problems[0]
 
 
@@ -110,10 +120,10 @@ def test_a_stack_that_no_other_host_could_rebuild_has_problems(host):
     host.map("plain", "CRYPT-PLAIN-1", "md_data")
     host.mount("plain", "/srv/a")
     host.mount("plain", "/srv/b")
-    assert [text.partition(";")[0] for text in host.found("data", "more").problems] == [
+    found = host.found("data", "more")
+    assert [text.partition(";")[0] for text in (*found.inactive, *found.problems)] == [
         "more is not active there",
         "/dev/mapper/plain is neither a logical volume nor a LUKS device",
-        "/dev/mapper/plain is mounted twice",
     ]
 
 

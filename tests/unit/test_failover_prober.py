@@ -8,11 +8,12 @@ from dataclasses import replace
 
 import pytest
 
+from mdcluster.core.model._failover import Action
 from mdcluster.daemon._failover import file_system_watch, prober
 from mdcluster.daemon._failover.file_system_watch import FileSystemWatch
 from mdcluster.daemon._failover.mounts import Mount
 from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.records import Volume
+from mdcluster.daemon._failover.records import HostSetup, Job, Progress, Spec, Volume
 from tests.support.failover_host import FakeHost
 from tests.support.failover_rig import until
 from tests.timings import TIMEOUT_S
@@ -62,7 +63,11 @@ async def assert_answers(fake):
 
 
 async def stop_mount(fake, point):
-    await Mount(fake.host, fake, Volume("data", point), "/dev/md_data").stop()
+    volume = Volume("data", point)
+    job = Job("g", 1, Action.STOP, Spec((volume,)))
+    await Mount(
+        fake.host, fake, Progress(job, HostSetup(), devices=("/dev/md_data",)), volume
+    ).stop()
 
 
 async def test_one_process_serves_all_probes_of_all_mounts(fake):

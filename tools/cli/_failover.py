@@ -5,12 +5,12 @@ from typing import Final
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.values import UsageError
 
-LIST_OPTIONS: Final = ("unit", "with-array")
+LIST_OPTIONS: Final = ("unit", "with-array", "address", "drop-mount")
 SEPARATOR: Final = "\0"
 """Joins the values of a repeated option, since no argument can contain it."""
 SETTING_OPTIONS: Final = (
     *LIST_OPTIONS,
-    *("mount", "mount-options", "address", "interface", "candidates", "reboot", "no-reboot"),
+    *("mount", "mount-options", "interface", "candidates", "reboot", "no-reboot"),
 )
 
 
@@ -31,7 +31,8 @@ def settings(command: Command) -> dict[str, object]:
     return {
         "mount": given.get("mount"),
         "mount_options": given.get("mount-options"),
-        "address": given.get("address"),
+        "drop_mounts": _split(given.get("drop-mount"), SEPARATOR) or (),
+        "address": given["address"].replace(SEPARATOR, ",") if "address" in given else None,
         "interface": given.get("interface"),
         "units": _split(given.get("unit"), ","),
         "prefer": _split(given.get("prefer"), ","),

@@ -209,12 +209,13 @@ VERB_HELP: Final = {
     "failover": _change("--failover ARRAY [options]",
         "--failover data --mount=/srv --unit=nginx --address=192.0.2.10/24",
         "--failover data --prefer=alpha,beta",
-        options="mount mount-options unit address interface prefer candidates with-array reboot "
-        "no-reboot force",
-        text="It checks the candidates first; --force accepts one that fails or is down. The "
-        "arrays, mounts, address and units can change only after --failover-stop. It warns of "
+        options="mount mount-options drop-mount unit address interface prefer candidates "
+        "with-array reboot no-reboot force",
+        text="It checks the candidates first; --force accepts one that fails or is down. A running "
+        "failover changes in place, and --dry-run says what would stop or restart. It warns of "
         "nested mount points, a system directory and an address that is in use.",
-        codes="1 also if the settings are stored, but the services do not start."),
+        codes="1 also if the settings are stored but the services do not start, or if a change "
+        "has failed and is undone."),
     "failover-move": _change("--failover-move ARRAY NODE", "--failover-move data beta",
         options="force", text="--force ends other processes that use its mounts or arrays, and "
         "tries a node on which the services are not expected to start.",

@@ -77,8 +77,9 @@ complete -c mdcadm -l admit -d 'let NODE vote again after it lost its state' -r
 complete -c mdcadm -l failover -d 'keep an array and its services on a working node'
 complete -c mdcadm -l mount -d 'with --failover - the mount point, or auto for all mounted volumes' -r
 complete -c mdcadm -l mount-options -d 'with --failover - mount options, as in fstab' -r
-complete -c mdcadm -l unit -d 'with --failover - a systemd service; repeat it, in starting order' -r
-complete -c mdcadm -l address -d 'with --failover - a floating address, such as 192.0.2.10/24' -r
+complete -c mdcadm -l drop-mount -d 'with --failover - give up the mount on DIRECTORY; repeatable' -r
+complete -c mdcadm -l unit -d 'with --failover - a service, timer, socket or path unit; repeat it, in starting order' -r
+complete -c mdcadm -l address -d 'with --failover - a floating address, such as 192.0.2.10/24; repeatable' -r
 complete -c mdcadm -l interface -d 'with --failover - the interface for --address' -r
 complete -c mdcadm -l candidates -d 'with --failover - only these nodes, not all voters' -r
 complete -c mdcadm -l with-array -d 'with --failover - an array that moves with it, as ARRAY or ARRAY -DIRECTORY; repeatable' -r

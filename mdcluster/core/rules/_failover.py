@@ -208,7 +208,10 @@ def _in_mode(group: Group, mode: Mode) -> Group:
     return replace(group, mode=mode, origin="", readonly=())
 
 
-def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) -> Group | Reason:
+def settings_refusal(
+    cluster: ClusterState, config: FailoverConfig, arrays: Arrays
+) -> Reason | None:
+    """Apply all rules for new settings, except that the owner must have the new arrays."""
     if refusal := _config_refusal(cluster, config):
         return refusal
     new = Group(config)
@@ -218,25 +221,32 @@ def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) ->
     for array in new.arrays:
         if refusal := unfit_array_refusal(array, arrays.get(array)):
             return refusal
-    old, name = group_of(cluster, new.key), _name_of(new.key, arrays)
     for other in others:
         if refusal := _overlap_refusal(config.services, other, arrays):
             return refusal
-    if old is None:
+    old = group_of(cluster, new.key)
+    if old and old.ownership and old.config.services != config.services:
+        return _live_change_refusal(cluster, old, _name_of(new.key, arrays))
+    return None
+
+
+def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) -> Group | Reason:
+    if refusal := settings_refusal(cluster, config, arrays):
+        return refusal
+    new = Group(config)
+    if (old := group_of(cluster, new.key)) is None:
         return new
-    group = _reconfigured(old, new, _owner_name(cluster, old))
+    owner, name = _owner_name(cluster, old), _name_of(new.key, arrays)
+    group = replace(_reconfigured(old, new, owner), failed_change="")
     if not old.ownership or old.config.services == config.services:
         return group
-    if refusal := live_change_refusal(cluster, old, name):
-        return refusal
     if changed := revised(group, arrays):
-        return replace(changed, former_services=old.config.services, failed_change="")
-    owner = _owner_name(cluster, old)
+        return replace(changed, former_services=old.config.services)
     cause = f"an array can join {name} only while it is active on {owner}, where {name} runs"
     return Reason(Code.CONFLICT, cause, f"activate it on {owner}, and repeat the command")
 
 
-def live_change_refusal(cluster: ClusterState, group: Group, name: str) -> Reason | None:
+def _live_change_refusal(cluster: ClusterState, group: Group, name: str) -> Reason | None:
     """Return why the services of this group, which has an owner, cannot change at present."""
     assert group.ownership is not None
     stop_first = run_first("--failover-stop", name)
@@ -302,7 +312,7 @@ def unfit_array_refusal(array: ArrayId, state: ArrayState | None) -> Reason | No
     return None
 
 
-def exceeds_size(config: FailoverConfig) -> bool:
+def _exceeds_size(config: FailoverConfig) -> bool:
     services = config.services
     words = [volume.mount_point + volume.mount_options for volume in services.volumes]
     words += [f"{one.name} {one.mount_point} {one.mount_options}" for one in services.mapped]
@@ -319,7 +329,7 @@ def _config_refusal(cluster: ClusterState, config: FailoverConfig) -> Reason | N
         return Reason(Code.LIMIT, f"a failover has 1 to {model.GROUP_ARRAYS_MAX} arrays")
     if any(one.array not in services.arrays for one in services.array_parts):
         return Reason(Code.INVALID, "a mount lies on an array that the failover does not have")
-    if exceeds_size(config):
+    if _exceeds_size(config):
         cause = f"the paths and names of a failover exceed {model.CONFIG_BYTES_MAX} bytes"
         return Reason(Code.LIMIT, cause, "name fewer units or nodes")
     resources = _resources(services, {})

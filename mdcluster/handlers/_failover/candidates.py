@@ -2,14 +2,16 @@
 
 import asyncio
 import json
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
 from mdcluster.control.json_records import to_json
-from mdcluster.core.model._failover import FailoverConfig, Services, Volume
+from mdcluster.core.model._failover import Bind, FailoverConfig, Services, Volume
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.rules._failover import group_of
 from mdcluster.errors import MdclusterError
+from mdcluster.requests._failover import layout
 from mdcluster.requests._failover.values import NFS_UNIT
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.wire.schema import STR_MAX_BYTES
@@ -18,9 +20,11 @@ _CHECK_TIMEOUT_S: Final = 30.0
 
 
 async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:
-    """Return each problem once, with the nodes that have it. The owner needs no check."""
+    """Return each problem once, with the nodes that have it. The owner needs a check only
+    if its services change."""
     group = group_of(cluster, config.services.volumes[0].array)
-    owners = (group.ownership.owner.node,) if group and group.ownership else ()
+    is_same = group and group.config.services == config.services
+    owners = (group.ownership.owner.node,) if is_same and group and group.ownership else ()
     voters = [voter for voter in _candidates(cluster, config) if voter.node not in owners]
     answers = await asyncio.gather(*(_ask(calls, voter, config.services) for voter in voters))
     return _merged(voters, answers)
@@ -35,8 +39,11 @@ async def warnings(calls: RemoteCalls, cluster: ClusterState, config: FailoverCo
     if services.layers and len(parts := arguments(_storage_only(services))) == 1:
         questions["failover_layer_check"] = parts[0]
     # The owner of a group answers for its address, so only a new address has to be free.
-    if services.address not in ("", *(x.config.services.address for x in cluster.failovers)):
-        questions["failover_address_check"] = _json(_address_only(services))
+    known = {
+        x.partition("/")[0] for one in cluster.failovers for x in one.config.services.addresses
+    }
+    if new := [one for one in services.addresses if one.partition("/")[0] not in known]:
+        questions["failover_address_check"] = _json(_only_addresses(services, new))
 
     async def ask(voter: Voter) -> list[str]:
         found: list[str] = []
@@ -85,7 +92,9 @@ def arguments(services: Services) -> list[str]:
         *(_json(Services((volume,))) for volume in services.volumes),
         *(_json(Services(arrays, layers=(layer,))) for layer in services.layers),
         *(_json(Services(bare, mapped=(one,))) for one in services.mapped),
-        _json(_address_only(services)),
+        *(_json(Services(arrays, array_parts=(one,))) for one in services.array_parts),
+        *(_json(_only_bind(services, one)) for one in services.binds),
+        *(_json(_only_addresses(services, [one])) for one in services.addresses),
         *(_json(Services(bare, units=(unit,))) for unit in services.units),
     ]
 
@@ -94,9 +103,20 @@ def _storage_only(services: Services) -> Services:
     return Services(services.volumes, layers=services.layers, mapped=services.mapped)
 
 
-def _address_only(services: Services) -> Services:
-    return Services((Volume(services.volumes[0].array),), services.address, services.interface)
+def _only_bind(services: Services, bind: Bind) -> Services:
+    """A bind mount can be checked only together with the file system of its source."""
+    holder = layout.holder_of(bind, services)
+    needed = {bind.mount_point, holder.mount_point if holder else ""}
+    kept = layout.without_mounts(services, {*services.mount_points} - needed)
+    return Services(kept.volumes, mapped=kept.mapped, array_parts=kept.array_parts, binds=(bind,))
+
+
+def _only_addresses(services: Services, addresses: Sequence[str]) -> Services:
+    bare, more = (Volume(services.volumes[0].array),), tuple(addresses[1:])
+    return Services(bare, addresses[0], services.interface, more_addresses=more)
 
 
 def _json(services: Services) -> str:
-    return json.dumps(to_json(services), ensure_ascii=False, separators=(",", ":"))
+    """Leave out the empty fields, which have their defaults."""
+    fields = {key: value for key, value in to_json(services).items() if value}
+    return json.dumps(fields, ensure_ascii=False, separators=(",", ":"))

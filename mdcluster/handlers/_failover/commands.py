@@ -2,31 +2,26 @@
 
 import time
 from typing import Final
+from uuid import uuid4
 
 from mdcluster.control._failover import FailoverInfo, state_text
 from mdcluster.control.dry_run import DryRunData
 from mdcluster.control.protocol import NO_ID, Reply
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
+from mdcluster.core.events import ChangeRequested
 from mdcluster.core.model._failover import Mode, Stage
-from mdcluster.core.model.changes import SetFailover
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Reason, ReplyState
 from mdcluster.core.rules._failover import group_of
 from mdcluster.core.view import NodeView
-from mdcluster.handlers._failover import candidates, stacks
+from mdcluster.handlers._failover.configuring import Checked, Configurator
 from mdcluster.handlers._failover.goals import Goal
 from mdcluster.handlers._failover.users import other_users
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import TAKE_EFFECT_TIMEOUT_S, Proposals
-from mdcluster.requests._failover.changes import (
-    AnyFailoverArgs,
-    arrays_to_search,
-    new_config,
-    node_name,
-)
-from mdcluster.requests._failover.mount_warnings import mount_warnings
-from mdcluster.requests.change_request import ChangeRequest, Changes
+from mdcluster.requests._failover.changes import AnyFailoverArgs, node_name
+from mdcluster.requests.change_request import ChangeRequest
 from mdcluster.requests.errors import RequestError
 from mdcluster.status._failover.groups import info_of, infos
 from mdcluster.status.views import WRITER_ROLE
@@ -43,9 +38,13 @@ class FailoverCommands:
     def __init__(self, node: NodeAccess, proposals: Proposals) -> None:
         self._node, self._proposals = node, proposals
         self._view = node.view_without_waits
+        self._configurator = Configurator(node)
 
     async def plan(self, verb: Verb, args: AnyFailoverArgs, sink: ReplySink) -> DryRunData | None:
-        changes, risks = await self._check_candidates(args, sink)
+        checked = await self._configurator.check(args, sink)
+        risks, changes = [*checked.warnings, *checked.interruptions], checked.changes
+        if checked.activations:  # The writer can judge the change only once they are done.
+            changes = tuple(map(ChangeRequest, checked.activations))
         if (plan := await self._proposals.dry_run(verb, args, sink, changes)) is None:
             return None
         for goal in self._goals(verb, args).values():
@@ -60,12 +59,14 @@ class FailoverCommands:
                 sink.waiting(reply.text)
 
         is_retry = self._proposals.is_cached_or_stored(args.proposal)
-        changes, warnings = ((), []) if is_retry else await self._check_candidates(args, sink)
-        warnings += [] if is_retry else await self._check_users(verb, args)
-        goals = self._goals(verb, args)
-        await self._proposals.propose(
-            verb, args, ReplySink(NO_ID, relay_progress, sink.caller), changes
-        )
+        checked = Checked() if is_retry else await self._configurator.check(args, sink)
+        warnings = [*checked.warnings, *([] if is_retry else await self._check_users(verb, args))]
+        goals, relay = self._goals(verb, args), ReplySink(NO_ID, relay_progress, sink.caller)
+        for start in checked.activations:
+            event = ChangeRequested(f"{start.array}/{uuid4()}", start, False)
+            if (reply := await self._node.submit(event, relay)).state == ReplyState.REFUSED:
+                raise RequestError(reply.text)
+        await self._proposals.propose(verb, args, relay, checked.changes)
         warnings += self._proposals.warnings_of(args.proposal)
         await self._committed_view(args.proposal)
         goals = self._goals(verb, args) | goals  # A group may just have come to a drained node.
@@ -74,30 +75,6 @@ class FailoverCommands:
         if isinstance(args, FailoverArgs) and is_embedded and (args.mount or args.address):
             warnings.append("the embedded driver leaves mounts and the address to start_program")
         sink.done("; ".join(warnings), {"failovers": [info for info in results if info]})
-
-    async def _check_candidates(
-        self, args: AnyFailoverArgs, sink: ReplySink
-    ) -> tuple[Changes, list[str]]:
-        """Return the checked change, and the warnings with the problems that `force` overrides."""
-        if not isinstance(args, FailoverArgs):
-            return (), []
-        stack = await stacks.find(self._node, arrays_to_search(args, self._view()))
-        config = new_config(args, view := self._view(), stack)
-        sink.waiting("waiting for the check of each candidate")
-        found = [text async for text in stacks.unmountable_arrays(self._node, config.services)]
-        if found and not args.force:
-            raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join((*found, *stack.problems))))
-        calls = self._node.runtime.remote_calls
-        found += await candidates.problems(calls, view.cluster, config)
-        if found and not args.force:
-            hint = "fix that, name other nodes with --candidates, or give --force"
-            raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(found), hint))
-        found += mount_warnings(config, view)
-        found += await candidates.warnings(calls, view.cluster, config)
-        if group_of(view.cluster, config.services.volumes[0].array) is None:
-            found += [text async for text in stacks.unmanaged_layers(self._node, config.services)]
-        # Another command may have changed the other settings during the checks.
-        return (ChangeRequest(SetFailover(new_config(args, self._view(), stack))),), found
 
     async def _check_users(self, verb: Verb, args: AnyFailoverArgs) -> list[str]:
         """Refuse a move that other users would hinder. Return those that `force` will end."""
@@ -184,6 +161,6 @@ def _progress_text(info: FailoverInfo, view: NodeView) -> str:
         return f"{info.name} is on {info.owner}, which does not answer; see mdcadm --why"
     if info.problem:
         return f"{info.name}: {info.problem}"
-    if info.state == Stage.RUNNING:
+    if info.state == Stage.RUNNING and not info.is_changing:
         return ""
     return f"{info.name} is {state_text(info) if info.owner else 'being activated'}"

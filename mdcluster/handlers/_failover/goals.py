@@ -30,6 +30,11 @@ class Goal:
             if self.verb in (Verb.FAILOVER_REMOVE, Verb.FAILOVER_STOP, Verb.DRAIN):
                 return True
             raise RequestError(Reason(Code.FAILED, "another command has removed the failover"))
+        if self.verb is Verb.FAILOVER and info.is_changing:
+            return False
+        if self.verb is Verb.FAILOVER and info.failed_change:
+            cause = f"the change of {info.name} has failed, and is undone: {info.failed_change}"
+            raise RequestError(Reason(Code.FAILED, cause))
         old = self.before
         was_down = old and (old.mode == info.mode != Mode.AUTOMATIC or _keeps_failing(old))
         if self.verb is Verb.FAILOVER and was_down:

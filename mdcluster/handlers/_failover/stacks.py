@@ -15,10 +15,13 @@ from mdcluster.metadata.device import DeviceReader
 from mdcluster.requests._failover.stacks import MOUNT_FIRST, Stack
 from mdcluster.status.views import node_names
 
-_TIMEOUT_S: Final = 10.0
+_TIMEOUT_S: Final = 15.0
 _SECTOR_BYTES: Final = 512
 _LABEL_SECTORS: Final = 4
 """LVM's label is in one of the first four sectors."""
+_ISO_ID_AT: Final = 32769
+_HEAD_BYTES: Final = 36 << 10
+_PARTITIONS: Final = "partitions"
 
 
 async def find(node: NodeAccess, states: Sequence[ArrayState]) -> Stack:
@@ -35,11 +38,15 @@ async def find(node: NodeAccess, states: Sequence[ArrayState]) -> Stack:
     except MdclusterError as error:
         found = Stack(problems=(str(error),))
     name = node_names(node.view_without_waits()).get(owners[0], owners[0])
-    return found._replace(problems=tuple(f"{name}: {text}" for text in found.problems))
+    problems, inactive, notes = (
+        tuple(f"{name}: {text}" for text in texts)
+        for texts in (found.problems, found.inactive, found.notes)
+    )
+    return found._replace(problems=problems, inactive=inactive, notes=notes)
 
 
 async def unmountable_arrays(node: NodeAccess, services: Services) -> AsyncIterator[str]:
-    """Yield a problem for each array that is to be mounted, but holds LVM or LUKS."""
+    """Yield a problem for each array that is to be mounted, but holds no file system itself."""
     for volume in services.volumes:
         state, point = node.array(volume.array), volume.mount_point
         if point and (kind := await _lowest_layer(node, state)):
@@ -50,7 +57,9 @@ async def unmanaged_layers(node: NodeAccess, services: Services) -> AsyncIterato
     """Yield a warning for each array whose layers are left to the group's units."""
     for volume in () if services.layers else services.volumes:
         state = node.array(volume.array)
-        if not volume.mount_point and (kind := await _lowest_layer(node, state)):
+        if volume.mount_point or any(one.array == volume.array for one in services.array_parts):
+            continue
+        if (kind := await _lowest_layer(node, state)) not in ("", _PARTITIONS):
             yield f"{state.name} holds {kind}, which the failover opens only with --mount=auto"
 
 
@@ -62,8 +71,18 @@ async def _lowest_layer(node: NodeAccess, state: ArrayState) -> str:
 def layer_name(head: bytes) -> str:
     if head.startswith(b"LUKS\xba\xbe"):
         return "LUKS"
-    has_label = any(head.startswith(b"LABELONE", at) for at in range(0, len(head), _SECTOR_BYTES))
-    return "LVM" if has_label else ""
+    if any(head.startswith(b"LABELONE", at * _SECTOR_BYTES) for at in range(_LABEL_SECTORS)):
+        return "LVM"
+    return _PARTITIONS if _has_partitions(head) else ""
+
+
+def _has_partitions(head: bytes) -> bool:
+    """FAT and NTFS have the signature of a partition table, and an ISO image can have a table."""
+    entries = [head[at : at + 16] for at in range(446, 510, 16)]
+    is_file_system = head.startswith((b"\xeb", b"\xe9")) or head.startswith(b"CD001", _ISO_ID_AT)
+    if not head.startswith(b"\x55\xaa", 510) or is_file_system:
+        return False
+    return all(one[0] in (0, 0x80) for one in entries) and any(one[4] for one in entries)
 
 
 async def _first_sectors(node: NodeAccess, state: ArrayState) -> bytes:
@@ -79,4 +98,4 @@ async def _first_sectors(node: NodeAccess, state: ArrayState) -> bytes:
 
 def _read(path: str, offset_sectors: int) -> bytes:
     with DeviceReader(path) as device:
-        return device.read(offset_sectors * _SECTOR_BYTES, _LABEL_SECTORS * _SECTOR_BYTES)
+        return device.read(offset_sectors * _SECTOR_BYTES, _HEAD_BYTES)

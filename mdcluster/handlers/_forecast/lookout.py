@@ -39,7 +39,7 @@ _RENEWAL_WAIT_S: Final = 10
 _ELECTION_WAIT_S: Final = 5.0
 _DISK_TIMEOUT_S: Final = 5.0
 _DISK_METHOD: Final = "forecast_disk"
-_STRANDING: Final = (Obstacle.UNUSABLE_COPY, Obstacle.UNFIT)
+_STRANDING: Final = (Obstacle.UNUSABLE_COPY, Obstacle.UNFIT, Obstacle.UNRECORDED)
 """The obstacles that a move meets only after it has stopped the services on the old owner.
 With any other obstacle, the writer does not stop the services at all."""
 _REPAIRS: Final = (changes.AddMember, changes.ReAddMember)
@@ -130,6 +130,8 @@ class Lookout:
         words = self.monitor.words(situation)
         (finding,) = words.findings([(Loss(LossKind.HOST), group.key, outcome)]).values()
         (reason, ends), name = words.explain(finding), words.array(group.key)
+        if outcome.survives and outcome.cause.obstacle is Obstacle.UNRECORDED:
+            return [f"the move of {name} to {outcome.nodes[0]} is not complete: {reason}"]
         if outcome.survives:
             return [f"the move of {name} to {outcome.nodes[0]} costs a copy: {reason}"]
         cause = f"{name} could not start on {group.target or 'another node'}: {reason}"

@@ -18,7 +18,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules._failover import change_failover, group_of
+from mdcluster.core.rules._failover import group_of, settings_refusal
 from mdcluster.core.view import NodeView
 from mdcluster.requests._failover import values
 from mdcluster.requests._failover.stacks import AUTO, Stack, with_stack
@@ -70,38 +70,75 @@ def _present_config(args: FailoverArgs, view: NodeView) -> FailoverConfig:
     return group.config if group else FailoverConfig(Services((Volume(array),)))
 
 
+def names_a_mount(args: FailoverArgs) -> bool:
+    return bool(args.mount) or any(":/" in word for word in args.with_arrays or ())
+
+
 def arrays_to_search(args: FailoverArgs, view: NodeView) -> list[ArrayState]:
     """Return the group's future arrays if the command names a mount, or else none."""
-    if not (args.mount or any(":/" in word for word in args.with_arrays or ())):
-        return []
+    return future_arrays(args, view) if names_a_mount(args) else []
+
+
+def future_arrays(args: FailoverArgs, view: NodeView) -> list[ArrayState]:
     old, states = _present_config(args, view).services.volumes, array_states(view)
     return [find_array(states, volume.array) for volume in _volumes(args, old, states)]
 
 
 def new_config(args: FailoverArgs, view: NodeView, found: Stack | None = None) -> FailoverConfig:
     """Return the group's present settings, with those that `args` gives replaced."""
+    found = at_level(found or Stack(), view)
+    try:
+        return _config(args, view, found)
+    except RequestError as error:
+        # The mounts that the command has found by itself are no reason to refuse it.
+        if args.mount == AUTO or found == found.without_plain_mounts():
+            raise
+        try:
+            return _config(args, view, found.without_plain_mounts())
+        except RequestError:
+            raise error from None
+
+
+def at_level(found: Stack, view: NodeView) -> Stack:
+    """Turn the mounts that the cluster's feature level cannot store into problems."""
+    if view.cluster.supports(Feature.WHOLE_STACKS):
+        return found
+    need = f"needs feature level {Feature.WHOLE_STACKS.level}; see mdcadm --cluster"
+    points = [one.mount_point for one in found.array_parts] + [x.mount_point for x in found.binds]
+    problems = (*found.problems, *(f"the mount on {point} {need}" for point in points))
+    return found._replace(array_parts=(), binds=(), problems=problems)
+
+
+def _config(args: FailoverArgs, view: NodeView, found: Stack) -> FailoverConfig:
     old, states = _present_config(args, view), array_states(view)
-    address = values.address(_given(args.address, old.services.address))
-    interface = values.interface(_given(args.interface, old.services.interface if address else ""))
-    if interface and not address:
+    addresses = old.services.addresses if args.address is None else values.addresses(args.address)
+    interface = values.interface(
+        _given(args.interface, old.services.interface if addresses else "")
+    )
+    if interface and not addresses:
         raise RequestError("--interface needs --address")
     units = tuple(dict.fromkeys(map(values.unit, _given(args.units, old.services.units))))
+    if addresses[1:] or any(unit.endswith(values.TRIGGER_SUFFIXES) for unit in units):
+        subject = "a second address" if addresses[1:] else "a timer, socket or path unit"
+        _require_level(view, Feature.WHOLE_STACKS, subject)
     # A node may have been removed since. An empty list of candidates would admit every voter.
     candidates = tuple(filter(view.cluster.voter_named, old.nodes)) or old.nodes
     preferred = tuple(filter(view.cluster.voter_named, old.preferred))
-    services = Services(_volumes(args, old.services.volumes, states), address, interface, units)
-    names = [find_array(states, volume.array).name for volume in services.volumes]
-    services = with_stack(services, old.services, args, found or Stack(), names)
+    volumes = _volumes(args, old.services.volumes, states)
+    services = Services(
+        volumes, "".join(addresses[:1]), interface, units, more_addresses=addresses[1:]
+    )
+    names = {volume.array: find_array(states, volume.array).name for volume in volumes}
+    named = args._replace(array=find_array(states, args.array).uuid)
     config = FailoverConfig(
-        services,
+        with_stack(services, old.services, named, found, names),
         _node_names(_given(args.candidates, candidates), view),
         _node_names(_given(args.prefer, preferred), view),
         _given(args.reboot, old.reboots),
     )
     # The writer checks this too, but only after the candidates have been asked.
-    result = change_failover(view.cluster, SetFailover(config), {s.uuid: s for s in states})
-    if isinstance(result, Reason):
-        raise RequestError(result)
+    if refusal := settings_refusal(view.cluster, config, {one.uuid: one for one in states}):
+        raise RequestError(refusal)
     return config
 
 

@@ -1,70 +1,199 @@
-"""The layers and file systems that `--failover` takes from the node where they are mounted.
+"""The layers and mounts that `--failover` takes from the node where they are mounted.
 
-It takes them only if the command names one of their mount points, or says `--mount=auto`. Without
-that, the group's own units may be the ones that open them.
+It takes an array's mounts only if the command names one of their mount points, or says
+`--mount=auto`. Without that, the group's own units may be the ones that mount them.
 """
 
 from dataclasses import replace
 from typing import Final, NamedTuple
 
 from mdcluster.control.verbs import FailoverArgs
-from mdcluster.core.model._failover import FileSystem, Layer, Services, Volume
+from mdcluster.core.model._failover import (
+    AnyMount,
+    ArrayPart,
+    Bind,
+    FileSystem,
+    Layer,
+    Services,
+    Volume,
+)
+from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.requests._failover import values
+from mdcluster.requests._failover import layout, values
+from mdcluster.requests._failover.layout import ArrayNames
+from mdcluster.requests._failover.mount_options import flags
 from mdcluster.requests.errors import RequestError
 
 AUTO: Final = "auto"
 MOUNT_FIRST: Final = "activate the arrays on one node, mount every volume, and give --mount=auto"
 
 
+class Outsider(NamedTuple):
+    """An array that is not the group's, although the group's files depend on it."""
+
+    device: str  # its name in the kernel
+    mount_point: str = ""  # where it is mounted inside the group's mounts; '' if a layer uses it
+
+
 class Stack(NamedTuple):
-    """Everything that is open on a group's arrays on one node."""
+    """Everything that is open on a group's arrays on one node. Arrays go by their names."""
 
     layers: tuple[Layer, ...] = ()
     mapped: tuple[FileSystem, ...] = ()
-    direct: tuple[FileSystem, ...] = ()  # those directly on an array, with the array's name
-    problems: tuple[str, ...] = ()
+    direct: tuple[FileSystem, ...] = ()  # those directly on an array
+    problems: tuple[str, ...] = ()  # why another node could not set up some of it
+    array_parts: tuple[ArrayPart, ...] = ()
+    binds: tuple[Bind, ...] = ()
+    inactive: tuple[str, ...] = ()  # a problem for each array that the node does not run
+    notes: tuple[str, ...] = ()  # about things that do not move, and need not
+    outsiders: tuple[Outsider, ...] = ()
+    has_programs: bool = False  # the node runs the services with a start program
+
+    def services(self, names: ArrayNames) -> Services:
+        """Return the record of a group that has exactly this stack."""
+        ids, direct = {name: x for x, name in names.items()}, {x.name: x for x in self.direct}
+        volumes = tuple(
+            Volume(array, one.mount_point, one.mount_options)
+            for array, name in names.items()
+            for one in [direct.get(name, FileSystem(name, ""))]
+        )
+        parts = tuple(replace(x, array=ids[x.array]) for x in self.array_parts if x.array in ids)
+        return Services(volumes, "", "", (), self.layers, self.mapped, parts, self.binds)
+
+    def without_plain_mounts(self) -> "Stack":
+        """Leave out what release 0.8 took only for `--mount=auto`."""
+        return self._replace(direct=(), array_parts=(), binds=self.binds if self.mapped else ())
 
 
 def with_stack(
-    new: Services, old: Services, args: FailoverArgs, found: Stack, names: list[str]
+    new: Services, old: Services, args: FailoverArgs, found: Stack, names: ArrayNames
 ) -> Services:
-    """Complete `new`, whose arrays have these names, with the stack that is found or stored."""
-    named = {volume.mount_point for volume in new.volumes}
+    """Complete `new`, which has only the arrays' own mounts, with those found or stored.
+    `args.array` must be a UUID."""
+    there, named = found.services(names), {x.mount_point for x in new.volumes} - {""}
     is_auto = args.mount == AUTO
-    if is_auto or any(one.mount_point in named for one in found.mapped):
-        new = _take(new, old, found, names if is_auto else [])
-    elif old.layers:
-        if args.mount == "" or {x.array for x in old.volumes} - {x.array for x in new.volumes}:
-            cause = f"the failover has the {old.layers[0]}, so its volumes must be found anew"
-            raise RequestError(Reason(Code.CONFLICT, cause, MOUNT_FIRST))
-        new = replace(new, layers=old.layers, mapped=old.mapped)
-    mapped = {one.mount_point: one for one in new.mapped}
+    takes_layers = is_auto or any(
+        one.mount_point in named and isinstance(_file_system(one, there), FileSystem)
+        for one in there.mounts
+    )
+    if takes_layers:
+        _require_movable(found)
+    elif old.layers and (args.mount == "" or {*old.arrays} - {*new.arrays}):
+        cause = f"the failover has the {old.layers[0]}, so its volumes must be found anew"
+        raise RequestError(Reason(Code.CONFLICT, cause, MOUNT_FIRST))
+    arrays = {*new.arrays} if is_auto else _newly_named_arrays(new, old, there)
+    cleared = {ArrayId(args.array)} if args.mount == "" else set()
+    merged = _merged(new, old, there, arrays, cleared, takes_layers=takes_layers)
+    merged = _with_known_options(merged, new, old, is_auto=is_auto)
     if args.mount_options is not None and args.mount and not is_auto:
         point, options = values.mount_point(args.mount), values.mount_options(args.mount_options)
-        if point in mapped:
-            mapped[point] = replace(mapped[point], mount_options=options)
-    volumes = (Volume(x.array) if x.mount_point in mapped else x for x in new.volumes)
-    return replace(new, volumes=tuple(volumes), mapped=tuple(mapped.values()))
+        merged = layout.with_options(
+            merged, lambda one: options if one.mount_point == point else one.mount_options
+        )
+    return _checked(_without_dropped(merged, old, args))
 
 
-def _take(new: Services, old: Services, found: Stack, names: list[str]) -> Services:
-    """The arrays in `names` also take their own mounts. A known mount keeps its options."""
-    if found.problems:
-        raise RequestError(Reason(Code.CONFLICT, "; ".join(found.problems)))
-    if not (found.layers or found.direct):
+def _require_movable(found: Stack) -> None:
+    if problems := (*found.inactive, *found.problems):
+        raise RequestError(Reason(Code.CONFLICT, "; ".join(problems)))
+    if not (found.layers or found.direct or found.array_parts):
         raise RequestError(Reason(Code.CONFLICT, "nothing is mounted on the array", MOUNT_FIRST))
+
+
+def _file_system(mount: AnyMount, services: Services) -> AnyMount | None:
+    return layout.holder_of(mount, services) if isinstance(mount, Bind) else mount
+
+
+def _array_of(mount: AnyMount, services: Services) -> ArrayId | None:
+    """Return the array that has the mount's files, unless they are on a layer."""
+    found = _file_system(mount, services)
+    return found.array if isinstance(found, Volume | ArrayPart) else None
+
+
+def _newly_named_arrays(new: Services, old: Services, there: Services) -> set[ArrayId]:
+    """Return the arrays that are mounted on the point which the command gives for them.
+
+    A point that the group has already does not count, so a repeated command changes nothing.
+    """
+    mounted = {(_array_of(one, there), one.mount_point) for one in there.mounts}
+    named = (one for one in new.volumes if one.mount_point not in old.mount_points)
+    return {one.array for one in named if (one.array, one.mount_point) in mounted}
+
+
+def _merged(
+    new: Services,
+    old: Services,
+    there: Services,
+    arrays: set[ArrayId],
+    cleared: set[ArrayId],
+    *,
+    takes_layers: bool,
+) -> Services:
+    """Take the mounts of `arrays` from `there`, and keep the stored ones of the other arrays."""
+    lower, kept = there if takes_layers else old, {*new.arrays} - arrays - cleared
+    parts = [one for one in there.array_parts if one.array in arrays]
+    parts += [one for one in old.array_parts if one.array in kept]
+
+    def is_taken(bind: Bind, services: Services) -> bool:
+        array = _array_of(bind, services)
+        return takes_layers if array is None else array in arrays
+
+    binds = [one for one in there.binds if is_taken(one, there)]
+    stored = [one for one in old.binds if not is_taken(one, old)]
+    others: list[AnyMount] = [*lower.mapped, *parts, *binds, *stored]
+    elsewhere = {one.mount_point for one in others}
+    volumes, mounted = [], {one.array: one for one in there.volumes if one.mount_point}
+    for named in new.volumes:
+        if named.array in arrays and named.array in mounted:
+            volumes.append(mounted[named.array])
+        else:
+            volumes.append(Volume(named.array) if named.mount_point in elsewhere else named)
+    merged = replace(new, volumes=tuple(volumes), layers=lower.layers, mapped=lower.mapped)
+    merged = replace(merged, array_parts=tuple(parts))
+    binds += filter(None, (_following(one, old, merged) for one in stored))
+    return replace(merged, binds=tuple(binds))
+
+
+def _following(bind: Bind, old: Services, new: Services) -> Bind | None:
+    """Return the bind mount with its source at the place that its file system has in `new`."""
+    if (before := layout.holder_of(bind, old)) is None:
+        return None
+    same = [x for x in new.mounts if layout.source_of(x, {}) == layout.source_of(before, {})]
+    if not same or before.mount_point in (one.mount_point for one in same):
+        return bind if same else None
+    return replace(bind, source=same[0].mount_point + bind.source.removeprefix(before.mount_point))
+
+
+def _with_known_options(
+    merged: Services, new: Services, old: Services, *, is_auto: bool
+) -> Services:
+    """A mount that the group has already keeps its options, unless `new` gives it others.
+    With `auto`, it also gets the flags that it has gained since."""
     known = {one.mount_point: one.mount_options for one in old.mounts}
 
-    def checked(one: FileSystem) -> FileSystem:
-        options = values.mount_options(known.get(one.mount_point, one.mount_options))
-        return FileSystem(one.name, values.mount_point(one.mount_point), options)
+    def options_of(mount: AnyMount) -> str:
+        if (mount in new.volumes and not is_auto) or mount.mount_point not in known:
+            return mount.mount_options
+        stored = [*filter(None, known[mount.mount_point].split(","))]
+        gained = [x for x in flags(mount.mount_options.split(",")) if x not in flags(stored)]
+        return ",".join((*stored, *(gained if is_auto else ())))
 
-    volumes, points = [*new.volumes], [one.mount_point for one in (*found.mapped, *found.direct)]
+    return layout.with_options(merged, options_of)
+
+
+def _without_dropped(services: Services, old: Services, args: FailoverArgs) -> Services:
+    points = {*map(values.mount_point, args.drop_mounts)}
+    if unknown := sorted(points - {*services.mount_points, *old.mount_points}):
+        hint = f"it has {', '.join(old.mount_points) or 'none'}"
+        raise RequestError(Reason(Code.NOT_FOUND, f"the failover has no mount {unknown[0]}", hint))
+    return layout.without_mounts(services, points) if points else services
+
+
+def _checked(services: Services) -> Services:
+    points = [*services.mount_points]
     if twice := [point for point in points if points.count(point) > 1]:
         raise RequestError(f"two file systems are mounted on {twice[0]}; unmount one")
-    for one in (checked(one) for one in found.direct if one.name in names):
-        at = names.index(one.name)
-        volumes[at] = Volume(volumes[at].array, one.mount_point, one.mount_options)
-    mapped = tuple(map(checked, found.mapped))
-    return replace(new, volumes=tuple(volumes), layers=found.layers, mapped=mapped)
+    for one in services.mounts:
+        values.mount_point(one.mount_point)
+        values.mount_options(one.mount_options)
+    return services

@@ -9,6 +9,8 @@ from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import printable
 
 NFS_UNIT: Final = "nfs-server.service"
+TRIGGER_SUFFIXES: Final = (".timer", ".socket", ".path")
+"""A unit of these types starts a service."""
 _VALUE_MAX_BYTES: Final = 200
 _SYSTEM_TREES: Final = ("/dev/", "/proc/", "/sys/", "/run/mdcluster/", "/var/lib/mdcluster/")
 _SYSTEM_DIRECTORIES: Final = (
@@ -67,18 +69,30 @@ def mount_options(text: str) -> str:
     return text
 
 
+def are_plain_options(text: str) -> bool:
+    """Return whether these mount options can be stored, and are safe in a unit file."""
+    is_plain = re.fullmatch(r'[\w=,.:/@+%"-]*', text, re.ASCII) is not None
+    return is_plain and len(text) <= _VALUE_MAX_BYTES
+
+
 def unit(text: str) -> str:
     _check_text("unit", text)
     name = text if "." in text and text.rpartition(".")[2] in _UNIT_TYPES else f"{text}.service"
     if not re.fullmatch(r"\w[\w:.@\\-]*", name, re.ASCII):
         raise _invalid("unit", text, "give the name of a systemd unit, such as nginx.service")
-    if not name.endswith(".service"):
-        raise _invalid("unit", text, "only services can move; name those that it starts")
+    if not name.endswith((".service", *TRIGGER_SUFFIXES)):
+        hint = "only services, timers, sockets and path units can move; name those that it starts"
+        raise _invalid("unit", text, hint)
     if name.rpartition(".")[0].endswith("@"):
         raise _invalid("unit", text, "name an instance, such as postgresql@15-main")
     if name == "mdclusterd.service" or name.startswith("mdcluster-activate@"):
         raise _invalid("unit", text, "name only the units that use the array")
     return name
+
+
+def addresses(text: str) -> tuple[str, ...]:
+    """Read a list with commas."""
+    return tuple(dict.fromkeys(address(one.strip()) for one in text.split(",") if one.strip()))
 
 
 def address(text: str) -> str:

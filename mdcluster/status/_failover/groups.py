@@ -3,9 +3,11 @@
 from collections.abc import Iterator, Mapping
 
 from mdcluster.control._failover import (
+    BindInfo,
     FailoverInfo,
     LayerInfo,
     MappedInfo,
+    PartitionInfo,
     ServiceFailure,
     VolumeInfo,
     failure_count,
@@ -82,6 +84,14 @@ def describe(group: Group, cluster: ClusterState, names: ArrayNames) -> Failover
         failed_move=group.failed_move,
         earlier_failures=group.earlier_failures,
         failed_starts=_remembered.failed_starts(group),
+        partitions=tuple(
+            PartitionInfo(names.get(x.array, x.array), x.partition, x.mount_point, x.mount_options)
+            for x in services.array_parts
+        ),
+        binds=tuple(BindInfo(x.source, x.mount_point, x.mount_options) for x in services.binds),
+        more_addresses=services.more_addresses,
+        is_changing=group.former_services is not None,
+        failed_change=group.failed_change,
     )
 
 
@@ -180,6 +190,10 @@ def _differences(was: FailoverInfo | None, now: FailoverInfo) -> Iterator[str]:
             yield now.step
         if now.problem not in ("", was.problem):
             yield now.problem
+        if now.failed_change not in ("", was.failed_change):
+            yield f"the change was undone: {now.failed_change}"
+        elif was.is_changing and not now.is_changing and now.state == Stage.RUNNING:
+            yield "the change is complete"
         if was.failures and not now.failures:
             yield "earlier failures no longer count"
         if was.failed_move and not now.failed_move and was.state == now.state:

@@ -8,7 +8,8 @@ from mdcluster.control._forecast import any_of, first_few
 from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cures import Hint, mdcadm, steps_to_raise_level
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.rules._forecast.facts import Flaw, Provider, Situation
+from mdcluster.core.rules._failover import group_of
+from mdcluster.core.rules._forecast.facts import Flaw, Provider, Remedy, Situation, difference_of
 from mdcluster.core.rules._forecast.outcomes import (
     Cause,
     Loss,
@@ -115,6 +116,8 @@ class Words:
         """Return a clause such as "without host a, data would stop"."""
         arrays = first_few([*map(self.array, finding.arrays)])
         fate = "stop" if finding.stops else "lose a copy needlessly"
+        if finding.cause.obstacle is Obstacle.UNRECORDED and not finding.stops:
+            fate = "not move completely"
         return f"without {any_of(self.losses(finding.losses))}, {arrays} would {fate}"
 
     def explain(self, finding: Finding) -> tuple[str, str]:
@@ -131,7 +134,22 @@ class Words:
             return self._old_facts(cause.nodes)
         if cause.obstacle is Obstacle.NO_FENCE:
             return self._no_fence(cause, [*finding.devices])
+        if cause.obstacle is Obstacle.UNRECORDED:
+            return self._unrecorded(cause, next(iter(finding.arrays)))
         return _explain(cause, self.array(next(iter(finding.arrays))))
+
+    def _unrecorded(self, cause: Cause, array: ArrayId) -> tuple[str, str]:
+        group = group_of(self._situation.cluster, array)
+        difference = group and difference_of(self._situation, group)
+        reason = f"the failover differs from its record on {cause.nodes[0]}: {cause.detail}"
+        if not (group and difference) or difference.remedy is Remedy.BY_HAND:
+            return reason, "that is done"
+        arrays = (
+            (*group.arrays[1:], *difference.missing_arrays) if difference.missing_arrays else ()
+        )
+        listed = (f"--with-array={self.array(one)}" for one in arrays)
+        cure = mdcadm("--failover", self.array(group.key), "--mount=auto", *listed)
+        return reason, Hint("you run ", cure)
 
     def _unusable_copy(self, node: str, devices: list[DeviceId]) -> tuple[str, str]:
         defect = self._defects.get((node, devices[0]))

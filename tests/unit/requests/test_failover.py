@@ -24,6 +24,7 @@ from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
 from mdcluster.handlers._failover.candidates import arguments, warnings
 from mdcluster.handlers._failover.commands import FailoverCommands
+from mdcluster.handlers._failover.configuring import Checked, Configurator
 from mdcluster.handlers._failover.goals import Goal
 from mdcluster.metrics.snapshot import metric_families
 from mdcluster.requests._failover.changes import arrays_to_search, new_config
@@ -137,7 +138,7 @@ def test_a_bad_value_is_refused_with_advice(options, advice):
         new_config(typed(options), view())
 
 
-@pytest.mark.parametrize("name", ["candidates", "mount", "mount-options", "address"])
+@pytest.mark.parametrize("name", ["candidates", "mount", "mount-options"])
 def test_a_second_value_of_an_option_is_refused(name):
     with pytest.raises(UsageError, match=f"--{name} given twice"):
         typed(f"--{name}=a --{name}=b")
@@ -370,7 +371,7 @@ def test_other_users_refuse_a_move_or_drain_unless_it_is_forced(monkeypatch, sta
     assert is_proposed(Verb.DRAIN, NodeArgs("id", "n1"))
     assert is_proposed(Verb.FAILOVER_MOVE, move._replace(force=True))
     assert is_proposed(Verb.FAILOVER_MOVE, move._replace(node="n0"))
-    monkeypatch.setattr(FailoverCommands, "_check_candidates", AsyncMock(return_value=((), [])))
+    monkeypatch.setattr(Configurator, "check", AsyncMock(return_value=Checked()))
     change = FailoverArgs("id", "data", candidates=("n1",))
     assert not is_proposed(Verb.FAILOVER, change)
     assert is_proposed(Verb.FAILOVER, change._replace(candidates=("n0", "n1")))

@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import Final
 
 from mdcluster.core.events import NodeSpec
-from mdcluster.core.model._failover import Unfitness
+from mdcluster.core.model._failover import Group, Unfitness
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import ArrayId, DeviceId, Text
@@ -55,6 +55,22 @@ class FenceMethod:
     defects: tuple[FenceDefect, ...] = ()
 
 
+class Remedy(StrEnum):
+    RECORD = "record"  # `--failover` with `--mount=auto` records what runs
+    BY_HAND = "by_hand"  # the detail says what to do
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """Something that a failover has on its owner, but would not have on the next one."""
+
+    group: ArrayId
+    detail: Text
+    remedy: Remedy
+    missing_arrays: tuple[ArrayId, ...] = ()  # these would have to move with it
+    prevents_start: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
     """One node's settings, and the defects that its checks have found.
@@ -72,6 +88,7 @@ class NodeFacts:
     unheard: tuple[str, ...] = ()  # the voters to which the node has no working link
     has_cable: bool = False  # its cluster network can lose its carrier, which loopback cannot
     on_cable: tuple[ArrayId, ...] = ()  # the failovers whose address depends on the same cable
+    differences: tuple[Difference, ...] = ()  # of the failovers that the node runs
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,3 +106,10 @@ class Situation:
     path_retry_ms: int | None
     degraded_wait_ms: int
     arrays_outlive_daemon: bool
+
+
+def difference_of(situation: Situation, group: Group) -> Difference | None:
+    """Return how the failover differs from its record, as its present owner has found."""
+    voter = situation.cluster.voter(group.ownership.owner.node) if group.ownership else None
+    facts = situation.facts.get(voter.name) if voter else None
+    return next((x for x in (facts.differences if facts else ()) if x.group == group.key), None)

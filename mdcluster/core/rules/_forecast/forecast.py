@@ -22,7 +22,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules._failover import is_candidate
 from mdcluster.core.rules._forecast import cables, copies, queues, quorum
-from mdcluster.core.rules._forecast.facts import Situation
+from mdcluster.core.rules._forecast.facts import Situation, difference_of
 from mdcluster.core.rules._forecast.fences import Fences, released_ms
 from mdcluster.core.rules._forecast.index import Index
 from mdcluster.core.rules._forecast.outcomes import (
@@ -98,8 +98,20 @@ def planned_move(situation: Situation, group: model.Group, target: str = "") -> 
         return _stop(takeover)
     if takeover.node in index.without_facts:
         return _unknown([takeover.node])
-    outcomes = (_moved(state, takeover, 0) for state in states)
+    outcomes = _as_recorded(situation, group, owner, [_moved(x, takeover, 0) for x in states])
+    if isinstance(outcomes, Cause):
+        return _stop(outcomes)
     return min(outcomes, key=lambda one: (one.cause is None, one.copies))
+
+
+def _as_recorded(
+    situation: Situation, group: model.Group, owner: str, moves: list[Outcome]
+) -> list[Outcome] | Cause:
+    """The next owner starts only what is recorded, which may be less than the present one runs."""
+    if (difference := difference_of(situation, group)) is None:
+        return moves
+    cause = Cause(Obstacle.UNRECORDED, (owner,), (), difference.detail)
+    return cause if difference.prevents_start else [replace(one, cause=cause) for one in moves]
 
 
 class _Table:
@@ -320,7 +332,8 @@ class _Future:
             costs = (copies.unreachable(index, term.writer, state, lost) for state in states)
             takeover = replace(takeover, costs=(*filter(None, costs), *takeover.costs))
         start_ms = released_ms(index.situation.timing, term.elected_ms, fence.fenced_ms)
-        return [_moved(state, takeover, start_ms) for state in states]
+        outcomes = [_moved(state, takeover, start_ms) for state in states]
+        return _as_recorded(index.situation, group, owners[0], outcomes)
 
 
 def _stranded_owners(index: Index, side: quorum.Side) -> dict[str, Cause]:

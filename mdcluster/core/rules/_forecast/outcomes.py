@@ -49,6 +49,7 @@ class Obstacle(StrEnum):
     NO_CANDIDATE = "no_candidate"  # the candidates that are down already
     NOT_A_VOTER = "not_a_voter"  # the candidates that were renamed or removed
     UNFIT = "unfit"  # the candidate that could not start or serve the failover
+    UNRECORDED = "unrecorded"  # the owner, on which the failover differs from its record
     DRAINED = "drained"  # the drained candidates
     SUSPENDED = "suspended"  # none
     OLD_FACTS = "old_facts"  # the survivors whose facts are missing or have expired
@@ -70,7 +71,7 @@ class Outcome:
     time_ms: int = 0  # until writes resume, or until the successor begins to start the services
     nodes: tuple[str, ...] = ()  # the nodes that use the array afterwards
     copies: int = 0  # the fewest in-sync copies that any data has afterwards
-    cause: Cause | None = None  # why the array stops, is `UNKNOWN`, or loses a copy needlessly
+    cause: Cause | None = None  # why it stops, is `UNKNOWN`, loses a copy, or moves only in part
     is_worst_case: bool = False  # the election of another writer would end differently
 
     @property

@@ -10,7 +10,7 @@ from mdcluster.core.model._failover import Group, Mode
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.rules._forecast.facts import NodeFacts, Situation
 from mdcluster.core.rules._forecast.forecast import forecast
-from mdcluster.core.rules._forecast.outcomes import Forecast, Outcome, Shortfall
+from mdcluster.core.rules._forecast.outcomes import Forecast, Obstacle, Outcome, Shortfall
 
 
 def flawless(situation: Situation) -> Situation:
@@ -55,10 +55,12 @@ def _without_blame(facts: NodeFacts, nodes: Set[str]) -> NodeFacts:
 
 
 def is_worse(outcome: Outcome, than: Outcome) -> bool:
-    """Return whether `outcome` is worse than `than` because it stops, is unknown, or loses more
-    copies through a defect. A longer pause does not count."""
+    """Return whether `outcome` is worse than `than` because it stops, is unknown, leaves something
+    behind, or loses more copies through a defect. A longer pause does not count."""
     if not outcome.survives:
         return outcome.verdict > than.verdict
+    if outcome.cause and outcome.cause.obstacle is Obstacle.UNRECORDED:
+        return outcome.cause != than.cause
     return outcome.cause is not None and outcome.copies < than.copies
 
 

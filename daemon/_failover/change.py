@@ -1,0 +1,161 @@
+"""The change of a running group's services, and its undoing.
+
+* `Progress.job.spec` always lists every part that may exist, so a pause or a stop misses none.
+  A change first stops the parts that leave, then replaces that list, and then starts the new parts.
+* Every step can be repeated, and `Progress.change` is saved first. So the next agent goes on.
+* If a part does not stop or start, the same steps lead back to the former services. The mounts that
+  were there before the change stay, because somebody may be using them.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any, Final, Protocol
+
+from mdcluster._mounts import mounts_of
+from mdcluster.daemon._failover.commands import Commands
+from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.layers import Layers
+from mdcluster.daemon._failover.part import Part, PartError
+from mdcluster.daemon._failover.parts import Selection, parts_of, require_valid
+from mdcluster.daemon._failover.programs import described
+from mdcluster.daemon._failover.records import Change, Job, Progress, Spec
+from mdcluster.daemon._failover.units import Units
+from mdcluster.errors import MdclusterError
+from mdcluster.requests._failover import restarts
+
+POLL_S: Final = 0.25
+PROBATION_POLLS: Final = 12
+"""New units must pass this many checks in a row, since systemd calls a simple unit active before
+its program has read its configuration."""
+
+
+class Running(Protocol):
+    progress: Progress
+
+    def record(self, **changes: Any) -> None:
+        """Save these fields of the progress, or raise `PartError`."""
+
+    async def start_parts(self, selection: Selection | None = None) -> None: ...
+
+
+class Changer:
+    def __init__(self, host: Host, commands: Commands, run: Running) -> None:
+        self._host, self._commands, self._run = host, commands, run
+
+    async def change(self, wanted: Job) -> None:
+        """Finish the change that has begun, or else the one to `wanted`. Raise if the new parts of
+        a failed change do not stop, because the former services cannot be restored then."""
+        if (change := self._run.progress.change) is None:
+            try:
+                require_valid(self._host, self._run.progress.setup, wanted.spec)
+            except PartError as error:
+                job = self._run.progress.job._replace(revision=wanted.revision)
+                self._run.record(job=job, change_error=str(error))
+                return
+            change = self._planned(wanted)
+            self._run.record(change=change)
+        if not change.error:
+            try:
+                await self._apply(change)
+            except (MdclusterError, OSError) as error:
+                change = change._replace(error=str(error))
+                self._run.record(change=change)
+        start_error = await self._undo(change) if change.error else ""
+        self._run.record(
+            job=self._run.progress.job._replace(revision=change.revision),
+            change=None,
+            change_error=change.error,
+            start_error=start_error or self._run.progress.start_error,
+        )
+
+    def _planned(self, wanted: Job) -> Change:
+        progress, table = self._run.progress, mounts_of(self._host.root / "proc/self").values()
+        options = {str(one.point): one.options for one in table}
+        present = {
+            one.mount_point: options[one.mount_point]
+            for one in wanted.spec.mounts
+            if one.mount_point in self._host.mount_points(self._device(wanted.spec, one.array))[0]
+        }
+        adopted = restarts.adopted(_table(progress.job.spec), _table(wanted.spec), present)
+        return Change(wanted.revision, progress.job.spec, wanted.spec, tuple(sorted(adopted)))
+
+    def _device(self, spec: Spec, source: str) -> str:
+        return self._host.device(spec.holder(source), self._run.progress.setup)
+
+    async def _apply(self, change: Change) -> None:
+        former, target = change.former, change.target
+        if self._run.progress.job.spec != target:
+            await self._drop(_only_in(former, target, change.adopted))
+            await self._close_layers(former, target)
+            self._switch_to(target)
+        selection = _only_in(target, former, change.adopted)
+        await self._run.start_parts(selection)
+        await self._await_up(self._parts(selection))
+
+    async def _undo(self, change: Change) -> str:
+        """Return why the former services did not start again, or ''."""
+        former, target = change.former, change.target
+        if self._run.progress.job.spec != former:
+            await self._drop(_only_in(target, former, change.adopted))
+            self._switch_to(former)
+        try:
+            await self._run.start_parts(_only_in(former, target, change.adopted))
+        except (MdclusterError, OSError) as error:
+            return str(error)
+        return ""
+
+    def _parts(self, selection: Selection) -> list[Part]:
+        return parts_of(self._host, self._commands, self._run.progress, selection)
+
+    async def _drop(self, selection: Selection) -> None:
+        try:
+            async with asyncio.timeout(self._run.progress.setup.timeout_ms / 1000):
+                for part in reversed(self._parts(selection._replace(has_layers=False))):
+                    await part.drop()
+        except TimeoutError:
+            raise PartError("the stop has exceeded [failover] timeout_ms") from None
+
+    async def _close_layers(self, former: Spec, target: Spec) -> None:
+        """Close whatever is open on the arrays that leave."""
+        arrays = tuple(x for x in former.volumes if x.is_array and x.array not in target.arrays)
+        if arrays and (layers := tuple(x for x in former.layers if x not in target.layers)):
+            spec = Spec(arrays, layers=layers)
+            await Layers(self._host, self._commands, self._run.progress.setup, spec).stop()
+
+    def _switch_to(self, spec: Spec) -> None:
+        progress = self._run.progress
+        devices = tuple(self._host.device(one.array, progress.setup) for one in spec.volumes)
+        self._run.record(job=progress.job._replace(spec=spec), devices=devices)
+
+    async def _await_up(self, parts: Sequence[Part]) -> None:
+        needed = PROBATION_POLLS if any(isinstance(part, Units) for part in parts) else 0
+        passed = 0
+        while True:
+            passed = passed + 1 if all([await part.is_up() for part in parts]) else 0
+            if passed > needed:
+                return
+            await asyncio.sleep(POLL_S)
+
+
+def _table(spec: Spec) -> restarts.Table:
+    return {
+        x.mount_point: restarts.Source(x.array, x.mount_options, x.is_bind) for x in spec.mounts
+    }
+
+
+def _only_in(spec: Spec, other: Spec, adopted: Sequence[str]) -> Selection:
+    """Return the parts of `spec` that cannot keep running through a change to or from `other`."""
+    ours, theirs = _table(spec), _table(other)
+    again = restarts.remounted(ours, theirs, adopted)
+    units = spec.units
+    if not restarts.restarts_units(ours, theirs, adopted):
+        units = tuple(unit for unit in units if unit not in other.units)
+    kept = other.addresses if spec.interface == other.interface else ()
+    mapped = [{one.array for one in x.volumes if one.is_mapped} for x in (spec, other)]
+    return Selection(
+        has_layers=spec.layers != other.layers or not mapped[0] <= mapped[1],
+        points=frozenset(again | (ours.keys() - theirs.keys() - {*adopted})),
+        addresses=tuple(address for address in spec.addresses if address not in kept),
+        units=units,
+        has_programs=described(spec) != described(other),
+    )

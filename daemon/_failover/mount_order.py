@@ -1,0 +1,27 @@
+"""The order in which a group's file systems and bind mounts are mounted."""
+
+from mdcluster.daemon._failover.records import Spec, Volume
+from mdcluster.requests._failover.restarts import is_within
+
+
+def in_order(spec: Spec) -> list[Volume]:
+    """Return the mounts, each after those that it needs. Otherwise bind mounts come last."""
+    waiting = sorted(spec.mounts, key=lambda one: (one.is_bind, one.mount_point.count("/")))
+    ordered = list[Volume]()
+    while waiting:
+        free = (x for x in waiting if not any(_needs(spec, x, y) for y in waiting if y is not x))
+        ordered.append(next(free, waiting[0]))
+        waiting.remove(ordered[-1])
+    return ordered
+
+
+def _needs(spec: Spec, volume: Volume, other: Volume) -> bool:
+    point = volume.mount_point
+    if is_within(point, other.mount_point):
+        return True
+    if volume.is_bind and not other.is_bind and is_within(volume.array, other.mount_point):
+        return True
+    # The kernel repeats a mount inside a bind mount's source, but only if the bind mount is older.
+    copy = other.mount_point + point.removeprefix(other.array)
+    is_inside = other.is_bind and is_within(point, other.array) and point != other.array
+    return is_inside and any(one.mount_point == copy for one in spec.mounts)

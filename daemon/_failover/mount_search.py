@@ -1,0 +1,70 @@
+"""The mounts of some devices in the kernel's table, as the records that would repeat them."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from mdcluster._mounts import Mount
+from mdcluster.core.model._failover import Bind
+from mdcluster.requests._failover import values
+from mdcluster.requests._failover.mount_options import chosen_options, own_options
+from mdcluster.requests._failover.restarts import is_within
+
+
+class DeviceMounts(NamedTuple):
+    whole: list[Mount]  # one for the file system, or for each of its btrfs subvolumes
+    binds: list[Bind]
+    problems: list[str]
+
+
+def sort_out(mounts: Sequence[Mount], table: Sequence[Mount]) -> DeviceMounts:
+    """`mounts` are those of one device, in the order of `table`, which has the host's."""
+    found = DeviceMounts([], [], [])
+    unique = {(one.point, _root(one)): one for one in mounts}.values()
+    for one in unique:
+        if _root(one) == _top(one) and _root(one) not in map(_root, found.whole):
+            found.whole.append(one)
+    for one in (one for one in unique if one not in found.whole):
+        if source := next(_sources(one, found.whole, table), None):
+            found.binds.append(Bind(source, str(one.point), ",".join(own_options(one))))
+        else:
+            cause = f"{one.point} shows {_root(one)} of a file system, but no other mount does"
+            found.problems.append(
+                f"{cause}; also mount the whole file system, and leave it visible"
+            )
+    return found
+
+
+def _root(mount: Mount) -> str:
+    """An editor replaces a file, and a bind mount then keeps the old one under this name."""
+    return mount.root.removesuffix("//deleted")
+
+
+def _top(mount: Mount) -> str:
+    subvolumes = (one for one in mount.options if one.startswith("subvol="))
+    return next(subvolumes, "/").removeprefix("subvol=")
+
+
+def _sources(bind: Mount, whole: Iterable[Mount], table: Sequence[Mount]) -> Iterator[str]:
+    """Yield the paths at which the whole mounts show the root of the bind mount."""
+    for holder in sorted(whole, key=lambda one: -len(one.root)):
+        if not is_within(_root(bind), top := holder.root.rstrip("/")):
+            continue
+        path = f"{holder.point}{_root(bind).removeprefix(top)}".rstrip("/")
+        above = [x for x in table if x.point != bind.point and is_within(path, str(x.point))]
+        shown = max(reversed(above), key=lambda one: len(one.point.parts), default=holder)
+        inner = shown.root.rstrip("/") + path.removeprefix(str(shown.point))
+        if shown.number == bind.number and (inner or "/") == _root(bind):
+            yield path
+
+
+def options_of(mount: Mount, *, is_device_read_only: bool) -> tuple[str, list[str]]:
+    """Return the options to record, and a note if some of them cannot be recorded."""
+    chosen, own = (
+        [one for one in options if one != "ro" or not is_device_read_only]
+        for options in (chosen_options(mount), own_options(mount))
+    )
+    # FUSE lists options that its programs do not accept.
+    if mount.kind != "fuseblk" and values.are_plain_options(",".join(chosen)):
+        return ",".join(chosen), []
+    cure = "give those that matter with --mount-options"
+    return ",".join(own), [f"not all options of {mount.point} can be recorded; {cure}"]

@@ -1,0 +1,63 @@
+"""The search for mounts and volumes of a running group that the next owner need not set up."""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from mdcluster._mounts import mounts_of
+from mdcluster.blockdev import read_attribute
+from mdcluster.core.model._failover import LayerKind
+from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.layers import VolumeGroup, devices_of
+from mdcluster.daemon._failover.names import mount_unit_name
+from mdcluster.daemon._failover.part import PartError
+from mdcluster.daemon._failover.records import MAPPER, Progress, Transient
+from mdcluster.daemon._failover.users import OtherUsers
+
+_LVM_WAIT_S: Final = 5.0
+
+
+class Transients:
+    def __init__(self, host: Host) -> None:
+        self._host, self._commands = host, host.commands_of("agent")
+        # By group: the UUIDs of the devices that were open, and the search among them.
+        self._searches: dict[str, tuple[set[str], asyncio.Task[set[str] | None]]] = {}
+
+    async def of(self, progress: Progress) -> Transient | None:
+        """Return None if LVM gives no answer in time."""
+        spec = progress.job.spec
+        if not progress.devices or (snapshots := await self._snapshots(progress)) is None:
+            return None
+        units = await OtherUsers(self._host, self._commands, progress).own_units()
+        points = {
+            str(one.point)
+            for one in mounts_of(self._host.root / "proc/self").values()
+            if mount_unit_name(str(one.point)) in units
+            or str(one.point) in progress.own_mounts
+            or (one.kind == "btrfs" and "ro" in one.flags and f"subvol={one.root}" in one.options)
+        }
+        points -= {one.mount_point for one in spec.mounts}
+        snapshots -= {one.array.removeprefix(MAPPER) for one in spec.volumes}
+        return Transient(tuple(sorted(points)), tuple(sorted(snapshots)))
+
+    async def _snapshots(self, progress: Progress) -> set[str] | None:
+        """LVM reads the arrays, whose I/O may be held. So only one search runs at a time, and its
+        result is used until the open devices change."""
+        spec = progress.job.spec
+        devices = devices_of(self._host, progress.setup, spec)
+        block = self._host.root / "sys/class/block"
+        uuids = {read_attribute(block / one, "dm/uuid") for one in devices.above()}
+        known, task = self._searches.get(spec.name, (None, None))
+        if task is None or (task.done() and (known != uuids or task.result() is None)):
+            names = (one.name for one in spec.layers if one.kind is LayerKind.LVM)
+            groups = [VolumeGroup(self._commands, devices, name) for name in names]
+            known, task = self._searches[spec.name] = uuids, asyncio.create_task(_search(groups))
+        await asyncio.wait([task], timeout=_LVM_WAIT_S)
+        found = task.result() if task.done() and known == uuids else None
+        return None if found is None else {*found}
+
+
+async def _search(groups: list[VolumeGroup]) -> set[str] | None:
+    with suppress(PartError, OSError):
+        return {name for group in groups for name in await group.snapshots()}
+    return None

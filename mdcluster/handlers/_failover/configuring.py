@@ -1,0 +1,101 @@
+"""The checks of `--failover`, which lead from the command to the change that is proposed."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from mdcluster.control.server import ReplySink
+from mdcluster.control.verbs import FailoverArgs
+from mdcluster.core.model._failover import FailoverConfig, Group, Services
+from mdcluster.core.model.changes import SetFailover, StartArray
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._failover import group_of
+from mdcluster.core.view import NodeView
+from mdcluster.handlers._failover import candidates, live_changes, stacks
+from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.requests._failover import changes, layout
+from mdcluster.requests._failover.differences import unrecorded
+from mdcluster.requests._failover.mount_warnings import mount_warnings
+from mdcluster.requests._failover.stacks import AUTO, Stack
+from mdcluster.requests.change_request import ChangeRequest, Changes
+from mdcluster.requests.errors import RequestError
+from mdcluster.status._failover.groups import array_names
+from mdcluster.status.views import array_states
+
+
+@dataclass(frozen=True, slots=True)
+class Checked:
+    changes: Changes = ()  # If there are none, the request is built as usual.
+    warnings: tuple[str, ...] = ()  # They include the problems that `force` has overridden.
+    activations: tuple[StartArray, ...] = ()  # These must be done before `changes`.
+    interruptions: tuple[str, ...] = ()  # of a running group
+
+
+class Configurator:
+    def __init__(self, node: NodeAccess) -> None:
+        self._node, self._view = node, node.view_without_waits
+
+    async def check(self, args: changes.AnyFailoverArgs, sink: ReplySink) -> Checked:
+        if not isinstance(args, FailoverArgs):
+            return Checked()
+        stack = await stacks.find(self._node, changes.arrays_to_search(args, self._view()))
+        config = changes.new_config(args, view := self._view(), stack)
+        sink.waiting("waiting for the check of each candidate")
+        warnings = await self._problems(args, config, stack)
+        warnings += mount_warnings(config, view)
+        warnings += _left_behind(config.services, changes.at_level(stack, view), view)
+        warnings += await candidates.warnings(self._node.runtime.remote_calls, view.cluster, config)
+        if group_of(view.cluster, config.services.arrays[0]) is None:
+            warnings += [x async for x in stacks.unmanaged_layers(self._node, config.services)]
+        running = _changing_group(view, config)
+        present = stack
+        if running and not changes.names_a_mount(args):
+            present = await stacks.find(self._node, changes.future_arrays(args, self._view()))
+        # Another command may have changed the other settings during the checks.
+        config = changes.new_config(args, view := self._view(), stack)
+        request = (ChangeRequest(SetFailover(config)),)
+        if (running := _changing_group(view, config)) is None:
+            return Checked(request, tuple(warnings))
+        old, new, names = running.config.services, config.services, array_names(view)
+        dropped = (names[array] for array in old.arrays if array not in new.arrays)
+        warnings += [f"{x} stays active where it is, until you deactivate it" for x in dropped]
+        return Checked(
+            request,
+            tuple(warnings),
+            tuple(live_changes.activations(running, new, [*array_states(view)])),
+            (*live_changes.interruptions(old, new, present, names),),
+        )
+
+    async def _problems(
+        self, args: FailoverArgs, config: FailoverConfig, stack: Stack
+    ) -> list[str]:
+        """Refuse the command, or return the problems that do not justify that."""
+        found = [text async for text in stacks.unmountable_arrays(self._node, config.services)]
+        if found and not args.force:
+            raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join((*found, *stack.problems))))
+        calls, cluster = self._node.runtime.remote_calls, self._view().cluster
+        found += await candidates.problems(calls, cluster, config)
+        if not found or args.force:
+            return found
+        # A problem that only concerns mounts which the command has not named is just a warning.
+        if args.mount != AUTO:
+            named = changes.new_config(args, self._view(), stack.without_plain_mounts())
+            if named != config and not await candidates.problems(calls, cluster, named):
+                return found
+        hint = "fix that, name other nodes with --candidates, or give --force"
+        raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(found), hint))
+
+
+def _changing_group(view: NodeView, config: FailoverConfig) -> Group | None:
+    """Return the group if it has an owner, and `config` gives it other services."""
+    group = group_of(view.cluster, config.services.arrays[0])
+    return group if group and group.ownership and group.config.services != config.services else None
+
+
+def _left_behind(services: Services, found: Stack, view: NodeView) -> Iterator[str]:
+    """Name whatever is on the arrays now, but would not be there after a move."""
+    yield from (*found.problems, *found.notes)
+    names, group = array_names(view), group_of(view.cluster, services.arrays[0])
+    dropped = {*(group.config.services.mount_points if group else ())} - {*services.mount_points}
+    there = found.services({array: names[array] for array in services.arrays})
+    for text in unrecorded(services, layout.without_mounts(there, dropped), names):
+        yield f"{text}, so it does not move; to record it, give --mount=auto"
