@@ -115,6 +115,9 @@ ifdef UML
 export MDCLUSTER_VM_ACCEL := uml
 KERNEL ?= 6.1
 endif
+ifdef DEBIAN
+export MDCLUSTER_VM_DEBIAN := $(DEBIAN)
+endif
 IN_GUESTS := MDCLUSTER_VM_KERNEL=$(KERNEL) MDCLUSTER_VM_SEED=$(VM_SEED) MDCLUSTER_VM_AREA='$(AREA)' \
 	$(BIN)/pytest --instafail
 # The guest tests with this mark that have not passed yet. A failure among the first does not stop the others.
@@ -191,7 +194,7 @@ sim-soak: SEEDS := 10000
 sim-soak: $(READY) ## SEEDS=10000 from a random, printed seed (FIRST=n repeats a run)
 	$(BIN)/python -m tests.sim.run --first $(or $(FIRST),random) --seeds $(SEEDS) --jobs $(JOBS)
 
-vm: vm-tools deb-tools deb-libraries $(READY) ## the guest tests that have not passed on this code (AREA=gates, KERNEL=6.12, UML=1, AGAIN=1)
+vm: vm-tools deb-tools deb-libraries $(READY) ## the guest tests that have not passed on this code (AREA=gates, KERNEL=6.12, UML=1, DEBIAN=13, AGAIN=1)
 	@tests/need-tools.sh corosync:corosync dlm_controld:dlm-controld multipathd:multipath-tools lvm:lvm2 \
 		lvmlockd:lvm2-lockd mkfs.gfs2:gfs2-utils cryptsetup:cryptsetup-bin \
 		pacemakerd:pacemaker crm_resource:pacemaker-cli-utils pcs:pcs \

@@ -18,7 +18,7 @@ from tests.vm.areas import AREA_OF, AREAS, is_core
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.cluster.installed import InstalledCluster
 from tests.vm.cluster.proof import Proof
-from tests.vm.lab import Guest, Lab, LabError
+from tests.vm.lab import Guest, Lab, LabError, debian13
 from tests.vm.lab.accelerator import uses_uml
 from tests.vm.lab.boot import CHECKOUT
 from tests.vm.lab.kernel_log import MD_STATE, KernelLog
@@ -51,6 +51,8 @@ def pytest_configure(config: pytest.Config) -> None:
         raise pytest.UsageError(f"there is no area {unknown[0]}; choose from {', '.join(AREAS)}")
     if path := os.environ.get("MDCLUSTER_VM_RESULTS"):
         machine = "uml" if uses_uml() else "qemu"
+        if debian13.is_chosen():
+            machine += "-debian13"
         again = bool(os.environ.get("MDCLUSTER_VM_AGAIN"))
         results = Results(Path(path).absolute(), config.rootpath, machine=machine, again=again)
         config.pluginmanager.register(results, "vm-results")

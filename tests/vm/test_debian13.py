@@ -45,7 +45,7 @@ class PackagedTenant(tenant.Tenant):
 
     def _install_cluster(self):
         packaged.install(self.lab, self._package)
-        self.each("grep ^13 /etc/debian_version; [ $(nproc) = 2 ]; ln -s python3 /usr/bin/python")
+        self.each("grep ^13 /etc/debian_version; [ $(nproc) = 2 ]")
         self.lab["node1"].write_text("/etc/mdcluster.toml", SETTINGS)
         assert "(examined: node1, node2)" in shell_with_package(self.lab["node1"], SETUP)
         self.until_all_vote()

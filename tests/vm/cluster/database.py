@@ -91,9 +91,10 @@ class DatabaseCluster(InstalledCluster):
             self.prepare_script += SHORT_COMMAND_TIMEOUT
         self._settings += sites.SITES
         self.fencing, self.outside = fencing, lab["node3"]
-        servers = sorted(Path("/usr/lib/postgresql").glob("*/bin/postgres"))
+        root = self.outside.root or Path("/")
+        servers = sorted(root.glob("usr/lib/postgresql/*/bin/postgres"))
         assert servers, "PostgreSQL is missing: tests/need-tools.sh pg_createcluster:postgresql"
-        self._programs = servers[-1].parent
+        self._programs = "/" / servers[-1].parent.relative_to(root)
         self._version = self._programs.parent.name
         self.unit = f"postgresql@{self._version}-lab.service"
 

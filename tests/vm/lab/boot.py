@@ -8,7 +8,7 @@ import sysconfig
 from collections.abc import Mapping
 from pathlib import Path
 
-from tests.vm.lab.kernels import Kernel
+from tests.vm.lab.kernels import Kernel, cache_dir
 
 CHECKOUT = Path(__file__).resolve().parents[3]
 AGENT = CHECKOUT / "tests" / "vm" / "standalone" / "agent.py"
@@ -45,12 +45,13 @@ def boot_env(
     disk_names: Mapping[str, str],
     userland: str,
     root: Path | None = None,
+    python: Path = Path(sys.executable),
 ) -> str:
     """Return quoted shell assignments. `userland` is "bare", "udev", "systemd" or "installed"."""
-    python = Path("/usr/bin/python3" if root else sys.executable)
     hosts = ["127.0.0.1 localhost"]
     hosts += [f"{address_of(one)} node{one}" for one in range(1, nodes + 1)]
-    needed = (CHECKOUT, python.parent, python.resolve().parent, folder)
+    caches = [cache_dir()] if root else []  # `add_packages` keeps its archives there.
+    needed = (CHECKOUT, python.parent, python.resolve().parent, folder, *caches)
     values = {
         "lab_name": f"node{number}",
         "lab_address": address_of(number),

@@ -40,10 +40,13 @@ class Guest:
         address: str,
         network: Network,
         on_fence: Callable[[str, socket.socket], None],
+        root: Path | None = None,
     ) -> None:
         self.name = machine.name
         self.address = address
         self.machine = machine
+        self.root = root
+        """The host's folder with the guest's system, or None if the guest has the host's own."""
         self.boot_s = 0.0
         """The duration of the last boot, until the agent was ready."""
         self.disks = FaultyDisks()

@@ -2,6 +2,7 @@
 
 import atexit
 import copy
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import Self, TypeVar
 
 from tests.vm.lab.accelerator import accelerator, uses_uml
 from tests.vm.lab.boot import address_of, boot_env, compile_checkout, mac_of
-from tests.vm.lab.debian13 import obtain_root
+from tests.vm.lab.debian13 import install_checkout, is_chosen, obtain_root
 from tests.vm.lab.disks import Disk, can_bypass_cache, make_image, make_persist_image
 from tests.vm.lab.errors import LabError
 from tests.vm.lab.faulty import FaultyDisk
@@ -36,7 +37,9 @@ class Lab:
     `kernel` is a series, or several that are assigned to the guests in rotation ("6.12+7").
     `udev` runs systemd's udevd with Debian's rules. `systemd` runs systemd as PID 1, which starts
     udevd itself. `installed` also runs systemd, and keeps the root file system across reboots, so
-    that enabled services start at boot. `debian13` takes that system's programs, not the host's.
+    that enabled services start at boot. `debian13` takes that system's programs, not the host's,
+    and leaves it to the test to install mdcluster. `MDCLUSTER_VM_DEBIAN=13` gives every other lab
+    those programs too, with the checkout installed.
     """
 
     def __init__(
@@ -58,8 +61,12 @@ class Lab:
             raise LabError(f"1 to {NODES_MAX} guests, not {nodes}")
         self.kernels = [(obtain_uml if uses_uml() else obtain)(x) for x in kernel.split("+")]
         self.accelerator = accelerator(self.kernels[0])
-        self._root = obtain_root() if debian13 else None
-        compile_checkout()
+        self._root = obtain_root() if debian13 or is_chosen() else None
+        if self._root is None:
+            compile_checkout()
+            self._python = Path(sys.executable)
+        else:
+            self._python = Path("/usr/bin/python3") if debian13 else install_checkout(self._root)
         self._disks = {disk.name: disk for disk in disks}
         self._attach = dict(attach or {})
         self._machine_options = (memory_mib, cpus, append)
@@ -117,7 +124,8 @@ class Lab:
         make_persist_image(folder / PERSIST)
         names = self._disk_names_of(name)
         kernel = self.kernels[(number - 1) % len(self.kernels)]
-        settings = boot_env(number, nodes, kernel, folder, names, self._userland, self._root)
+        system = self._userland, self._root, self._python
+        settings = boot_env(number, nodes, kernel, folder, names, *system)
         (folder / "boot.env").write_text(settings)
         memory_mib, cpus, append = self._machine_options
         machine = Machine(
@@ -132,7 +140,7 @@ class Lab:
             drives=self._drives(folder, names),
             append=append,
         )
-        guest = Guest(machine, address_of(number), self.network, self.fence.serve)
+        guest = Guest(machine, address_of(number), self.network, self.fence.serve, self._root)
         for disk, known_as in names.items():
             guest.disks[disk] = FaultyDisk(guest, self._disks[disk], known_as)
         return guest
