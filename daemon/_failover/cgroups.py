@@ -6,10 +6,15 @@ import signal
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.names import template_of
+from mdcluster.daemon._shutdown_guard.processes import stat_fields
+
+_PF_FORKNOEXEC: Final = 0x40
+"""The kernel's flag for a process that has not called exec since its fork."""
 
 
 def unified_hierarchy(host: Host) -> Path | None:
@@ -24,9 +29,27 @@ class Cgroups:
         self._names = {*units, *(f"_{unit}" for unit in units)}
 
     def set_frozen(self, frozen: bool) -> None:
+        """Repeat the call while the units are frozen, or a new command of theirs blocks systemd."""
         for group in self._groups(unified_hierarchy(self._host)):
             with suppress(OSError):  # The unit has just ended.
                 (group / "cgroup.freeze").write_text(str(int(frozen)))
+        if frozen:
+            self._release_systemd()
+
+    def _release_systemd(self) -> None:
+        """Kill a command that systemd has spawned into a frozen unit, such as its ExecStop=.
+
+        systemd 257 creates the process inside the cgroup, and does nothing else until the exec.
+        The process is born frozen, so systemd would hang for the whole pause. It has run none of
+        the unit's code yet, and systemd takes its death for a failure of the command.
+        """
+        proc = self._host.root / "proc"
+        if stat_fields(proc / "1")[:1] != ["D"]:  # The wait for an exec shows as this state.
+            return
+        for pid in self.pids():
+            if _is_copy_of(proc / "1", proc / str(pid)):
+                with suppress(ProcessLookupError):
+                    self._host.kill(pid, signal.SIGKILL)
 
     def kill(self) -> None:
         """Avoid cgroup.kill, after which some kernels also kill the unit's next process."""
@@ -58,6 +81,23 @@ class Cgroups:
                 yield child
             elif child.suffix == ".slice":
                 yield from self._groups(child)
+
+
+def _is_copy_of(parent: Path, process: Path) -> bool:
+    """Return whether the process is a child of `parent` that still runs the parent's program.
+
+    A server that has forked into the background is also a child of PID 1 without an exec.
+    But it has a name and a stack of its own.
+    """
+    # The name comes first, because a read of `stat` can wait for an exec that is stuck on a disk.
+    if read_attribute(process, "comm") != read_attribute(parent, "comm"):
+        return False
+    fields, parents_fields = stat_fields(process), stat_fields(parent)
+    if not (fields and parents_fields):
+        return False
+    parent_pid, flags, stack = fields[1], int(fields[6]), fields[25]
+    has_parents_stack = stack == parents_fields[25]
+    return parent_pid == parent.name and bool(flags & _PF_FORKNOEXEC) and has_parents_stack
 
 
 def _children(group: Path) -> list[Path]:
