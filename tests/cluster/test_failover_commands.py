@@ -33,7 +33,8 @@ def test_daily_work(admin):
     assert "units: db.service" in admin("a", "--failover", "r", "--unit=db", "--dry-run", "-v")
     said = admin("a", "--failover", "/dev/md/r", "--unit=db", "--candidates=a,b")
     assert "is running on a." in said and "--failover r --reboot" in said
-    assert "--failover-stop r" in admin("b", "--failover", "r", "--unit=web", code=1)
+    assert "db.service stops" in admin("b", "--failover", "r", "--unit=web", "--dry-run")
+    assert "is running on a." in admin("b", "--failover", "r", "--unit=web")
     assert "skipped r" in admin("a", "--stop", "--scan")
     assert "running on a" in admin("b", "--wait-ready", "r", "--timeout=0", code=1)
     assert "stop on a" in admin("b", "--failover-move", "r", "b", "--dry-run")
