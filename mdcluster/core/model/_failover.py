@@ -13,6 +13,7 @@ from mdcluster.core.model.ids import ArrayId, Incarnation, Text
 
 GROUPS_MAX: Final = 32
 GROUP_ARRAYS_MAX: Final = 8
+GUESTS_MAX: Final = 64
 CONFIG_BYTES_MAX: Final = 1024
 """The limit on all paths and names of one group, so that the cluster entry fits onto a witness."""
 CHANGES_MAX: Final = 4
@@ -86,6 +87,7 @@ class Services:
     array_parts: tuple[ArrayPart, ...] = added((), since=9)
     binds: tuple[Bind, ...] = added((), since=9)
     more_addresses: tuple[str, ...] = added((), since=9)  # those after `address`
+    guests: tuple[str, ...] = added((), since=9)  # libvirt's domains, which start last, in order
 
     @property
     def arrays(self) -> tuple[ArrayId, ...]:
@@ -160,6 +162,20 @@ class Failure:
     detail: str
 
 
+class GuestState(StrEnum):
+    RUNNING = "running"
+    OFF = "off"  # It was shut down on purpose, so it stays off, also on the next owner.
+    CRASHED = "crashed"  # It has crashed too often to be restarted again.
+    IO_ERROR = "io_error"  # QEMU has paused it.
+    UNSTARTED = "unstarted"  # The owner cannot start it.
+
+
+@dataclass(frozen=True, slots=True)
+class GuestNote:
+    index: int  # of `Services.guests`
+    state: GuestState
+
+
 @dataclass(frozen=True, slots=True)
 class Group:
     SINCE: ClassVar[int] = Feature.FAILOVER.level
@@ -184,6 +200,9 @@ class Group:
     # The services before a change, for as long as the owner may still run any of them.
     former_services: Services | None = added(None, since=9)
     failed_change: str = added("", since=9)  # why the owner has undone the latest change
+    guests: tuple[GuestNote, ...] = added((), since=9)  # those that are not running
+    # The digest of the guests' definitions. A host starts guests only from these definitions.
+    definitions: str = added("", since=9)
 
     @property
     def failure_count(self) -> int:
@@ -223,6 +242,8 @@ class Order:
     services: Services | None = None  # only for `RUN`; the agent remembers what it has started
     array_names: tuple[str, ...] = ()  # for each of `services.volumes`
     revision: int = 0  # A higher one asks the agent to change the running services.
+    off: tuple[str, ...] = ()  # the guests that a start leaves out
+    definitions: str = ""  # as in `Group`
 
 
 class ServiceState(StrEnum):
@@ -232,6 +253,13 @@ class ServiceState(StrEnum):
     STOPPING = "stopping"
     STUCK = "stuck"  # a stop has failed or timed out; the agent keeps trying
     DOWN = "down"  # nothing is left, and this epoch will never start
+
+
+@dataclass(frozen=True, slots=True)
+class GuestStatus:
+    name: str
+    state: GuestState
+    detail: Text = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -248,6 +276,9 @@ class ServiceStatus:
     # back to the services that it ran before.
     revision: int = added(0, since=9, optional=True)
     change_error: Text = added("", since=9, optional=True)
+    guests: tuple[GuestStatus, ...] = added((), since=9, optional=True)
+    # The digest of the guests' present definitions, once the other candidates have them.
+    definitions: str = added("", since=9, optional=True)
 
 
 @dataclass(frozen=True, slots=True)

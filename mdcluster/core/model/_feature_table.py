@@ -58,6 +58,7 @@ class Feature(Enum):
     REMEMBERED_FAILURES = 9, "The state lists failed starts and fences until one has succeeded."
     LIVE_CHANGES = 9, "The services of a failover can change while it runs."
     WHOLE_STACKS = 9, "A failover has bind mounts, partitions, timers and several addresses."
+    GUESTS = 9, "A failover runs libvirt's guests, and migrates them."
 
     def __init__(self, level: int, purpose: str) -> None:
         self.level = level

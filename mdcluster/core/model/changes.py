@@ -575,6 +575,7 @@ class SetFailover:
 
     SINCE: ClassVar[int] = 7
     config: _failover.FailoverConfig
+    definitions: str = added("", since=9)  # as in `Group`; '' keeps those of an existing group
 
 
 @dataclass(frozen=True, slots=True)
