@@ -11,6 +11,8 @@ from mdcluster.core.model.changes import (
     SetFailover,
     SetFailoverMode,
 )
+from mdcluster.core.rules._failover import group_of
+from mdcluster.core.rules._failover_guests import guest_states
 from tests.scenarios.script import ScenarioError
 
 POLL_MS = 50
@@ -50,6 +52,21 @@ class FailoverCommands:
         agent.step = "checking the file system" if how == "fsck" else ""
         agent.fails_changes = how == "undo"
 
+    def do_guest(self, name, guest, state):
+        """`guest b web off`: the guest on that host gets into this state by itself."""
+        self._host(name).agent.guests[guest] = model.GuestState(state)
+
+    def do_redefine(self, name, array, digest):
+        """`redefine b r0 v2`: the user edits a guest of the group on that host."""
+        self._host(name).agent.definitions[array] = digest
+
+    def do_guests(self, array):
+        """`guests r0` prints the guests on each host that serves the group."""
+        for name, host in self.hosts.items():
+            if (agent := host.agent).serves(array):
+                states = (f"{x} {agent.guests[x]}" for x in agent.services[array].guests)
+                self._print(f"{name}: {', '.join(states)}; from {agent.definitions[array]}")
+
     def do_no_carrier(self, array, *names):
         """`no-carrier r0 a b`: only on these hosts, the link with the group's address is down."""
         for name, host in self.hosts.items():
@@ -76,6 +93,8 @@ class FailoverCommands:
                 group.failed_move and f"went back: {group.failed_move}",
                 group.former_services and "changing",
                 group.failed_change and f"undone: {group.failed_change}",
+                ", ".join(f"{name} {state}" for name, state in guest_states(group).items()),
+                group.definitions and f"definitions {group.definitions}",
             )
             self._print(f"{group.key}: {'; '.join(filter(None, facts))}")
 
@@ -115,6 +134,15 @@ class FailoverCommands:
     def is_serves(self, array, name):
         return self._host(name).agent.serves(array)
 
+    def _group(self, array):
+        return group_of(self.world.newest("cluster").state, array)
+
+    def is_undone(self, array):
+        return bool(self._group(array).failed_change)
+
+    def is_ownerless(self, array):
+        return self._group(array).ownership is None
+
     def is_uses(self, name, array, *words):
         """`uses b r0 r1 192.0.2.1/24`: exactly these arrays and addresses are in use there."""
         services = self._host(name).agent.services.get(array)
@@ -123,12 +151,13 @@ class FailoverCommands:
     def change_failover(self, *words):
         options = dict(word.split("=") for word in words if "=" in word)
         volumes = tuple(model.Volume(x) for x in words if "=" not in x and x != "reboot")
-        nodes, preferred = (
-            tuple(options[key].split(",")) if key in options else () for key in ("nodes", "prefer")
+        nodes, preferred, guests = (
+            tuple(options[key].split(",")) if key in options else ()
+            for key in ("nodes", "prefer", "guests")
         )
-        services = model.Services(volumes, options.get("address", ""))
+        services = model.Services(volumes, options.get("address", ""), guests=guests)
         config = model.FailoverConfig(services, nodes, preferred, "reboot" in words)
-        return SetFailover(config)
+        return SetFailover(config, options.get("definitions", ""))
 
     def change_failover_mode(self, array, mode):
         return SetFailoverMode(array, model.Mode(mode))

@@ -19,8 +19,13 @@ def _group(rng, is_changing):
     count = model.GROUP_ARRAYS_MAX
 
     def services():
-        points = (text(model.CONFIG_BYTES_MAX // count) for _ in range(count))
-        return model.Services(tuple(model.Volume(uuid(rng.getrandbits(128)), x) for x in points))
+        guests = tuple(text(8) for _ in range(model.GUESTS_MAX))
+        rest_bytes = model.CONFIG_BYTES_MAX - len(" ".join(guests))
+        points = (text(rest_bytes // count) for _ in range(count))
+        volumes = tuple(model.Volume(uuid(rng.getrandbits(128)), x) for x in points)
+        return model.Services(volumes, guests=guests)
+
+    troubles = [state for state in model.GuestState if state is not model.GuestState.RUNNING]
 
     group = model.Group(
         model.FailoverConfig(services()),
@@ -40,6 +45,8 @@ def _group(rng, is_changing):
         readonly=tuple(range(count)),
         former_services=services() if is_changing else None,
         failed_change="" if is_changing else text(model.DETAIL_BYTES_MAX),
+        guests=tuple(model.GuestNote(n, rng.choice(troubles)) for n in range(model.GUESTS_MAX)),
+        definitions=text(64),
     )
     for _ in INCARNATIONS:
         group = with_failed_start(group, text(len(NAME) + 1)[1:], text(model.DETAIL_BYTES_MAX))

@@ -4,7 +4,15 @@ from dataclasses import replace
 
 from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.events import ServicesObserved
-from mdcluster.core.model._failover import Action, Readiness, ServiceState, ServiceStatus, Unfitness
+from mdcluster.core.model._failover import (
+    Action,
+    GuestState,
+    GuestStatus,
+    Readiness,
+    ServiceState,
+    ServiceStatus,
+    Unfitness,
+)
 
 AGENT_EFFECTS = (ControlServices, AllowServices, RebootHost)
 NO_CARRIER = "eth0 has no carrier"
@@ -27,6 +35,8 @@ class ServiceAgent:
         self.fails_changes = False
         self.orders = {}  # the latest `RUN` of each group
         self.services = {}  # of each started group
+        self.guests = {}  # the state of each guest that has been on this host
+        self.definitions = {}  # of each group, as it was started or as the user has edited them
 
     @property
     def observed(self):
@@ -36,6 +46,7 @@ class ServiceAgent:
         )
 
     def _shown(self, status):
+        status = replace(status, definitions=self.definitions.get(status.group, ""))
         if status.state is ServiceState.STARTING:
             return replace(status, step=self.step)
         has_fault = status.state is ServiceState.UP and status.group in self.without_carrier
@@ -76,23 +87,37 @@ class ServiceAgent:
                 if self.cannot_stop and status.group in self.started:
                     self._set(status, ServiceState.STUCK, "the mount is busy")
                 else:
+                    self._set(self._with_guests(status), ServiceState.DOWN)
                     self.started.discard(status.group)
                     self.services.pop(status.group, None)
-                    self._set(status, ServiceState.DOWN)
             elif status.state in (ServiceState.STARTING, ServiceState.UP) and self.has_lease:
-                self.started.add(status.group)
-                self.services.setdefault(status.group, self.orders[status.group].services)
+                if status.group not in self.started:
+                    self._start(self.orders[status.group])
                 if self.fails:
                     self._set(status, ServiceState.FAILED, "a unit has failed")
                 elif not self.step:
-                    self._set(self._changed(status), ServiceState.UP)
+                    self._set(self._with_guests(self._changed(status)), ServiceState.UP)
+
+    def _start(self, order):
+        self.started.add(order.group)
+        self._run(order, order.services.guests)
+
+    def _run(self, order, new_guests):
+        self.services[order.group] = order.services
+        self.definitions[order.group] = order.definitions
+        for name in new_guests:
+            self.guests[name] = GuestState.OFF if name in order.off else GuestState.RUNNING
+
+    def _with_guests(self, status):
+        names = self.services[status.group].guests if status.group in self.services else ()
+        return replace(status, guests=tuple(GuestStatus(x, self.guests[x]) for x in names))
 
     def _changed(self, status):
         if (order := self.orders[status.group]).revision <= status.revision:
             return status
         if self.fails_changes and order.services != self.services[status.group]:
             return replace(status, revision=order.revision, change_error="a new unit has failed")
-        self.services[status.group] = order.services
+        self._run(order, {*order.services.guests} - {*self.services[status.group].guests})
         return replace(status, revision=order.revision, change_error="")
 
     def _set(self, status, state, detail=""):

@@ -39,6 +39,7 @@ from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_policy as policy
+from mdcluster.core.rules._failover_guests import guests_off
 from mdcluster.core.rules._fitness import Condition, doubtful_groups
 
 _URGENCY = {Action.RUN: 0, Action.STOP: 1, Action.ABORT: 2}
@@ -169,6 +170,7 @@ class LocalServices:
         elif self._may_start(group, ownership):
             names = tuple(self._replica.states[array].name for array in group.arrays)
             order = Order(group.key, ownership.epoch, Action.RUN, group.config.services, names)
+            order = replace(order, off=guests_off(group), definitions=group.definitions)
             self._give(replace(order, revision=ownership.revision))
 
     def _keep_movable(self, group: Group, array: ArrayId) -> None:

@@ -571,7 +571,7 @@ class Reconfigure:
 
 @dataclass(frozen=True, slots=True)
 class SetFailover:
-    """Create or update a failover group. Below level 9, a running one keeps its services."""
+    """Create or update a failover. Below feature level 9, a running one keeps its services."""
 
     SINCE: ClassVar[int] = 7
     config: _failover.FailoverConfig

@@ -21,6 +21,7 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import NODE, Hint, mdcadm, run_first
 from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._failover_guests import guest_states, with_definitions, with_guest_states
 from mdcluster.core.rules.exclusive import not_exclusive_refusal
 from mdcluster.core.timing import Timing
 
@@ -130,8 +131,10 @@ def change_failover(
             kept = (x for x in cluster.drained if x != node and cluster.voter_named(x))
             groups = tuple(_after_drain(cluster, group, change) for group in cluster.failovers)
             return replace(cluster, drained=(*kept, node) if on else tuple(kept), failovers=groups)
-        case changes.SetFailover(config):
+        case changes.SetFailover(config, definitions):
             result = _configure(cluster, config, arrays)
+            if isinstance(result, Group):
+                result = with_definitions(result, definitions)
         case changes.SetFailoverMode() | changes.MoveFailover():
             result = _command(cluster, change, arrays)
         case _:
@@ -280,7 +283,7 @@ def with_config(group: Group, config: FailoverConfig) -> Group:
     """Replace the settings, and adapt the fields that refer to them."""
     arrays = config.services.arrays
     readonly = tuple(at for at, array in enumerate(arrays) if is_readonly(group, array))
-    return replace(group, config=config, readonly=readonly)
+    return with_guest_states(replace(group, config=config, readonly=readonly), guest_states(group))
 
 
 def _reconfigured(old: Group, new: Group, owner: str) -> Group:
@@ -319,7 +322,8 @@ def _exceeds_size(config: FailoverConfig) -> bool:
     words += [f"{x.array} {x.mount_point} {x.mount_options}" for x in services.array_parts]
     words += [f"{one.source} {one.mount_point} {one.mount_options}" for one in services.binds]
     words += [*map(str, services.layers), services.address, *services.more_addresses]
-    words += [services.interface, *services.units, *config.nodes, *config.preferred]
+    words += [services.interface, *services.units, *services.guests]
+    words += [*config.nodes, *config.preferred]
     return len(" ".join(words).encode()) > model.CONFIG_BYTES_MAX
 
 
@@ -329,9 +333,13 @@ def _config_refusal(cluster: ClusterState, config: FailoverConfig) -> Reason | N
         return Reason(Code.LIMIT, f"a failover has 1 to {model.GROUP_ARRAYS_MAX} arrays")
     if any(one.array not in services.arrays for one in services.array_parts):
         return Reason(Code.INVALID, "a mount lies on an array that the failover does not have")
+    if len(services.guests) > model.GUESTS_MAX:
+        cause = f"a failover has at most {model.GUESTS_MAX} guests"
+        return Reason(Code.LIMIT, cause, "divide them between two failovers")
     if _exceeds_size(config):
         cause = f"the paths and names of a failover exceed {model.CONFIG_BYTES_MAX} bytes"
-        return Reason(Code.LIMIT, cause, "name fewer units or nodes")
+        kinds = "guests, units or nodes" if services.guests else "units or nodes"
+        return Reason(Code.LIMIT, cause, f"name fewer {kinds}")
     resources = _resources(services, {})
     if twice := [one for one in resources if resources.count(one) > 1]:
         return Reason(Code.INVALID, f"{twice[0]} is named twice")
@@ -349,6 +357,7 @@ def _resources(services: Services, arrays: Arrays) -> list[str]:
         *(f"the {layer}" for layer in services.layers),
         *(f"the mount point {point}" for point in services.mount_points),
         *(f"the unit {unit}" for unit in services.units),
+        *(f"the guest {guest}" for guest in services.guests),
         *(f"the address {address.partition('/')[0]}" for address in services.addresses),
     ]
 

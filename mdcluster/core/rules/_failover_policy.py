@@ -11,6 +11,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.rules._failover import Arrays, clipped, is_candidate, revised, with_config
+from mdcluster.core.rules._failover_guests import with_reported_guests
 from mdcluster.core.rules.cluster._votes import is_host_quorum
 from mdcluster.core.timing import Timing
 
@@ -123,8 +124,10 @@ def after_change(group: Group, status: ServiceStatus, arrays: Arrays) -> Group:
     ended = replace(group, former_services=None, failed_change=clipped(status.change_error))
     if not status.change_error:
         return ended
+    # The status is about the former services, so it restores the notes of their guests.
+    undone = with_config(ended, replace(group.config, services=former))
     # An owner that has lost one of the former arrays is about to stop all services.
-    return revised(with_config(ended, replace(group.config, services=former)), arrays) or group
+    return revised(with_reported_guests(undone, status), arrays) or group
 
 
 # --- failed moves ----------------------------------------------------------------------------

@@ -44,6 +44,7 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules import _failover as rules
+from mdcluster.core.rules import _failover_guests as guests
 from mdcluster.core.rules import _failover_policy as policy
 from mdcluster.core.rules._fitness import Condition, doubtful_groups, has_doubts
 
@@ -224,6 +225,8 @@ class FailoverReconciler:
             group = policy.with_readonly(group, self._states(group))
         report = self._report_of(ownership.owner)
         status = _status_in(report, group.key, ownership.epoch)
+        if status and guests.is_current(group, status):
+            group = guests.with_reported_guests(group, status)
         if report and status and status.state is ServiceState.DOWN:
             return self._after_stop(group, ownership.owner, report.readiness)
         if has_arrays:
@@ -413,7 +416,7 @@ class FailoverReconciler:
         group = replace(group, ownership=replace(ownership, stage=stage))
         group = replace(group, problem="", has_fault=False, step="", failed_move="")
         if stage is Stage.RELEASING:
-            group = replace(group, former_services=None)
+            group = guests.without_owner(replace(group, former_services=None))
         if ownership.stage is Stage.STOPPING:
             return group
         name = self._env.name_of(ownership.owner.node)

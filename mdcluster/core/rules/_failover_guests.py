@@ -1,0 +1,52 @@
+"""The record of a failover group's guests: their states, and the digest of their definitions.
+
+Only the owner sees the guests, so the writer copies both from the owner's status. The next owner
+learns from the record which guests stay off, and from which definitions the others start.
+"""
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from mdcluster.core.model._failover import Group, GuestNote, GuestState, ServiceStatus
+
+
+def guest_states(group: Group) -> dict[str, GuestState]:
+    """Return the recorded state of each guest that is not running."""
+    return {group.config.services.guests[note.index]: note.state for note in group.guests}
+
+
+def guests_off(group: Group) -> tuple[str, ...]:
+    return tuple(name for name, state in guest_states(group).items() if state is GuestState.OFF)
+
+
+def with_guest_states(group: Group, states: Mapping[str, GuestState]) -> Group:
+    """Replace the notes. A name that the group does not list is ignored."""
+    notes = tuple(
+        GuestNote(index, states[name])
+        for index, name in enumerate(group.config.services.guests)
+        if states.get(name, GuestState.RUNNING) is not GuestState.RUNNING
+    )
+    return replace(group, guests=notes)
+
+
+def with_definitions(group: Group, digest: str) -> Group:
+    """Record a new digest. An empty one keeps the old, unless the group has no guests."""
+    has_guests = bool(group.config.services.guests)
+    return replace(group, definitions=(digest or group.definitions) if has_guests else "")
+
+
+def is_current(group: Group, status: ServiceStatus) -> bool:
+    """Return whether the status is about the latest list of guests. An older one would bring back
+    definitions that lack a new guest."""
+    return group.ownership is not None and status.revision == group.ownership.revision
+
+
+def with_reported_guests(group: Group, status: ServiceStatus) -> Group:
+    """Copy the owner's status. A guest that the status does not list keeps its note."""
+    states = guest_states(group) | {one.name: one.state for one in status.guests}
+    return with_definitions(with_guest_states(group, states), status.definitions)
+
+
+def without_owner(group: Group) -> Group:
+    """Forget the guests' troubles, since the next owner tries to start each guest afresh."""
+    return with_guest_states(group, dict.fromkeys(guests_off(group), GuestState.OFF))
