@@ -87,7 +87,9 @@ class Service:
         self._core = core = await startup.open_core(owned, live)
         self._effects = effects = await startup.start_effect_handlers(owned, live, core)
         network = startup.build_network(owned, live, core, effects.executor, self._logger)
-        self._failover = AgentLink(core.node, core.runtime, lambda: live.settings)
+        self._failover = AgentLink(
+            core.node, core.runtime, network.peers.mesh, lambda: live.settings
+        )
         self._failover.start()
         owned.push_async_callback(self._failover.close)
         self._network, self._can_reload = network, True

@@ -33,8 +33,10 @@ from mdcluster.daemon._failover.records import (
 )
 from mdcluster.daemon._failover.run import Run
 from mdcluster.daemon._failover.transients import Transients
+from mdcluster.daemon._guests.permits import Permits
 from mdcluster.errors import MdclusterError
 from mdcluster.fence._service_locks import ServiceLocks
+from mdcluster.requests._failover.guests import is_guest_name
 
 log = logging.getLogger("mdcluster.daemon")
 
@@ -68,6 +70,7 @@ class Agent:
         self._workers: set[asyncio.Task[None]] = set()
         self._chores: set[asyncio.Task[None]] = set()  # These must end before the agent does.
         self._installed: tuple[list[Spec], HostSetup] | None = None
+        self._listed_guests: set[str] | None = None
         self._is_leaving = self._is_rebooting = self._wants_replacement = self._is_wake_due = False
 
     async def serve(self) -> Ending:
@@ -144,6 +147,7 @@ class Agent:
         if plan.reboot_reason and not (self._is_rebooting or plan.setup.is_embedded):
             self._is_rebooting = self._is_leaving = True
             self._spawn(self._chores, self._reboot())
+        self._list_guests()
         self._steer_runs()
         self._locks.hold_only({run.progress.job.lock for run in self._live_runs} - {""})
         self._links.poll(self._specs(), plan.setup)
@@ -157,6 +161,14 @@ class Agent:
             for task in [task for task in tasks if task.done()]:
                 tasks.remove(task)
                 task.result()  # After a bug, the next agent goes on from the files.
+
+    def _list_guests(self) -> None:
+        """Tell libvirt's hook which guests need a permit."""
+        guests = {x for spec in self._specs() for x in spec.guests if is_guest_name(x)}
+        if guests != self._listed_guests:
+            with suppress(OSError):  # The next tick tries again.
+                Permits(self._host.mailbox.directory).list_only(guests)
+                self._listed_guests = guests
 
     def _steer_runs(self) -> None:
         jobs = {job.group: job for job in self._plan.jobs}

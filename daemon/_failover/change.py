@@ -18,8 +18,9 @@ from mdcluster.daemon._failover.layers import Layers
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.parts import Selection, parts_of, require_valid
 from mdcluster.daemon._failover.programs import described
-from mdcluster.daemon._failover.records import Change, Job, Progress, Spec
+from mdcluster.daemon._failover.records import Change, Job, Spec
 from mdcluster.daemon._failover.units import Units
+from mdcluster.daemon._guests.part import GuestKeeper
 from mdcluster.errors import MdclusterError
 from mdcluster.requests._failover import restarts
 
@@ -29,9 +30,7 @@ PROBATION_POLLS: Final = 12
 its program has read its configuration."""
 
 
-class Running(Protocol):
-    progress: Progress
-
+class Running(GuestKeeper, Protocol):
     def record(self, **changes: Any) -> None:
         """Save these fields of the progress, or raise `PartError`."""
 
@@ -105,7 +104,7 @@ class Changer:
         return ""
 
     def _parts(self, selection: Selection) -> list[Part]:
-        return parts_of(self._host, self._commands, self._run.progress, selection)
+        return parts_of(self._host, self._commands, self._run, selection)
 
     async def _drop(self, selection: Selection) -> None:
         try:
@@ -158,4 +157,5 @@ def _only_in(spec: Spec, other: Spec, adopted: Sequence[str]) -> Selection:
         addresses=tuple(address for address in spec.addresses if address not in kept),
         units=units,
         has_programs=described(spec) != described(other),
+        guests=tuple(guest for guest in spec.guests if guest not in other.guests),
     )

@@ -39,8 +39,12 @@ from mdcluster.daemon._failover.records import (
     Volume,
     json_line,
 )
+from mdcluster.daemon._guests.exchange import Exchange
+from mdcluster.daemon._guests.inspector import Inspector
+from mdcluster.daemon._guests.reactions import statuses_of
 from mdcluster.errors import MdclusterError
 from mdcluster.fence._service_locks import lock_path
+from mdcluster.mesh.mesh import Mesh
 from mdcluster.requests._failover.differences import difference
 from mdcluster.requests._failover.layout import source_of
 from mdcluster.runtime.loop import Runtime
@@ -57,7 +61,9 @@ QUIET_ATTEMPTS: Final = 5
 
 
 class AgentLink:
-    def __init__(self, node: Node, runtime: Runtime, settings: Callable[[], Settings]) -> None:
+    def __init__(
+        self, node: Node, runtime: Runtime, mesh: Mesh, settings: Callable[[], Settings]
+    ) -> None:
         self._node, self._runtime, self._settings = node, runtime, settings
         self._launcher = Launcher(settings().paths.run_dir)
         self._mailbox = self._launcher.mailbox
@@ -74,6 +80,9 @@ class AgentLink:
         self._is_leaving = False
         self._agent_error = self._lease_error = ""
         self.queries = HostQueries(self._setup, self._candidacies, self._transient)
+        calls, spec_of = runtime.remote_calls, self._spec_of
+        self._bundles = Exchange(node, calls, mesh, settings, spec_of, self._on_bundles_changed)
+        self.guest_checks = Inspector(node, calls, self._bundles, settings, spec_of)
 
     def start(self) -> None:
         runtime, on_stored = self._runtime, self._runtime.on_cluster_stored
@@ -98,6 +107,7 @@ class AgentLink:
         self._task = start_monitor("failover agent link", self._stay_connected)
 
     async def close(self) -> None:
+        self._bundles.close()
         self._task.cancel()
         await asyncio.wait([self._task])
         if all(run.state is ServiceState.DOWN for run in self._report.runs):
@@ -109,6 +119,8 @@ class AgentLink:
         self._tell_core()
         if not self._is_stopping():
             return
+        groups = self._node.stable_state.cluster.failovers
+        owned = {one.key for one in groups if self._node.has_services(one.key)}
         limit_s = self._settings().failover.timeout_ms / 1000
         log.info("waiting up to %g s for the services of this node's failovers to stop", limit_s)
         on_wait(limit_s)
@@ -116,6 +128,7 @@ class AgentLink:
             async with asyncio.timeout(limit_s):
                 while self._is_stopping() and not self._runtime.ended.is_set():  # noqa: ASYNC110
                     await asyncio.sleep(POLL_S)
+        await self._bundles.hand_over(owned)
 
     def _is_stopping(self) -> bool:
         stuck = {run.job.group for run in self._report.runs if run.state is ServiceState.STUCK}
@@ -133,7 +146,12 @@ class AgentLink:
         elif order.revision > job.revision:
             job = job._replace(spec=spec, revision=order.revision)
         self._jobs[order.group] = job.escalated(order.action)
+        self._bundles.on_order(order)
         self.publish()
+
+    def _on_bundles_changed(self) -> None:
+        self.publish()
+        self._tell_core()
 
     def _service_lock(self) -> str:
         config, lock_dir = self._node.config, self._settings().paths.lock_dir.absolute()
@@ -172,9 +190,9 @@ class AgentLink:
             for group, job in self._jobs.items()
             if group in groups or (group, job.epoch) not in down
         }
-        plan = Plan(
-            self._setup(), self._candidacies(), (*self._jobs.values(),), self._reboot_reason
-        )
+        self._bundles.start_if_needed()
+        jobs, guest_orders = (*self._jobs.values(),), self._bundles.orders()
+        plan = Plan(self._setup(), self._candidacies(), jobs, self._reboot_reason, guest_orders)
         has_work = bool(plan.candidacies or plan.jobs or plan.reboot_reason or self._report.runs)
         # The agent must also run once more to remove the unit files of the last group.
         if has_work or self._recent_checks or self._written.candidacies:
@@ -209,6 +227,9 @@ class AgentLink:
             start_program=settings.failover.start_program or "",
             stop_program=settings.failover.stop_program or "",
             timeout_ms=settings.failover.timeout_ms,
+            state_dir=str(settings.paths.state_dir.absolute()),
+            virsh_program=settings.failover.virsh_program or "",
+            libvirt_root=str(settings.failover.libvirt_root),
         )
 
     def _candidacies(self) -> tuple[Spec, ...]:
@@ -218,6 +239,9 @@ class AgentLink:
             for group in self._node.stable_state.cluster.failovers
             if not me.spectator and (not group.config.nodes or me.name in group.config.nodes)
         )
+
+    def _spec_of(self, services: model.Services) -> Spec:
+        return _spec(services, map(self._name_of, services.arrays))
 
     def _name_of(self, array: str) -> str:
         state = self._node.stable_state.array(ArrayId(array))
@@ -282,6 +306,8 @@ class AgentLink:
             run = run._replace(state=ServiceState.STARTING, detail=doubt, step="", fault="")
         group, epoch = ArrayId(run.job.group), run.job.epoch
         status = model.ServiceStatus(group, epoch, run.state, run.detail, run.step, run.fault)
+        definitions = self._bundles.definitions(group, run.job.spec.guests)
+        status = replace(status, guests=statuses_of(run), definitions=definitions)
         return replace(status, revision=run.job.revision, change_error=run.change_error)
 
     # --- checks ----------------------------------------------------------------------------
@@ -292,7 +318,7 @@ class AgentLink:
         texts = (
             f"the failover of {spec.name}: {text}" for spec, found in results for text in found
         )
-        return errors(Topic.HOST, *texts)
+        return [*errors(Topic.HOST, *texts), *await self.guest_checks.findings()]
 
     @property
     def agent_problem(self) -> str:
@@ -313,7 +339,7 @@ class AgentLink:
         groups = self._node.stable_state.cluster.failovers
         keys = {self._name_of(group.key): group.key for group in groups}
 
-        async def check(spec: Spec) -> list[model.Unfitness]:
+        async def check(spec: Spec) -> Iterable[model.Unfitness]:
             try:
                 question = {**to_json(spec), FATAL_KEY: True}
                 texts = await asyncio.wait_for(self._ask(question), CHECK_TIMEOUT_S)
@@ -321,7 +347,8 @@ class AgentLink:
                 texts = [f"its check does not end; see {self._launcher.log_hint}"]
             return [model.Unfitness(keys[spec.name], clipped(text)) for text in texts[:1]]
 
-        found = await asyncio.gather(*map(check, self._candidacies()))
+        of_guests = self.guest_checks.start_problems()
+        found = await asyncio.gather(*map(check, self._candidacies()), of_guests)
         return tuple(one for some in found for one in some)
 
     async def _on_check(self, _: NodeId, argument: str) -> list[str]:
@@ -432,4 +459,5 @@ def _spec(services: model.Services, names: Iterable[str]) -> Spec:
         units,
         services.layers,
         services.more_addresses,
+        services.guests,
     )

@@ -9,6 +9,7 @@ from typing import Final
 
 from mdcluster.core.model._failover import LayerKind
 from mdcluster.daemon._failover.records import MAPPER, HostSetup, Spec, Volume
+from mdcluster.requests._failover.guests import is_guest_name
 from mdcluster.requests._failover.values import TRIGGER_SUFFIXES, are_plain_options
 
 AGENT_UNIT: Final = "mdcluster-failover.service"
@@ -84,6 +85,9 @@ def spec_problems(spec: Spec, setup: HostSetup) -> Iterator[str]:
         yield f"{address!r} is not a host's address with a prefix; write it as 192.0.2.10/24"
     if not re.fullmatch(r"(\w[\w.-]{0,14})?", spec.interface, re.ASCII):
         yield f"{spec.interface!r} is not the name of an interface; see ip link"
+    for guest in spec.guests:
+        if not is_guest_name(guest):
+            yield f"{guest!r} is not the name of a guest; see virsh list --all"
     if setup.start_program:
         return
     programs = "set [failover] start_program and stop_program"

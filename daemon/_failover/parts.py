@@ -11,9 +11,10 @@ from mdcluster.daemon._failover.mounts import BindMount, Mount
 from mdcluster.daemon._failover.names import spec_problems
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.programs import Programs
-from mdcluster.daemon._failover.records import HostSetup, Progress, Spec
+from mdcluster.daemon._failover.records import HostSetup, Spec
 from mdcluster.daemon._failover.units import Units
 from mdcluster.daemon._failover.users import OtherUsers
+from mdcluster.daemon._guests.part import GuestKeeper, Guests
 
 
 class Selection(NamedTuple):
@@ -24,6 +25,7 @@ class Selection(NamedTuple):
     addresses: tuple[str, ...]
     units: tuple[str, ...]
     has_programs: bool
+    guests: tuple[str, ...]
 
 
 def require_valid(host: Host, setup: HostSetup, spec: Spec) -> None:
@@ -32,14 +34,15 @@ def require_valid(host: Host, setup: HostSetup, spec: Spec) -> None:
 
 
 def parts_of(
-    host: Host, commands: Commands, progress: Progress, selection: Selection | None = None
+    host: Host, commands: Commands, run: GuestKeeper, selection: Selection | None = None
 ) -> list[Part]:
     """Return the parts that may exist, or the selected ones, in the order of their start."""
+    progress = run.progress
     spec, setup, parts = progress.job.spec, progress.setup, list[Part]()
     if not progress.devices:
         return []
     points = frozenset(one.mount_point for one in spec.mounts)
-    chosen = selection or Selection(True, points, spec.addresses, spec.units, True)
+    chosen = selection or Selection(True, points, spec.addresses, spec.units, True, spec.guests)
     if not setup.is_embedded:
         if spec.layers and chosen.has_layers:
             parts.append(Layers(host, commands, setup, spec))
@@ -55,6 +58,8 @@ def parts_of(
         parts += [Programs(commands, progress)] if chosen.has_programs else []
     elif chosen.units:
         parts.append(Units(host, commands, progress, chosen.units))
+    if chosen.guests:
+        parts.append(Guests(host, commands, run, chosen.guests))
     return parts
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from mdcluster.control.json_records import from_json, to_json
-from mdcluster.core.model._failover import Action, Layer, ServiceState
+from mdcluster.core.model._failover import Action, GuestState, Layer, ServiceState
 from mdcluster.requests._failover import layout
 from mdcluster.requests._failover.restarts import is_within
 
@@ -70,6 +70,7 @@ class Spec(NamedTuple):
     units: tuple[str, ...] = ()
     layers: tuple[Layer, ...] = ()
     more_addresses: tuple[str, ...] = ()
+    guests: tuple[str, ...] = ()
 
     @property
     def arrays(self) -> tuple[str, ...]:
@@ -111,6 +112,9 @@ class HostSetup(NamedTuple):
     start_program: str = ""
     stop_program: str = ""
     timeout_ms: int = 0
+    state_dir: str = ""
+    virsh_program: str = ""
+    libvirt_root: str = "/"
 
     @property
     def is_embedded(self) -> bool:
@@ -137,6 +141,15 @@ class Job(NamedTuple):
         return self._replace(action=max(self.action, action, key=urgency.index))
 
 
+class GuestOrder(NamedTuple):
+    """The rest of a job with guests. It follows once the daemon has fetched what it can."""
+
+    group: str
+    epoch: int
+    definitions: str  # the digest of the set from which the guests start
+    off: tuple[str, ...] = ()
+
+
 class Plan(NamedTuple):
     """The daemon's file."""
 
@@ -144,6 +157,7 @@ class Plan(NamedTuple):
     candidacies: tuple[Spec, ...] = ()  # the groups that may come to this host
     jobs: tuple[Job, ...] = ()
     reboot_reason: str = ""
+    guest_orders: tuple[GuestOrder, ...] = ()
 
 
 class Change(NamedTuple):
@@ -168,6 +182,16 @@ class Transient(NamedTuple):
     devices: tuple[str, ...] = ()  # LVM's snapshots, by their names in `MAPPER`
 
 
+class GuestProgress(NamedTuple):
+    name: str
+    state: GuestState = GuestState.UNSTARTED
+    detail: str = ""  # An unstarted guest without it is only waiting for its turn.
+    crashes: int = 0
+    tried_ms: int = 0  # when libvirt was last asked to start it
+    is_starting: bool = False  # libvirt may still be working on that request
+    is_stopping: bool = False  # The agent has begun to stop it, so its end is no choice of a user.
+
+
 class Progress(NamedTuple):
     job: Job
     setup: HostSetup
@@ -185,6 +209,7 @@ class Progress(NamedTuple):
     own_mounts: tuple[str, ...] = ()  # the mount points that appeared while the services started
     change: Change | None = None
     change_error: str = ""  # as in `ServiceStatus`
+    guests: tuple[GuestProgress, ...] = ()
 
 
 class Unfit(NamedTuple):

@@ -33,7 +33,7 @@ from mdcluster.daemon._failover.phases import (
     steering_event,
 )
 from mdcluster.daemon._failover.programs import NotBegunError, Programs
-from mdcluster.daemon._failover.records import HostSetup, Job, Progress, Spec
+from mdcluster.daemon._failover.records import GuestProgress, HostSetup, Job, Progress, Spec
 from mdcluster.daemon._failover.systemd import SystemdError, triggers_of
 from mdcluster.daemon._failover.units import Units
 from mdcluster.daemon._failover.users import OtherUsers
@@ -125,6 +125,9 @@ class Run:
         if self.progress.job.action is Action.RUN:
             self._update(fault=fault)
 
+    def note_guests(self, guests: tuple[GuestProgress, ...]) -> None:
+        self._update(guests=guests)
+
     async def other_users(self) -> list[str]:
         if not self.progress.is_started:  # fsck, mount and cryptsetup would be among them.
             return []
@@ -195,7 +198,7 @@ class Run:
             progress.triggers,
         )
         if inputs != self._built_parts[0]:
-            self._built_parts = inputs, parts_of(self._host, self._commands, progress)
+            self._built_parts = inputs, parts_of(self._host, self._commands, self)
         return self._built_parts[1]
 
     def _update(self, **changes: Any) -> None:
@@ -287,7 +290,7 @@ class Run:
             self.record(triggers=tuple(dict.fromkeys((*self.progress.triggers, *triggers))))
         parts = self._parts()
         if selection is not None:
-            parts = parts_of(self._host, self._commands, self.progress, selection)
+            parts = parts_of(self._host, self._commands, self, selection)
         await stop_premature_units(parts)
         for part in parts:
             await self._require_lease()

@@ -21,6 +21,8 @@ from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.names import AGENT_UNIT, mount_unit_name, template_of
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.records import Progress
+from mdcluster.daemon._guests.part import libvirt_files
+from mdcluster.daemon._guests.processes import GuestProcesses
 from mdcluster.daemon._shutdown_guard import host as guard
 from mdcluster.daemon._shutdown_guard.processes import (
     Process,
@@ -66,6 +68,9 @@ class OtherUsers(Part):
         # Every move waits for this answer, so systemd is asked only about what has been found.
         if users := _outside(await asyncio.to_thread(self._processes), {AGENT_UNIT, *listed}):
             users = _outside(users, await self.own_units())
+        guests = GuestProcesses(self._host, libvirt_files(self._host, self._setup))
+        of_guests = guests.pids(self._spec.guests)
+        users = [one for one in users if one.pid not in of_guests]
         services = await self._possible_services(users)
         found = [f"{_label(one)} uses {self._spec.name}" for one in users if one not in services]
         if not self._setup.start_program:

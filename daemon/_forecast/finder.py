@@ -255,4 +255,4 @@ class FactFinder:
     def _failover_setup(self) -> object:
         groups = self._node.stable_state.cluster.failovers
         owned = [(one.config, one.ownership and one.ownership.owner) for one in groups]
-        return self._live.settings.failover, owned
+        return self._live.settings.failover, owned, self._link.guest_checks.subject()

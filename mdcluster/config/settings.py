@@ -101,6 +101,8 @@ class FailoverSettings:
     start_program: str | None = None
     stop_program: str | None = None
     timeout_ms: int = 120_000  # for each program, and for a whole stop
+    virsh_program: str | None = None
+    libvirt_root: Path = Path("/")  # the directory below which libvirt has its files
 
 
 @dataclass(frozen=True, slots=True)
@@ -331,6 +333,8 @@ _VALIDATORS: dict[str, _Validators] = {
     "failover": {
         "start_program": _absolute_or_none,
         "stop_program": _absolute_or_none,
+        "virsh_program": _absolute_or_none,
+        "libvirt_root": _path,
         "timeout_ms": _integer_validator(1000, 86_400_000),
     },
     "mdstat": {"bind": _path_or_none},

@@ -22,6 +22,16 @@ _MODE_TEXTS: Final = {
     "failed": ", given up",
     "removed": ", to be removed",
 }
+_GUEST_TROUBLES: Final = {
+    "crashed": "keeps crashing",
+    "io_error": "is paused after an I/O error",
+    "unstarted": "cannot start",
+}
+
+
+class GuestInfo(NamedTuple):
+    name: str
+    state: str  # off, crashed, io_error, unstarted; or else running, starting, stopping or stopped
 
 
 class VolumeInfo(NamedTuple):
@@ -92,6 +102,7 @@ class FailoverInfo(NamedTuple):
     more_addresses: tuple[str, ...] = ()
     is_changing: bool = False
     failed_change: str = ""
+    guests: tuple[GuestInfo, ...] = ()
 
 
 def failure_count(info: FailoverInfo) -> int:
@@ -107,6 +118,25 @@ def is_outage(info: FailoverInfo) -> bool:
     if info.mode == "suspended" and not info.owner:
         return info.cause not in ("command", "configured")
     return info.state != "running" and info.cause in FAULT_TEXTS
+
+
+def troubled_guests(info: FailoverInfo) -> list[GuestInfo]:
+    """Return the guests that should run, and do not. A failed group has its own report."""
+    is_served = info.state in ("starting", "running")
+    return [one for one in info.guests if is_served and one.state in _GUEST_TROUBLES]
+
+
+def guest_text(guest: GuestInfo, info: FailoverInfo) -> str:
+    return f"the guest {guest.name} {_GUEST_TROUBLES[guest.state]} on {info.owner}"
+
+
+def guests_text(info: FailoverInfo) -> str:
+    """List the guests, as in "web, db (off)". One without a remark is in its group's state."""
+    usual = ("running", "starting", "stopping", "stopped")
+    return ", ".join(
+        name if state in usual else f"{name} ({_GUEST_TROUBLES.get(state, state)})"
+        for name, state in info.guests
+    )
 
 
 def state_text(info: FailoverInfo) -> str:
@@ -157,6 +187,7 @@ def settings_of(info: FailoverInfo) -> dict[str, str]:
         "Mounts": ", ".join(map(_volume_text, mounts)),
         "Address": " on ".join(filter(None, (addresses, info.interface))),
         "Units": ", ".join(info.units),
+        "Guests": ", ".join(one.name for one in info.guests),
         "Candidates": ", ".join(info.candidates) or "all voters",
         "Preferred": ", ".join(info.preferred),
         "Self-Reboot": "yes" if info.reboots else "no",

@@ -395,6 +395,7 @@ class FailoverArgs(NamedTuple):
     reboot: bool | None = None  # True lets a fenced or stuck host reboot itself.
     force: bool = False  # True accepts candidates that fail their check.
     drop_mounts: tuple[str, ...] = ()  # mount points that the failover no longer has
+    guests: tuple[str, ...] | None = None  # libvirt's domains, in starting order
 
 
 @tuple_length(3)

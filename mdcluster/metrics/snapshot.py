@@ -5,7 +5,7 @@ from itertools import chain
 
 from prometheus_client import Metric
 
-from mdcluster.control._failover import failure_count, is_outage
+from mdcluster.control._failover import failure_count, is_outage, troubled_guests
 from mdcluster.control._forecast import ForecastState
 from mdcluster.control.arrays import ArrayDetail, Health, MemberStateName
 from mdcluster.control.member_io import MemberCounters
@@ -36,6 +36,8 @@ HELP = {
     "failover_info": "The mode, state and owner of the failover, and the cause of its last move.",
     "failover_down": "Whether the services of the failover should run, and do not.",
     "failover_failures": "Recent failures that count towards giving up.",
+    "guest_info": "The state of a failover's guest, and the node that has it.",
+    "guest_down": "Whether the guest has crashed, is paused after an I/O error, or cannot start.",
     "array_health": "0 healthy, 1 degraded, 2 blocked, as in mdcadm --detail.",
     "array_problem": "1 for each cause that keeps the array from being healthy.",
     "array_running_nodes": "Nodes that run the array and answer.",
@@ -139,6 +141,11 @@ def _failover_samples(status: ClusterStatus) -> Samples:
             is_outage(info) or (info.mode == "automatic" and info.state != "running"),
         )
         yield "failover_failures", name, failure_count(info)
+        troubled = troubled_guests(info)
+        for guest in info.guests:
+            labels = name | {"guest": guest.name}
+            yield "guest_info", labels | {"state": guest.state, "owner": info.owner}, 1
+            yield "guest_down", labels, guest in troubled
 
 
 def _member_samples(counters: Iterable[MemberCounters], names: Mapping[str, str]) -> Samples:

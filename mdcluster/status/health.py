@@ -66,6 +66,7 @@ _DEGRADING_CAUSES: Final = frozenset(
         WaitCause.FORK,
         WaitCause.NOT_RUNNING,
         WaitCause.RETRY,
+        WaitCause.GUEST,
     }
     | {WaitCause.STATE_DIRECTORY, WaitCause.VOTE, WaitCause.IO_ERROR, WaitCause.CRASHING}
 )
@@ -102,7 +103,8 @@ def _is_problem(wait: WaitInfo) -> bool:
 
 def waits_to_share(waits: Iterable[WaitInfo]) -> tuple[WaitInfo, ...]:
     """Return the waits that other nodes need in order to report on their arrays."""
-    known = WaitCause.WRITER, WaitCause.FAILOVER, WaitCause.MOVING  # Each node sees these itself.
+    # Each node sees these itself.
+    known = WaitCause.WRITER, WaitCause.FAILOVER, WaitCause.MOVING, WaitCause.GUEST
     lasting = (w for w in waits if w.since_ms >= SHARE_WAIT_AFTER_MS and w.cause not in known)
     return tuple(
         w for w in lasting if _is_problem(w) or w.cause in (WaitCause.SLOW, WaitCause.QUEUED)

@@ -80,7 +80,7 @@ def _field_words(field: str, value: Any) -> Iterator[str]:
 
 
 def _failover_words(field: str, value: Any) -> Iterator[str]:
-    if field in ("units", "with_arrays"):
+    if field in ("units", "with_arrays", "guests"):
         yield from (f"--{field[:-1].replace('_', '-')}={one}" for one in value or ("",))
     elif value is False:
         yield f"--no-{field}"

@@ -5,7 +5,7 @@ from typing import Final
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.values import UsageError
 
-LIST_OPTIONS: Final = ("unit", "with-array", "address", "drop-mount")
+LIST_OPTIONS: Final = ("unit", "with-array", "address", "drop-mount", "guest")
 SEPARATOR: Final = "\0"
 """Joins the values of a repeated option, since no argument can contain it."""
 SETTING_OPTIONS: Final = (
@@ -35,6 +35,7 @@ def settings(command: Command) -> dict[str, object]:
         "address": given["address"].replace(SEPARATOR, ",") if "address" in given else None,
         "interface": given.get("interface"),
         "units": _split(given.get("unit"), ","),
+        "guests": _split(given.get("guest"), ","),
         "prefer": _split(given.get("prefer"), ","),
         "candidates": _split(given.get("candidates"), ","),
         "with_arrays": _split(given.get("with-array"), SEPARATOR),

@@ -220,6 +220,8 @@ _FAILOVER_OPTIONS: Final = (
     _failover_setting("unit",
         "with --failover: a service, timer, socket or path unit; repeat it, in starting order",
         "UNIT"),
+    _failover_setting("guest", "with --failover: a libvirt guest; repeat it, in starting order",
+        "NAME", note="a new list replaces the old one; a guest that it leaves out is shut down"),
     _failover_setting("address",
         "with --failover: a floating address, such as 192.0.2.10/24; repeatable", "CIDR"),
     _failover_setting("interface", "with --failover: the interface for --address", "NAME",

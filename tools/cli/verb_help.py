@@ -208,9 +208,10 @@ VERB_HELP: Final = {
 
     "failover": _change("--failover ARRAY [options]",
         "--failover data --mount=/srv --unit=nginx --address=192.0.2.10/24",
+        "--failover pool --guest=web --guest=db",
         "--failover data --prefer=alpha,beta",
         options="mount mount-options drop-mount unit address interface prefer candidates "
-        "with-array reboot no-reboot force",
+        "with-array guest reboot no-reboot force",
         text="It checks the candidates first; --force accepts one that fails or is down. A running "
         "failover changes in place, and --dry-run says what would stop or restart. It warns of "
         "nested mount points, a system directory and an address that is in use.",

@@ -38,11 +38,12 @@ MAILED_EVENTS: Final = (
     *("Fail", "FailSpare", "DegradedArray", "SparesMissing", "TestMessage"),
     *("NodeLost", "NoWriter", "Waiting", "DaemonLost", "Forked", "Blocked"),
     *("Unhealthy", "SlowMember", "FailoverMoved", "FailoverFailed", "FailoverStuck"),
+    "GuestDown",
 )
 _CRITICAL_EVENTS: Final = (
     *("Fail", "FailSpare", "DegradedArray", "DeviceDisappeared"),
     *("NodeLost", "NoWriter", "DaemonLost", "Forked", "Blocked", "Unhealthy"),
-    *("FailoverFailed", "FailoverStuck"),
+    *("FailoverFailed", "FailoverStuck", "GuestDown"),
 )
 _WARNING_EVENTS: Final = (
     *("Rebuild", "SparesMissing", "Waiting", "WriterChanged", "SlowMember"),
@@ -50,8 +51,9 @@ _WARNING_EVENTS: Final = (
 )
 _INTENDED_WAIT_CAUSES: Final = ("paused", "readonly", "clone", "maintenance", "unfinished")
 """Causes of waits that an administrator has requested. They raise no `Waiting` alert."""
-_CAUSES_WITH_OWN_ALERT: Final = frozenset({"answer", "fencing", "writer", "fork", "slow"})
-"""The causes of waits that have their own alert: NodeLost, NoWriter, Forked or SlowMember."""
+_CAUSES_WITH_OWN_ALERT: Final = frozenset({"answer", "fencing", "writer", "fork", "slow", "guest"})
+"""The causes of waits that have their own alert: NodeLost, NoWriter, Forked, SlowMember or
+GuestDown."""
 _URGENT_CAUSES: Final = frozenset({"requests", "io_error", "unreadable", "degraded"})
 """Causes that a failover cannot produce, so the `Blocked` alert for them is sent without delay."""
 _START_STOP_EVENTS: Final = ("NewArray", "DeviceDisappeared")

@@ -17,7 +17,7 @@ from rich.console import Console
 from rich.text import Text
 
 from mdcluster.control import _forecast
-from mdcluster.control._failover import summary
+from mdcluster.control._failover import guests_text, summary, troubled_guests
 from mdcluster.control.arrays import (
     ArrayStateName,
     Health,
@@ -338,6 +338,9 @@ def _failover_lines(array: MdstatArray, status: ClusterStatus | None) -> Iterato
         if any(volume.array == array.name for volume in info.volumes):
             colour = "" if info.state == "running" and not info.has_fault else "yellow"
             yield Text(f"    failover: {one_line(summary(info))}", colour)
+            if info.guests:
+                colour = "yellow" if troubled_guests(info) else ""
+                yield Text(f"    guests: {one_line(guests_text(info))}", colour)
 
 
 def _array_lines(array: MdstatArray, state: WatchState) -> Iterator[Text]:

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from mdcluster.control._failover import settings_of, summary
+from mdcluster.control._failover import guests_text, settings_of, summary
 from mdcluster.control._remembered import start_text
 from mdcluster.control.arrays import (
     ArrayDetail,
@@ -183,7 +183,7 @@ def _layout_rows(array: ArrayDetail) -> Iterator[str]:
 
 def _failover_rows(array: ArrayDetail) -> Iterator[str]:
     if info := array.failover:
-        rows = {"Failover": summary(info), **settings_of(info)}
+        rows = {"Failover": summary(info), **settings_of(info), "Guests": guests_text(info)}
         if array.nbd_uri and any(volume.mount_point for volume in info.volumes):
             rows["Mounts"] += "; mounting is left to start_program"
         yield from (_row(label, printable(text)) for label, text in rows.items() if text)

@@ -48,6 +48,7 @@ class WaitCause(StrEnum):
     PAUSED = "paused"
     READONLY = "readonly"
     STATE_DIRECTORY = "state_directory"  # a node cannot write its state directory
+    GUEST = "guest"  # a guest of a running failover has crashed, is paused, or cannot start
     CRASHING = "crashing"  # a monitor in a node's daemon crashes each time it is started again
     WRITES_BLOCKED = "unreleased"  # writes wait until all nodes apply an array start or a failure
     FAILOVER = "failover"  # a fault keeps the services of a failover from serving or stopping

@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from mdcluster.control.json_records import to_json
@@ -25,9 +26,9 @@ async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverCo
     group = group_of(cluster, config.services.volumes[0].array)
     is_same = group and group.config.services == config.services
     owners = (group.ownership.owner.node,) if is_same and group and group.ownership else ()
-    voters = [voter for voter in _candidates(cluster, config) if voter.node not in owners]
+    voters = [voter for voter in candidates_of(cluster, config) if voter.node not in owners]
     answers = await asyncio.gather(*(_ask(calls, voter, config.services) for voter in voters))
-    return _merged(voters, answers)
+    return merged(voters, answers)
 
 
 async def warnings(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:
@@ -54,15 +55,15 @@ async def warnings(calls: RemoteCalls, cluster: ClusterState, config: FailoverCo
                     found += await calls.call(voter.node, method, argument, _CHECK_TIMEOUT_S)
         return found
 
-    voters = _candidates(cluster, config)
-    return _merged(voters, await asyncio.gather(*map(ask, voters)))
+    voters = candidates_of(cluster, config)
+    return merged(voters, await asyncio.gather(*map(ask, voters)))
 
 
-def _candidates(cluster: ClusterState, config: FailoverConfig) -> list[Voter]:
+def candidates_of(cluster: ClusterState, config: FailoverConfig) -> list[Voter]:
     return [voter for voter in cluster.voters if not config.nodes or voter.name in config.nodes]
 
 
-def _merged(voters: list[Voter], answers: list[list[str]]) -> list[str]:
+def merged(voters: list[Voter], answers: list[list[str]]) -> list[str]:
     nodes: dict[str, list[str]] = {}
     for voter, texts in zip(voters, answers, strict=True):
         for text in dict.fromkeys(texts):
@@ -84,6 +85,7 @@ async def _ask(calls: RemoteCalls, voter: Voter, services: Services) -> list[str
 
 def arguments(services: Services) -> list[str]:
     """Return the services as JSON, in parts if they do not fit into one remote call."""
+    services = replace(services, guests=())  # They have a check of their own.
     if len((whole := _json(services)).encode()) <= STR_MAX_BYTES:
         return [whole]
     bare = (Volume(services.volumes[0].array),)

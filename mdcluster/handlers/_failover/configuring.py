@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Final
 
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import FailoverArgs
@@ -10,7 +11,7 @@ from mdcluster.core.model.changes import SetFailover, StartArray
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules._failover import group_of
 from mdcluster.core.view import NodeView
-from mdcluster.handlers._failover import candidates, live_changes, stacks
+from mdcluster.handlers._failover import candidates, guests, live_changes, stacks
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.requests._failover import changes, layout
 from mdcluster.requests._failover.differences import unrecorded
@@ -20,6 +21,8 @@ from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.errors import RequestError
 from mdcluster.status._failover.groups import array_names
 from mdcluster.status.views import array_states
+
+_FORCE_HINT: Final = "fix that, name other nodes with --candidates, or give --force"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +44,10 @@ class Configurator:
         config = changes.new_config(args, view := self._view(), stack)
         sink.waiting("waiting for the check of each candidate")
         warnings = await self._problems(args, config, stack)
+        definitions, of_guests = await guests.prepare(self._node, args, config)
+        if of_guests and not args.force:
+            raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(of_guests), _FORCE_HINT))
+        warnings += [text for text in of_guests if text not in warnings]
         warnings += mount_warnings(config, view)
         warnings += _left_behind(config.services, changes.at_level(stack, view), view)
         warnings += await candidates.warnings(self._node.runtime.remote_calls, view.cluster, config)
@@ -52,7 +59,7 @@ class Configurator:
             present = await stacks.find(self._node, changes.future_arrays(args, self._view()))
         # Another command may have changed the other settings during the checks.
         config = changes.new_config(args, view := self._view(), stack)
-        request = (ChangeRequest(SetFailover(config)),)
+        request = (ChangeRequest(SetFailover(config, definitions)),)
         if (running := _changing_group(view, config)) is None:
             return Checked(request, tuple(warnings))
         old, new, names = running.config.services, config.services, array_names(view)
@@ -81,8 +88,7 @@ class Configurator:
             named = changes.new_config(args, self._view(), stack.without_plain_mounts())
             if named != config and not await candidates.problems(calls, cluster, named):
                 return found
-        hint = "fix that, name other nodes with --candidates, or give --force"
-        raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(found), hint))
+        raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(found), _FORCE_HINT))
 
 
 def _changing_group(view: NodeView, config: FailoverConfig) -> Group | None:

@@ -21,6 +21,7 @@ from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules._failover import group_of, settings_refusal
 from mdcluster.core.view import NodeView
 from mdcluster.requests._failover import values
+from mdcluster.requests._failover.guests import guest_names
 from mdcluster.requests._failover.stacks import AUTO, Stack, with_stack
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array, find_nodes
@@ -75,8 +76,8 @@ def names_a_mount(args: FailoverArgs) -> bool:
 
 
 def arrays_to_search(args: FailoverArgs, view: NodeView) -> list[ArrayState]:
-    """Return the group's future arrays if the command names a mount, or else none."""
-    return future_arrays(args, view) if names_a_mount(args) else []
+    """Return the group's future arrays if the command names a mount or a guest, or else none."""
+    return future_arrays(args, view) if names_a_mount(args) or args.guests else []
 
 
 def future_arrays(args: FailoverArgs, view: NodeView) -> list[ArrayState]:
@@ -124,12 +125,22 @@ def _config(args: FailoverArgs, view: NodeView, found: Stack) -> FailoverConfig:
     # A node may have been removed since. An empty list of candidates would admit every voter.
     candidates = tuple(filter(view.cluster.voter_named, old.nodes)) or old.nodes
     preferred = tuple(filter(view.cluster.voter_named, old.preferred))
+    guests = guest_names(_given(args.guests, old.services.guests))
+    if guests:
+        _require_level(view, Feature.GUESTS, "--guest")
     volumes = _volumes(args, old.services.volumes, states)
     services = Services(
-        volumes, "".join(addresses[:1]), interface, units, more_addresses=addresses[1:]
+        volumes,
+        "".join(addresses[:1]),
+        interface,
+        units,
+        more_addresses=addresses[1:],
+        guests=guests,
     )
     names = {volume.array: find_array(states, volume.array).name for volume in volumes}
     named = args._replace(array=find_array(states, args.array).uuid)
+    if _takes_stack_for_guests(args, old.services, found):
+        named = named._replace(mount=AUTO)
     config = FailoverConfig(
         with_stack(services, old.services, named, found, names),
         _node_names(_given(args.candidates, candidates), view),
@@ -140,6 +151,12 @@ def _config(args: FailoverArgs, view: NodeView, found: Stack) -> FailoverConfig:
     if refusal := settings_refusal(view.cluster, config, {one.uuid: one for one in states}):
         raise RequestError(refusal)
     return config
+
+
+def _takes_stack_for_guests(args: FailoverArgs, old: Services, found: Stack) -> bool:
+    """A guest has no mount point by which the command could name its volume group."""
+    is_open = bool(found.layers or found.direct or found.array_parts)
+    return bool(args.guests) and args.mount is None and is_open and not (old.layers or old.mounts)
 
 
 def _require_level(

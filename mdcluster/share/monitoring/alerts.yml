@@ -137,3 +137,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The services of {{ $labels.array }} run on no node; see mdcadm --why"
+      - alert: MdclusterGuestDown
+        expr: max by (job, array, guest) (mdcluster_guest_down) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The guest {{ $labels.guest }} does not run; see mdcadm --why"

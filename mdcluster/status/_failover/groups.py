@@ -26,6 +26,7 @@ from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules._failover import group_of
 from mdcluster.core.view import NodeView
 from mdcluster.status import _remembered
+from mdcluster.status._failover.guests import guest_differences, guest_infos, guest_waits
 
 ArrayNames = Mapping[ArrayId, str]
 
@@ -92,6 +93,7 @@ def describe(group: Group, cluster: ClusterState, names: ArrayNames) -> Failover
         more_addresses=services.more_addresses,
         is_changing=group.former_services is not None,
         failed_change=group.failed_change,
+        guests=guest_infos(group),
     )
 
 
@@ -101,6 +103,7 @@ def waits(view: NodeView, array: ArrayId | None) -> Iterator[WaitInfo]:
     for info in filter(None, (info_of(view, array),) if array else infos(view)):
         if wait := wait_of(info, drained):
             yield wait
+        yield from guest_waits(info)
     for node in () if array else drained:
         undrain = mdcadm("--undrain", node)
         text, ends = "it is drained, so no services move to it", Hint("you run ", undrain)
@@ -199,6 +202,7 @@ def _differences(was: FailoverInfo | None, now: FailoverInfo) -> Iterator[str]:
         if was.failed_move and not now.failed_move and was.state == now.state:
             yield "the failed move no longer counts"
         yield from _remembered.start_differences(was.failed_starts, now.failed_starts)
+        yield from guest_differences(was, now)
     old = settings_of(was) if was else {}
     for label, text in settings_of(now).items():
         if text != old.get(label, ""):

@@ -3,7 +3,15 @@
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from mdcluster.control._failover import FAULT_TEXTS, FailoverInfo, is_outage, state_text, summary
+from mdcluster.control._failover import (
+    FAULT_TEXTS,
+    FailoverInfo,
+    guest_text,
+    is_outage,
+    state_text,
+    summary,
+    troubled_guests,
+)
 
 _STUCK_ALERT_MS: Final = 10_000
 
@@ -13,13 +21,15 @@ class FailoverAlerts:
         self._running_epochs: dict[str, int] = {}
         self._since_ms: dict[tuple[str, str], int] = {}  # by event and group
         self._reported: set[tuple[str, str]] = set()
+        self._reported_guests: set[tuple[str, str]] = set()  # by group and guest
 
     def on_poll(
         self, infos: Iterable[FailoverInfo], now_ms: int, *, first: bool
     ) -> Iterator[tuple[str, str, str]]:
         """Yield the event, the array and the text of each alert."""
-        faults = {}
+        faults, guests = {}, dict[tuple[str, str], str]()
         for info in infos:
+            guests |= {(info.name, x.name): guest_text(x, info) for x in troubled_guests(info)}
             if info.state == "running" and info.epoch != self._running_epochs.get(info.name):
                 self._running_epochs[info.name] = info.epoch
                 if info.cause in FAULT_TEXTS and not first:
@@ -30,6 +40,9 @@ class FailoverAlerts:
                 faults["FailoverStuck", info.name] = f"{state_text(info)}: {info.problem}"
             elif is_outage(info):
                 faults["FailoverStuck", info.name] = summary(info)
+        for name, guest in sorted(guests.keys() - self._reported_guests):
+            yield "GuestDown", name, f"{guests[name, guest]}; see mdcadm --why"
+        self._reported_guests = {*guests}
         self._since_ms = {key: self._since_ms.get(key, now_ms) for key in faults}
         self._reported &= faults.keys()
         for event, name in sorted(faults.keys() - self._reported):

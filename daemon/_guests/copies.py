@@ -1,0 +1,143 @@
+"""This host's copies of one group's bundles, and their transfer between hosts.
+
+A host offers the stamps of its sets, and the other fetches each bundle that is newer than its own.
+So a bundle may come from any host, in any order, and an older one never replaces a newer one.
+"""
+
+import zlib
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple, TypeVar
+
+from mdcluster.control.json_records import from_json
+from mdcluster.core.model._failover import GUESTS_MAX
+from mdcluster.daemon._guests.bundles import Bundle, Stamp, decode, digest_of, encode
+from mdcluster.daemon._guests.domain import GuestError
+from mdcluster.daemon._guests.libvirt_files import LibvirtFiles
+from mdcluster.daemon._guests.packing import Packer, is_applied
+from mdcluster.daemon._guests.processes import find_qemu
+from mdcluster.daemon._guests.store import BundleSet, Store
+from mdcluster.workers import Workers
+
+FILES_DEADLINE_MS: Final = 30_000
+SETS_MAX: Final = 2
+"""A host offers the committed set and its latest one."""
+_T = TypeVar("_T")
+
+
+class OfferedBundle(NamedTuple):
+    guest: str
+    epoch: int
+    serial: int
+
+
+class OfferedSet(NamedTuple):
+    digest: str
+    bundles: tuple[OfferedBundle, ...]
+
+
+class Offer(NamedTuple):
+    sets: tuple[OfferedSet, ...] = ()  # the latest comes last
+    problems: tuple[str, ...] = ()  # those that only the owner can see
+
+
+class Holding(NamedTuple):
+    """A host's latest set, in a form that fits into the argument of a remote call."""
+
+    digest: str = ""
+    stamps: str = ""  # their checksum
+
+
+Fetch = Callable[[str, str], Awaitable[Any]]
+"""Asks the offering host for a bundle, by the digest of its set and the name of its guest."""
+
+
+class Copies:
+    """All work on the files runs in one queue, so each step sees the results of the earlier."""
+
+    def __init__(self, state_dir: Path, group: str, files: LibvirtFiles, workers: Workers) -> None:
+        self.files, self._workers, self._group = files, workers, group
+        self._store = Store(state_dir, group)
+        self._packer = Packer(files, self._store)
+        self.latest = ""
+        """The digest of the set that was last packed here, or last fetched from another host."""
+
+    async def in_thread(self, work: Callable[[], _T]) -> _T:
+        try:
+            return await self._workers.run(f"guests/{self._group}", FILES_DEADLINE_MS, work)
+        except OSError as error:
+            raise GuestError(f"cannot copy the guests' files: {error}") from None
+
+    async def bundles(self, digest: str) -> BundleSet:
+        return await self.in_thread(partial(self._store.bundles, digest))
+
+    async def holding(self) -> Holding:
+        stamps = sorted((name, *x.stamp) for name, x in (await self.bundles(self.latest)).items())
+        return Holding(self.latest, str(zlib.crc32(repr(stamps).encode()))) if stamps else Holding()
+
+    async def is_latest_newer(self, committed: str, guests: Collection[str]) -> bool:
+        """Return whether the latest set has these guests, none of them older than committed."""
+        old, new = await self.bundles(committed), await self.bundles(self.latest)
+        is_whole = bool(old) and new.keys() == {*guests}
+        return is_whole and all(new[x].stamp >= old[x].stamp for x in old.keys() & new.keys())
+
+    async def prune(self, kept: Collection[str]) -> None:
+        await self.in_thread(partial(self._store.prune, {*kept, self.latest}))
+
+    async def pack(
+        self, guests: Sequence[str], basis: str, epoch: int, taken: Collection[str] = ()
+    ) -> str:
+        """Store the guests' present set, and return its digest. A guest whose files are not current
+        here keeps its bundle from the set `basis`, unless it is among those `taken` from here."""
+
+        def pack_one(guest: str, earlier: BundleSet, latest: BundleSet) -> Bundle:
+            stored, own = earlier.get(guest), latest.get(guest)
+            if own and is_applied(self._store.applied(guest), own):
+                stored = own if stored is None or stored.stamp < own.stamp else stored
+            is_home = guest in taken or find_qemu(self.files, guest) is not None
+            try:
+                return self._packer.pack(guest, stored, epoch, is_home=is_home)
+            except GuestError as error:
+                raise GuestError(f"cannot copy the guest {guest}: {error}") from None
+
+        def pack_all() -> str:
+            earlier, latest = self._store.bundles(basis), self._store.bundles(self.latest)
+            return self._store.put({guest: pack_one(guest, earlier, latest) for guest in guests})
+
+        return await self.in_thread(pack_all)
+
+    async def offer(self, digests: Sequence[str]) -> tuple[OfferedSet, ...]:
+        sets = {digest: await self.bundles(digest) for digest in digests}
+        return tuple(
+            OfferedSet(digest, tuple(OfferedBundle(x, *one.stamp) for x, one in bundles.items()))
+            for digest, bundles in sets.items()
+            if bundles
+        )
+
+    async def encoded(self, digest: str, guest: str) -> str:
+        if (bundle := (await self.bundles(digest)).get(guest)) is None:
+            raise GuestError(f"it no longer has that definition of {guest}")
+        return await self.in_thread(partial(encode, bundle))
+
+    async def take(self, reply: Any, fetch: Fetch) -> Offer:
+        """Fetch and store all that is new in another host's offer."""
+        offer = from_json(Offer, reply, "offer", strict=False)
+        if len(offer.sets) > SETS_MAX or any(len(one.bundles) > GUESTS_MAX for one in offer.sets):
+            raise GuestError("its offer of definitions is too large")
+        for digest, offered in offer.sets:
+            own, fetched = await self.bundles(digest), {}
+            for guest, *stamp in offered:
+                if guest not in own or own[guest].stamp < Stamp(*stamp):
+                    text = await fetch(digest, guest)
+                    fetched[guest] = await self.in_thread(partial(decode, text, guest))
+            if fetched:
+                await self.in_thread(partial(self._merge, digest, fetched))
+        return offer
+
+    def _merge(self, digest: str, fetched: BundleSet) -> None:
+        own = self._store.bundles(digest)
+        newer = {x: one for x, one in fetched.items() if x not in own or own[x].stamp < one.stamp}
+        if digest_of((merged := {**own, **newer}).values()) != digest:
+            raise GuestError("its definitions do not match their digest")
+        self._store.put(merged)

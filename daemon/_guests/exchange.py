@@ -1,0 +1,369 @@
+"""The daemon's work that gives every candidate the current bundles of each group's guests.
+
+The owner packs them, and the other candidates keep asking it for changes. Bundles hold passwords
+and keys, so they travel only over links with keys, and only to voters.
+
+A changed definition makes a new set. The owner reports its digest for the commit only once the
+connected candidates have it, so that the owner's death in between leaves them able to start.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Container, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from mdcluster._tasks import every, start_job, start_monitor
+from mdcluster.config.settings import Settings
+from mdcluster.core.model._failover import Cause, Group, Order, Services, Stage
+from mdcluster.core.model.cluster import Voter
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.node import Node
+from mdcluster.core.rules._failover import clipped, group_of
+from mdcluster.daemon._failover.records import GuestOrder, Hazard, Spec
+from mdcluster.daemon._guests.checks import storage_problems
+from mdcluster.daemon._guests.copies import Copies, Holding, Offer
+from mdcluster.daemon._guests.domain import GuestError
+from mdcluster.daemon._guests.libvirt_files import LibvirtFiles
+from mdcluster.daemon._guests.processes import find_qemu
+from mdcluster.daemon._guests.store import prune_groups
+from mdcluster.errors import MdclusterError
+from mdcluster.mesh.mesh import Mesh
+from mdcluster.mesh.roster import LinkState
+from mdcluster.runtime.remote import RemoteCalls
+from mdcluster.workers import Workers
+from mdcluster.write_gate import boottime_ms
+
+log = logging.getLogger("mdcluster.daemon")
+
+PERIOD_S: Final = 1.0
+CALL_S: Final = 10.0
+LAST_FETCH_S: Final = 5.0
+"""How long a start waits for the former owner's last bundles."""
+HAND_OVER_S: Final = 4.0
+"""How long a daemon that shuts down stays for the standbys to fetch the last bundles."""
+HOLDERS_WAIT_MS: Final = 30_000
+OLD_AFTER_MS: Final = 60_000
+PRUNE_PERIOD_MS: Final = 60_000
+NEEDS_KEYS: Final = "guests are copied only over links with keys; see mdclusterd --keygen"
+
+
+@dataclass(slots=True)
+class _Start:
+    """This host's present or last epoch as the owner."""
+
+    epoch: int
+    off: tuple[str, ...]
+    is_ready: bool = False  # the attempt to fetch the former owner's last bundles has ended
+    # A set that the former owner had no time to commit stands in for the committed one.
+    stand_ins: dict[str, str] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class _Replica:
+    copies: Copies
+    fetched_ms: int  # when the bundles were last known to be current
+    start: _Start | None = None
+    packed: tuple[str, ...] = ()  # the guests in the latest set, if it was packed as the owner
+    packed_ms: int = 0
+    holders: dict[NodeId, Holding] = field(default_factory=dict)  # each standby's latest set
+    reported: str = ""
+    error: str = ""
+    owners_problems: tuple[str, ...] = ()
+    has_set: bool = False
+
+
+class Exchange:
+    def __init__(
+        self,
+        node: Node,
+        calls: RemoteCalls,
+        mesh: Mesh,
+        settings: Callable[[], Settings],
+        spec_of: Callable[[Services], Spec],
+        on_change: Callable[[], None],
+    ) -> None:
+        self._node, self._calls, self._mesh, self._settings = node, calls, mesh, settings
+        self._spec_of, self._on_change = spec_of, on_change
+        self._workers = Workers()
+        self._replicas: dict[str, _Replica] = {}
+        self._jobs: dict[tuple[str, int | None], asyncio.Task[None]] = {}
+        self._task: asyncio.Task[None] | None = None
+        calls.methods["guests_offer"] = self._on_offer
+        calls.methods["guests_bundle"] = self._on_bundle
+
+    def start_if_needed(self) -> None:
+        """A host without guests does no periodic work for them."""
+        if self._task is None and (self._replicas or self.groups()):
+            self._task = start_monitor("exchange of guests", self._run)
+
+    def close(self) -> None:
+        for task in filter(None, (self._task, *self._jobs.values())):
+            task.cancel()
+
+    # --- the groups and the nodes ------------------------------------------------------------
+
+    @property
+    def has_keys(self) -> bool:
+        return self._mesh.roster.key is not None
+
+    @property
+    def files(self) -> LibvirtFiles:
+        return LibvirtFiles(self._settings().failover.libvirt_root)
+
+    def groups(self) -> list[Group]:
+        """Return the groups with guests that run here, or may come here."""
+        return [
+            group
+            for group in self._node.stable_state.cluster.failovers
+            if group.config.services.guests
+            and (self.owns(group) or self._me in (one.node for one in self._candidates(group)))
+        ]
+
+    def owns(self, group: Group) -> bool:
+        return group.ownership is not None and group.ownership.owner.node == self._me
+
+    @property
+    def _me(self) -> NodeId:
+        return self._node.env.me.node
+
+    def _candidates(self, group: Group) -> list[Voter]:
+        voters, names = self._node.stable_state.cluster.voters, group.config.nodes
+        return [voter for voter in voters if not names or voter.name in names]
+
+    def _peers(self, voters: Iterable[Voter | None]) -> list[NodeId]:
+        connected = {link.node for link in self._mesh.links() if link.state is LinkState.UP}
+        return [one.node for one in voters if one and one.node and one.node in connected]
+
+    def _former_owner(self, group: Group) -> list[NodeId]:
+        return self._peers([self._node.stable_state.cluster.voter_named(group.former_owner)])
+
+    def _replica(self, group: str) -> _Replica:
+        known, state_dir = self._replicas.get(group), self._settings().paths.state_dir
+        if known is None:
+            copies = Copies(state_dir, group, self.files, self._workers)
+            known = self._replicas[group] = _Replica(copies, boottime_ms())
+            self.start_if_needed()
+        return known
+
+    def copies(self, group: str) -> Copies:
+        return self._replica(group).copies
+
+    def basis(self, group: Group) -> str:
+        """Return the digest of the set from which this host starts the guests."""
+        start = self._replica(group.key).start
+        is_ours = start and group.ownership and start.epoch == group.ownership.epoch
+        stand_ins = start.stand_ins if start and is_ours else {}
+        return stand_ins.get(group.definitions, group.definitions)
+
+    # --- for the agent, the core and the checks ------------------------------------------------
+
+    def on_order(self, order: Order) -> None:
+        group = group_of(self._node.stable_state.cluster, order.group)
+        if not (group and order.services and order.services.guests):
+            return
+        replica = self._replica(group.key)
+        if replica.start and replica.start.epoch == order.epoch:
+            replica.start.off = order.off
+            return
+        replica.start, replica.packed = _Start(order.epoch, order.off), ()
+        work = self._prepare_start(group, replica.start, order.definitions)
+        self._jobs[group.key, order.epoch] = start_job("last fetch of guests", work)
+
+    def orders(self) -> tuple[GuestOrder, ...]:
+        starts = ((x, self._replica(x.key).start) for x in self.groups() if self.owns(x))
+        return tuple(
+            GuestOrder(group.key, start.epoch, self.basis(group), start.off)
+            for group, start in starts
+            if start and start.is_ready
+        )
+
+    def definitions(self, group: str, guests: tuple[str, ...]) -> str:
+        """Return the digest to commit for a run of these guests, or '' to keep the present one."""
+        replica = self._replicas.get(group)
+        return replica.reported if replica and guests and replica.packed == guests else ""
+
+    def problems(self, group: Group) -> tuple[str, ...]:
+        """Return why this host's bundles would not do for a takeover."""
+        replica = self._replica(group.key)
+        cause = f": {replica.error}" if replica.error else ""
+        if self.owns(group):
+            return (replica.error,) if replica.error else ()
+        if not replica.has_set:
+            return (f"this host lacks the guests' present definitions{cause}",)
+        if group.ownership and boottime_ms() - replica.fetched_ms > OLD_AFTER_MS:
+            return (f"this host's copy of the guests' UEFI variables and TPM state is old{cause}",)
+        return replica.owners_problems if group.ownership else ()
+
+    # --- the rounds ----------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        prune_due_ms = boottime_ms() + PRUNE_PERIOD_MS
+        async for _ in every(PERIOD_S, at_once=True):
+            self._jobs = {key: job for key, job in self._jobs.items() if not job.done()}
+            for group in self.groups():  # One group's silent owner must not delay the others.
+                if (group.key, None) not in self._jobs:
+                    self._jobs[group.key, None] = start_job("copy of guests", self._round(group))
+            if boottime_ms() >= prune_due_ms:
+                prune_due_ms = boottime_ms() + PRUNE_PERIOD_MS
+                with suppress(MdclusterError, OSError):
+                    await self._prune()
+
+    async def _prune(self) -> None:
+        groups, state_dir = self.groups(), self._settings().paths.state_dir
+        keys = {group.key for group in groups}
+        self._replicas = {key: one for key, one in self._replicas.items() if key in keys}
+        for group in groups:
+            await self.copies(group.key).prune({group.definitions, self.basis(group)})
+        await self._workers.run("guests", PRUNE_PERIOD_MS, lambda: prune_groups(state_dir, keys))
+
+    async def _round(self, group: Group) -> None:
+        replica, error = self._replica(group.key), ""
+        try:
+            await self.find_set(group)
+            if self.owns(group):
+                await self._pack_as_owner(group, replica)
+            else:
+                await self._follow_owner(group, replica)
+        except MdclusterError as failure:
+            error = clipped(str(failure))
+        if error and error != replica.error:
+            log.warning("the failover of %s: %s", self._spec_of(group.config.services).name, error)
+        replica.error = error
+
+    async def _follow_owner(self, group: Group, replica: _Replica) -> None:
+        replica.packed, replica.reported = (), ""
+        ownership = group.ownership
+        for node in [ownership.owner.node] if ownership else self._former_owner(group):
+            await self._follow(group, node)
+        if not ownership:
+            replica.fetched_ms = boottime_ms()
+
+    async def _follow(self, group: Group, node: NodeId) -> None:
+        replica, offer = self._replica(group.key), await self.fetch(group.key, node)
+        replica.owners_problems = tuple(map(clipped, offer.problems[:1]))
+        if offer.sets:
+            replica.copies.latest, replica.fetched_ms = offer.sets[-1].digest, boottime_ms()
+
+    async def _pack_as_owner(self, group: Group, replica: _Replica) -> None:
+        if not (replica.start and replica.start.is_ready):
+            return
+        before, guests = (replica.copies.latest, replica.packed), group.config.services.guests
+        reported, now_ms = replica.reported, boottime_ms()
+        digest = await self._pack(group)
+        replica.packed, replica.fetched_ms = guests, now_ms
+        if (digest, guests) != before:
+            replica.packed_ms, replica.reported = now_ms, ""
+        standbys = self._peers(self._candidates(group))
+        is_spread = all(replica.holders.get(x, Holding()).digest == digest for x in standbys)
+        if is_spread or now_ms - replica.packed_ms >= HOLDERS_WAIT_MS:
+            replica.reported = digest
+        if replica.reported != reported:
+            self._on_change()
+
+    async def _pack(self, group: Group) -> str:
+        copies, guests = self.copies(group.key), group.config.services.guests
+        epoch = group.ownership.join_epochs[0] if group.ownership and self.owns(group) else 0
+        copies.latest = await copies.pack(guests, self.basis(group), epoch)
+        return copies.latest
+
+    async def _prepare_start(self, group: Group, start: _Start, committed: str) -> None:
+        copies = self.copies(group.key)
+        try:
+            with suppress(MdclusterError, TimeoutError):
+                async with asyncio.timeout(LAST_FETCH_S):
+                    for node in (
+                        self._former_owner(group) if group.cause is not Cause.HOST_LOST else ()
+                    ):
+                        await self._follow(group, node)
+            with suppress(MdclusterError, TimeoutError):
+                async with asyncio.timeout(LAST_FETCH_S):
+                    await self.find_set(group)
+                    if await copies.is_latest_newer(committed, group.config.services.guests):
+                        start.stand_ins[committed] = copies.latest
+        finally:
+            start.is_ready = True
+            self._on_change()
+
+    async def hand_over(self, keys: Container[str]) -> None:
+        """Pack these groups once more after their stop, and wait until the standbys have that."""
+        with suppress(MdclusterError, TimeoutError):
+            async with asyncio.timeout(HAND_OVER_S):
+                for group in (one for one in self.groups() if one.key in keys):
+                    await self._pack(group)
+                    holding = await self.copies(group.key).holding()
+                    while self._is_awaited(group.key, holding):  # noqa: ASYNC110
+                        await asyncio.sleep(PERIOD_S / 10)
+
+    def _is_awaited(self, key: str, holding: Holding) -> bool:
+        group, holders = group_of(self._node.stable_state.cluster, key), self._replica(key).holders
+        if not group or (group.ownership and group.ownership.stage is Stage.RUNNING):
+            return False
+        return any(holders.get(node) != holding for node in self._peers(self._candidates(group)))
+
+    async def find_set(self, group: Group) -> None:
+        """If the committed set is missing here, fetch it from any voter that has it."""
+        replica = self._replica(group.key)
+        for node in self._peers(self._node.stable_state.cluster.voters):
+            if not await replica.copies.bundles(group.definitions):
+                with suppress(MdclusterError):
+                    await self.fetch(group.key, node, group.definitions)
+        replica.has_set = bool(await replica.copies.bundles(group.definitions))
+
+    # --- the remote calls ----------------------------------------------------------------------
+
+    async def fetch(self, group: str, node: NodeId, digest: str = "") -> Offer:
+        """Fetch one set, or else the node's committed and latest ones."""
+        if not self.has_keys:
+            raise GuestError(NEEDS_KEYS)
+
+        async def fetch_bundle(digest: str, guest: str) -> object:
+            return await self._calls.call(
+                node, "guests_bundle", f"{group}/{digest}/{guest}", CALL_S
+            )
+
+        copies = self.copies(group)
+        argument = f"{group}/{digest}/{'.'.join(await copies.holding())}"
+        reply = await self._calls.call(node, "guests_offer", argument, CALL_S)
+        return await copies.take(reply, fetch_bundle)
+
+    def _admit(self, caller: NodeId, argument: str) -> list[str]:
+        if not self.has_keys:
+            raise GuestError(NEEDS_KEYS)
+        if self._node.stable_state.cluster.voter(caller) is None:
+            raise GuestError("only a voter may have the guests' definitions")
+        words = argument.split("/")
+        if len(words) != 3 or words[0] not in self._node.stable_state.entries:
+            raise GuestError("it knows no such failover")
+        return words
+
+    async def _on_bundle(self, caller: NodeId, argument: str) -> str:
+        group, digest, guest = self._admit(caller, argument)
+        return await self.copies(group).encoded(digest, guest)
+
+    async def _on_offer(self, caller: NodeId, argument: str) -> Offer:
+        key, wanted, held = self._admit(caller, argument)
+        replica, group = self._replica(key), group_of(self._node.stable_state.cluster, key)
+        if wanted or group is None:
+            return Offer(await replica.copies.offer([wanted]))
+        replica.holders[caller] = Holding(*held.split(".")[:2])
+        if not self.owns(group) and group.former_owner == self._node.config.name:
+            with suppress(GuestError):  # The guests have changed their state as they shut down.
+                await self._pack(group)
+        latest = [replica.copies.latest] if replica.copies.latest != group.definitions else []
+        sets = await replica.copies.offer([group.definitions, *latest])
+        return Offer(sets, await self._owners_problems(group, replica) if self.owns(group) else ())
+
+    async def _owners_problems(self, group: Group, replica: _Replica) -> tuple[str, ...]:
+        """Return the problems that no bundle shows: a failure to pack, and hot-plugged disks."""
+        spec, files = self._spec_of(group.config.services), replica.copies.files
+
+        def of_live_disks() -> list[str]:
+            running = (guest for guest in spec.guests if find_qemu(files, guest))
+            domains = filter(None, map(files.live_domain, running))
+            found = (one for domain in domains for one in storage_problems(domain, spec))
+            return [one for one in found if not isinstance(one, Hazard)]
+
+        errors = [f"on {self._node.config.name}: {replica.error}"] if replica.error else []
+        return (*errors, *await replica.copies.in_thread(of_live_disks))

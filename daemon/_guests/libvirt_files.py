@@ -1,0 +1,68 @@
+"""The files that libvirt keeps on this host. They can be read while libvirtd is stopped."""
+
+import os
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+from mdcluster.daemon._guests.domain import XML_MAX_BYTES, Domain, GuestError, parse_domain
+from mdcluster.files import read_bounded
+
+VARIABLES_DIRECTORY: Final = PurePosixPath("/var/lib/libvirt/qemu/nvram")
+_RUN_DIRECTORY: Final = "run/libvirt/qemu"
+
+
+@dataclass(frozen=True, slots=True)
+class LibvirtFiles:
+    root: Path
+
+    def path(self, absolute: str) -> Path:
+        return self.root / absolute.lstrip("/")
+
+    def definition_file(self, guest: str) -> Path:
+        return self.root / f"etc/libvirt/qemu/{guest}.xml"
+
+    def pid_file(self, guest: str) -> Path:
+        return self.root / _RUN_DIRECTORY / f"{guest}.pid"
+
+    def definition(self, guest: str) -> str:
+        """Return what `virsh dumpxml --inactive --security-info` prints, or '' if nothing."""
+        text = _read_xml(self.definition_file(guest))
+        return text[max(text.find("<domain "), 0) :]  # A warning against edits comes first.
+
+    def live_domain(self, guest: str) -> Domain | None:
+        """Return a running guest's devices, with those that were plugged in since its start."""
+        with suppress(GuestError, OSError):
+            return parse_domain(_read_xml(self.root / _RUN_DIRECTORY / f"{guest}.xml"))
+        return None
+
+    def started_guests(self) -> list[str]:
+        """Return all guests of this host that have a PID file, also those of no failover."""
+        return sorted(path.stem for path in (self.root / _RUN_DIRECTORY).glob("*.pid"))
+
+    def has_autostart(self, guest: str) -> bool:
+        return os.path.lexists(self.root / f"etc/libvirt/qemu/autostart/{guest}.xml")
+
+    def has_saved_state(self, guest: str) -> bool:
+        return (self.root / f"var/lib/libvirt/qemu/save/{guest}.save").exists()
+
+    def has_secret(self, uuid: str) -> bool:
+        return (self.root / f"etc/libvirt/secrets/{uuid}.xml").exists()
+
+    def variables_file(self, domain: Domain) -> Path | None:
+        """Return None if the variables are outside libvirt's directory. They are not copied then,
+        so that a definition from the network cannot have an arbitrary file replaced."""
+        path = PurePosixPath(domain.variables or VARIABLES_DIRECTORY / f"{domain.name}_VARS.fd")
+        is_inside = path.parent == VARIABLES_DIRECTORY and path.name != ".."
+        return self.path(str(path)) if is_inside else None
+
+    def tpm_directory(self, domain: Domain) -> Path:
+        return self.root / "var/lib/libvirt/swtpm" / domain.uuid
+
+
+def _read_xml(path: Path) -> str:
+    try:
+        return read_bounded(path, XML_MAX_BYTES).decode(errors="replace")
+    except FileNotFoundError:
+        return ""

@@ -1,0 +1,31 @@
+"""The memory that this host has left for guests. Each guest counts with its maximum."""
+
+import re
+from typing import Final
+
+from mdcluster.blockdev import read_attribute
+from mdcluster.daemon._guests.libvirt_files import LibvirtFiles
+from mdcluster.daemon._guests.processes import find_qemu
+
+RESERVE_SHARE: Final = 0.1
+RESERVE_MAX_KIB: Final = 4 << 20
+
+
+def running_kib(files: LibvirtFiles) -> dict[str, int]:
+    """Return the memory of each guest that runs here, also of those that have no failover."""
+    running = (guest for guest in files.started_guests() if find_qemu(files, guest))
+    return {guest: live.memory_kib for guest in running if (live := files.live_domain(guest))}
+
+
+def shortfall(files: LibvirtFiles, wanted_kib: dict[str, int]) -> str:
+    """Say by how much the guests would not fit, or return ''. Those that run here fit already."""
+    total = re.search(r"MemTotal: *(\d+)", read_attribute(files.root, "proc/meminfo"))
+    running = running_kib(files)
+    needed_kib = sum(kib for guest, kib in wanted_kib.items() if guest not in running)
+    if not (total and needed_kib):
+        return ""
+    reserve_kib = min(round(int(total[1]) * RESERVE_SHARE), RESERVE_MAX_KIB)
+    left_kib = max(int(total[1]) - reserve_kib - sum(running.values()), 0)
+    if needed_kib <= left_kib:
+        return ""
+    return f"{-(-needed_kib // 1024)} MiB of memory are needed, and {left_kib // 1024} MiB are left"

@@ -1,0 +1,334 @@
+"""The part that starts, watches and stops a group's guests.
+
+* A pause and a kill go to the processes, and only the processes show that a stop has ended.
+* A guest starts only after its bundle is restored, so never from old or blank files.
+* A guest counts as shut down on purpose only if neither this part nor the host was stopping it.
+* While libvirtd does not answer, nothing is concluded about a guest that has run.
+* One guest's trouble moves nothing. The part fails only if no guest runs, although some should.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, Protocol
+
+from mdcluster.core.model._failover import Action, GuestState
+from mdcluster.daemon._failover import systemd
+from mdcluster.daemon._failover.commands import Commands
+from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.part import Part, PartError
+from mdcluster.daemon._failover.records import GuestOrder, GuestProgress, HostSetup, Progress
+from mdcluster.daemon._guests import memory
+from mdcluster.daemon._guests.bundles import Bundle
+from mdcluster.daemon._guests.domain import GuestError
+from mdcluster.daemon._guests.libvirt_files import LibvirtFiles
+from mdcluster.daemon._guests.packing import is_applied, restore_state
+from mdcluster.daemon._guests.permits import Mark, Permits
+from mdcluster.daemon._guests.processes import GuestProcesses
+from mdcluster.daemon._guests.reactions import Reaction, reaction_to, recent_crashes
+from mdcluster.daemon._guests.store import Store
+from mdcluster.daemon._guests.virsh import Condition, Virsh, VirshError
+from mdcluster.workers import IoTimeoutError
+
+log = logging.getLogger("mdcluster.daemon")
+
+POLL_S: Final = 0.05
+RETRY_MS: Final = 15_000
+"""The delay before libvirt is asked again to start a guest."""
+POWER_BUTTON_MS: Final = 5000
+"""The period of the requests to shut down. A guest ignores those that come while it boots."""
+KILL_WAIT_MS: Final = 3000
+FILES_DEADLINE_MS: Final = 20_000
+_WITH_QEMU: Final = (GuestState.RUNNING, GuestState.IO_ERROR)
+
+
+class GuestKeeper(Protocol):
+    """The run, which saves the state of its guests for the daemon and for the next agent."""
+
+    progress: Progress
+
+    def note_guests(self, guests: tuple[GuestProgress, ...]) -> None: ...
+
+
+def libvirt_files(host: Host, setup: HostSetup) -> LibvirtFiles:
+    return LibvirtFiles(host.root / setup.libvirt_root.lstrip("/"))
+
+
+class Guests(Part):
+    def __init__(
+        self, host: Host, commands: Commands, keeper: GuestKeeper, guests: Sequence[str]
+    ) -> None:
+        """`guests` are all of the group's, or those that a change adds or drops."""
+        self._host, self._commands, self._keeper, self._guests = host, commands, keeper, guests
+        setup = keeper.progress.setup
+        self._files = libvirt_files(host, setup)
+        self._store = Store(Path(setup.state_dir), keeper.progress.job.group)
+        self._virsh = Virsh(commands.run, setup.virsh_program)
+        self._processes = GuestProcesses(host, self._files)
+        self._permits = Permits(host.mailbox.directory)
+        self._prepared = set[str]()
+        self._asked_ms: dict[str, int] = {}
+        self._is_killed = False
+
+    # --- the guests and their saved state ----------------------------------------------------
+
+    @property
+    def _known(self) -> dict[str, GuestProgress]:
+        return {one.name: one for one in self._keeper.progress.guests}
+
+    def _note(self, guest: str, **changes: Any) -> None:
+        before = self._known.get(guest, GuestProgress(guest))
+        after = before._replace(**changes)
+        if (after.state, after.detail) != (before.state, before.detail):
+            log.info("guest %s: %s%s", guest, after.state, after.detail and f": {after.detail}")
+        self._keeper.note_guests((*(self._known | {guest: after}).values(),))
+
+    def _order(self) -> GuestOrder | None:
+        """Return None until the daemon has tried to fetch the former owner's last bundles."""
+        job, orders = self._keeper.progress.job, self._host.mailbox.plan().guest_orders
+        return next((x for x in orders if (x.group, x.epoch) == (job.group, job.epoch)), None)
+
+    async def _in_thread(self, work: Callable[[], Any]) -> Any:
+        key = f"the guests' files of {self._keeper.progress.job.spec.name}"
+        try:
+            return await self._host.check_threads.run(key, FILES_DEADLINE_MS, work)
+        except (OSError, IoTimeoutError) as error:
+            raise GuestError(f"cannot restore its files: {error}") from None
+
+    # --- running -----------------------------------------------------------------------------
+
+    async def start(self) -> None:
+        """`is_up` starts the guests, since one that is added or has crashed needs the same."""
+        deadline_ms = self._host.now_ms() + KILL_WAIT_MS
+        while self._order() is None and self._host.now_ms() < deadline_ms:  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
+
+    async def is_up(self) -> bool:
+        try:
+            conditions = await self._virsh.conditions()
+        except VirshError as error:
+            return self._without_libvirt(error)
+        self.outage, order = "", self._order()
+        if order is None and not self._known.keys() >= {*self._guests}:
+            self.step = "fetching the guests' definitions"
+            return False
+        self._align_notes(order.off if order else ())
+        for guest in self._guests:
+            if not await self._tend(guest, conditions, order):
+                return False
+        self.step = ""
+        self._require_some_guest()
+        return True
+
+    def _align_notes(self, off: Sequence[str]) -> None:
+        """Note the new guests, and forget the dropped ones. An undone change brings those back."""
+        known, listed = self._known, self._keeper.progress.job.spec.guests
+        for guest in self._guests:
+            if guest not in known or known[guest].is_stopping:
+                is_off = known[guest].state is GuestState.OFF if guest in known else guest in off
+                known[guest] = GuestProgress(
+                    guest, GuestState.OFF if is_off else GuestState.UNSTARTED
+                )
+        is_changing = self._keeper.progress.change is not None
+        self._keeper.note_guests(
+            tuple(x for x in known.values() if is_changing or x.name in listed)
+        )
+
+    def _without_libvirt(self, error: VirshError) -> bool:
+        has_run = any(one.state is not GuestState.UNSTARTED for one in self._known.values())
+        if not (has_run or self._processes.pids(self._guests)):
+            raise PartError(f"no guest can start, because {error}")
+        self.step, self.outage = "waiting for libvirt", f"the guests are not watched: {error}"
+        return False
+
+    async def _tend(
+        self, guest: str, conditions: Mapping[str, Condition], order: GuestOrder | None
+    ) -> bool:
+        """Return False if the host is shutting down."""
+        known, now_ms = self._known[guest], self._host.now_ms()
+        reaction = reaction_to(conditions.get(guest), known, now_ms)
+        has_ended = reaction in (Reaction.NOTE_OFF, Reaction.RESTART, Reaction.GIVE_UP)
+        if has_ended and await self._is_host_shutting_down():
+            return False
+        hint = f"see /var/log/libvirt/qemu/{guest}.log"
+        match reaction:
+            case Reaction.NOTE_RUNNING:
+                crashes = known.crashes if known.state in _WITH_QEMU else 0
+                self._note(
+                    guest, state=GuestState.RUNNING, detail="", crashes=crashes, is_starting=False
+                )
+                self._processes.is_running(guest)  # A later kill then needs no PID file.
+                self._permit(guest)
+            case Reaction.NOTE_IO_ERROR:
+                self._note(guest, state=GuestState.IO_ERROR, detail=hint)
+            case Reaction.NOTE_OFF:
+                self._note(guest, state=GuestState.OFF, detail="")
+            case Reaction.GIVE_UP:
+                self._note(guest, state=GuestState.CRASHED, detail=f"it keeps crashing; {hint}")
+            case Reaction.RESTART:
+                log.warning("guest %s: it has crashed, and is restarted; %s", guest, hint)
+                crashes = recent_crashes(known, now_ms) + 1
+                self._note(
+                    guest, state=GuestState.UNSTARTED, detail="", crashes=crashes, tried_ms=0
+                )
+                await self._start(guest, conditions.get(guest), order)
+            case Reaction.START if not known.tried_ms or now_ms - known.tried_ms >= RETRY_MS:
+                await self._start(guest, conditions.get(guest), order)
+            case Reaction.LEAVE if order and guest not in self._prepared:
+                with suppress(GuestError):  # The hook then refuses `virsh start`.
+                    await self._prepare(guest, order)
+            case Reaction.LEAVE if guest in self._prepared:
+                self._permit(guest)
+        return True
+
+    async def _start(self, guest: str, seen: Condition | None, order: GuestOrder | None) -> None:
+        if order is None:
+            return  # The daemon has restarted, and will soon repeat it.
+        self.step = f"starting the guest {guest}"
+        try:
+            bundle = await self._prepare(guest, order)
+            if seen is Condition.PANICKED:
+                await self._virsh.destroy(guest)
+            wanted = {guest: bundle.domain.memory_kib}
+            if lack := await self._in_thread(partial(memory.shortfall, self._files, wanted)):
+                raise GuestError(lack)
+            if self._host.lease_left_ms() <= 0:
+                return
+            self._note(guest, tried_ms=self._host.now_ms(), is_starting=True)
+            await self._virsh.start(guest)
+        except GuestError as error:
+            if not self._processes.is_running(guest):  # Somebody else may just have started it.
+                self._note(guest, detail=str(error), is_starting=False)
+                return
+        self._note(guest, state=GuestState.RUNNING, detail="", is_starting=False)
+
+    async def _prepare(self, guest: str, order: GuestOrder) -> Bundle:
+        """Give libvirt the guest's current files, and then let the hook admit it."""
+        store, files = self._store, self._files
+        bundle: Bundle | None = await self._in_thread(
+            lambda: store.bundle(order.definitions, guest)
+        )
+        if bundle is None:
+            raise GuestError("this host lacks its definition; start a host that has it")
+        is_current = is_applied(store.applied(guest), bundle)
+        await self._in_thread(partial(restore_state, files, bundle, only_missing=is_current))
+        present = await self._in_thread(partial(files.definition, guest))
+        if not present or not (is_current or present == bundle.contents.xml):
+            await self._virsh.define(bundle.contents.xml)
+        if not is_current:
+            await self._in_thread(partial(store.set_applied, guest, bundle.stamp))
+        self._prepared.add(guest)
+        self._permit(guest)
+        return bundle
+
+    def _permit(self, guest: str) -> None:
+        self._permits.give(guest, Mark.MAY_START)
+
+    def _require_some_guest(self) -> None:
+        guests = [self._known[guest] for guest in self._guests]
+        troubled = [one for one in guests if one.state not in _WITH_QEMU and one.detail]
+        if troubled and not any(one.state in _WITH_QEMU for one in guests):
+            raise PartError(f"the guest {troubled[0].name} does not run: {troubled[0].detail}")
+
+    async def _is_host_shutting_down(self) -> bool:
+        """libvirt-guests then shuts the guests down, which libvirt cannot tell from their own."""
+        setup = self._keeper.progress.setup
+        if setup.has_systemd:
+            return await systemd.is_shutting_down(self._commands)
+        with suppress(OSError):
+            return (await self._commands.run("runlevel")).output.split()[-1:] in (["0"], ["6"])
+        return False
+
+    # --- stopping ----------------------------------------------------------------------------
+
+    async def drop(self) -> None:
+        """A guest that ignores the request is killed in time for the change to succeed."""
+        self._permits.revoke(self._guests)
+        timeout_ms = self._keeper.progress.setup.timeout_ms
+        with suppress(TimeoutError):
+            async with asyncio.timeout(max(timeout_ms - 2 * KILL_WAIT_MS, timeout_ms / 2) / 1000):
+                await self._shut_down()
+        await self._end_by_force()
+
+    async def _ask_to_end(self, guest: str, condition: Condition | None) -> None:
+        now_ms = self._host.now_ms()
+        if condition in (Condition.IO_ERROR, Condition.PANICKED):
+            self._processes.kill([guest])  # It could not react.
+        elif now_ms >= self._asked_ms.get(guest, -POWER_BUTTON_MS) + POWER_BUTTON_MS:
+            self._asked_ms[guest] = now_ms
+            with suppress(VirshError):  # The next request may get through, or else the kill.
+                await self._virsh.shut_down(guest)
+
+    async def stop(self) -> None:
+        self._permits.revoke(self._guests)
+        if not self._is_forced:
+            # libvirtd may hang, so the kill must not have to wait for these calls.
+            asking = asyncio.create_task(self._shut_down())
+            try:
+                while not (asking.done() or self._is_forced):
+                    await asyncio.wait([asking], timeout=POLL_S)
+                if asking.done():
+                    asking.result()
+            finally:
+                asking.cancel()
+        await self._end_by_force()
+
+    @property
+    def _is_forced(self) -> bool:
+        return self._is_killed or self._keeper.progress.job.action is Action.ABORT
+
+    async def _shut_down(self) -> None:
+        conditions: Mapping[str, Condition] = {}
+        with suppress(VirshError):
+            conditions = await self._virsh.conditions()
+        await self._note_last_changes(conditions)
+        for guest in self._known.keys() & self._guests:
+            self._note(guest, is_stopping=True)
+        while left := [guest for guest in self._guests if self._processes.is_running(guest)]:
+            for guest in reversed(left):
+                await self._ask_to_end(guest, conditions.get(guest))
+            await asyncio.sleep(POLL_S)
+
+    async def _note_last_changes(self, conditions: Mapping[str, Condition]) -> None:
+        """Record who has shut down or started a guest since the last poll, for the next owner."""
+        for guest, known in self._known.items():
+            condition = (
+                None if known.is_stopping or guest not in self._guests else conditions.get(guest)
+            )
+            if condition is Condition.ACTIVE:
+                self._note(guest, state=GuestState.RUNNING, detail="")
+            elif condition is Condition.SHUT_DOWN and known.state in _WITH_QEMU:
+                if await self._is_host_shutting_down():
+                    return
+                self._note(guest, state=GuestState.OFF, detail="")
+
+    async def _end_by_force(self) -> None:
+        self._processes.kill(self._guests)
+        for guest in [
+            x.name for x in self._known.values() if x.is_starting and x.name in self._guests
+        ]:
+            # libvirtd goes on with a start whose virsh was killed. This call waits for its end.
+            with suppress(VirshError):
+                await self._virsh.destroy(guest, KILL_WAIT_MS / 1000)
+            self._note(guest, is_starting=False)
+        deadline_ms = self._host.now_ms() + KILL_WAIT_MS
+        while pids := self._processes.pids(self._guests):
+            if self._host.now_ms() >= deadline_ms:
+                raise PartError(f"process {min(pids)} of a guest does not end; see mdcadm --why")
+            self._processes.kill(self._guests)
+            await asyncio.sleep(POLL_S)
+
+    def pause(self) -> None:
+        self._processes.set_frozen(self._guests, True)
+        self._permits.revoke(self._guests)
+
+    def resume(self) -> None:
+        self._processes.set_frozen(self._guests, False)
+
+    def kill(self) -> None:
+        self._is_killed = True
+        self._processes.kill(self._guests)
+        self._permits.revoke(self._guests)

@@ -1,0 +1,34 @@
+"""The files from which libvirt's hook learns what it may allow. Their names are a released format,
+since an administrator copies the hook and may keep it through upgrades."""
+
+from collections.abc import Collection, Iterable
+from enum import StrEnum
+from pathlib import Path
+
+
+class Mark(StrEnum):
+    LISTED = "listed"  # A failover has this guest, so it needs one of the other marks.
+    MAY_START = "may-start"
+    MAY_ARRIVE = "may-arrive"  # by a live migration
+
+
+class Permits:
+    def __init__(self, mailbox_directory: Path) -> None:
+        self._directory = mailbox_directory / "guests"
+
+    def give(self, guest: str, mark: Mark) -> None:
+        if not (path := self._directory / f"{guest}.{mark}").exists():
+            self._directory.mkdir(exist_ok=True)
+            path.touch()
+
+    def revoke(self, guests: Iterable[str]) -> None:
+        for guest in guests:
+            for mark in (Mark.MAY_START, Mark.MAY_ARRIVE):
+                (self._directory / f"{guest}.{mark}").unlink(missing_ok=True)
+
+    def list_only(self, guests: Collection[str]) -> None:
+        for path in self._directory.glob(f"*.{Mark.LISTED}"):
+            if path.stem not in guests:
+                path.unlink()
+        for guest in guests:
+            self.give(guest, Mark.LISTED)

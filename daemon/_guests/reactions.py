@@ -1,0 +1,55 @@
+"""The decision what a guest's condition means, and what the owner does about it."""
+
+from enum import Enum, auto
+from typing import Final
+
+from mdcluster.core.model._failover import GuestState, GuestStatus
+from mdcluster.core.rules._failover import clipped
+from mdcluster.daemon._failover.records import GuestProgress, Progress
+from mdcluster.daemon._guests.virsh import Condition
+
+RESTARTS_MAX: Final = 3
+STABLE_MS: Final = 600_000
+"""A guest that has run for this long has its crashes forgotten."""
+
+
+class Reaction(Enum):
+    NOTE_RUNNING = auto()
+    NOTE_IO_ERROR = auto()
+    NOTE_OFF = auto()
+    START = auto()
+    RESTART = auto()
+    GIVE_UP = auto()
+    LEAVE = auto()  # it stays as it is until somebody runs `virsh start`
+
+
+def reaction_to(condition: Condition | None, known: GuestProgress, now_ms: int) -> Reaction:
+    """`condition` is None if libvirt does not know the guest.
+
+    libvirt's reason for a stop counts only if the guest has run in this epoch. Otherwise, it is
+    left over from an earlier stop of the whole group.
+    """
+    if condition is Condition.ACTIVE:
+        return Reaction.NOTE_RUNNING
+    if condition is Condition.IO_ERROR:
+        return Reaction.NOTE_IO_ERROR
+    if known.state in (GuestState.OFF, GuestState.CRASHED):
+        return Reaction.LEAVE
+    if known.state is GuestState.UNSTARTED and condition is not Condition.PANICKED:
+        return Reaction.START
+    if condition is Condition.SHUT_DOWN:
+        return Reaction.NOTE_OFF
+    return Reaction.RESTART if recent_crashes(known, now_ms) < RESTARTS_MAX else Reaction.GIVE_UP
+
+
+def recent_crashes(known: GuestProgress, now_ms: int) -> int:
+    return known.crashes if now_ms - known.tried_ms < STABLE_MS else 0
+
+
+def statuses_of(run: Progress) -> tuple[GuestStatus, ...]:
+    """Leave out the guests that only wait for their start, since each report costs a commit."""
+    return tuple(
+        GuestStatus(one.name, one.state, clipped(one.detail))
+        for one in run.guests
+        if one.name in run.job.spec.guests and (one.detail or one.state is not GuestState.UNSTARTED)
+    )

@@ -1,0 +1,121 @@
+"""The calls to libvirt. Each has a deadline, since libvirtd may hang on a guest or on its disk."""
+
+import asyncio
+import os
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from enum import Enum, auto
+from typing import Final
+from xml.etree import ElementTree
+
+from mdcluster.daemon._failover.commands import Outcome
+from mdcluster.daemon._guests.domain import GuestError, Machine
+
+URI: Final = "qemu:///system"
+QUERY_S: Final = 20.0
+START_S: Final = 120.0
+"""QEMU may have to clear all of a guest's memory before it starts."""
+
+
+class VirshError(GuestError):
+    """libvirt has refused a call, or has not answered it."""
+
+
+class Condition(Enum):
+    """libvirt's state and reason of a guest, reduced to the cases that need different actions."""
+
+    ACTIVE = auto()  # also while it shuts down, sleeps, or is paused by a command
+    IO_ERROR = auto()
+    PANICKED = auto()  # its QEMU is still there
+    SHUT_DOWN = auto()  # from inside, or by virsh shutdown, destroy, save or migrate
+    DIED = auto()  # or libvirt does not know why it is off, as after its own restart
+
+
+# These are the numbers of virDomainState and its reasons, which libvirt never changes.
+_PAUSED, _SHUT_OFF, _CRASHED = 3, 5, 6
+_PAUSED_CONDITIONS: Final = {5: Condition.IO_ERROR, 10: Condition.PANICKED}
+_INTENDED_STOPS: Final = {1: "shutdown", 2: "destroyed", 4: "migrated", 5: "saved", 7: "snapshot"}
+_STATISTICS: Final = re.compile(
+    r"^Domain: '(.*)'\n +state\.state=(\d+)\n +state\.reason=(\d+)", re.M
+)
+
+
+def condition_of(state: int, reason: int) -> Condition:
+    if state == _SHUT_OFF:
+        return Condition.SHUT_DOWN if reason in _INTENDED_STOPS else Condition.DIED
+    if state == _PAUSED:
+        return _PAUSED_CONDITIONS.get(reason, Condition.ACTIVE)
+    return Condition.PANICKED if state == _CRASHED else Condition.ACTIVE
+
+
+class Virsh:
+    def __init__(self, run: Callable[..., Awaitable[Outcome]], program: str = "") -> None:
+        self._run, self._program = run, program or "virsh"
+
+    async def call(self, verb: str, *words: str, deadline_s: float = QUERY_S) -> str:
+        """Return the output. libvirtd goes on with a call that is cancelled or overdue."""
+        try:
+            async with asyncio.timeout(deadline_s):
+                done = await self._run(self._program, "--quiet", "--connect", URI, verb, *words)
+        except TimeoutError:
+            raise VirshError(f"virsh {verb} has not ended within {deadline_s:g} s") from None
+        except OSError as error:
+            cause = f"cannot run {self._program}: {error.strerror}"
+            raise VirshError(f"{cause}; install libvirt-clients") from None
+        if done.code:
+            cause = Outcome(done.code, done.output.replace("error: ", "")).summary
+            raise VirshError(f"virsh {verb} has failed: {cause}")
+        return done.output
+
+    async def conditions(self) -> dict[str, Condition]:
+        """Return all guests that libvirt knows. It asks no QEMU for this, so none can delay it."""
+        found = _STATISTICS.findall(await self.call("domstats", "--state", "--nowait"))
+        return {name: condition_of(int(state), int(reason)) for name, state, reason in found}
+
+    async def define(self, xml: str) -> None:
+        async with _as_file(xml) as path:
+            await self.call("define", "--file", path)
+
+    async def start(self, guest: str) -> None:
+        """Discard a saved state. The guest may have changed its disks on another host since."""
+        await self.call("start", "--domain", guest, "--force-boot", deadline_s=START_S)
+
+    async def shut_down(self, guest: str) -> None:
+        await self.call("shutdown", "--domain", guest)
+
+    async def destroy(self, guest: str, deadline_s: float = QUERY_S) -> None:
+        await self.call("destroy", "--domain", guest, deadline_s=deadline_s)
+
+    async def active_networks(self) -> set[str]:
+        return {line.strip() for line in (await self.call("net-list", "--name")).splitlines()}
+
+    async def has_uefi(self, machine: Machine) -> bool:
+        """Return whether this machine has UEFI firmware. Raise if there is no such machine."""
+        output = await self.call("domcapabilities", *_options(machine, "--emulatorbin"))
+        with suppress(ElementTree.ParseError):
+            kinds = ElementTree.fromstring(output).iterfind("os/enum[@name='firmware']/value")
+            return any(one.text == "efi" for one in kinds)
+        return True
+
+    async def require_cpu(self, machine: Machine, cpu: str) -> None:
+        async with _as_file(cpu) as path:
+            options = _options(machine, "--emulator")
+            await self.call("hypervisor-cpu-compare", "--file", path, "--error", *options)
+
+
+def _options(machine: Machine, emulator_option: str) -> list[str]:
+    names = "--virttype", emulator_option, "--arch", "--machine"
+    values = machine.virt_type, machine.emulator, machine.arch, machine.type
+    return [f"{name}={value}" for name, value in zip(names, values, strict=True) if value]
+
+
+@asynccontextmanager
+async def _as_file(text: str) -> AsyncIterator[str]:
+    """Yield a path that leaves nothing behind, since a definition may hold passwords."""
+    fd = os.memfd_create("xml")
+    try:
+        os.write(fd, text.encode())
+        yield f"/proc/{os.getpid()}/fd/{fd}"
+    finally:
+        os.close(fd)

@@ -1,0 +1,56 @@
+"""The step of `--failover` that copies the guests to the candidates, and has them checked there."""
+
+import json
+from typing import Final
+
+from mdcluster.control.json_records import from_json, to_json
+from mdcluster.control.verbs import FailoverArgs
+from mdcluster.core.model._failover import FailoverConfig
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules._failover import group_of
+from mdcluster.core.view import NodeView
+from mdcluster.errors import MdclusterError
+from mdcluster.handlers._failover.candidates import candidates_of, merged
+from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.requests._failover.guests import Draft, Prepared
+from mdcluster.requests.errors import RequestError
+from mdcluster.status.views import node_names
+
+_TIMEOUT_S: Final = 150.0
+
+
+async def prepare(
+    node: NodeAccess, args: FailoverArgs, config: FailoverConfig
+) -> tuple[str, list[str]]:
+    """Return the digest of new definitions or '', and the candidates' problems."""
+    if not config.services.guests:
+        return "", []
+    view = node.view_without_waits()
+    group = group_of(view.cluster, config.services.volumes[0].array)
+    # The check of a candidate that has never connected is reported with the other services.
+    voters = [voter for voter in candidates_of(view.cluster, config) if voter.node]
+    draft = Draft(
+        config.services,
+        _source(node, view, config),
+        tuple(voter.node for voter in voters if voter.node),
+        group.definitions if group and args.guests is None else "",
+        args.force,
+    )
+    try:
+        reply = await node.runtime.remote_calls.call(
+            view.me.node, "guests_prepare", json.dumps(to_json(draft)), _TIMEOUT_S
+        )
+    except MdclusterError as error:
+        cause = f"{node_names(view).get(draft.source, draft.source)}: {error}"
+        raise RequestError(Reason(Code.PREPARE_FAILED, cause)) from None
+    prepared = from_json(Prepared, reply, "guests")
+    problems = merged(voters, [[*texts] for texts in prepared.problems])
+    return "" if draft.definitions else prepared.definitions, problems
+
+
+def _source(node: NodeAccess, view: NodeView, config: FailoverConfig) -> NodeId:
+    """Return the node that has the arrays active, or else this one."""
+    states = (node.array(volume.array) for volume in config.services.volumes)
+    active = (one.node for state in states if not state.sync_only for one in state.running)
+    return next(active, view.me.node)

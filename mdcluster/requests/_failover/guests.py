@@ -1,0 +1,40 @@
+"""The guests that `--failover` names, and the records with which the candidates check them."""
+
+import re
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from mdcluster.core.model._failover import Services
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.requests.errors import RequestError
+from mdcluster.requests.names import printable
+
+
+class Draft(NamedTuple):
+    """A group as the command would leave it."""
+
+    services: Services
+    source: NodeId  # the node on which new guests are defined
+    candidates: tuple[NodeId, ...]
+    definitions: str  # '' asks the source to pack the guests
+    force: bool
+
+
+class Prepared(NamedTuple):
+    definitions: str
+    problems: tuple[tuple[str, ...], ...]  # for each of the draft's candidates
+
+
+def is_guest_name(text: str) -> bool:
+    """The name becomes that of files. virsh would take a number or a UUID for another guest."""
+    is_plain = re.fullmatch(r"\w[\w.+:@ -]{0,99}(?<! )", text, re.ASCII)
+    return is_plain is not None and not text.isdecimal()
+
+
+def guest_names(words: Iterable[str]) -> tuple[str, ...]:
+    names = tuple(dict.fromkeys(words))
+    if invalid := [name for name in names if not is_guest_name(name)]:
+        hint = "give a name from virsh list --all, of letters, digits and . _ + - : @"
+        raise RequestError(Reason(Code.INVALID, f"invalid guest '{printable(invalid[0])}'", hint))
+    return names

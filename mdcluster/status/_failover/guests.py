@@ -1,0 +1,45 @@
+"""The reply data and the waits of a failover's guests."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from mdcluster.control._failover import FailoverInfo, GuestInfo, guest_text, troubled_guests
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.core.model._failover import Group, GuestState, Stage
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules._failover_guests import guest_states
+
+_ENDS: Final[dict[str, str]] = {
+    GuestState.CRASHED: "you fix the cause in its log in /var/log/libvirt/qemu on {owner}, and "
+    "start it there with virsh start",
+    GuestState.IO_ERROR: "its disk works and has free space, and you continue it on {owner} with "
+    "virsh resume",
+    GuestState.UNSTARTED: "you fix the cause that journalctl -u mdcluster-failover names on "
+    "{owner}; the failover keeps trying",
+}
+
+
+def guest_infos(group: Group) -> tuple[GuestInfo, ...]:
+    """A guest without a note shares the state of its group."""
+    notes, usual = guest_states(group), "stopped"
+    if group.ownership:
+        stage = group.ownership.stage
+        usual = (Stage.STOPPING if stage is Stage.RELEASING else stage).value
+    return tuple(
+        GuestInfo(name, notes[name].value if name in notes else usual)
+        for name in group.config.services.guests
+    )
+
+
+def guest_waits(info: FailoverInfo) -> Iterator[WaitInfo]:
+    for guest in troubled_guests(info):
+        ends = _ENDS[guest.state].format(owner=info.owner)
+        yield WaitInfo(info.name, guest_text(guest, info), 0, WaitCause.GUEST.value, (), ends)
+
+
+def guest_differences(was: FailoverInfo, now: FailoverInfo) -> Iterator[str]:
+    before = {one.name: one.state for one in was.guests}
+    for name, state in now.guests:
+        old = before.get(name, state)
+        if old != state and (old != was.state or state != now.state) and now.state == "running":
+            yield f"guest {name}: {old} -> {state}"

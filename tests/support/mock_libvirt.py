@@ -1,0 +1,156 @@
+"""One host's libvirt for tests: the files and the switches of `mock_virsh.py`."""
+
+import json
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import uuid
+from contextlib import suppress
+from itertools import pairwise
+from pathlib import Path
+
+import mdcluster
+from tests.support import mock_virsh
+from tests.timings import TIMEOUT_S
+
+HOOK = Path(mdcluster.__file__).parent / "share/examples/libvirt-qemu-hook"
+MACHINE = "pc-q35-7.2"
+
+
+def guest_uuid(name):
+    return str(uuid.uuid5(uuid.NAMESPACE_DNS, name))
+
+
+def disk_xml(source, target="vda", cache="none", extra=""):
+    return (
+        f"<disk type='block' device='disk'><driver name='qemu' cache='{cache}'/>"
+        f"<source dev='{source}'/><target dev='{target}'/>{extra}</disk>"
+    )
+
+
+def guest_xml(name, disk, *, mib=64, cache="none", devices="", extra="", machine=MACHINE):
+    """Return the definition of a guest with UEFI variables, a TPM and a bridge."""
+    return f"""<domain type='kvm'>
+  <name>{name}</name>
+  <uuid>{guest_uuid(name)}</uuid>
+  <memory unit='KiB'>{mib * 1024}</memory>{extra}
+  <os>
+    <type arch='x86_64' machine='{machine}'>hvm</type>
+    <loader readonly='yes' type='pflash'>/usr/share/OVMF/OVMF_CODE_4M.fd</loader>
+    <nvram>/var/lib/libvirt/qemu/nvram/{name}_VARS.fd</nvram>
+  </os>
+  <devices>
+    <emulator>/usr/bin/qemu-system-x86_64</emulator>
+    {disk_xml(disk, cache=cache)}
+    <interface type='bridge'><source bridge='br0'/></interface>
+    <tpm model='tpm-crb'><backend type='emulator' version='2.0'/></tpm>{devices}
+  </devices>
+</domain>
+"""
+
+
+class MockLibvirt:
+    """`logs` is a directory that all hosts share. `run_dir` is that of the host's daemon."""
+
+    def __init__(self, root, node, run_dir, logs):
+        self.root, self.program, self.logs = root, root / "virsh", logs
+        logs.mkdir(exist_ok=True)
+        (root / "etc/libvirt/qemu").mkdir(parents=True)
+        self.write(
+            "mock/host", json.dumps({"node": node, "run_dir": f"{run_dir}", "logs": f"{logs}"})
+        )
+        self.write("mock/machines", MACHINE)
+        self.write("usr/share/OVMF/OVMF_CODE_4M.fd")
+        self.write("sys/class/net/br0/ifindex")
+        self.set_memory(mib=4096)
+        words = shlex.join([sys.executable, "-IS", mock_virsh.__file__, str(root)])
+        self.write("virsh", f'#!/bin/sh\nexec {words} "$@"\n').chmod(0o755)
+
+    @property
+    def settings(self):
+        """The lines for the section [failover]."""
+        return f"virsh_program = '{self.program}'\nlibvirt_root = '{self.root}'\n"
+
+    def write(self, path, text=""):
+        (file := self.root / path).parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(text)
+        return file
+
+    def switch(self, name, is_on=True):
+        """libvirtd can be `stopped` or `hung`. A guest can be `GUEST.unstartable`, `GUEST.deaf` to
+        its power button, or have a `GUEST.io-error`."""
+        if is_on:
+            self.write(f"mock/{name}")
+        else:
+            (self.root / "mock" / name).unlink(missing_ok=True)
+
+    def set_memory(self, mib):
+        self.write("proc/meminfo", f"MemTotal:       {mib * 1024} kB\n")
+
+    def install_hook(self):
+        (self.root / "etc/libvirt/hooks/qemu.d").mkdir(parents=True)
+        shutil.copy(HOOK, self.root / "etc/libvirt/hooks/qemu.d/mdcluster")
+
+    def virsh(self, *words, check=True):
+        command = [self.program, *words]
+        done = subprocess.run(
+            command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+        )
+        assert not (check and done.returncode), done.stderr
+        return done
+
+    def define(self, xml):
+        self.virsh("define", self.write("mock/new.xml", xml))
+
+    def definition(self, guest):
+        file = self.root / f"etc/libvirt/qemu/{guest}.xml"
+        return file.read_text() if file.exists() else ""
+
+    def variables(self, guest):
+        return self.root / f"var/lib/libvirt/qemu/nvram/{guest}_VARS.fd"
+
+    def tpm(self, guest):
+        return self.root / f"var/lib/libvirt/swtpm/{guest_uuid(guest)}/tpm2/tpm2-00.permall"
+
+    def set_state(self, guest, text):
+        """Do what the guest's firmware and TPM do."""
+        for file in (self.variables(guest), self.tpm(guest)):
+            self.write(file, text)
+
+    def state(self, guest):
+        return self.variables(guest).read_text(), self.tpm(guest).read_text()
+
+    def pid(self, guest):
+        return mock_virsh.pid_of(self.root, guest)
+
+    def running(self):
+        files = (self.root / "run/libvirt/qemu").glob("*.pid")
+        return sorted(file.stem for file in files if self.pid(file.stem))
+
+    def crash(self, guest):
+        with suppress(ProcessLookupError):
+            if pid := self.pid(guest):
+                os.kill(pid, signal.SIGKILL)
+
+    def close(self):
+        self.switch("hung", False)
+        for guest in self.running():
+            self.crash(guest)
+
+
+def writes(logs, guest):
+    """Return the guest's acknowledged writes as (counter, node, PID)."""
+    file = logs / guest
+    lines = file.read_text().splitlines() if file.exists() else []
+    return [(int(counter), node, int(pid)) for counter, node, pid in map(str.split, lines)]
+
+
+def write_violation(logs, guest):
+    """Describe a lost write or a second writer, or return ''. A write may land unacknowledged."""
+    for earlier, later in pairwise(writes(logs, guest)):
+        if later[0] <= earlier[0]:
+            return f"{guest} wrote {later} after {earlier}"
+    return ""
