@@ -45,7 +45,7 @@ def _disk_problems(subject: str, disk: Disk, spec: Spec) -> Iterator[Problem]:
     elif disk.kind is SourceKind.POOL:
         yield f"{subject} is named through a storage pool; give its path with virsh edit"
     elif not is_on_arrays(disk.source, spec):
-        names = "/dev/md/ARRAY, /dev/GROUP/VOLUME or a file below a mount"
+        names = "/dev/md/ARRAY, or an open volume group or mount on them"
         yield f"{subject}, {disk.source}, is outside the failover's arrays; use {names}"
     elif spec.layers and [disk.source] == [f"/dev/md/{array}" for array in spec.arrays]:
         cure = "close it, and keep the host from opening a guest's volumes"
@@ -77,6 +77,8 @@ def file_problems(files: LibvirtFiles, domain: Domain, spec: Spec) -> Iterator[P
     with suppress(GuestError):
         if parse_domain(files.definition(name)).uuid != domain.uuid:
             yield f"another guest is also called {name}; rename it with virsh domrename"
+    if files.has_old_hook() and any(one.source.startswith("/dev/md") for one in domain.disks):
+        yield f"libvirt's hook is too old to let a failover start {name}; install it again"
     yield from _hazards(files, domain)
 
 

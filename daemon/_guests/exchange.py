@@ -27,7 +27,7 @@ from mdcluster.daemon._guests.copies import Copies, Holding, Offer
 from mdcluster.daemon._guests.domain import GuestError
 from mdcluster.daemon._guests.libvirt_files import LibvirtFiles
 from mdcluster.daemon._guests.processes import find_qemu
-from mdcluster.daemon._guests.store import prune_groups
+from mdcluster.daemon._guests.store import has_groups, prune_groups
 from mdcluster.errors import MdclusterError
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.mesh.roster import LinkState
@@ -89,13 +89,14 @@ class Exchange:
         self._workers = Workers()
         self._replicas: dict[str, _Replica] = {}
         self._jobs: dict[tuple[str, int | None], asyncio.Task[None]] = {}
+        self._has_leftovers = has_groups(settings().paths.state_dir)
         self._task: asyncio.Task[None] | None = None
         calls.methods["guests_offer"] = self._on_offer
         calls.methods["guests_bundle"] = self._on_bundle
 
     def start_if_needed(self) -> None:
         """A host without guests does no periodic work for them."""
-        if self._task is None and (self._replicas or self.groups()):
+        if self._task is None and (self._has_leftovers or self._replicas or self.groups()):
             self._task = start_monitor("exchange of guests", self._run)
 
     def close(self) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path, PurePosixPath
 from typing import Final
 
 from mdcluster.daemon._guests.domain import XML_MAX_BYTES, Domain, GuestError, parse_domain
+from mdcluster.daemon._guests.permits import Mark
 from mdcluster.files import read_bounded
 
 VARIABLES_DIRECTORY: Final = PurePosixPath("/var/lib/libvirt/qemu/nvram")
@@ -28,13 +29,13 @@ class LibvirtFiles:
 
     def definition(self, guest: str) -> str:
         """Return what `virsh dumpxml --inactive --security-info` prints, or '' if nothing."""
-        text = _read_xml(self.definition_file(guest))
+        text = _read_text(self.definition_file(guest))
         return text[max(text.find("<domain "), 0) :]  # A warning against edits comes first.
 
     def live_domain(self, guest: str) -> Domain | None:
         """Return a running guest's devices, with those that were plugged in since its start."""
         with suppress(GuestError, OSError):
-            return parse_domain(_read_xml(self.root / _RUN_DIRECTORY / f"{guest}.xml"))
+            return parse_domain(_read_text(self.root / _RUN_DIRECTORY / f"{guest}.xml"))
         return None
 
     def started_guests(self) -> list[str]:
@@ -46,6 +47,11 @@ class LibvirtFiles:
 
     def has_saved_state(self, guest: str) -> bool:
         return (self.root / f"var/lib/libvirt/qemu/save/{guest}.save").exists()
+
+    def has_old_hook(self) -> bool:
+        """The hook of release 0.8 refuses every start on a failover's array."""
+        text = _read_text(self.root / "etc/libvirt/hooks/qemu.d/mdcluster")
+        return bool(text) and Mark.MAY_START not in text
 
     def has_secret(self, uuid: str) -> bool:
         return (self.root / f"etc/libvirt/secrets/{uuid}.xml").exists()
@@ -61,7 +67,7 @@ class LibvirtFiles:
         return self.root / "var/lib/libvirt/swtpm" / domain.uuid
 
 
-def _read_xml(path: Path) -> str:
+def _read_text(path: Path) -> str:
     try:
         return read_bounded(path, XML_MAX_BYTES).decode(errors="replace")
     except FileNotFoundError:

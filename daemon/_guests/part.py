@@ -40,6 +40,10 @@ RETRY_MS: Final = 15_000
 """The delay before libvirt is asked again to start a guest."""
 POWER_BUTTON_MS: Final = 5000
 """The period of the requests to shut down. A guest ignores those that come while it boots."""
+ORDER_WAIT_MS: Final = 3000
+"""After this time, the run polls for the order, which is slower."""
+LAST_QUERY_S: Final = 5.0
+"""A stop asks libvirt only briefly, since a host's shutdown stops libvirtd before the daemon."""
 KILL_WAIT_MS: Final = 3000
 FILES_DEADLINE_MS: Final = 20_000
 _WITH_QEMU: Final = (GuestState.RUNNING, GuestState.IO_ERROR)
@@ -101,8 +105,8 @@ class Guests(Part):
     # --- running -----------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """`is_up` starts the guests, since one that is added or has crashed needs the same."""
-        deadline_ms = self._host.now_ms() + KILL_WAIT_MS
+        """Only wait for the daemon's order. `is_up` starts the guests, as it does after a crash."""
+        deadline_ms = self._host.now_ms() + ORDER_WAIT_MS
         while self._order() is None and self._host.now_ms() < deadline_ms:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
 
@@ -138,7 +142,8 @@ class Guests(Part):
         )
 
     def _without_libvirt(self, error: VirshError) -> bool:
-        has_run = any(one.state is not GuestState.UNSTARTED for one in self._known.values())
+        notes = (one for one in self._known.values() if one.name in self._guests)
+        has_run = any(one.state is not GuestState.UNSTARTED for one in notes)
         if not (has_run or self._processes.pids(self._guests)):
             raise PartError(f"no guest can start, because {error}")
         self.step, self.outage = "waiting for libvirt", f"the guests are not watched: {error}"
@@ -153,6 +158,8 @@ class Guests(Part):
         has_ended = reaction in (Reaction.NOTE_OFF, Reaction.RESTART, Reaction.GIVE_UP)
         if has_ended and await self._is_host_shutting_down():
             return False
+        if has_ended or reaction is Reaction.NOTE_RUNNING:
+            self._permit(guest)  # It has run here, so its files are current.
         hint = f"see /var/log/libvirt/qemu/{guest}.log"
         match reaction:
             case Reaction.NOTE_RUNNING:
@@ -161,7 +168,6 @@ class Guests(Part):
                     guest, state=GuestState.RUNNING, detail="", crashes=crashes, is_starting=False
                 )
                 self._processes.is_running(guest)  # A later kill then needs no PID file.
-                self._permit(guest)
             case Reaction.NOTE_IO_ERROR:
                 self._note(guest, state=GuestState.IO_ERROR, detail=hint)
             case Reaction.NOTE_OFF:
@@ -283,7 +289,7 @@ class Guests(Part):
     async def _shut_down(self) -> None:
         conditions: Mapping[str, Condition] = {}
         with suppress(VirshError):
-            conditions = await self._virsh.conditions()
+            conditions = await self._virsh.conditions(LAST_QUERY_S)
         await self._note_last_changes(conditions)
         for guest in self._known.keys() & self._guests:
             self._note(guest, is_stopping=True)

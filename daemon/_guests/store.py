@@ -103,6 +103,10 @@ class Store:
         return self._directory / "applied" / _plain(guest)
 
 
+def has_groups(state_dir: Path) -> bool:
+    return any((state_dir / "guests").glob("*"))
+
+
 def prune_groups(state_dir: Path, kept: Container[str]) -> None:
     for path in (state_dir / "guests").glob("*"):
         if path.name not in kept and all(map(_is_old, (path, *path.glob("*")))):

@@ -68,9 +68,10 @@ class Virsh:
             raise VirshError(f"virsh {verb} has failed: {cause}")
         return done.output
 
-    async def conditions(self) -> dict[str, Condition]:
+    async def conditions(self, deadline_s: float = QUERY_S) -> dict[str, Condition]:
         """Return all guests that libvirt knows. It asks no QEMU for this, so none can delay it."""
-        found = _STATISTICS.findall(await self.call("domstats", "--state", "--nowait"))
+        output = await self.call("domstats", "--state", "--nowait", deadline_s=deadline_s)
+        found = _STATISTICS.findall(output)
         return {name: condition_of(int(state), int(reason)) for name, state, reason in found}
 
     async def define(self, xml: str) -> None:

@@ -3,11 +3,13 @@
 import json
 import shutil
 import stat
+from pathlib import Path
 
 import pytest
 
 from mdcluster.daemon._guests.bundles import expanded
 from mdcluster.daemon._guests.store import Store
+from mdcluster.daemon._shutdown_guard.processes import stat_fields
 from tests.cluster.commands import mdcadm, refusal
 from tests.cluster.guests import DISKS, Hypervisors
 from tests.support.mock_libvirt import disk_xml, guest_xml
@@ -107,6 +109,17 @@ def test_a_guest_is_restarted_or_reported_while_the_others_stay(cluster):
     cluster.until_write_on("a", "web", "db")
     cluster.until_states(web="running", db="running")
     assert (cluster.group().epoch, a.pid("db")) == (epoch, other)
+
+
+def test_an_owner_without_a_lease_freezes_its_guests_although_libvirtd_hangs(cluster):
+    a = cluster.libvirt["a"]
+    cluster.protect("web")
+    a.switch("hung")
+    cluster["a"].freeze()
+    process = Path(f"/proc/{a.pid('web')}")
+    cluster.until(lambda: stat_fields(process)[0] == "T", "web is frozen")
+    cluster["a"].kill()
+    cluster.until_write_on("b", "web")
 
 
 def test_a_host_without_the_bundles_starts_no_guest(cluster):

@@ -57,6 +57,7 @@ class MockLibvirt:
 
     def __init__(self, root, node, run_dir, logs):
         self.root, self.program, self.logs = root, root / "virsh", logs
+        self._run_dir = run_dir
         logs.mkdir(exist_ok=True)
         (root / "etc/libvirt/qemu").mkdir(parents=True)
         self.write(
@@ -93,6 +94,20 @@ class MockLibvirt:
     def install_hook(self):
         (self.root / "etc/libvirt/hooks/qemu.d").mkdir(parents=True)
         shutil.copy(HOOK, self.root / "etc/libvirt/hooks/qemu.d/mdcluster")
+
+    def hook(self, guest, operation):
+        env = {"MDCLUSTER_HOOK_RUN_DIR": str(self._run_dir), "PATH": ""}
+        command = [sys.executable, HOOK, guest, operation, "begin", "-"]
+        return subprocess.run(
+            command, input="<domain/>", env=env, capture_output=True, text=True, check=False
+        )
+
+    def share_disk(self, device, file):
+        """Let a plain file stand for the device, instead of an embedded array."""
+        file.touch()
+        (link := self.root / device.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
+        link.unlink(missing_ok=True)
+        link.symlink_to(file)
 
     def virsh(self, *words, check=True):
         command = [self.program, *words]

@@ -26,6 +26,7 @@ STARTED_WITHOUT_HELPER = {
     "daemon/_failover/run.py:work": AWAITED,
     "daemon/_forecast/finder.py:renew": "it only waits, and ends with its starter",
     "daemon/_forecast/periodic.py:start": "it logs its crash, and the forecast becomes unknown",
+    "daemon/_guests/part.py:stop": AWAITED,
     "daemon/service.py:_until_stopped": "it only waits for an event",
     "mdcluster/control/server.py:_answer": "it sends the keepalives of one request",
     "mdcluster/control/server.py:_receive": CONNECTION,

@@ -2,6 +2,7 @@
 
 Its service never runs on two nodes, and runs on one in the end. On the embedded driver the start
 program itself sees a second service. Guests share no files, so there the walk samples them.
+If the nodes have a mock of libvirt, the failover also has a guest, which `libvirt_guest.py` checks.
 """
 
 import time
@@ -14,6 +15,7 @@ from mdcluster.core.model._feature_table import Feature
 from tests.walk import faults, hidden_defects
 from tests.walk.admin import DONE
 from tests.walk.forecasts import Forecast
+from tests.walk.libvirt_guest import LibvirtGuest
 from tests.walk.report import Violation
 from tests.walk.settle import has_leases
 
@@ -40,6 +42,7 @@ class Episode:
         """`walk` is a `Walk` or a `Rig`, and `until(what, attempt)` is its way to wait."""
         self._walk, self._nodes, self._admin = walk, walk.nodes, walk.admin
         self._array, self._rng, self._wait = array, rng, until
+        self._guest = LibvirtGuest(self._nodes, array.name)
 
     def run(self, use=lambda node: None):
         """Call `use` with each settled owner. The array is left without a failover or an owner."""
@@ -111,7 +114,7 @@ class Episode:
         if verb in (*NODE_VERBS, Verb.FAILOVER_MOVE):
             args["node"] = voters[0]
         if verb is Verb.FAILOVER:
-            args |= {"units": ("walk",), "prefer": tuple(voters)}
+            args |= {"units": ("walk",), "prefer": tuple(voters)} | self._guest.arguments
         return self._admin.change(self._rng.choice(self._nodes.listening), verb, args | given, 0)
 
     def _finish(self, command):
@@ -150,11 +153,16 @@ class Episode:
         if len(lasting) > 1 or "twice" in lasting:
             raise Violation(f"never two: the service of {self._array.name} runs twice: {lasting}")
         self._walk.report.count("checks of services")
-        return list(lasting)
+        hosts = self._guest.hosts()
+        if hosts:
+            self._walk.report.count("checks of running guests")
+        return [*dict.fromkeys((*lasting, *hosts))]
 
     def _sole_owner(self):
         detail = self._admin.detail(self._array)
         if not (detail and (info := detail.failover) and info.state == "running"):
+            return ""
+        if not self._guest.runs_on(info.owner):
             return ""
         return info.owner if self._serving() == [info.owner] == [*detail.running] else ""
 

@@ -11,8 +11,10 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+from mdcluster.config.keystore import KEYS_DIR
 from mdcluster.witness.initialize import initialize
 from tests.cluster import fork_server
+from tests.cluster.guests import install_libvirt
 from tests.cluster.harness import Cluster
 from tests.nbd_client import NbdClient
 from tests.timings import TIMEOUT_S
@@ -59,6 +61,7 @@ class Nodes(Cluster):
         self.topology, self._report = topology, report
         self.started = set()
         self.frozen = set()
+        self.libvirt = {}
         self.reinstalled = ""  # the voter that lost its state directory, until it is admitted
         if topology.witness:
             disk = base / "quorum"
@@ -69,12 +72,19 @@ class Nodes(Cluster):
         count = len(topology.voters + topology.spectators)
         super().__init__(base, count, settings=settings, default_timings=default_timings)
 
+    def use_libvirt(self):
+        """Give the failovers guests. Their bundles need keys."""
+        self.use_keys()
+        self.libvirt = install_libvirt(self)
+
     def _line(self, name):
         line = super()._line(name)
         return line.replace("\n", " spectator\n") if name in self.topology.spectators else line
 
     def __exit__(self, *error):
         super().__exit__(*error)
+        for libvirt in self.libvirt.values():
+            libvirt.close()
         for name in sorted(self.started):
             self._ended(name)
 
@@ -195,7 +205,9 @@ class Nodes(Cluster):
         """End the arrays that have outlived their daemon. The embedded driver has none."""
 
     def erase_state(self, name):
-        shutil.rmtree(self[name].state_dir)
+        """Keep the node's keys, which clusterips lists."""
+        for path in (one for one in self[name].state_dir.iterdir() if one.name != KEYS_DIR):
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
 
     def _send_last_signal(self, name, number):
         self[name].signal(number)

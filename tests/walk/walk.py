@@ -43,6 +43,8 @@ class Walk(ExitStack):
             nodes = Nodes(base, topology, report, settings)
             if backend.python:
                 nodes.use_faulty_daemons(backend.python)
+            else:
+                nodes.use_libvirt()
         self.nodes = self.enter_context(nodes)
         self.admin = Admin(self.nodes, report)
         rng = self._rng("arrays")

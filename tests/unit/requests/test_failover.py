@@ -403,3 +403,36 @@ def test_advice_names_only_the_candidates():
     cluster = replace(seen.cluster, drained=("n2",))
     refusal = change_failover(cluster, MoveFailover(DATA.uuid, "n2"), {DATA.uuid: DATA})
     assert refusal == "data may run only on n0, n1"
+
+
+def test_guests_take_the_open_volume_group_and_outlast_other_changes():
+    found, seen = Stack(STACK.layers[1:]), view(level=9)
+    args = typed("--guest=web --guest=db,web")
+    assert arrays_to_search(args, seen) == [DATA]
+    config = new_config(args, seen, found)
+    assert (config.services.guests, config.services.layers) == (("web", "db"), found.layers)
+    assert not new_config(args, seen, Stack()).services.layers
+
+    seen = view(model.Group(config), level=9)
+    assert new_config(typed("--prefer=n1"), seen).services == config.services
+    assert new_config(typed("--guest="), seen).services == replace(config.services, guests=())
+    with pytest.raises(RequestError, match="--guest needs feature level 9"):
+        new_config(args, view(level=8))
+
+
+def test_the_reports_name_a_guest_in_trouble_but_not_one_that_is_off():
+    config = FailoverConfig(replace(PLAIN.services, guests=("web", "db", "mail")))
+    off, crashed = (
+        model.GuestNote(1, model.GuestState.OFF),
+        model.GuestNote(2, model.GuestState.CRASHED),
+    )
+    calm = replace(owned(0), config=config, guests=(off,))
+    troubled = replace(calm, guests=(off, crashed))
+    for group, health in ((calm, "healthy"), (troubled, "degraded")):
+        status, arrays = poll(group)
+        assert HealthAssessment(view(group), status.waiting, {}).rate_array(DATA).health == health
+    shown = snapshot_text(WatchState(status, arrays, {}, (), "", 0))
+    assert "guests: web, db (off), mail (keeps crashing)\n" in shown
+    samples = (x for one in metric_families(status, (), {}) for x in one.samples)
+    down = {x.labels["guest"]: x.value for x in samples if x.name == "mdcluster_guest_down"}
+    assert down == {"web": 0, "db": 0, "mail": 1}

@@ -1,0 +1,91 @@
+"""A host with a mock of libvirt and a store of bundles, but with no daemon and no agent."""
+
+import os
+
+from mdcluster.control.json_records import to_json
+from mdcluster.core.model._failover import Action
+from mdcluster.daemon._failover.commands import Commands, Outcome
+from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.records import (
+    GuestOrder,
+    HostSetup,
+    Job,
+    Mailbox,
+    Plan,
+    Progress,
+    Spec,
+    Volume,
+)
+from mdcluster.daemon._guests.copies import Copies, Offer
+from mdcluster.daemon._guests.libvirt_files import LibvirtFiles
+from mdcluster.daemon._guests.part import Guests
+from mdcluster.daemon._guests.permits import Permits
+from mdcluster.daemon._guests.store import Store
+from mdcluster.daemon._guests.virsh import Virsh
+from mdcluster.workers import Workers
+from tests.support.mock_libvirt import MockLibvirt, guest_xml
+
+GUESTS = ("web", "db")
+SPEC = Spec((Volume("r"),), guests=GUESTS)
+
+
+class HostCommands(Commands):
+    """Runs the mock of virsh, and answers for systemd."""
+
+    system_state = "running"
+
+    async def run(self, *argv):
+        return Outcome(0, self.system_state) if argv[0] == "systemctl" else await super().run(*argv)
+
+
+class GuestHost(MockLibvirt):
+    """It also stands in for the run that keeps the guests' state."""
+
+    def __init__(self, base, name):
+        super().__init__(base / name, name, base / name / "daemon", base / "writes")
+        self.state_dir, self.mailbox = self.root / "state", Mailbox(self.root / "daemon")
+        self.mailbox.run_dir.mkdir()
+        self.mailbox.create()
+        self.mailbox.write_lease(1 << 60)
+        self.files, self.store = LibvirtFiles(self.root), Store(self.state_dir, "g")
+        self.copies = Copies(self.state_dir, "g", self.files, Workers())
+        self.commands, self.now_ms = HostCommands(self.mailbox.directory, "g"), 1000
+        self.kill = os.kill
+        self.wrapper = Virsh(self.commands.run, str(self.program))
+        for number, _ in enumerate(GUESTS, 1):
+            self.share_disk(f"/dev/md/r{number}", base / f"disk{number}")
+
+    def define_all(self):
+        for number, guest in enumerate(GUESTS, 1):
+            self.define(guest_xml(guest, f"/dev/md/r{number}"))
+
+    async def pack(self, basis="", epoch=1, taken=()):
+        self.copies.latest = await self.copies.pack(GUESTS, basis, epoch, taken)
+        return self.copies.latest
+
+    async def fetch(self, other, digest):
+        await self.copies.take(
+            to_json(Offer(await other.copies.offer([digest]))), other.copies.encoded
+        )
+
+    def own(self, digest, off=(), epoch=1):
+        """Begin an epoch as the owner, and return its part."""
+        setup = HostSetup("a", True, timeout_ms=60_000, state_dir=str(self.state_dir))
+        setup = setup._replace(virsh_program=str(self.program))
+        self.progress = Progress(Job("g", epoch, Action.RUN, SPEC), setup)
+        self.mailbox.write(Plan(setup, guest_orders=(GuestOrder("g", epoch, digest, off),)))
+        Permits(self.mailbox.directory).list_only(GUESTS)
+        return self.part()
+
+    def part(self, guests=GUESTS):
+        """Return a new part, as the next agent would build it."""
+        access = lambda _: self.commands, lambda *x: self.kill(*x), lambda: self.now_ms  # noqa: PLW0108
+        host = Host(self.root, self.mailbox, None, *access, None)
+        return Guests(host, self.commands, self, guests)
+
+    def note_guests(self, guests):
+        self.progress = self.progress._replace(guests=guests)
+
+    @property
+    def states(self):
+        return [one.state for one in self.progress.guests]

@@ -1,0 +1,186 @@
+"""The owner's part on a mock of libvirt, whose guests are real processes."""
+
+import asyncio
+import os
+from pathlib import Path
+
+import pytest
+
+from mdcluster.daemon._failover.part import PartError
+from mdcluster.daemon._guests import part as guests_part
+from mdcluster.daemon._guests import processes, reactions, virsh
+from mdcluster.daemon._shutdown_guard.processes import stat_fields
+from tests.support.failover_rig import until
+from tests.support.guest_hosts import GUESTS
+from tests.support.mock_libvirt import writes
+
+
+@pytest.fixture
+async def part(host):
+    host.define_all()
+    made = host.own(await host.pack(taken=GUESTS))
+    assert await made.is_up()
+    assert host.running() == ["db", "web"]
+    return made
+
+
+async def end(host, guest, how):
+    host.crash(guest) if how == "crash" else host.virsh(how, guest)
+    await until(lambda: not host.pid(guest))
+
+
+def process_state(host, guest):
+    return stat_fields(Path(f"/proc/{host.pid(guest)}"))[0]
+
+
+async def test_a_guest_that_keeps_crashing_is_given_up_and_only_the_last_fails_the_part(host, part):
+    for _ in range(reactions.RESTARTS_MAX):
+        await end(host, "web", "crash")
+        assert await host.part().is_up() and host.pid("web")
+    await end(host, "web", "crash")
+    assert await part.is_up()
+    assert (host.states, host.running()) == (["crashed", "running"], ["db"])
+
+    await end(host, "db", "shutdown")
+    with pytest.raises(PartError, match="web does not run: it keeps crashing"):
+        await part.is_up()
+    host.virsh("start", "web")
+    assert await part.is_up()
+    assert host.states == ["running", "off"]
+
+
+async def test_rare_crashes_do_not_add_up(host, part):
+    for _ in range(reactions.RESTARTS_MAX + 1):
+        host.now_ms += reactions.STABLE_MS
+        await end(host, "web", "crash")
+        assert await part.is_up() and host.pid("web")
+
+
+@pytest.mark.parametrize("how", ["shutdown", "destroy"])
+async def test_guests_that_are_all_off_are_no_failure(host, part, how):
+    for guest in GUESTS:
+        await end(host, guest, how)
+    assert await part.is_up() and await host.part().is_up()
+    assert (host.states, host.running()) == (["off", "off"], [])
+
+
+async def test_the_shutdown_of_the_host_marks_no_guest_as_off_and_restarts_none(host, part):
+    host.commands.system_state = "stopping"
+    await end(host, "web", "shutdown")
+    assert not await part.is_up()
+    await end(host, "db", "crash")
+    assert not await part.is_up()
+    await part.stop()
+    assert (host.states, host.running()) == (["running", "running"], [])
+
+
+async def test_a_stop_records_only_the_shutdowns_that_came_before_it(host, part):
+    await end(host, "web", "shutdown")
+    await part.stop()
+    await host.part().stop()
+    assert (host.states, host.running()) == (["off", "running"], [])
+    assert await host.own(host.copies.latest, off=("web",), epoch=2).is_up()
+    assert host.running() == ["db"]
+
+
+async def test_guests_are_frozen_and_killed_while_libvirtd_hangs(host, part):
+    host.switch("hung")
+    host.part().pause()
+    await until(lambda: [process_state(host, guest) for guest in GUESTS] == ["T", "T"])
+    count = len(writes(host.logs, "web"))
+    part.resume()
+    await until(lambda: len(writes(host.logs, "web")) > count)
+
+    stop = asyncio.create_task(part.stop())
+    await asyncio.sleep(0)
+    host.files.pid_file("web").rename(moved := host.root / "moved")
+    part.kill()
+    await stop
+    moved.rename(host.files.pid_file("web"))
+    assert host.running() == []
+
+
+async def test_a_guest_is_down_only_when_its_scope_is_empty(host, part, monkeypatch):
+    scope, find = r"machine-qemu\x2d1\x2dweb.scope", processes.find_qemu
+    monkeypatch.setattr(
+        processes, "find_qemu", lambda *x: (one := find(*x)) and one._replace(scope=scope)
+    )
+    monkeypatch.setattr(guests_part, "KILL_WAIT_MS", 0)
+    helper = await asyncio.create_subprocess_exec("sleep", "600")
+    host.write("sys/fs/cgroup/cgroup.controllers")
+    members = host.write(
+        f"sys/fs/cgroup/machine.slice/{scope}/libvirt/cgroup.procs", f"{helper.pid}"
+    )
+    (part := host.part()).kill()
+    assert await helper.wait() == -9
+    await until(lambda: not host.running())
+    host.kill = lambda *_: None  # The file still lists that PID, which may be reused by now.
+    with pytest.raises(PartError, match=f"process {helper.pid} of a guest does not end"):
+        await part.stop()
+    members.write_text("")
+    await part.stop()
+
+
+async def test_a_stale_pid_file_leads_to_no_process(host):
+    host.write(host.files.pid_file("web"), str(os.getpid()))
+    assert processes.find_qemu(host.files, "web") is None
+
+
+@pytest.mark.parametrize("fault", ["stopped", "hung"])
+async def test_without_libvirtd_nothing_is_concluded(host, part, fault, monkeypatch):
+    host.switch(fault)
+    with monkeypatch.context() as patch:
+        if fault == "hung":
+            patch.setattr(virsh.Virsh.conditions, "__defaults__", (0.01,))
+        host.crash("web")
+        assert not await part.is_up()
+    assert "not watched" in part.outage and host.states == ["running", "running"]
+    host.switch(fault, False)
+    await until(lambda: not host.pid("web"))
+    assert await part.is_up()
+    assert (part.outage, host.running()) == ("", ["db", "web"])
+
+
+async def test_a_new_owner_without_libvirtd_fails(host):
+    host.switch("stopped")
+    with pytest.raises(PartError, match=r"no guest can start.*failed to connect"):
+        await host.own("").is_up()
+
+
+async def test_the_guests_start_in_order_while_the_memory_lasts(host):
+    host.define_all()
+    host.set_memory(mib=100)
+    part = host.own(await host.pack(taken=GUESTS))
+    assert await part.is_up()
+    assert host.running() == ["web"]
+    assert host.progress.guests[1].detail == "64 MiB of memory are needed, and 26 MiB are left"
+    host.set_memory(mib=200)
+    assert await part.is_up()
+    assert host.running() == ["db", "web"]
+
+
+async def test_no_guest_starts_without_a_lease(host):
+    host.define_all()
+    host.mailbox.revoke_lease()
+    await host.own(await host.pack(taken=GUESTS)).is_up()
+    assert host.running() == []
+
+
+async def test_a_dropped_guest_that_ignores_its_power_button_is_killed(host, part):
+    host.switch("db.deaf")
+    host.progress = host.progress._replace(setup=host.progress.setup._replace(timeout_ms=100))
+    await host.part(["db"]).drop()
+    assert host.running() == ["web"]
+
+
+async def test_the_hook_admits_a_guest_only_while_the_part_runs_it(host, part):
+    host.install_hook()
+    await end(host, "web", "shutdown")
+    part.pause()
+    assert "does not run it on this host" in host.virsh("start", "web", check=False).stderr
+    part.resume()
+    assert await part.is_up()
+    host.virsh("start", "web")
+    assert "move it with mdcadm --failover-move" in host.hook("web", "migrate").stderr
+    assert "--force-boot" in host.hook("web", "restore").stderr
+    assert host.hook("web", "release").returncode == host.hook("other", "migrate").returncode == 0
