@@ -155,6 +155,9 @@ class Guests(Part):
         """Return False if the host is shutting down."""
         known, now_ms = self._known[guest], self._host.now_ms()
         reaction = reaction_to(conditions.get(guest), known, now_ms)
+        # libvirt may not have finished the stop of an earlier epoch. Its end is no new shutdown.
+        if reaction is Reaction.NOTE_RUNNING and not self._processes.is_running(guest):
+            return True
         has_ended = reaction in (Reaction.NOTE_OFF, Reaction.RESTART, Reaction.GIVE_UP)
         if has_ended and await self._is_host_shutting_down():
             return False
@@ -167,7 +170,6 @@ class Guests(Part):
                 self._note(
                     guest, state=GuestState.RUNNING, detail="", crashes=crashes, is_starting=False
                 )
-                self._processes.is_running(guest)  # A later kill then needs no PID file.
             case Reaction.NOTE_IO_ERROR:
                 self._note(guest, state=GuestState.IO_ERROR, detail=hint)
             case Reaction.NOTE_OFF:
@@ -301,10 +303,10 @@ class Guests(Part):
     async def _note_last_changes(self, conditions: Mapping[str, Condition]) -> None:
         """Record who has shut down or started a guest since the last poll, for the next owner."""
         for guest, known in self._known.items():
-            condition = (
-                None if known.is_stopping or guest not in self._guests else conditions.get(guest)
-            )
-            if condition is Condition.ACTIVE:
+            if known.is_stopping or guest not in self._guests:
+                continue
+            condition = conditions.get(guest)
+            if condition is Condition.ACTIVE and self._processes.is_running(guest):
                 self._note(guest, state=GuestState.RUNNING, detail="")
             elif condition is Condition.SHUT_DOWN and known.state in _WITH_QEMU:
                 if await self._is_host_shutting_down():
@@ -313,9 +315,8 @@ class Guests(Part):
 
     async def _end_by_force(self) -> None:
         self._processes.kill(self._guests)
-        for guest in [
-            x.name for x in self._known.values() if x.is_starting and x.name in self._guests
-        ]:
+        starting = {one.name for one in self._known.values() if one.is_starting}
+        for guest in starting.intersection(self._guests):
             # libvirtd goes on with a start whose virsh was killed. This call waits for its end.
             with suppress(VirshError):
                 await self._virsh.destroy(guest, KILL_WAIT_MS / 1000)

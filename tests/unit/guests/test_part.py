@@ -3,13 +3,17 @@
 import asyncio
 import os
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
 from mdcluster.daemon._failover.part import PartError
+from mdcluster.daemon._failover.records import Spec, Volume
+from mdcluster.daemon._failover.users import OtherUsers
 from mdcluster.daemon._guests import part as guests_part
 from mdcluster.daemon._guests import processes, reactions, virsh
 from mdcluster.daemon._shutdown_guard.processes import stat_fields
+from tests.support.failover_host import MOUNT_LINE, FakeHost
 from tests.support.failover_rig import until
 from tests.support.guest_hosts import GUESTS
 from tests.support.mock_libvirt import writes
@@ -81,6 +85,27 @@ async def test_a_stop_records_only_the_shutdowns_that_came_before_it(host, part)
     assert (host.states, host.running()) == (["off", "running"], [])
     assert await host.own(host.copies.latest, off=("web",), epoch=2).is_up()
     assert host.running() == ["db"]
+
+
+async def test_the_late_end_of_an_earlier_stop_is_no_shutdown(host, part, monkeypatch):
+    await part.stop()
+    part = host.own(host.copies.latest, epoch=2)
+    with monkeypatch.context() as patch:
+        active = dict.fromkeys(GUESTS, virsh.Condition.ACTIVE)
+        patch.setattr(virsh.Virsh, "conditions", AsyncMock(return_value=active))
+        await part.is_up()
+    assert await part.is_up()
+    assert host.running() == ["db", "web"]
+
+
+async def test_the_guests_are_not_among_the_other_users(host, part):
+    fake = FakeHost(host.root)
+    fake.write("proc/self/mountinfo", MOUNT_LINE)
+    for pid, name in ((host.pid("web"), "qemu"), (os.getpid(), "bash")):
+        fake.add_process(pid, name, "/srv/data")
+    job = host.progress.job._replace(spec=Spec((Volume("data", "/srv/data"),), guests=GUESTS))
+    users = OtherUsers(fake.host, fake, host.progress._replace(job=job, devices=("/dev/md_data",)))
+    assert await users.names() == [f"bash (pid {os.getpid()}) uses data"]
 
 
 async def test_guests_are_frozen_and_killed_while_libvirtd_hangs(host, part):

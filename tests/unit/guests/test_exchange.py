@@ -1,0 +1,93 @@
+"""The exchange of bundles between two daemons, whose remote calls are plain calls here."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from mdcluster.config.settings import FailoverSettings, Paths, Settings
+from mdcluster.control.json_records import to_json
+from mdcluster.core.model import _failover as model
+from mdcluster.daemon._guests import exchange
+from mdcluster.errors import MdclusterError
+from mdcluster.mesh.roster import LinkState
+from tests.support.failover_rig import until
+from tests.support.guest_hosts import GUESTS, SPEC
+from tests.support.mock_libvirt import guest_xml
+from tests.unit.requests import kit
+
+SERVICES = model.Services((model.Volume("g"),), guests=GUESTS)
+NODES = [one.node for one in kit.INCARNATIONS]
+
+
+class Daemon:
+    def __init__(self, host, number, group, peers):
+        self.methods, self.me, self.peers, self.is_deaf = {}, NODES[number], peers, False
+        cluster = replace(kit.CLUSTER, failovers=(group,))
+        node = Mock(stable_state=SimpleNamespace(cluster=cluster, entries={"g": None}))
+        node.env.me.node = self.me
+        mesh = Mock(links=lambda: [Mock(node=NODES[1 - number], state=LinkState.UP)])
+        settings = Settings(
+            paths=Paths(state_dir=host.state_dir), failover=FailoverSettings(libvirt_root=host.root)
+        )
+        self.exchange = exchange.Exchange(
+            node, self, mesh, lambda: settings, lambda _: SPEC, Mock()
+        )
+        peers[self.me] = self
+
+    async def call(self, node, method, argument, _deadline_s):
+        if self.is_deaf:
+            raise MdclusterError("its daemon did not answer")
+        return to_json(await self.peers[node].methods[method](self.me, argument))
+
+
+@pytest.fixture
+async def pair(hosts, monkeypatch):
+    """Return the group, its owner and its standby, once that has the bundles."""
+    monkeypatch.setattr(exchange, "PERIOD_S", 0.01)
+    hosts[0].define_all()
+    digest, peers = await hosts[0].pack(taken=GUESTS), {}
+    ownership = model.Ownership(kit.INCARNATIONS[0], (1,), model.Stage.RUNNING)
+    group = model.Group(model.FailoverConfig(SERVICES), ownership=ownership, definitions=digest)
+    owner, standby = (Daemon(host, at, group, peers) for at, host in enumerate(hosts))
+    owner.exchange.on_order(model.Order("g", 1, model.Action.RUN, SERVICES, definitions=digest))
+    await until(lambda: standby.exchange.problems(group) == ())
+    await until(lambda: owner.exchange.definitions("g", GUESTS) == digest)
+    yield group, owner, standby
+    for daemon in peers.values():
+        daemon.exchange.close()
+
+
+@pytest.mark.parametrize("returns", [True, False])
+async def test_an_edit_is_reported_once_the_standby_has_it_or_is_late(
+    host, pair, monkeypatch, returns
+):
+    group, owner, standby = pair
+    standby.is_deaf = True
+    await until(lambda: standby.exchange._replica("g").error)
+    host.define(guest_xml("web", "/dev/md/r1", mib=80))
+    await until(lambda: owner.exchange.definitions("g", GUESTS) == "")
+    assert (edited := owner.exchange.copies("g").latest) != group.definitions
+    if returns:
+        standby.is_deaf = False
+    else:
+        monkeypatch.setattr(exchange, "HOLDERS_WAIT_MS", 0)
+    await until(lambda: owner.exchange.definitions("g", GUESTS) == edited)
+    assert bool(await standby.exchange.copies("g").bundles(edited)) == returns
+    assert owner.exchange.definitions("g", GUESTS[:1]) == ""
+
+
+async def test_a_standby_that_cannot_fetch_calls_its_copy_old(pair, monkeypatch):
+    group, _, standby = pair
+    standby.is_deaf = True
+    monkeypatch.setattr(exchange, "OLD_AFTER_MS", 0)
+    await until(lambda: "is old: its daemon did not" in "".join(standby.exchange.problems(group)))
+
+
+async def test_only_a_voter_gets_a_bundle(pair):
+    group, owner, _ = pair
+    with pytest.raises(MdclusterError, match="only a voter"):
+        await owner.methods["guests_bundle"]("a spectator", f"g/{group.definitions}/web")
+    with pytest.raises(MdclusterError, match="no such failover"):
+        await owner.methods["guests_bundle"](NODES[1], f"../{group.definitions}/web")
