@@ -115,8 +115,9 @@ class FakeHost:
         if code := await self._step(verb if len(words) < 2 else f"{verb} {words[-1]}"):
             return Outcome(code, "")
         if verb in ("start", "stop", "mount", "umount"):
-            unit = words[-1] if program == "systemctl" else "srv-data.mount"
-            self.set_unit(unit, "active" if verb in ("start", "mount") else "inactive")
+            units = words[words.index("--") + 1 :] if program == "systemctl" else ["srv-data.mount"]
+            for unit in units:
+                self.set_unit(unit, "active" if verb in ("start", "mount") else "inactive")
         return Outcome(0, "")
 
     async def run_program(self, path, _):

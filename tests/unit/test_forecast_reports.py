@@ -23,15 +23,17 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cluster import ClusterState, Voter, Witness
 from mdcluster.core.rules._forecast.facts import (
+    Difference,
     FenceDefect,
     FenceMethod,
     Flaw,
     MemberDefect,
     NodeFacts,
     Provider,
+    Remedy,
     Situation,
 )
-from mdcluster.core.rules._forecast.forecast import forecast
+from mdcluster.core.rules._forecast.forecast import forecast, planned_move
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.timing import Timing
 from mdcluster.daemon._failover import check
@@ -111,6 +113,22 @@ def test_a_stop_has_a_note_with_its_cause_and_cure():
     text = what_if_text(data)
     assert f"STOPS ({row.outcomes[0].note})" in text and "you map it to beta" in text
     assert "The times leave out the start of the services." in text
+
+
+@pytest.mark.parametrize(("prevents_start", "verdict"), [(False, "moves"), (True, "stops")])
+def test_a_difference_from_the_record_is_a_defect_with_one_cure(prevents_start, verdict):
+    key, more = "a failover", ("a shared mirror",)
+    difference = Difference(key, "it has more", Remedy.RECORD, more, prevents_start)
+    situation = two_sites(alpha=replace(SOUND, differences=(difference,)))
+    data = what_if(situation)
+    outcome = next(row for row in data.rows if row.label == "host alpha").outcomes[0]
+    note = data.notes[outcome.note - 1]
+    assert (outcome.verdict, note.breaks_promise) == (verdict, True)
+    assert [cure.commands for cure in note.cures] == [
+        (("mdcadm", "--failover", key, "--mount=auto", "--with-array=a shared mirror"),)
+    ]
+    move = planned_move(situation, situation.cluster.failovers[0])
+    assert (move.survives, move.cause.detail) == (not prevents_start, "it has more")
 
 
 def with_500_arrays():

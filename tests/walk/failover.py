@@ -40,6 +40,7 @@ class Episode:
         """`walk` is a `Walk` or a `Rig`, and `until(what, attempt)` is its way to wait."""
         self._walk, self._nodes, self._admin = walk, walk.nodes, walk.admin
         self._array, self._rng, self._wait = array, rng, until
+        self._can_change = False
 
     def run(self, use=lambda node: None):
         """Call `use` with each settled owner. The array is left without a failover or an owner."""
@@ -54,6 +55,7 @@ class Episode:
             rng.choice((self._nodes.kill, self._nodes.terminate))(owner)
             self._until("a survivor serves", lambda: self._sole_owner() not in ("", owner))
         self._end_faults()
+        self._can_change = Feature.LIVE_CHANGES.exists_at(status.feature_level)
         can_clear = Feature.REMEMBERED_FAILURES.exists_at(status.feature_level)
         for verb in rng.sample(STEPS, len(STEPS)):
             if can_clear or verb is not Verb.CLEAR_FAILURES:
@@ -111,7 +113,9 @@ class Episode:
         if verb in (*NODE_VERBS, Verb.FAILOVER_MOVE):
             args["node"] = voters[0]
         if verb is Verb.FAILOVER:
-            args |= {"units": ("walk",), "prefer": tuple(voters)}
+            # From level 9 on, another unit changes the failover while it runs.
+            extra = self._rng.choice(((), ("more",))) if self._can_change else ()
+            args |= {"units": ("walk", *extra), "prefer": tuple(voters)}
         return self._admin.change(self._rng.choice(self._nodes.listening), verb, args | given, 0)
 
     def _finish(self, command):

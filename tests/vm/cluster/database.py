@@ -83,6 +83,7 @@ tar cPf /tmp/settings.tar $PWD /var/log/postgresql/*-lab.log
 
 class DatabaseCluster(InstalledCluster):
     prepare_script = PREPARE
+    make_file_system = MAKE_FILE_SYSTEM
 
     def __init__(self, lab, fencing):
         super().__init__(lab.without("node3"), watchdog_ms=WATCHDOGS_MS.get(fencing, 0))
@@ -124,7 +125,7 @@ class DatabaseCluster(InstalledCluster):
 
     def create_failover(self):
         first, second = self.lab.guests
-        shell(first, MAKE_FILE_SYSTEM + CREATE.format(version=self._version))
+        shell(first, self.make_file_system + CREATE.format(version=self._version))
         second.run("tar xPf -", stdin=first.read_bytes("/tmp/settings.tar"))
         self.each("sync")
         self.outside.run("sync")
