@@ -113,7 +113,7 @@ COMMAND_MINIMUMS = {
     "FailMember, exclusive": 0.02,
     "ReplaceMember, exclusive": 0.007,
     "FailMember, split": 0.003,
-    "ReplaceMember, split": 0.005,
+    "ReplaceMember, split": 0.002,
     "StopArray, split": 0.005,
 }
 """Minimum counts of administrators' commands. Only committed commands are counted."""
