@@ -43,6 +43,7 @@ class Episode:
         self._walk, self._nodes, self._admin = walk, walk.nodes, walk.admin
         self._array, self._rng, self._wait = array, rng, until
         self._guest = LibvirtGuest(self._nodes, array.name)
+        self._can_change = False
 
     def run(self, use=lambda node: None):
         """Call `use` with each settled owner. The array is left without a failover or an owner."""
@@ -57,6 +58,7 @@ class Episode:
             rng.choice((self._nodes.kill, self._nodes.terminate))(owner)
             self._until("a survivor serves", lambda: self._sole_owner() not in ("", owner))
         self._end_faults()
+        self._can_change = Feature.LIVE_CHANGES.exists_at(status.feature_level)
         can_clear = Feature.REMEMBERED_FAILURES.exists_at(status.feature_level)
         for verb in rng.sample(STEPS, len(STEPS)):
             if can_clear or verb is not Verb.CLEAR_FAILURES:
@@ -114,7 +116,9 @@ class Episode:
         if verb in (*NODE_VERBS, Verb.FAILOVER_MOVE):
             args["node"] = voters[0]
         if verb is Verb.FAILOVER:
-            args |= {"units": ("walk",), "prefer": tuple(voters)} | self._guest.arguments
+            # From level 9 on, another unit changes the failover while it runs.
+            extra = self._rng.choice(((), ("more",))) if self._can_change else ()
+            args |= {"units": ("walk", *extra), "prefer": tuple(voters)} | self._guest.arguments
         return self._admin.change(self._rng.choice(self._nodes.listening), verb, args | given, 0)
 
     def _finish(self, command):
