@@ -68,7 +68,8 @@ async def test_an_edit_is_reported_once_the_standby_has_it_or_is_late(
     await until(lambda: standby.exchange._replica("g").error)
     host.define(guest_xml("web", "/dev/md/r1", mib=80))
     await until(lambda: owner.exchange.definitions("g", GUESTS) == "")
-    assert (edited := owner.exchange.copies("g").latest) != group.definitions
+    edited = owner.exchange.copies("g").latest
+    assert edited != group.definitions
     if returns:
         standby.is_deaf = False
     else:
