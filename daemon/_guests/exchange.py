@@ -299,7 +299,10 @@ class Exchange:
 
     def _is_awaited(self, key: str, holding: Holding) -> bool:
         group, holders = group_of(self._node.stable_state.cluster, key), self._replica(key).holders
-        if not group or (group.ownership and group.ownership.stage is Stage.RUNNING):
+        if group is None:
+            return False
+        # The record may still show this host's own run, although its services are down already.
+        if group.ownership and group.ownership.stage is Stage.RUNNING and not self.owns(group):
             return False
         return any(holders.get(node) != holding for node in self._peers(self._candidates(group)))
 
@@ -349,12 +352,18 @@ class Exchange:
         if wanted or group is None:
             return Offer(await replica.copies.offer([wanted]))
         replica.holders[caller] = Holding(*held.split(".")[:2])
-        if not self.owns(group) and group.former_owner == self._node.config.name:
+        if self._is_last_home(group):
             with suppress(GuestError):  # The guests have changed their state as they shut down.
                 await self._pack(group)
         latest = [replica.copies.latest] if replica.copies.latest != group.definitions else []
         sets = await replica.copies.offer([group.definitions, *latest])
         return Offer(sets, await self._owners_problems(group, replica) if self.owns(group) else ())
+
+    def _is_last_home(self, group: Group) -> bool:
+        """Return whether the group is leaving this host, or has come from it."""
+        if group.ownership and self.owns(group):
+            return group.ownership.stage in (Stage.STOPPING, Stage.RELEASING)
+        return group.former_owner == self._node.config.name
 
     async def _owners_problems(self, group: Group, replica: _Replica) -> tuple[str, ...]:
         """Return the problems that no bundle shows: a failure to pack, and hot-plugged disks."""
