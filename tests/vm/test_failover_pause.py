@@ -54,16 +54,13 @@ def test_a_cut_off_owner_survives_a_reload_and_a_restart_and_reboots(lab):
     hosts, owner = cut_off_owner(lab)
     server, agent = show(owner, "app@a", "MainPID"), show(owner, AGENT, "MainPID")
 
-    def until_spawned(unit, command):
-        hosts.until(lambda: "pid=0 " not in show(owner, unit, command), f"{command} is spawned")
-
-    shell(owner, "systemctl restart --no-block app@b")
-    hosts.until(lambda: show(owner, "app@b", "ActiveState") != "active", "the restart begins")
-
     shell(owner, f"kill -KILL {agent}")
     hosts.until(lambda: show(owner, AGENT, "MainPID") not in (agent, "0"), "a new agent runs")
+    # The reload comes first, because it would wait for a stop, which Debian 12 leaves pending.
     shell(owner, "systemctl reload --no-block app@a")
-    until_spawned("app@a", "ExecReload")
+    hosts.until(lambda: "pid=0 " not in show(owner, "app@a", "ExecReload"), "the reload begins")
+    shell(owner, "systemctl restart --no-block app@b")
+    hosts.until(lambda: show(owner, "app@b", "ActiveState") != "active", "the restart begins")
     assert show(owner, "app@a", "MainPID") == server
     shell(owner, f"kill -0 {server}; grep 'frozen 1' /sys/fs/cgroup/*/*/app@a.*/cgroup.events")
 
