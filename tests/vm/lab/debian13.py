@@ -25,7 +25,8 @@ install -D -m 644 /dev/null "$0/etc/postgresql-common/createcluster.conf"
 echo 'create_main_cluster = false' >"$_"
 chroot "$0" apt-get install -y --no-install-recommends -o Dpkg::Options::=--force-unsafe-io \
     systemd-sysv dbus udev kmod procps iproute2 e2fsprogs openssh-server mdadm dmsetup \
-    open-iscsi sg3-utils postgresql netbase fdisk xfsprogs python-is-python3 python3-pexpect \
+    open-iscsi sg3-utils postgresql netbase fdisk xfsprogs systemd-cryptsetup \
+    python-is-python3 python3-pexpect \
     python3-{blinker,msgpack,prometheus-client,rich,tenacity,tomlkit,zmq}
 """
 
