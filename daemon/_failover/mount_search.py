@@ -16,7 +16,9 @@ class DeviceMounts(NamedTuple):
     problems: list[str]
 
 
-def sort_out(mounts: Sequence[Mount], table: Sequence[Mount]) -> DeviceMounts:
+def sort_out(
+    mounts: Sequence[Mount], table: Sequence[Mount], *, is_device_read_only: bool
+) -> DeviceMounts:
     """`mounts` are those of one device, in the order of `table`, which has the host's."""
     found = DeviceMounts([], [], [])
     unique = {(one.point, _root(one)): one for one in mounts}.values()
@@ -25,7 +27,8 @@ def sort_out(mounts: Sequence[Mount], table: Sequence[Mount]) -> DeviceMounts:
             found.whole.append(one)
     for one in (one for one in unique if one not in found.whole):
         if source := next(_sources(one, found.whole, table), None):
-            found.binds.append(Bind(source, str(one.point), ",".join(own_options(one))))
+            options = (x for x in own_options(one) if x != "ro" or not is_device_read_only)
+            found.binds.append(Bind(source, str(one.point), ",".join(options)))
         else:
             cause = f"{one.point} shows {_root(one)} of a file system, but no other mount does"
             found.problems.append(

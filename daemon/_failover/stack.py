@@ -161,12 +161,13 @@ def _mounts(
     mapped, direct, parts = list[FileSystem](), list[FileSystem](), list[ArrayPart]()
     binds, problems, notes = list[Bind](), list[str](), list[str]()
     for device in (*names, *devices.above()):
-        found = mount_search.sort_out(devices.mounts(device, wanted), table)
+        mounts, is_read_only = devices.mounts(device, wanted), devices.is_read_only(device)
+        found = mount_search.sort_out(mounts, table, is_device_read_only=is_read_only)
         binds += found.binds
         problems += found.problems
         array, number = devices.partition(device)
         for at, mount in enumerate(found.whole):
-            is_read_only, point = devices.is_read_only(device), str(mount.point)
+            point = str(mount.point)
             options, more = mount_search.options_of(mount, is_device_read_only=is_read_only)
             notes += more
             if array not in names:

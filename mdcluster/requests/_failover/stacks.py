@@ -142,12 +142,22 @@ def _merged(
     stored = [one for one in old.binds if not is_taken(one, old)]
     others: list[AnyMount] = [*lower.mapped, *parts, *binds, *stored]
     elsewhere = {one.mount_point for one in others}
+    before = {one.array: one for one in old.volumes if one.mount_point not in elsewhere}
+    owners = {one.mount_point: _array_of(one, old) for one in old.mounts}
     volumes, mounted = [], {one.array: one for one in there.volumes if one.mount_point}
     for named in new.volumes:
         if named.array in arrays and named.array in mounted:
             volumes.append(mounted[named.array])
+        elif named.mount_point not in elsewhere:
+            volumes.append(named)
+        elif owners.get(named.mount_point) not in (None, named.array):
+            cause = f"{named.mount_point} shows the files of another array of the failover"
+            raise RequestError(Reason(Code.CONFLICT, cause, "choose another mount point"))
         else:
-            volumes.append(Volume(named.array) if named.mount_point in elsewhere else named)
+            # The command names a further mount. That replaces the array's own mount only if the
+            # array may have been given to a layer since.
+            bare, stays = Volume(named.array), named.mount_point in owners or named.array in mounted
+            volumes.append(before.get(named.array, bare) if stays else bare)
     merged = replace(new, volumes=tuple(volumes), layers=lower.layers, mapped=lower.mapped)
     merged = replace(merged, array_parts=tuple(parts))
     binds += filter(None, (_following(one, old, merged) for one in stored))

@@ -6,7 +6,17 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.control.verbs import FailoverArgs
-from mdcluster.core.model._failover import ArrayPart, Bind, FailoverConfig, Group, Services, Volume
+from mdcluster.core.model._failover import (
+    ArrayPart,
+    Bind,
+    FailoverConfig,
+    FileSystem,
+    Group,
+    Layer,
+    LayerKind,
+    Services,
+    Volume,
+)
 from mdcluster.core.rules._forecast.facts import Remedy
 from mdcluster.daemon._failover.records import Transient
 from mdcluster.daemon._failover.stack import find_stack
@@ -191,3 +201,40 @@ def test_each_bind_mount_of_a_large_group_is_checked_with_its_file_system():
     parts = arguments(replace(RECORDED, binds=binds))
     assert max(map(len, parts)) <= STR_MAX_BYTES
     assert sum('"/srv/a"' in part and "/opt/" in part for part in parts) == len(binds)
+
+
+@pytest.mark.parametrize("is_mounted", [False, True])
+def test_naming_a_recorded_bind_mount_keeps_its_file_system(mounted, is_mounted):
+    found = mounted(WHOLE, BOUND) if is_mounted else None
+    assert configured("--mount=/var/lib/a", found, RECORDED) == RECORDED
+    changed = configured("--mount=/var/lib/a --mount-options=nodev", found, RECORDED)
+    assert [one.mount_options for one in changed.mounts] == ["nosuid,commit=9", "nodev"]
+
+
+def test_naming_a_recorded_subvolume_keeps_the_first_one(mounted):
+    found = mounted(*(f"md_data /{x} /srv/{x} relatime btrfs subvol=/{x}" for x in "ab"))
+    recorded = configured("--mount=/srv/b", found)
+    assert recorded.mount_points == ("/srv/a", "/srv/b")
+    assert configured("--mount=/srv/b", found, recorded) == recorded
+
+
+def test_a_new_array_cannot_take_the_point_of_another_arrays_bind_mount():
+    with pytest.raises(RequestError, match="/var/lib/a"):
+        configured("--with-array=logs:/var/lib/a", old=RECORDED)
+
+
+def test_naming_a_volume_of_another_array_keeps_the_first_arrays_mount():
+    layers, mapped = (Layer(LayerKind.LVM, "vg"),), (FileSystem("vg-v", "/srv/v"),)
+    plain = Services((Volume(DATA.uuid, "/srv/a"), Volume(LOGS.uuid)))
+    found = Stack(layers, mapped, direct=(FileSystem("data", "/srv/a"),))
+    both = replace(plain, layers=layers, mapped=mapped)
+    assert configured("--mount=/srv/v", found, plain) == both
+    assert configured("--mount=/srv/v", old=both) == both
+    # Here the first array has been given to LVM since.
+    assert configured("--mount=/srv/v", Stack(layers, mapped), plain).mounts == mapped
+
+
+def test_a_bind_mount_does_not_stay_read_only_because_its_array_was(mounted, tmp_path):
+    (tmp_path / "sys/class/block/md_data/ro").write_text("1")
+    found = mounted(WHOLE.replace("nosuid", "ro"), BOUND)
+    assert [x.mount_options for x in configured("--mount=auto", found).mounts] == ["commit=9", ""]
