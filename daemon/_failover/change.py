@@ -9,19 +9,23 @@
 
 import asyncio
 from collections.abc import Sequence
+from itertools import product
 from typing import Any, Final, Protocol
 
 from mdcluster._mounts import mounts_of
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.layers import Layers
+from mdcluster.daemon._failover.mount_order import copy_of
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.parts import Selection, parts_of, require_valid
 from mdcluster.daemon._failover.programs import described
 from mdcluster.daemon._failover.records import Change, Job, Progress, Spec
+from mdcluster.daemon._failover.systemd import stopped_with
 from mdcluster.daemon._failover.units import Units
 from mdcluster.errors import MdclusterError
 from mdcluster.requests._failover import restarts
+from mdcluster.requests._failover.mount_options import chosen_options
 
 POLL_S: Final = 0.25
 PROBATION_POLLS: Final = 12
@@ -48,11 +52,14 @@ class Changer:
         if (change := self._run.progress.change) is None:
             try:
                 require_valid(self._host, self._run.progress.setup, wanted.spec)
+                change = self._planned(wanted)
+                leaving = _only_in(change.former, change.target, change.adopted)
+                _require_independent_mounts(change.former, leaving.points)
+                await self._require_independent_units(change.former, {*leaving.units})
             except PartError as error:
                 job = self._run.progress.job._replace(revision=wanted.revision)
                 self._run.record(job=job, change_error=str(error))
                 return
-            change = self._planned(wanted)
             self._run.record(change=change)
         if not change.error:
             try:
@@ -70,7 +77,8 @@ class Changer:
 
     def _planned(self, wanted: Job) -> Change:
         progress, table = self._run.progress, mounts_of(self._host.root / "proc/self").values()
-        options = {str(one.point): one.options for one in table}
+        # The dry run predicts from the same form of the options.
+        options = {str(one.point): chosen_options(one) for one in table}
         present = {
             one.mount_point: options[one.mount_point]
             for one in wanted.spec.mounts
@@ -78,6 +86,15 @@ class Changer:
         }
         adopted = restarts.adopted(_table(progress.job.spec), _table(wanted.spec), present)
         return Change(wanted.revision, progress.job.spec, wanted.spec, tuple(sorted(adopted)))
+
+    async def _require_independent_units(self, spec: Spec, leaving: set[str]) -> None:
+        """systemd passes a stop on to the units that require the stopped one."""
+        staying = {*spec.units} - leaving
+        if not (leaving and staying and self._run.progress.setup.runs_units):
+            return
+        if affected := await stopped_with(self._commands, leaving) & staying:
+            cause = f"{min(affected)} would stop, because it requires a unit that is to be dropped"
+            raise PartError(f"{cause}; keep that unit, or run --failover-stop first")
 
     def _device(self, spec: Spec, source: str) -> str:
         return self._host.device(spec.holder(source), self._run.progress.setup)
@@ -137,6 +154,15 @@ class Changer:
             await asyncio.sleep(POLL_S)
 
 
+def _require_independent_mounts(spec: Spec, leaving: frozenset[str]) -> None:
+    """The kernel passes an unmount inside a bind mount on to the same place in its source."""
+    staying = sorted({one.mount_point for one in spec.mounts} - leaving)
+    for point, bind in product(staying, spec.mounts):
+        if (copy := copy_of(spec, point, bind)) in leaving:
+            cause = f"unmounting {copy} would also unmount {point}"
+            raise PartError(f"{cause}; run --failover-stop first")
+
+
 def _table(spec: Spec) -> restarts.Table:
     return {
         x.mount_point: restarts.Source(x.array, x.mount_options, x.is_bind) for x in spec.mounts
@@ -148,7 +174,7 @@ def _only_in(spec: Spec, other: Spec, adopted: Sequence[str]) -> Selection:
     ours, theirs = _table(spec), _table(other)
     again = restarts.remounted(ours, theirs, adopted)
     units = spec.units
-    if not restarts.restarts_units(ours, theirs, adopted):
+    if not (restarts_all := restarts.restarts_units(ours, theirs, adopted)):
         units = tuple(unit for unit in units if unit not in other.units)
     kept = other.addresses if spec.interface == other.interface else ()
     mapped = [{one.array for one in x.volumes if one.is_mapped} for x in (spec, other)]
@@ -157,5 +183,5 @@ def _only_in(spec: Spec, other: Spec, adopted: Sequence[str]) -> Selection:
         points=frozenset(again | (ours.keys() - theirs.keys() - {*adopted})),
         addresses=tuple(address for address in spec.addresses if address not in kept),
         units=units,
-        has_programs=described(spec) != described(other),
+        has_programs=restarts_all or described(spec) != described(other),
     )

@@ -22,6 +22,11 @@ def _needs(spec: Spec, volume: Volume, other: Volume) -> bool:
     if volume.is_bind and not other.is_bind and is_within(volume.array, other.mount_point):
         return True
     # The kernel repeats a mount inside a bind mount's source, but only if the bind mount is older.
-    copy = other.mount_point + point.removeprefix(other.array)
-    is_inside = other.is_bind and is_within(point, other.array) and point != other.array
-    return is_inside and any(one.mount_point == copy for one in spec.mounts)
+    return bool(copy_of(spec, point, other))
+
+
+def copy_of(spec: Spec, point: str, bind: Volume) -> str:
+    """Return the group's mount point that repeats `point` inside this bind mount, or ''."""
+    copy = bind.mount_point + point.removeprefix(bind.array)
+    is_inside = bind.is_bind and is_within(point, bind.array) and point != bind.array
+    return copy if is_inside and any(one.mount_point == copy for one in spec.mounts) else ""

@@ -175,9 +175,12 @@ class BindMount(Mount):
         await super().start()
         table = {str(x.point): x for x in mounts_of(self._host.root / "proc/self").values()}
         # A bind mount inherits the flags of its source, and mount(8) does not always clear them.
-        wanted = flags(self._options.split(","))
-        if extra := [x for x in flags(own_options(table[self._point])) if x not in wanted]:
-            options = ",".join(("remount,bind", *(OPPOSITES[flag] for flag in extra)))
+        wanted, present = flags(self._options.split(",")), flags(own_options(table[self._point]))
+        if {*wanted} != {*present}:
+            cleared = (OPPOSITES[flag] for flag in present if flag not in wanted)
+            # The kernel keeps the old rule for access times, unless the remount names one.
+            rule = ["relatime"] if {"noatime", "strictatime"}.isdisjoint(wanted) else []
+            options = ",".join(("remount,bind", *cleared, *wanted, *rule))
             await self._commands.run("mount", f"--options={options}", "--", self._point)
 
     async def _prepare(self) -> None:

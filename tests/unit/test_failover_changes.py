@@ -8,10 +8,14 @@ import pytest
 
 from mdcluster.core.model._failover import Action
 from mdcluster.daemon._failover import change
+from mdcluster.daemon._failover.commands import Outcome
 from mdcluster.daemon._failover.mount_order import in_order
-from mdcluster.daemon._failover.records import Job, Spec, Volume
+from mdcluster.daemon._failover.mounts import BindMount
+from mdcluster.daemon._failover.records import Job, Progress, Spec, Volume
+from tests.support.failover_host import MOUNT_LINE
 from tests.support.failover_rig import PROGRAMS, SPEC, running_rig, until
 
+BIND_LINE = "31 1 9:512 /a /opt/a rw,{} - ext4 /dev/md_data rw\n"
 MORE = SPEC._replace(units=("db.service", "web.service"), more_addresses=("192.0.2.11/24",))
 
 
@@ -85,6 +89,82 @@ async def test_other_options_restart_the_units_unless_the_mount_has_them(rig, is
     restart = ["stop db.service", "umount /srv/data", "fsck /dev/md_data"]
     restart += ["start srv-data.mount", "start db.service"]
     assert await settled(rig) == ([] if is_applied else restart)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "flags"), [("", "strictatime", "rw"), ("rw", "", "rw,relatime")]
+)
+async def test_options_that_the_kernel_words_differently_restart_nothing(rig, before, after, flags):
+    old, new = (SPEC._replace(volumes=(Volume("data", "/srv/data", x),)) for x in (before, after))
+    rig.order(Action.RUN, spec=old)
+    await rig.reaches("up")
+    rig.write("proc/self/mountinfo", f"30 1 9:512 / /srv/data {flags} - ext4 /dev/md_data rw")
+    order(rig, new)
+    assert await settled(rig) == []
+
+
+async def test_a_unit_that_a_remaining_one_requires_is_not_dropped(rig):
+    rig.units["db.service"]["RequiredBy"] = "web.service"
+    rig.order(Action.RUN, spec=MORE)
+    await rig.reaches("up")
+    order(rig, MORE._replace(units=("web.service",)))
+    assert await settled(rig) == []
+    assert "web.service would stop" in progress(rig).change_error
+
+
+async def test_the_kernels_copy_of_a_remaining_mount_is_not_dropped(rig):
+    """Its unmount would propagate, and take the original away from under the services."""
+    kept = *SPEC.volumes, Volume("logs", "/srv/data/a/l")
+    binds = Volume("/srv/data/a", "/opt/a"), Volume("/srv/data/a/l", "/opt/a/l")
+    inner = (
+        f"{n} 1 9:513 / {point} rw,relatime - ext4 /dev/md_logs rw\n"
+        for n, point in enumerate(("/srv/data/a/l", "/opt/a/l"))
+    )
+    rig.write("proc/self/mountinfo", "".join((MOUNT_LINE, BIND_LINE.format("relatime"), *inner)))
+    rig.order(Action.RUN, spec=SPEC._replace(volumes=(*kept, *binds)))
+    await rig.reaches("up")
+    order(rig, SPEC._replace(volumes=kept))
+    assert await settled(rig) == []
+    assert "would also unmount /srv/data/a/l" in progress(rig).change_error
+
+
+async def test_programs_stop_while_a_bind_mount_is_mounted_again(rig):
+    def bound(options):
+        return SPEC._replace(volumes=(*SPEC.volumes, Volume("/srv/data/a", "/opt/a", options)))
+
+    rig.setup = PROGRAMS
+    rig.write("proc/self/mountinfo", MOUNT_LINE + BIND_LINE.format("relatime"))
+    rig.order(Action.RUN, spec=bound(""))
+    await rig.reaches("up")
+    rig.failing = {"umount /opt/a"}
+    order(rig, bound("nodev"))
+    assert await settled(rig) == ["/stop", "umount /opt/a", "/start"]
+
+
+@pytest.mark.parametrize(
+    ("inherited", "wanted", "remount"),
+    [
+        ("noatime", "", "atime,relatime"),
+        ("nosuid,noatime", "noatime", "suid,noatime"),
+        ("relatime", "strictatime", "strictatime"),
+    ],
+)
+async def test_a_bind_mount_gets_its_own_access_times(rig, inherited, wanted, remount):
+    """The kernel keeps the old rule unless a remount names a new one."""
+
+    async def run(program, *words):
+        if program == "mount":
+            options.append(words[0])
+            rig.write("proc/self/mountinfo", MOUNT_LINE + BIND_LINE.format(inherited))
+        return Outcome(0, "")
+
+    options, bind = [], Volume("/srv/data/a", "/opt/a", wanted)
+    job = Job("g", 1, Action.RUN, Spec((*SPEC.volumes, bind)))
+    rig.write("proc/self/mountinfo", MOUNT_LINE)
+    rig.run = run
+    started = Progress(job, PROGRAMS, devices=("/dev/md_data", bind.array))
+    await BindMount(rig.host, rig, started, bind).start()
+    assert options[1:] == [f"--options=remount,bind,{remount}"]
 
 
 @pytest.mark.parametrize("step", ["stop db.service", "start web.service"])
