@@ -115,6 +115,65 @@ def test_the_services_follow_moves_kills_and_stops(tmp_path):
         cluster.until(lambda: not cluster.agent_pid("b"), "the agent ends without a group")
 
 
+CHANGING_PROGRAM = """#!/bin/sh
+cd "${0%/*}"
+rm -f "running/$MDCLUSTER_NODE"
+test "$MDCLUSTER_ACTION" = start || exit 0
+test "$MDCLUSTER_UNITS" != bad || exit 3
+ls running >>twice
+for device in $MDCLUSTER_DEVICES; do test -S "$device" || exit 4; done
+echo $MDCLUSTER_ARRAYS $MDCLUSTER_UNITS >"running/$MDCLUSTER_NODE"
+while test -e "hold-$MDCLUSTER_NODE"; do : >held; sleep 0.05; done
+"""
+
+
+def test_a_running_failover_changes_and_survives_kills_in_the_middle(tmp_path):
+    def services(node):
+        """Return the arrays and units that run, which must be those of the record."""
+        cluster.until_runs_on(node)
+        cluster.until(lambda: not cluster.group().is_changing, "the change has ended")
+        group, words = cluster.group(), (tmp_path / "running" / node).read_text().split()
+        units = [unit.removesuffix(".service") for unit in group.units]
+        assert words == [*(one.array for one in group.volumes), *units]
+        return " ".join(words)
+
+    def change_and_kill(kill, *options):
+        (tmp_path / "held").unlink(missing_ok=True)
+        (tmp_path / "hold-a").touch()
+        with ThreadPoolExecutor() as pool:
+            command = pool.submit(cluster.command, "--failover", "r", *options)
+            try:
+                cluster.until((tmp_path / "held").exists, "the new services are starting")
+                assert cluster.group().is_changing
+                kill()
+            finally:
+                (tmp_path / "hold-a").unlink()
+            command.result()
+
+    with Failover(tmp_path) as cluster:
+        cluster.program.write_text(CHANGING_PROGRAM)
+        cluster.start_all()
+        images = [cluster.image(x, 8) for x in "vw"]
+        create(cluster, "b", "s", images, "--assume-clean", "--exclusive")
+        assert_succeeded(mdcadm(cluster, "b", "--deactivate", "s"))
+        cluster.command("--failover", "r", "--prefer=a,b,c")
+        epoch = cluster.group().epoch
+
+        cluster.command("--failover", "r", "--with-array=s")
+        assert services("a") == "r s"
+        assert "is undone" in refusal(
+            cluster, "c", "--failover", "r", "--with-array=", "--unit=bad"
+        )
+        assert services("a") == "r s"
+        cluster.command("--failover", "r", "--with-array=")
+        assert services("a") == "r"
+        change_and_kill(lambda: os.kill(cluster.agent_pid("a"), signal.SIGKILL), "--unit=one")
+        assert (services("a"), cluster.group().epoch) == ("r one", epoch)
+
+        change_and_kill(cluster["a"].kill, "--with-array=s", "--unit=two")
+        assert services("b") == "r s two"
+
+
 def test_programs_that_fail(tmp_path):
     with Failover(tmp_path, timeout_ms=2000) as cluster:
         cluster.start_all()
