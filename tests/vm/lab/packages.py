@@ -8,6 +8,8 @@ from pathlib import Path
 from tests.vm.lab.guest import Guest
 from tests.vm.lab.kernels import AS_ROOT, locked_cache, run_tool
 
+UNNEEDED = [f"--exclude=./usr/share/{name}" for name in ("doc", "locale", "man")]
+
 
 def add_packages(guest: Guest, *names: str) -> None:
     """Give the guest the files of these packages. Their installation scripts do not run."""
@@ -33,7 +35,7 @@ def _archive(names: tuple[str, ...], root: Path | None) -> Path:
             run_tool(*apt, *AS_ROOT, "download", "-qq", *needed, cwd=building)
             for file in building.glob("*.deb"):
                 run_tool("dpkg", "-x", file.name, "tree", cwd=building)
-            run_tool("tar", "-C", "tree", "--exclude=./usr/share", "-cf", "tar", ".", cwd=building)
+            run_tool("tar", "-C", "tree", *UNNEEDED, "-cf", "tar", ".", cwd=building)
             (building / "tar").rename(archive)
             shutil.rmtree(building)
         return archive
