@@ -5,7 +5,7 @@ import struct
 import pytest
 
 from tests.vm.cluster.installed import installed_lab_args
-from tests.vm.cluster.recipes import run_recipe, shell
+from tests.vm.cluster.recipes import code_blocks, run_recipe, shell
 
 LAB = installed_lab_args(48)
 DOMAIN = """<domain type='qemu'>
@@ -57,6 +57,16 @@ def check_the_udev_rule(hosts, host):
     shell(host, "mdcadm --deactivate /dev/md/vm1; virsh start vm1")
 
 
+def check_the_migration(source, target):
+    """The guest arrives paused, and the recipe resumes it only once the source's has ended."""
+    ((_, text),) = code_blocks("LIBVIRT.md", "Migrate")
+    migrate, resume = (line.split("# ", 1)[1] for line in text.splitlines())
+    assert not shell(source, resume, 1)  # It does not even ask the target.
+    shell(source, migrate)
+    assert "paused" in shell(target, "virsh domstate vm1")
+    shell(source, f"test ! -e /run/libvirt/qemu/vm1.pid; {resume}")
+
+
 def test_recipe(lab, hosts):
     node1, node2 = lab.guests
     hosts.each(NO_SSH)
@@ -69,14 +79,14 @@ def test_recipe(lab, hosts):
     check_the_udev_rule(hosts, node1)
     guest_io(node1, "write", 1)
 
-    run_recipe(lab, "LIBVIRT.md", "Migrate")
+    check_the_migration(node1, node2)
     until_only_on(hosts, node2)
     guest_io(node2, "write", 2)
     assert "active on node2" in shell(node1, "virsh start vm1", 1)
 
     # This migration fails after the target has prepared, because nothing listens on the port.
     nowhere = "--migrateuri tcp://127.0.0.1:49152"
-    shell(node2, f"virsh migrate --live vm1 qemu+tcp://node1/system {nowhere}", 1)
+    shell(node2, f"virsh migrate --live --suspend vm1 qemu+tcp://node1/system {nowhere}", 1)
     until_only_on(hosts, node2)
 
     shell(node2, "systemctl restart libvirtd")
