@@ -21,13 +21,14 @@ from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.parts import Selection, parts_of, require_valid
 from mdcluster.daemon._failover.programs import described
 from mdcluster.daemon._failover.records import Change, Job, Progress, Spec
-from mdcluster.daemon._failover.systemd import stopped_with
+from mdcluster.daemon._failover.systemd import SystemdError, stopped_with
 from mdcluster.daemon._failover.units import Units
 from mdcluster.errors import MdclusterError
 from mdcluster.requests._failover import restarts
 from mdcluster.requests._failover.mount_options import chosen_options
 
 POLL_S: Final = 0.25
+WATCH_S: Final = 5.0
 PROBATION_POLLS: Final = 12
 """New units must pass this many checks in a row, since systemd calls a simple unit active before
 its program has read its configuration."""
@@ -38,6 +39,8 @@ class Running(Protocol):
 
     def record(self, **changes: Any) -> None:
         """Save these fields of the progress, or raise `PartError`."""
+
+    async def report_failure(self, detail: str) -> None: ...
 
     async def start_parts(self, selection: Selection | None = None) -> None: ...
 
@@ -61,6 +64,25 @@ class Changer:
                 self._run.record(job=job, change_error=str(error))
                 return
             self._run.record(change=change)
+        steps = asyncio.create_task(self._carry_out(change))
+        try:
+            await self._watch(self._parts(_staying(change)), until=steps)
+        finally:
+            steps.cancel()
+        steps.result()
+
+    async def _watch(self, parts: Sequence[Part], until: asyncio.Task[None]) -> None:
+        """A change can take long, as with fsck, and must not hide a fault of the other parts."""
+        while not (await asyncio.wait([until], timeout=WATCH_S))[0]:
+            try:
+                for part in parts:
+                    await part.is_up()
+            except SystemdError:
+                continue
+            except (PartError, OSError) as error:
+                await self._run.report_failure(str(error))
+
+    async def _carry_out(self, change: Change) -> None:
         if not change.error:
             try:
                 await self._apply(change)
@@ -167,6 +189,15 @@ def _table(spec: Spec) -> restarts.Table:
     return {
         x.mount_point: restarts.Source(x.array, x.mount_options, x.is_bind) for x in spec.mounts
     }
+
+
+def _staying(change: Change) -> Selection:
+    """Return the mounts and units that the change leaves alone."""
+    former = change.former
+    leaving = _only_in(former, change.target, change.adopted)
+    points = frozenset(one.mount_point for one in former.mounts) - leaving.points
+    units = tuple(unit for unit in former.units if unit not in leaving.units)
+    return Selection(False, points, (), units, False)
 
 
 def _only_in(spec: Spec, other: Spec, adopted: Sequence[str]) -> Selection:

@@ -26,6 +26,8 @@ def sort_out(
         if _root(one) == _top(one) and _root(one) not in map(_root, found.whole):
             found.whole.append(one)
     for one in (one for one in unique if one not in found.whole):
+        if any(_changes_nothing(one, holder) for holder in found.whole):
+            continue
         if source := next(_sources(one, found.whole, table), None):
             options = (x for x in own_options(one) if x != "ro" or not is_device_read_only)
             found.binds.append(Bind(source, str(one.point), ",".join(options)))
@@ -35,6 +37,12 @@ def sort_out(
                 f"{cause}; also mount the whole file system, and leave it visible"
             )
     return found
+
+
+def _changes_nothing(bind: Mount, holder: Mount) -> bool:
+    """Docker and others bind a directory to itself, only to control its propagation."""
+    path = f"{holder.point}{bind.root.removeprefix(holder.root.rstrip('/'))}"
+    return path == str(bind.point) and bind.flags == holder.flags
 
 
 def _root(mount: Mount) -> str:

@@ -251,15 +251,17 @@ class Run:
             log.warning("%s", error)
             return RETRY_MAX_S
         except (PartError, OSError) as error:
-            await self._supervisor.notice_shutdown()
-            if self._phase in SERVING:
-                detail = self.progress.start_error or str(error)
-                self._update(state=ServiceState.FAILED, detail=detail)
+            await self.report_failure(self.progress.start_error or str(error))
         else:
             self._note_own_mounts()
             self._update(state=ServiceState.UP, detail="", start_error="")
         # All groups poll at the same moments, so that they can share their queries to systemd.
         return POLL_S - asyncio.get_running_loop().time() % POLL_S
+
+    async def report_failure(self, detail: str) -> None:
+        await self._supervisor.notice_shutdown()
+        if self._phase in SERVING:
+            self._update(state=ServiceState.FAILED, detail=detail)
 
     def _permit(self) -> None:
         spec, setup = self.progress.job.spec, self.progress.setup

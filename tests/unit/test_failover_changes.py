@@ -193,6 +193,17 @@ async def test_an_interrupted_change_is_finished_or_stopped_whole(rig, step, eve
     assert (active, len(rig.addresses)) == expected
 
 
+async def test_a_long_change_hides_no_fault_of_the_other_parts(rig, monkeypatch):
+    monkeypatch.setattr(change, "WATCH_S", 0.002)
+    await rig.up()
+    rig.hanging = {"start web.service"}
+    order(rig, MORE)
+    await until(lambda: "start web.service" in rig.steps)
+    rig.set_unit("db.service", "failed")
+    await rig.reaches("failed")
+    assert progress(rig).detail.startswith("db.service")
+
+
 async def test_programs_run_again_with_the_new_services(rig):
     rig.setup = PROGRAMS
     await rig.up()

@@ -154,6 +154,12 @@ def test_a_mount_of_the_services_themselves_is_no_difference(mounted):
     assert differs(services, mounted(WHOLE, BOUND, ignored=Transient(("/var/lib/a",)))) is None
 
 
+def test_a_directory_that_is_bound_to_itself_counts_only_for_its_flags(mounted):
+    line = "md_data /docker /srv/a/docker {}nosuid,relatime ext4 commit=9"
+    assert not mounted(WHOLE, line.format("")).binds
+    assert mounted(WHOLE, line.format("ro,")).binds
+
+
 def test_another_array_must_move_with_the_files_that_need_it(mounted):
     inner = mounted(
         WHOLE, BOUND, "md_logs / /srv/a/l relatime xfs rw", "tmpfs / /srv/a/t rw tmpfs rw"
