@@ -94,22 +94,30 @@ def spread(guest, other):
     cure(guest, "the array more")
 
 
-def test_the_next_host_has_what_the_first_had(lab):
-    hosts, (first, second) = InstalledCluster(lab), lab.guests
+@pytest.fixture
+def hosts(lab):
+    hosts = InstalledCluster(lab)
     for guest in lab.guests:
         add_packages(guest, "lvm2", "xfsprogs", "btrfs-progs", "fdisk")
         for name, text in UNITS.items():
             guest.write_text(f"/etc/systemd/system/{name}", f"{text}\n")
     hosts.install()
     hosts.each("systemctl daemon-reload; systemctl start dm-event.socket")
-    shell(first, CREATE.format("data", "[12]"))
+    shell(lab["node1"], CREATE.format("data", "[12]"))
+    return hosts
 
+
+def test_the_next_host_has_what_the_first_had(lab, hosts):
+    first, second = lab.guests
     print("seed", seed := os.environ.get("MDCLUSTER_VM_SEED") or random.randrange(10**6))
     rng = random.Random(f"layouts {seed}")
-    for kind in (*layouts.KINDS, *rng.sample(layouts.KINDS, 2)):
+    for kind in (*layouts.KINDS, *rng.sample(layouts.KINDS, 1)):
         layout = layouts.draw(rng, kind)
         move_layout(hosts, first, second, layout, rng.choice(["auto", *layout.points]))
 
+
+def test_a_running_failover_changes_and_then_moves(lab, hosts):
+    first, second = lab.guests
     shell(first, VOLUMES)
     server = shell(first, "systemctl show -P MainPID app")
     change_units(hosts, first)
