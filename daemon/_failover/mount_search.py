@@ -16,7 +16,9 @@ class DeviceMounts(NamedTuple):
     problems: list[str]
 
 
-def sort_out(mounts: Sequence[Mount], table: Sequence[Mount]) -> DeviceMounts:
+def sort_out(
+    mounts: Sequence[Mount], table: Sequence[Mount], *, is_device_read_only: bool
+) -> DeviceMounts:
     """`mounts` are those of one device, in the order of `table`, which has the host's."""
     found = DeviceMounts([], [], [])
     unique = {(one.point, _root(one)): one for one in mounts}.values()
@@ -24,14 +26,23 @@ def sort_out(mounts: Sequence[Mount], table: Sequence[Mount]) -> DeviceMounts:
         if _root(one) == _top(one) and _root(one) not in map(_root, found.whole):
             found.whole.append(one)
     for one in (one for one in unique if one not in found.whole):
+        if any(_changes_nothing(one, holder) for holder in found.whole):
+            continue
         if source := next(_sources(one, found.whole, table), None):
-            found.binds.append(Bind(source, str(one.point), ",".join(own_options(one))))
+            options = (x for x in own_options(one) if x != "ro" or not is_device_read_only)
+            found.binds.append(Bind(source, str(one.point), ",".join(options)))
         else:
             cause = f"{one.point} shows {_root(one)} of a file system, but no other mount does"
             found.problems.append(
                 f"{cause}; also mount the whole file system, and leave it visible"
             )
     return found
+
+
+def _changes_nothing(bind: Mount, holder: Mount) -> bool:
+    """Docker and others bind a directory to itself, only to control its propagation."""
+    path = f"{holder.point}{bind.root.removeprefix(holder.root.rstrip('/'))}"
+    return path == str(bind.point) and bind.flags == holder.flags
 
 
 def _root(mount: Mount) -> str:
