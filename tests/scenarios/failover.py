@@ -14,6 +14,7 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.rules._failover import group_of
 from mdcluster.core.rules._failover_guests import guest_states
 from tests.scenarios.script import ScenarioError
+from tests.support import guest_host
 
 POLL_MS = 50
 
@@ -35,13 +36,16 @@ class FailoverCommands:
 
     def _poll_agents(self, told):
         self.world.later(POLL_MS, lambda: self._poll_agents(told))
+        peers = {name: host.agent.guests for name, host in self.hosts.items()}
         for host in self.hosts.values():
-            host.agent.work()
+            host.agent.work(peers)
+            if why := guest_host.execute(peers):
+                raise ScenarioError(why)
             if told.get(host) != (host.starts, host.agent.observed):
                 told[host] = host.starts, host.agent.observed
                 host.event(host.agent.observed)
         served = [x for h in self.hosts.values() for x in h.agent.started if h.agent.has_lease]
-        if len(served) > len(set(served)):
+        if any(served.count(x) > 1 and not self._group(x).migration for x in served):
             raise ScenarioError("two hosts serve one group")
 
     def do_services(self, name, how):
@@ -54,7 +58,15 @@ class FailoverCommands:
 
     def do_guest(self, name, guest, state):
         """`guest b web off`: the guest on that host gets into this state by itself."""
-        self._host(name).agent.guests[guest] = model.GuestState(state)
+        self._host(name).agent.guests.states[guest] = model.GuestState(state)
+
+    def do_libvirt(self, name, how, guest=""):
+        """`libvirt a refuses|loses-reply|hangs-copying|hangs-arrived|hangs-gone GUEST`, or
+        `libvirt a works`: how that host's migration of the guest goes."""
+        guests = self._host(name).agent.guests
+        guests.refuses = {guest} if how == "refuses" else set()
+        guests.loses_reply = {guest} if how == "loses-reply" else set()
+        guests.hangs = (guest, how.removeprefix("hangs-"))
 
     def do_redefine(self, name, array, digest):
         """`redefine b r0 v2`: the user edits a guest of the group on that host."""
@@ -64,8 +76,12 @@ class FailoverCommands:
         """`guests r0` prints the guests on each host that serves the group."""
         for name, host in self.hosts.items():
             if (agent := host.agent).serves(array):
-                states = (f"{x} {agent.guests[x]}" for x in agent.services[array].guests)
-                self._print(f"{name}: {', '.join(states)}; from {agent.definitions[array]}")
+                names = agent.services[array].guests
+                states = [f"{one.name} {one.state}" for one in agent.guests.statuses(names)]
+                states += [f"{x} paused" for x in names if x in agent.guests.arrivals]
+                self._print(
+                    f"{name}: {', '.join(states) or 'no guest'}; from {agent.definitions[array]}"
+                )
 
     def do_no_carrier(self, array, *names):
         """`no-carrier r0 a b`: only on these hosts, the link with the group's address is down."""
@@ -92,6 +108,7 @@ class FailoverCommands:
                 f"fault: {group.problem}" if group.has_fault else group.problem,
                 group.failed_move and f"went back: {group.failed_move}",
                 group.former_services and "changing",
+                (migration := group.migration) and f"{migration.phase} with {migration.peer.node}",
                 group.failed_change and f"undone: {group.failed_change}",
                 ", ".join(f"{name} {state}" for name, state in guest_states(group).items()),
                 group.definitions and f"definitions {group.definitions}",
@@ -137,6 +154,19 @@ class FailoverCommands:
     def _group(self, array):
         return group_of(self.world.newest("cluster").state, array)
 
+    def is_phase(self, array, phase):
+        """`phase r0 split`, or `phase r0 none` if there is no migration."""
+        migration = self._group(array).migration
+        return phase == (migration.phase if migration else "none")
+
+    def is_holders(self, array, *names):
+        running = self.world.newest(array).state.running
+        return {one.node for one in running} == {self._host(name).node for name in names}
+
+    def is_executes(self, name, *guests):
+        """`executes b web db`: exactly these guests execute on that host."""
+        return self._host(name).agent.guests.executing() == {*guests}
+
     def is_undone(self, array):
         return bool(self._group(array).failed_change)
 
@@ -162,11 +192,11 @@ class FailoverCommands:
     def change_failover_mode(self, array, mode):
         return SetFailoverMode(array, model.Mode(mode))
 
-    def change_move(self, array, name):
-        return MoveFailover(array, name)
+    def change_move(self, array, name, how="live"):
+        return MoveFailover(array, name, how == "cold")
 
     def change_drain(self, name, word="on"):
-        return SetDrained(name, word == "on")
+        return SetDrained(name, word != "off", word == "cold")
 
     def change_clear_failures(self, name):
         return ClearFailures(name)

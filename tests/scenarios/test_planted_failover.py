@@ -13,6 +13,7 @@ from mdcluster.core.local._services import LocalServices
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_guests as guests
 from mdcluster.core.rules import _failover_policy as policy
+from mdcluster.core.rules import _migration as migrations
 from tests.scenarios.planted import assert_caught
 
 
@@ -54,6 +55,20 @@ BUGS = {
     "a_stale_status_counts": (guests, "is_current", lambda *_: True, "guests"),
     "a_new_list_drops_the_notes": (rules, "guest_states", lambda _: {}, "guests"),
     "undoing_forgets_a_guest": (policy, "with_reported_guests", lambda group, _: group, "guests"),
+    "guests_move_cold": (migrations, "moves_live", lambda _: False, "migration"),
+    "cold_is_ignored": (rules, "_moving_cold", lambda group, cold: group, "migration"),
+    "an_address_migrates": (migrations, "obstacle", lambda _: "", "migration"),
+    "the_peer_comes_unannounced": (migrations, "may_activate", lambda *_: True, "migration"),
+    "a_migration_waits_for_ever": (migrations, "PATIENCE", 999, "migration"),
+    "no_turn_is_awaited": (migrations, "has_confirmed", lambda *_: True, "migration-split"),
+    "a_failure_stops_the_peer": (migrations, "_has_guests", lambda _: False, "migration-split"),
+    "a_failed_migration_repeats": (migrations, "_failed", lambda x, _: x, "migration-split"),
+    "a_lost_holder_is_awaited": (
+        migrations,
+        "_peer_leaves",
+        lambda *_, **__: None,
+        "migration-faults",
+    ),
     "moves_for_late_paths": (storage_watch, "_OUTAGE_RETRY_TIMES", 0, "storage"),
 }
 

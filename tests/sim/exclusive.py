@@ -36,6 +36,8 @@ def check_start(world, host, state):
     starts = [c for c in changes if isinstance(c, StartArray) and c.array == state.uuid]
     users = [host, *(h for h in world.hosts if h is not host and _can_use(h, state))]
     migrates = any(c.migrate and c.node == user.node for c in starts for user in users)
+    groups = world.failovers.groups if world.failovers else ()
+    migrates = migrates or any(one.migration and state.uuid in one.arrays for one in groups)
     newest = world.check.committed_newest[state.uuid].state  # `state` may be outdated
     listed = any(all(user.incarnation in s.running for user in users) for s in (state, newest))
     if len(users) > 1 + (migrates and listed):

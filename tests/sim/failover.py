@@ -24,6 +24,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.core.rules import _failover as rules
+from mdcluster.core.rules import _migration as migrations
 from tests.sim import held_levels, site_worlds, ties
 from tests.sim.faults import SECOND_US
 from tests.sim.reservations import WRITE_SETTLE_US
@@ -40,7 +41,7 @@ UNITS = ("a.service", "b.timer")
 FAULTS = ("fail_units", *["block_stops"] * 2, "reboot_cleanly", "lose_agent", "lose_storage")
 HINDRANCES = ("lose_carrier", "hold_open", "start_slowly", "make_readonly", "change_slowly")
 MINIMUM_COUNTS = {f"failovers, {cause}": 0.02 for cause in model.Cause} | {"RebootHost": 0.01}
-MINIMUM_COUNTS["failovers, went back"] = 0.01
+MINIMUM_COUNTS["failovers, went back"] = 0.005
 MINIMUM_COUNTS["failovers, failed starts"] = 0.003
 MINIMUM_COUNTS["failovers, changed"] = 0.02
 MINIMUM_COUNTS["failovers, undone"] = 0.003
@@ -87,7 +88,7 @@ class Failovers:
             if host.frozen or self.rng.random() < 0.5:
                 continue
             if agent.readiness is not Readiness.ABSENT:
-                agent.work()
+                self._work(host, agent)
             if host.up and self._told.get(host) != (host.starts, agent.observed):
                 self._told[host] = host.starts, agent.observed
                 host.deliver(agent.observed)
@@ -99,6 +100,9 @@ class Failovers:
         self._check_failed_starts()
         self._count_moves()
 
+    def _work(self, _host, agent):
+        agent.work()
+
     def _power_cycle(self, host):
         host.crash(power=True)
         self.world.after_us(self.rng.randrange(SECOND_US // 3, 2 * SECOND_US), host.start_again)
@@ -107,12 +111,13 @@ class Failovers:
         return [host for host, agent in self.agents.items() if agent.serves(key)]
 
     def _check_never_two(self):
+        shared = {group.key for group in self.groups if group.migration}
         for key in self.world.workload.arrays:
-            if len(servers := self._servers(key)) > 1:
+            if len(servers := self._servers(key)) > (2 if key in shared else 1):
                 self.world.check.fail(f"(13) {key} is served twice: {[x.name for x in servers]}")
         used = [
             name
-            for _, services in self._running_services()
+            for services in {services for _, services in self._running_services()}
             for name in (*services.arrays, *services.addresses, *services.units)
         ]
         if twice := [name for name in used if used.count(name) > 1]:
@@ -131,11 +136,12 @@ class Failovers:
                     self.world.check.fail(f"(13) {state.name} has left services on {host.name}")
 
     def _is_owner(self, host):
+        views = (migrations.as_seen_by(group, host.node) for group in self.groups)
         return host.up and any(
             one.ownership
             and one.ownership.owner == host.core.env.me
             and rules.has_all_arrays(one.ownership, map(self.world.array, one.arrays))
-            for one in self.groups
+            for one in views
         )
 
     def _check_readonly(self):
@@ -237,8 +243,11 @@ class Failovers:
         if volumes := [model.Volume(state.uuid) for state in states if state.exclusive]:
             chosen = self.rng.sample(volumes, self.rng.randint(1, len(volumes)))
             preferred = (self._any_host().name,) * self.rng.randrange(2)
-            services, reboots = model.Services(tuple(chosen)), self.rng.random() < 0.75
+            services, reboots = self._services(tuple(chosen)), self.rng.random() < 0.75
             self._submit(SetFailover(model.FailoverConfig(services, (), preferred, reboots)))
+
+    def _services(self, volumes):
+        return model.Services(volumes)
 
     def change(self):
         """Give a running group other addresses, units and arrays. Its owner may fail to do so."""

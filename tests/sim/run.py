@@ -30,6 +30,7 @@ from tests.sim import (
     gate_worlds,
     held_levels,
     hiccups,
+    migration,
     shutdown_worlds,
     site_worlds,
     witness_worlds,
@@ -90,7 +91,7 @@ def config_without_hold(seed):
     if seed % gate_worlds.SEED_MODULUS == 0:
         return gate_worlds.error_gate_config(seed)
     if has_failovers(seed):
-        return failover.failover_config(seed)
+        return migration.guest_config(seed) or failover.failover_config(seed)
     if seed % shutdown_worlds.SEED_MODULUS == 0:
         return shutdown_worlds.shutdown_config()
     return random_config(seed)
@@ -163,7 +164,7 @@ def counts_below_minimum(load: Counter[str], seeds: int) -> list[str]:
     elif load["site worlds"] == seeds:
         wanted = site_worlds.MINIMUM_COUNTS
     elif load["failover worlds"] == seeds:
-        wanted = failover.MINIMUM_COUNTS
+        wanted = failover.MINIMUM_COUNTS | migration.MINIMUM_COUNTS
     else:
         seeds -= load["site worlds"]  # runs with two sites issue no random commands
     return [

@@ -7,12 +7,16 @@ import pytest
 
 from mdcluster.core.leader._failover.failed_starts import FailedStarts
 from mdcluster.core.leader._failover.reconciler import FailoverReconciler
+from mdcluster.core.local import _services
+from mdcluster.core.model._failover import Duty
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_policy as policy
-from tests.sim import failover, ties
+from mdcluster.core.rules import _migration as migrations
+from tests.sim import failover, migration, ties
 from tests.sim.catching import assert_caught
 from tests.sim.planted import PlantedBug
 from tests.sim.swarm import RunConfig
+from tests.support.guest_host import GuestHost
 
 
 def crashes():
@@ -24,7 +28,41 @@ def only(*actions):
     return lambda: RunConfig(script=script, faults=(), assume_clean=True)
 
 
+def with_guests(*actions, strikes=()):
+    script = partial(migration.Migrations, actions, strikes)
+    return lambda: RunConfig(script=script, faults=(), assume_clean=True)
+
+
+def _instead_of(duty, wrong):
+    right = migrations.duty_of
+    return lambda *args: wrong if right(*args) is duty else right(*args)
+
+
+def _resume_anyway(_self, name, peer):
+    peer.resume(name)
+    return "the last reply was lost"
+
+
 PLANTED_FAILOVER = {
+    "two_holders_start_guests": PlantedBug(
+        ((migrations, "duty_of", _instead_of(Duty.SHARE, Duty.ALONE)),), with_guests(), "(13)"
+    ),
+    "a_holder_is_dropped_within_its_lease": PlantedBug(
+        ((FailoverReconciler, "_has_lease_ended", lambda *_: True),),
+        with_guests(strikes=("kill_daemon",)),
+        "(13)",
+    ),
+    "a_lost_reply_resumes_the_copy": PlantedBug(
+        ((GuestHost, "after_lost_reply", _resume_anyway),), with_guests("lose_reply"), "on both"
+    ),
+    "a_stale_copy_is_kept": PlantedBug(
+        ((GuestHost, "kill_arrivals", lambda *_: None),),
+        with_guests("lose_reply", "move_cold", strikes=("cut_power",)),
+        "a stale copy",
+    ),
+    "a_migration_starts_a_guest_that_is_off": PlantedBug(
+        ((_services, "guests_off", lambda _: ()),), with_guests("switch_guest"), "which is off"
+    ),
     "fault_moves_nothing": PlantedBug(
         ((policy, "moves_for_fault", lambda *_: False),),
         only("lose_carrier_for_good"),

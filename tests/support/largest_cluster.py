@@ -27,9 +27,10 @@ def _group(rng, is_changing):
 
     troubles = [state for state in model.GuestState if state is not model.GuestState.RUNNING]
 
+    ownership = model.Ownership(INCARNATIONS[0], (1 << 31,) * count, model.Stage.RELEASING, 999)
     group = model.Group(
         model.FailoverConfig(services()),
-        ownership=model.Ownership(INCARNATIONS[0], (1 << 31,) * count, model.Stage.RELEASING, 999),
+        ownership=ownership,
         cause=model.Cause.SERVICE_FAILED,
         former_owner=NAME,
         target=NAME,
@@ -47,6 +48,9 @@ def _group(rng, is_changing):
         failed_change="" if is_changing else text(model.DETAIL_BYTES_MAX),
         guests=tuple(model.GuestNote(n, rng.choice(troubles)) for n in range(model.GUESTS_MAX)),
         definitions=text(64),
+        migration=model.Migration(INCARNATIONS[1], model.Phase.PREPARING, ownership),
+        turn=1 << 31,
+        moves_cold=True,
     )
     for _ in INCARNATIONS:
         group = with_failed_start(group, text(len(NAME) + 1)[1:], text(model.DETAIL_BYTES_MAX))

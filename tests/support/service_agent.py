@@ -4,15 +4,8 @@ from dataclasses import replace
 
 from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.events import ServicesObserved
-from mdcluster.core.model._failover import (
-    Action,
-    GuestState,
-    GuestStatus,
-    Readiness,
-    ServiceState,
-    ServiceStatus,
-    Unfitness,
-)
+from mdcluster.core.model._failover import Action, Readiness, ServiceState, ServiceStatus, Unfitness
+from tests.support.guest_host import GuestHost
 
 AGENT_EFFECTS = (ControlServices, AllowServices, RebootHost)
 NO_CARRIER = "eth0 has no carrier"
@@ -35,7 +28,7 @@ class ServiceAgent:
         self.fails_changes = False
         self.orders = {}  # the latest `RUN` of each group
         self.services = {}  # of each started group
-        self.guests = {}  # the state of each guest that has been on this host
+        self.guests = GuestHost(lambda: self.has_lease)
         self.definitions = {}  # of each group, as it was started or as the user has edited them
 
     @property
@@ -80,44 +73,52 @@ class ServiceAgent:
             )
         elif not runs and status.state not in (ServiceState.DOWN, ServiceState.STUCK):
             self._set(status, ServiceState.STOPPING)
+            self.guests.admitted -= {*self._guests_of(order.group)}
 
-    def work(self):
+    def _guests_of(self, group):
+        return self.services[group].guests if group in self.services else ()
+
+    def work(self, peers=None):
+        """`peers` has the `GuestHost` of each node, by name."""
         for status in list(self.statuses.values()):
             if status.state in (ServiceState.STOPPING, ServiceState.STUCK):
                 if self.cannot_stop and status.group in self.started:
                     self._set(status, ServiceState.STUCK, "the mount is busy")
                 else:
                     self._set(self._with_guests(status), ServiceState.DOWN)
+                    self.guests.stop(self._guests_of(status.group))
                     self.started.discard(status.group)
                     self.services.pop(status.group, None)
             elif status.state in (ServiceState.STARTING, ServiceState.UP) and self.has_lease:
                 if status.group not in self.started:
-                    self._start(self.orders[status.group])
+                    self.started.add(status.group)
+                    self._run(self.orders[status.group])
                 if self.fails:
                     self._set(status, ServiceState.FAILED, "a unit has failed")
                 elif not self.step:
-                    self._set(self._with_guests(self._changed(status)), ServiceState.UP)
+                    self._set(self._with_duty(self._changed(status), peers), ServiceState.UP)
 
-    def _start(self, order):
-        self.started.add(order.group)
-        self._run(order, order.services.guests)
+    def _with_duty(self, status, peers):
+        order = replace(self.orders[status.group], services=self.services[status.group])
+        if (error := self.guests.work(order, peers, is_new=order.turn != status.turn)) is not None:
+            kept = status.duty_error if order.turn == status.turn else ""
+            status = replace(status, turn=order.turn, duty_error=error or kept)
+        return self._with_guests(status)
 
-    def _run(self, order, new_guests):
+    def _run(self, order):
+        self.guests.stop({*self._guests_of(order.group)} - {*order.services.guests})
         self.services[order.group] = order.services
         self.definitions[order.group] = order.definitions
-        for name in new_guests:
-            self.guests[name] = GuestState.OFF if name in order.off else GuestState.RUNNING
 
     def _with_guests(self, status):
-        names = self.services[status.group].guests if status.group in self.services else ()
-        return replace(status, guests=tuple(GuestStatus(x, self.guests[x]) for x in names))
+        return replace(status, guests=self.guests.statuses(self._guests_of(status.group)))
 
     def _changed(self, status):
         if (order := self.orders[status.group]).revision <= status.revision:
             return status
         if self.fails_changes and order.services != self.services[status.group]:
             return replace(status, revision=order.revision, change_error="a new unit has failed")
-        self._run(order, {*order.services.guests} - {*self.services[status.group].guests})
+        self._run(order)
         return replace(status, revision=order.revision, change_error="")
 
     def _set(self, status, state, detail=""):

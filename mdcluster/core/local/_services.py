@@ -8,10 +8,12 @@ Two hosts never run a group's services at once, because they never both have its
 * A fenced host may keep running. Its agent pauses the services when the service lease ends, and the
   writer waits for that. A later writer grants I/O leases again, so the node renews the service
   lease only while entries of the current term still show it as the owner.
+
+In a live migration, two nodes hold a group. Each applies these rules as if it were the owner, and
+its `Duty` keeps the guests apart (`rules/_migration.py`).
 """
 
 from collections.abc import Callable
-from dataclasses import replace
 
 from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.env import Env
@@ -39,15 +41,16 @@ from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_policy as policy
+from mdcluster.core.rules import _migration as migrations
 from mdcluster.core.rules._failover_guests import guests_off
 from mdcluster.core.rules._fitness import Condition, doubtful_groups
 
 _URGENCY = {Action.RUN: 0, Action.STOP: 1, Action.ABORT: 2}
 
 
-def _rank(order: Order) -> tuple[int, int]:
+def _rank(order: Order) -> tuple[int, int, int]:
     """Within one epoch, an order replaces only one of a lower rank."""
-    return _URGENCY[order.action], order.revision
+    return _URGENCY[order.action], order.revision, order.turn
 
 
 class LocalServices:
@@ -100,19 +103,24 @@ class LocalServices:
     def holds(self, array: ArrayId) -> bool:
         """Return whether services on this host may depend on the array."""
         group = rules.holder_of(self._stable_state.cluster, array)
-        return group is not None and self._unfinished_ownership(group) is not None
+        view = group and migrations.as_seen_by(group, self._env.me.node)
+        return view is not None and self._unfinished_ownership(view) is not None
+
+    @property
+    def _groups(self) -> tuple[Group, ...]:
+        me = self._env.me.node
+        return tuple(migrations.as_seen_by(x, me) for x in self._stable_state.cluster.failovers)
 
     @property
     def has_inherited_lease(self) -> bool:
         """Whether the agent may still have the long lease of an earlier daemon's restart."""
-        groups = self._stable_state.cluster.failovers
-        return not self._lease_until_ms and any(map(self._unfinished_ownership, groups))
+        return not self._lease_until_ms and any(map(self._unfinished_ownership, self._groups))
 
     def update(self, restart_window_ms: int) -> None:
         """Emit the orders, the lease and the report that are due. Call this after every event."""
-        groups = self._stable_state.cluster.failovers
-        if not (groups or self._statuses):
+        if not (self._stable_state.cluster.failovers or self._statuses):
             return
+        groups = self._groups
         owned = [(one, mine) for one in groups if (mine := self._unfinished_ownership(one))]
         strays = self._strays(owned)
         present = {*(group.key for group, _ in owned), *(status.group for status in strays)}
@@ -168,10 +176,23 @@ class LocalServices:
         elif is_stopping or self._readiness is Readiness.LEAVING:
             self._give(Order(group.key, ownership.epoch, Action.STOP))
         elif self._may_start(group, ownership):
-            names = tuple(self._replica.states[array].name for array in group.arrays)
-            order = Order(group.key, ownership.epoch, Action.RUN, group.config.services, names)
-            order = replace(order, off=guests_off(group), definitions=group.definitions)
-            self._give(replace(order, revision=ownership.revision))
+            self._give(self._order_to_run(group, ownership))
+
+    def _order_to_run(self, group: Group, ownership: Ownership) -> Order:
+        peer = group.migration.peer if group.migration else self._env.me
+        return Order(
+            group.key,
+            ownership.epoch,
+            Action.RUN,
+            group.config.services,
+            tuple(self._replica.states[array].name for array in group.arrays),
+            revision=ownership.revision,
+            off=guests_off(group),
+            definitions=group.definitions,
+            turn=group.turn,
+            duty=migrations.duty_of(group, self._env.me.node),
+            peer="" if peer == self._env.me else self._env.name_of(peer.node),
+        )
 
     def _keep_movable(self, group: Group, array: ArrayId) -> None:
         """Let the group go elsewhere if md here cannot start or stop one of its arrays."""

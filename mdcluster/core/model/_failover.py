@@ -176,6 +176,26 @@ class GuestNote:
     state: GuestState
 
 
+class Phase(StrEnum):
+    """The steps of a live migration. `core/rules/_migration.py` explains them."""
+
+    PREPARING = "preparing"  # The owner stops starting guests, and the peer then gets the arrays.
+    OPENING = "opening"  # The peer opens its layers.
+    SENDING = "sending"
+    HALTING = "halting"  # The owner breaks off, since the move is no longer wanted.
+    SETTLING = "settling"  # The peer kills its stale copies, and both list their guests.
+    SPLIT = "split"  # Both have guests, and wait for a command.
+    ENDING = "ending"  # The peer stops, and gives up the arrays.
+
+
+@dataclass(frozen=True, slots=True)
+class Migration:
+    peer: Incarnation  # the holder of the arrays that is not the owner
+    phase: Phase = Phase.PREPARING
+    holding: Ownership | None = None  # the peer's, once it has had all arrays
+    cause: Cause = Cause.COMMAND  # why the peer stops
+
+
 @dataclass(frozen=True, slots=True)
 class Group:
     SINCE: ClassVar[int] = Feature.FAILOVER.level
@@ -203,6 +223,9 @@ class Group:
     guests: tuple[GuestNote, ...] = added((), since=9)  # those that are not running
     # The digest of the guests' definitions. A host starts guests only from these definitions.
     definitions: str = added("", since=9)
+    migration: Migration | None = added(None, since=9)
+    turn: int = added(0, since=9)  # It rises whenever a holder's `Duty` may have changed.
+    moves_cold: bool = added(False, since=9)  # The pending move shuts the guests down.
 
     @property
     def failure_count(self) -> int:
@@ -232,6 +255,15 @@ class Action(StrEnum):
     ABORT = "abort"  # drop the address and kill the units at once, since their I/O is held
 
 
+class Duty(StrEnum):
+    """What a holder does with the guests. Only `ALONE` allows it to start one."""
+
+    ALONE = "alone"
+    SHARE = "share"  # It keeps the guests that it has.
+    SEND = "send"
+    RECEIVE = "receive"
+
+
 @dataclass(frozen=True, slots=True)
 class Order:
     """An order holds until the group's next one. After `STOP` or `ABORT`, an epoch never runs."""
@@ -244,6 +276,9 @@ class Order:
     revision: int = 0  # A higher one asks the agent to change the running services.
     off: tuple[str, ...] = ()  # the guests that a start leaves out
     definitions: str = ""  # as in `Group`
+    turn: int = 0  # A higher one asks the agent to change its duty.
+    duty: Duty = Duty.ALONE
+    peer: str = ""  # the node to which the owner is to send its guests
 
 
 class ServiceState(StrEnum):
@@ -279,6 +314,9 @@ class ServiceStatus:
     guests: tuple[GuestStatus, ...] = added((), since=9, optional=True)
     # The digest of the guests' present definitions, once the other candidates have them.
     definitions: str = added("", since=9, optional=True)
+    # The agent has taken up the duty of this turn. For `SEND`, it has also finished with it.
+    turn: int = added(0, since=9, optional=True)
+    duty_error: Text = added("", since=9, optional=True)  # why it cannot send or receive
 
 
 @dataclass(frozen=True, slots=True)

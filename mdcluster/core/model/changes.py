@@ -592,6 +592,7 @@ class MoveFailover:
     SINCE: ClassVar[int] = 7
     group: ArrayId  # any of its arrays
     node: str
+    cold: bool = added(False, since=9)  # shut the guests down instead of migrating them
 
 
 @dataclass(frozen=True, slots=True)
@@ -601,6 +602,7 @@ class SetDrained:
     SINCE: ClassVar[int] = 7
     node: str
     on: bool
+    cold: bool = added(False, since=9)  # as in `MoveFailover`
 
 
 @dataclass(frozen=True, slots=True)

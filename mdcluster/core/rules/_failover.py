@@ -40,7 +40,7 @@ def holder_of(cluster: ClusterState, array: str) -> Group | None:
 
 def join_epoch_of(state: ArrayState | None, node: Incarnation) -> int:
     """Return the number of the node's activation of the array, or 0 if it is not active there."""
-    if state is None or state.sync_only or state.running != (node,):
+    if state is None or state.sync_only or node not in state.running:
         return 0
     slot = state.slot_of(node)
     return slot.join_epoch if slot else 0
@@ -148,9 +148,15 @@ def _owner_name(cluster: ClusterState, group: Group) -> str:
 
 
 def _after_drain(cluster: ClusterState, group: Group, change: changes.SetDrained) -> Group:
-    if _owner_name(cluster, group) != change.node:
+    peer = cluster.voter(group.migration.peer.node) if group.migration else None
+    if change.node not in (_owner_name(cluster, group), peer and peer.name):
         return group
-    return _free_to_leave(group) if change.on else replace(group, failed_move="")
+    group = _free_to_leave(group) if change.on else replace(group, failed_move="")
+    return _moving_cold(group, cold=change.on and change.cold)
+
+
+def _moving_cold(group: Group, *, cold: bool) -> Group:
+    return replace(group, moves_cold=cold and bool(group.config.services.guests))
 
 
 def _free_to_leave(group: Group) -> Group:
@@ -158,7 +164,7 @@ def _free_to_leave(group: Group) -> Group:
 
     A node with a listed failure counts as tried, so the group would go straight back to its owner.
     """
-    return replace(without_failures(group), failed_move="")
+    return replace(without_failures(group), failed_move="", moves_cold=False)
 
 
 def without_failures(group: Group) -> Group:
@@ -188,6 +194,7 @@ def _command(
     if group is None:
         return Reason(Code.NOT_FOUND, f"{name} has no failover", "set it up with --failover")
     group = replace(group, target="", problem="", has_fault=False, failed_move="")
+    group = _moving_cold(group, cold=isinstance(change, changes.MoveFailover) and change.cold)
     if isinstance(change, changes.SetFailoverMode):
         return _in_mode(group, change.mode)
     if cluster.voter_named(change.node) is None:
@@ -260,6 +267,8 @@ def _live_change_refusal(cluster: ClusterState, group: Group, name: str) -> Reas
     if group.ownership.stage is not Stage.RUNNING or not is_wanted:
         cause = f"the services of {name} cannot change while they are starting or stopping"
         return Reason(Code.CONFLICT, cause, Hint("wait for that, or ", stop_first))
+    if group.migration:
+        return Reason(Code.BUSY, f"{name} is being migrated", "try again afterwards")
     if group.former_services:
         return Reason(Code.BUSY, f"{name} is still being changed", "try again afterwards")
     if sum(1 for one in cluster.failovers if one.former_services) >= model.CHANGES_MAX:

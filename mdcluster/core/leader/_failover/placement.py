@@ -17,7 +17,7 @@ from mdcluster.core.leader.commit.pipeline import FailoverProposal
 from mdcluster.core.model._failover import Cause, Group
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import StartArray, StopArray
-from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.rules._failover import best_node, is_readonly, join_epoch_of
 
@@ -88,11 +88,26 @@ class Placement:
             self._propose(replace(start, readonly=is_readonly(group, array)))
         return None
 
-    def release(self, states: list[ArrayState]) -> bool:
-        """Take the next step. Return whether no node has any of these arrays active."""
+    def share(self, node: Incarnation, states: list[ArrayState]) -> tuple[int, ...]:
+        """Take the next step in giving the owner's arrays to a second node too. Return that
+        node's join epochs once it has them all."""
+        name = self._node = self._env.name_of(node.node)
+        missing = [state for state in states if not join_epoch_of(state, node)]
+        if not missing:
+            return tuple(join_epoch_of(state, node) for state in states)
+        if missing[0].uuid in self._activated:
+            self._pass_over(name, f"{name} has dropped {missing[0].name}; see its log")
+        elif name not in self.refusals:
+            self._propose(StartArray(missing[0].uuid, node=node.node, exclusive=True, migrate=True))
+        return ()
+
+    def release(self, states: list[ArrayState], only: NodeId | None = None) -> bool:
+        """Take the next step. Return whether no node, or not the `only` one, has any of these
+        arrays active."""
         for state in states:
-            if state.running and not state.sync_only:
-                self._propose(StopArray(state.uuid, state.running[0].node))
+            nodes = [one.node for one in state.running if only in (None, one.node)]
+            if nodes and not state.sync_only:
+                self._propose(StopArray(state.uuid, nodes[0]))
                 return False
         return True
 

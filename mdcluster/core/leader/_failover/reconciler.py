@@ -11,6 +11,8 @@
 * A change of running services replaces the whole list in one commit, so a takeover runs either the
   old list or the new one. The old list stays reserved until the owner has reported on the change,
   or is down, so no other group can take a dropped array or address too early.
+* A planned move of guests is a live migration (`rules/_migration.py`), in which a second node
+  holds the arrays. The rules above apply to each of the two.
 """
 
 from dataclasses import dataclass, replace
@@ -31,8 +33,10 @@ from mdcluster.core.model._checks import Checks
 from mdcluster.core.model._failover import (
     Cause,
     Group,
+    Migration,
     Mode,
     Ownership,
+    Phase,
     Readiness,
     ServiceState,
     ServiceStatus,
@@ -46,7 +50,9 @@ from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules import _failover as rules
 from mdcluster.core.rules import _failover_guests as guests
 from mdcluster.core.rules import _failover_policy as policy
+from mdcluster.core.rules import _migration as migrations
 from mdcluster.core.rules._fitness import Condition, doubtful_groups, has_doubts
+from mdcluster.core.rules._migration import Fate, Holder
 
 FAILURES_EXPIRE_MS: Final = 300_000
 """A group that has run for this long has its failures forgotten."""
@@ -63,15 +69,16 @@ class _PlannedMove:
 
 @dataclass(slots=True)
 class _Progress:
-    """The writer's notes on a group, until its ownership, mode or target changes."""
+    """The writer's notes on a group, until its ownership, mode, target or migration changes."""
 
-    key: tuple[Ownership | None, Mode, str]
+    key: tuple[Ownership | None, Mode, str, Migration | None]
     since_ms: int
     placement: Placement
     storage: StorageWatch | None = None
     move: _PlannedMove | None = None
     takeover_ms: int | None = None
     fault_since_ms: int | None = None
+    peer: "_Progress | None" = None  # the same notes on a migration's second holder
 
 
 class FailoverReconciler:
@@ -155,13 +162,18 @@ class FailoverReconciler:
         return report if sender == node else None
 
     def _progress_of(self, group: Group) -> _Progress:
-        key = group.ownership, group.mode, group.target
+        key = group.ownership, group.mode, group.target, group.migration
         if group.key not in self._progress or self._progress[group.key].key != key:
-            self._placement_count += 1
-            prefix = f"{self._env.me.boot_id}/{self._stable_state.term}/f{self._placement_count}"
-            placement = Placement(self._env, self._commits, prefix)
-            self._progress[group.key] = _Progress(key, self._env.now_ms, placement)
+            now_ms = self._env.now_ms
+            progress = self._progress[group.key] = _Progress(key, now_ms, self._new_placement())
+            if group.migration:
+                progress.peer = _Progress(key, now_ms, self._new_placement())
         return self._progress[group.key]
+
+    def _new_placement(self) -> Placement:
+        self._placement_count += 1
+        prefix = f"{self._env.me.boot_id}/{self._stable_state.term}/f{self._placement_count}"
+        return Placement(self._env, self._commits, prefix)
 
     def _age_ms(self, group: Group) -> int:
         return self._env.now_ms - self._progress_of(group).since_ms
@@ -218,6 +230,8 @@ class FailoverReconciler:
         ownership, progress = group.ownership, self._progress_of(group)
         if ownership is None:
             return self._place(group) if group.mode is Mode.AUTOMATIC else policy.left_alone(group)
+        if group.migration:
+            return self._migrate(group, group.migration, progress)
         if ownership.stage is Stage.RELEASING:
             return self._release(group, ownership.owner)
         has_arrays = rules.has_all_arrays(ownership, map(self._state, group.arrays))
@@ -236,6 +250,47 @@ class FailoverReconciler:
         if self._has_lease_ended(progress, ownership.owner):
             return self._leave(group, Stage.RELEASING, Cause.HOST_LOST)
         return group
+
+    def _migrate(self, group: Group, migration: Migration, progress: _Progress) -> Group:
+        assert progress.peer is not None
+        owner = self._holder(group, progress)
+        if migration.holding:
+            peer = self._holder(migrations.peer_view(group), progress.peer)
+        elif migration.phase is Phase.ENDING:
+            peer = self._releasing(group, migration.peer, progress.peer)
+        elif self._detector.is_fenced_or_preempted(migration.peer):
+            peer = Holder(Fate.ENDED)
+        elif owner.fate is Fate.SOUND and migrations.may_activate(group, owner.status):
+            placement, is_settled = progress.peer.placement, self._is_settled(group)
+            epochs = placement.share(migration.peer, self._states(group)) if is_settled else ()
+            peer = Holder(problem=placement.problem, join_epochs=epochs)
+        else:
+            peer = Holder()
+        is_late = self._age_ms(group) >= migrations.PATIENCE * self._env.timing.retry_max_ms
+        facts = migrations.Facts(self._cluster, self._env.name_of, owner, peer, is_late)
+        return migrations.next_step(group, facts)
+
+    def _holder(self, view: Group, progress: _Progress) -> Holder:
+        """Judge one holder of a migration, which is the owner in `view`."""
+        ownership = view.ownership
+        assert ownership is not None
+        node, report = ownership.owner, self._report_of(ownership.owner)
+        if ownership.stage is Stage.RELEASING:
+            return self._releasing(view, node, progress)
+        status = _status_in(report, view.key, ownership.epoch)
+        if report and status and status.state is ServiceState.DOWN:
+            return Holder(Fate.ENDED, status, self._cause_of_stop(node, report.readiness))
+        if rules.has_all_arrays(ownership, map(self._state, view.arrays)):
+            is_lost = view.mode is Mode.AUTOMATIC and self._has_lost_storage(view, node, progress)
+            return Holder(Fate.CUT_OFF if is_lost else Fate.SOUND, status)
+        if leftover := self._leftover(view, ownership):
+            return Holder(Fate.LAPSING, leftover)
+        return Holder(Fate.ENDED if self._has_lease_ended(progress, node) else Fate.LAPSING)
+
+    def _releasing(self, group: Group, node: Incarnation, progress: _Progress) -> Holder:
+        placement = progress.placement
+        is_gone = self._is_settled(group) and placement.release(self._states(group), node.node)
+        return Holder(Fate.GONE if is_gone else Fate.ENDED, problem=placement.problem)
 
     def _leftover(self, group: Group, ownership: Ownership) -> ServiceStatus | None:
         """Return the services that have outlasted an embedded daemon, as its successor sees them.
@@ -260,11 +315,14 @@ class FailoverReconciler:
         return replace(group, problem=rules.clipped(placement.problem))
 
     def _after_stop(self, group: Group, owner: Incarnation, readiness: Readiness) -> Group:
-        if self._detector.is_fenced_or_preempted(owner):
-            return self._leave(group, Stage.RELEASING, Cause.HOST_LOST)
-        if readiness is Readiness.LEAVING:
-            return self._leave(group, Stage.RELEASING, Cause.SHUTDOWN)
-        return self._leave(group, Stage.RELEASING, Cause.STORAGE_LOST, "it has left an array")
+        cause = self._cause_of_stop(owner, readiness)
+        failure = "it has left an array" if cause is Cause.STORAGE_LOST else ""
+        return self._leave(group, Stage.RELEASING, cause, failure)
+
+    def _cause_of_stop(self, holder: Incarnation, readiness: Readiness) -> Cause:
+        if self._detector.is_fenced_or_preempted(holder):
+            return Cause.HOST_LOST
+        return Cause.SHUTDOWN if readiness is Readiness.LEAVING else Cause.STORAGE_LOST
 
     def _has_lease_ended(self, progress: _Progress, owner: Incarnation) -> bool:
         if self._env.config.arrays_outlive_daemon and self._detector.is_replaced(owner):
@@ -304,7 +362,8 @@ class FailoverReconciler:
         """Return the next step of a group whose owner has its arrays."""
         state, owner = status.state if status else None, self._env.name_of(ownership.owner.node)
         group = policy.with_status(group, status) if status else group
-        if group.mode is Mode.AUTOMATIC and self._has_lost_storage(group, ownership.owner):
+        is_automatic, progress = group.mode is Mode.AUTOMATIC, self._progress_of(group)
+        if is_automatic and self._has_lost_storage(group, ownership.owner, progress):
             left = self._leave(group, Stage.STOPPING, Cause.STORAGE_LOST)
             return replace(left, cause=Cause.STORAGE_LOST, problem=group.problem)
         if status and group.former_services:
@@ -333,8 +392,8 @@ class FailoverReconciler:
     def _move_if_wanted(self, group: Group, owner: str, fault: str) -> Group:
         """Begin a move, but only if the group has somewhere better to go."""
         if group.target == owner:
-            return replace(group, target="")
-        if group.former_services and not fault:
+            return replace(group, target="", moves_cold=False)
+        if group.former_services and (not fault or migrations.moves_live(group)):
             return group  # The owner may yet undo the change, which the next owner could not.
         ready = self._ready_nodes(group)
         unfit = {name: why for name, why in self._unfit(group).items() if name != owner}
@@ -366,6 +425,10 @@ class FailoverReconciler:
     def _move_as_planned(self, group: Group, owner: str, nodes: dict[str, Incarnation]) -> Group:
         nodes = {name: node for name, node in nodes.items() if group.target in ("", name)}
         able, move = self._nodes_with_copy(group, nodes), self._progress_of(group).move
+        if able and migrations.moves_live(group):
+            states, doubted = self._states(group), self._doubted(group)
+            best = rules.best_node(group, able, states, self._env.sites, (), doubted)
+            return migrations.begun(group, able[best])
         if able and move and move.survey:
             self._starts.on_move(group, move.survey)
             cause = Cause.COMMAND if group.target else Cause.DRAINED
@@ -397,8 +460,7 @@ class FailoverReconciler:
             move.survey, move.has_failed = None, True
             move.next_survey_ms = self._env.now_ms + self._env.timing.retry_max_ms
 
-    def _has_lost_storage(self, group: Group, owner: Incarnation) -> bool:
-        progress = self._progress_of(group)
+    def _has_lost_storage(self, group: Group, owner: Incarnation, progress: _Progress) -> bool:
         others = set(self._ready_nodes(group).values()) - {owner}
         # A start is watched even without other nodes, since an outage would excuse its failure.
         is_starting = group.ownership and group.ownership.stage is Stage.STARTING
@@ -415,6 +477,7 @@ class FailoverReconciler:
         assert ownership is not None
         group = replace(group, ownership=replace(ownership, stage=stage))
         group = replace(group, problem="", has_fault=False, step="", failed_move="")
+        group = replace(group, moves_cold=False)
         if stage is Stage.RELEASING:
             group = guests.without_owner(replace(group, former_services=None))
         if ownership.stage is Stage.STOPPING:
