@@ -22,6 +22,7 @@ from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.records import (
     CLAIMS_KEY,
     FATAL_KEY,
+    MIGRATION_KEY,
     TRANSIENT_KEY,
     USERS_KEY,
     HostSetup,
@@ -33,6 +34,7 @@ from mdcluster.daemon._failover.records import (
 )
 from mdcluster.daemon._failover.run import Run
 from mdcluster.daemon._failover.transients import Transients
+from mdcluster.daemon._guests import obstacles
 from mdcluster.daemon._guests.permits import Permits
 from mdcluster.errors import MdclusterError
 from mdcluster.fence._service_locks import ServiceLocks
@@ -255,6 +257,8 @@ class Agent:
         if USERS_KEY in request:
             runs = [x for x in self._live_runs if x.progress.job.group == request[USERS_KEY]]
             return {USERS_KEY: await runs[0].other_users() if runs else []}
+        if MIGRATION_KEY in request:
+            return {MIGRATION_KEY: await self._migration_obstacle(*request[MIGRATION_KEY])}
         if TRANSIENT_KEY in request:
             runs = [
                 x for x in self._live_runs if x.progress.job.spec.name == request[TRANSIENT_KEY]
@@ -270,6 +274,11 @@ class Agent:
         running = [run.progress.job.spec for run in self._live_runs]
         setup, only_fatal = self._host.mailbox.plan().setup, FATAL_KEY in request
         return await host_problems(self._host, setup, spec, running, only_fatal=only_fatal)
+
+    async def _migration_obstacle(self, group: str, peer: str) -> str:
+        if (run := self._runs.get(group)) is None or run.is_down:
+            return ""
+        return await obstacles.of_move(self._host, self._commands, run.progress, peer)
 
     async def _follow_daemon(self, reader: asyncio.StreamReader, to: asyncio.StreamWriter) -> None:
         self._daemons.add(to)

@@ -10,7 +10,7 @@
 import asyncio
 from collections.abc import Sequence
 from itertools import product
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from mdcluster._mounts import mounts_of
 from mdcluster.daemon._failover.commands import Commands
@@ -23,7 +23,7 @@ from mdcluster.daemon._failover.programs import described
 from mdcluster.daemon._failover.records import Change, Job, Spec
 from mdcluster.daemon._failover.systemd import SystemdError, stopped_with
 from mdcluster.daemon._failover.units import Units
-from mdcluster.daemon._guests.part import GuestKeeper
+from mdcluster.daemon._guests.duties import GuestKeeper
 from mdcluster.errors import MdclusterError
 from mdcluster.requests._failover import restarts
 from mdcluster.requests._failover.mount_options import chosen_options
@@ -36,9 +36,6 @@ its program has read its configuration."""
 
 
 class Running(GuestKeeper, Protocol):
-    def record(self, **changes: Any) -> None:
-        """Save these fields of the progress, or raise `PartError`."""
-
     async def report_failure(self, detail: str) -> None: ...
 
     async def start_parts(self, selection: Selection | None = None) -> None: ...

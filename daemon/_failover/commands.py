@@ -4,12 +4,14 @@ import asyncio
 import logging
 import os
 import signal
+import socket
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
-from typing import IO, Final, NamedTuple
+from typing import IO, Any, Final, NamedTuple, Self
 
 from mdcluster.daemon._shutdown_guard.processes import stat_fields
 
@@ -65,6 +67,34 @@ def _leading(pieces: list[str], bytes_max: int) -> str:
     return text
 
 
+class Dialogue:
+    """A program that starts at once, and gets its input later. It ends with the `async with`."""
+
+    def __init__(self, run: Callable[[int], Coroutine[Any, Any, Outcome]]) -> None:
+        self._run = run
+
+    async def __aenter__(self) -> Self:
+        self._near, self._far = socket.socketpair()
+        self._task = asyncio.create_task(self._run(self._far.fileno()))
+        await asyncio.sleep(0)
+        return self
+
+    async def finish(self, text: str) -> Outcome:
+        """Give the program all of its input, which must be short, and wait for its end."""
+        self._near.sendall(text.encode())
+        self._near.close()
+        try:
+            return await self._task
+        except OSError as error:
+            return Outcome(1, f"error: {error}")
+
+    async def __aexit__(self, *_: object) -> None:
+        if not self._task.cancel() and not self._task.cancelled():
+            self._task.exception()  # Nobody has asked for the outcome.
+        self._near.close()
+        self._far.close()
+
+
 class Commands:
     """A marker file names each running child, so that the next agent can find it."""
 
@@ -73,6 +103,9 @@ class Commands:
 
     async def run(self, *argv: str) -> Outcome:
         return await self._capture(argv, _Kind.CHILD)
+
+    def dialogue(self, *argv: str) -> Dialogue:
+        return Dialogue(partial(self._capture, argv, _Kind.CHILD))
 
     async def run_to_end(self, *argv: str) -> Outcome:
         """Run a command that survives a cancellation and the agent. Wait for an earlier one."""
@@ -98,9 +131,11 @@ class Commands:
             raise ExecError(error.errno, error.strerror) from None
         return await self._wait(process, _Kind.CHILD)
 
-    async def _capture(self, argv: tuple[str, ...], kind: _Kind) -> Outcome:
+    async def _capture(
+        self, argv: tuple[str, ...], kind: _Kind, stdin: int = subprocess.DEVNULL
+    ) -> Outcome:
         with open(os.memfd_create("output"), errors="replace") as output:
-            code = await self._wait(_spawn(argv, {}, output), kind)
+            code = await self._wait(_spawn(argv, {}, output, stdin), kind)
             output.seek(0)
             return Outcome(code, output.read())
 
@@ -143,12 +178,15 @@ class Commands:
 
 
 def _spawn(
-    argv: tuple[str, ...], env: Mapping[str, str], out: IO[str] | None
+    argv: tuple[str, ...],
+    env: Mapping[str, str],
+    out: IO[str] | None,
+    stdin: int = subprocess.DEVNULL,
 ) -> subprocess.Popen[bytes]:
     """Start a child without asyncio, which would delay its marker."""
     return subprocess.Popen(
         argv,
-        stdin=subprocess.DEVNULL,
+        stdin=stdin,
         stdout=out,
         stderr=out,
         env={"PATH": PATH, **env},

@@ -75,6 +75,17 @@ class VolumeGroup:
             if origin and (attributes.startswith(("s", "S")) or attributes.endswith("k"))
         ]
 
+    async def unshareable(self) -> list[str]:
+        """Return the volumes whose mapping keeps a state, so that only one host may have them."""
+        columns = "--options=lv_name,lv_attr,segtype"
+        output = await self._lvm("lvs", "--readonly", "--noheadings", "--separator=|", columns)
+        rows = (row for line in output.splitlines() if len(row := line.strip().split("|")) == 3)
+        return [
+            name
+            for name, attributes, kind in rows
+            if not attributes.startswith("-") or kind not in ("linear", "striped")
+        ]
+
     async def activate(self) -> None:
         await self._activate()
         if Layer(LayerKind.LVM, self._name) in self._devices.open_layers():

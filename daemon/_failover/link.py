@@ -28,8 +28,10 @@ from mdcluster.daemon._failover.queries import HostQueries
 from mdcluster.daemon._failover.records import (
     CLAIMS_KEY,
     FATAL_KEY,
+    MIGRATION_KEY,
     TRANSIENT_KEY,
     USERS_KEY,
+    Assignment,
     HostSetup,
     Job,
     Plan,
@@ -52,6 +54,7 @@ from mdcluster.runtime.loop import Runtime
 log = logging.getLogger("mdcluster.daemon")
 
 CHECK_TIMEOUT_S: Final = 28.0
+MIGRATION_CHECK_TIMEOUT_S: Final = 55.0
 USERS_TIMEOUT_S: Final = 9.0
 USERS_NAMED_MAX: Final = 8
 LINGER_S: Final = 30.0
@@ -99,6 +102,7 @@ class AgentLink:
         runtime.remote_calls.methods["failover_program_check"] = self.queries.on_program_check
         runtime.remote_calls.methods["failover_layer_check"] = self._on_layer_check
         runtime.remote_calls.methods["failover_users"] = self._on_users
+        runtime.remote_calls.methods["failover_migration_check"] = self._on_migration_check
         runtime.route(ControlServices, self._on_order)
         runtime.route(AllowServices, self._on_lease)
         runtime.route(RebootHost, self._on_reboot)
@@ -145,6 +149,8 @@ class AgentLink:
             job = Job(order.group, order.epoch, order.action, spec, lock, order.revision)
         elif order.revision > job.revision:
             job = job._replace(spec=spec, revision=order.revision)
+        if order.turn > job.assignment.turn:
+            job = job._replace(assignment=Assignment(order.turn, order.duty, order.peer))
         self._jobs[order.group] = job.escalated(order.action)
         self._bundles.on_order(order)
         self.publish()
@@ -308,6 +314,9 @@ class AgentLink:
         status = model.ServiceStatus(group, epoch, run.state, run.detail, run.step, run.fault)
         definitions = self._bundles.definitions(group, run.job.spec.guests)
         status = replace(status, guests=statuses_of(run), definitions=definitions)
+        status = replace(status, turn=run.duty.turn, duty_error=clipped(run.duty.error))
+        if run.state is ServiceState.UP and run.duty.step:
+            status = replace(status, step=clipped(run.duty.step))
         return replace(status, revision=run.job.revision, change_error=run.change_error)
 
     # --- checks ----------------------------------------------------------------------------
@@ -387,6 +396,19 @@ class AgentLink:
                 return await self._ask(question)
         finally:
             asyncio.get_running_loop().call_later(LINGER_S, self._forget_check)
+
+    async def _on_migration_check(self, caller: NodeId, argument: str) -> str:
+        group, _, peer = argument.partition("/")
+        cluster = self._node.stable_state.cluster
+        # The agent connects to the peer as root, so it must be one of the cluster's own nodes.
+        if not (cluster.voter(caller) and cluster.voter_named(peer)):
+            raise MdclusterError("guests migrate only between voters")
+        try:
+            question = {MIGRATION_KEY: [group, peer]}
+            answer = await asyncio.wait_for(self._ask(question), MIGRATION_CHECK_TIMEOUT_S)
+        except TimeoutError:
+            raise MdclusterError("the failover agent does not answer") from None
+        return str(answer[MIGRATION_KEY]) if isinstance(answer, dict) else ""
 
     async def _on_users(self, _: NodeId, group: str) -> list[str]:
         if group not in self._jobs:

@@ -14,7 +14,8 @@ from mdcluster.daemon._failover.programs import Programs
 from mdcluster.daemon._failover.records import HostSetup, Spec
 from mdcluster.daemon._failover.units import Units
 from mdcluster.daemon._failover.users import OtherUsers
-from mdcluster.daemon._guests.part import GuestKeeper, Guests
+from mdcluster.daemon._guests.duties import GuestKeeper
+from mdcluster.daemon._guests.part import Guests
 
 
 class Selection(NamedTuple):

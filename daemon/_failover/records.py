@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from mdcluster.control.json_records import from_json, to_json
-from mdcluster.core.model._failover import Action, GuestState, Layer, ServiceState
+from mdcluster.core.model._failover import Action, Duty, GuestState, Layer, ServiceState
 from mdcluster.requests._failover import layout
 from mdcluster.requests._failover.restarts import is_within
 
@@ -23,6 +23,8 @@ FATAL_KEY: Final = "only_fatal"
 """A check with this key leaves out each `Hazard`."""
 CLAIMS_KEY: Final = "claims"
 """The only key of the question whether another host answers for an address, and of its answer."""
+MIGRATION_KEY: Final = "migration"
+"""The only key of the question why a group could not migrate to a node, and of its answer."""
 USERS_KEY: Final = "users"
 """The only key of the question for a group's other users, and of its answer."""
 TRANSIENT_KEY: Final = "transient"
@@ -125,6 +127,14 @@ class HostSetup(NamedTuple):
         return self.has_systemd and not self.start_program
 
 
+class Assignment(NamedTuple):
+    """The part of an `Order` that steers a live migration."""
+
+    turn: int = 0
+    duty: Duty = Duty.ALONE
+    peer: str = ""
+
+
 class Job(NamedTuple):
     """A group's latest order."""
 
@@ -134,6 +144,7 @@ class Job(NamedTuple):
     spec: Spec = Spec()
     lock: str = ""  # a file that the agent keeps locked until the services are down
     revision: int = 0  # In `Progress`, it is the latest one with which the agent has finished.
+    assignment: Assignment = Assignment()  # Only that in the `Plan` is current.
 
     def escalated(self, action: Action) -> "Job":
         """Return the job with the more urgent action, so that a stop is never taken back."""
@@ -192,6 +203,15 @@ class GuestProgress(NamedTuple):
     is_stopping: bool = False  # The agent has begun to stop it, so its end is no choice of a user.
 
 
+class DutyProgress(NamedTuple):
+    turn: int = 0  # the latest one that the agent has confirmed
+    error: str = ""
+    step: str = ""
+    guest: str = ""  # It is set before the migration of this guest to `peer` begins.
+    peer: str = ""
+    is_admitting: bool = False  # There may be copies here that were never resumed.
+
+
 class Progress(NamedTuple):
     job: Job
     setup: HostSetup
@@ -210,6 +230,7 @@ class Progress(NamedTuple):
     change: Change | None = None
     change_error: str = ""  # as in `ServiceStatus`
     guests: tuple[GuestProgress, ...] = ()
+    duty: DutyProgress = DutyProgress()
 
 
 class Unfit(NamedTuple):

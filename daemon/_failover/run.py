@@ -91,11 +91,12 @@ class Run:
 
     @property
     def is_steady(self) -> bool:
-        return self._phase in (RunPhase.WATCHING, RunPhase.DOWN)
+        is_sending = bool(self.progress.duty.guest)
+        return self.is_down or (self._phase is RunPhase.WATCHING and not is_sending)
 
     def want(self, job: Job) -> None:
         """Take note of the latest order's services. They are started once the present ones are."""
-        if job.revision > self._wanted.revision:
+        if job.revision > self._wanted.revision or job.assignment != self._wanted.assignment:
             self._wanted = job
             self.wake.set()
 

@@ -16,7 +16,7 @@ from typing import Final
 
 from mdcluster._tasks import every, start_job, start_monitor
 from mdcluster.config.settings import Settings
-from mdcluster.core.model._failover import Cause, Group, Order, Services, Stage
+from mdcluster.core.model._failover import Cause, Duty, Group, Order, Services, Stage
 from mdcluster.core.model.cluster import Voter
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.node import Node
@@ -55,6 +55,7 @@ class _Start:
 
     epoch: int
     off: tuple[str, ...]
+    is_shared: bool  # another host has the arrays too
     is_ready: bool = False  # the attempt to fetch the former owner's last bundles has ended
     # A set that the former owner had no time to commit stands in for the committed one.
     stand_ins: dict[str, str] = field(default_factory=dict)
@@ -165,10 +166,12 @@ class Exchange:
         if not (group and order.services and order.services.guests):
             return
         replica = self._replica(group.key)
-        if replica.start and replica.start.epoch == order.epoch:
-            replica.start.off = order.off
+        start, is_shared = replica.start, order.duty is not Duty.ALONE
+        # After a migration, the guests that the other holder has shut down need their last files.
+        if start and start.epoch == order.epoch and (is_shared or not start.is_shared):
+            start.off, start.is_shared = order.off, is_shared
             return
-        replica.start, replica.packed = _Start(order.epoch, order.off), ()
+        replica.start, replica.packed = _Start(order.epoch, order.off, is_shared), ()
         work = self._prepare_start(group, replica.start, order.definitions)
         self._jobs[group.key, order.epoch] = start_job("last fetch of guests", work)
 

@@ -26,6 +26,7 @@ from mdcluster.daemon._failover.records import Hazard, Problem, Spec
 from mdcluster.daemon._guests import checks, memory
 from mdcluster.daemon._guests.domain import Domain, GuestError
 from mdcluster.daemon._guests.exchange import CALL_S, Exchange
+from mdcluster.daemon._guests.obstacles import PROGRAM_OBSTACLE
 from mdcluster.daemon._guests.processes import find_qemu
 from mdcluster.daemon._guests.virsh import QUERY_S, Virsh
 from mdcluster.errors import MdclusterError
@@ -53,6 +54,7 @@ class Inspector:
         calls.methods["guests_draft"] = self._on_draft
         calls.methods["guests_pack"] = self._on_pack
         calls.methods["guests_check"] = self._on_check
+        calls.methods["guests_arrival_check"] = self._on_arrival_check
 
     # --- stored groups -------------------------------------------------------------------------
 
@@ -135,6 +137,17 @@ class Inspector:
         return Outcome(done.returncode, done.stderr if done.returncode else done.stdout)
 
     # --- a command -----------------------------------------------------------------------------
+
+    async def _on_arrival_check(self, _: NodeId, key: str) -> str:
+        """Return why the group's guests could not migrate to this host, or ''."""
+        if (group := group_of(self._node.stable_state.cluster, key)) is None:
+            return ""
+        if self._settings().failover.start_program:
+            return PROGRAM_OBSTACLE
+        running = {*group.config.services.guests} - {*guests_off(group)}
+        domains = await self._domains(group.key, group.definitions, running)
+        copies, wanted = self._exchange.copies(group.key), {x.name: x.memory_kib for x in domains}
+        return await copies.in_thread(partial(memory.shortfall, copies.files, wanted))
 
     async def _on_prepare(self, caller: NodeId, argument: str) -> Prepared:
         """Have the guests packed if the draft names no set, and then checked by each candidate."""

@@ -5,6 +5,7 @@
 * A guest counts as shut down on purpose only if neither this part nor the host was stopping it.
 * While libvirtd does not answer, nothing is concluded about a guest that has run.
 * One guest's trouble moves nothing. The part fails only if no guest runs, although some should.
+* While another host has the arrays too, the guests are only watched, and moved by `duties.py`.
 """
 
 import asyncio
@@ -13,24 +14,25 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
-from mdcluster.core.model._failover import Action, GuestState
+from mdcluster.core.model._failover import Action, Duty, GuestState
 from mdcluster.daemon._failover import systemd
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.part import Part, PartError
-from mdcluster.daemon._failover.records import GuestOrder, GuestProgress, HostSetup, Progress
+from mdcluster.daemon._failover.records import Assignment, GuestOrder, GuestProgress, HostSetup
 from mdcluster.daemon._guests import memory
 from mdcluster.daemon._guests.bundles import Bundle
 from mdcluster.daemon._guests.domain import GuestError
+from mdcluster.daemon._guests.duties import Duties, GuestKeeper
 from mdcluster.daemon._guests.libvirt_files import LibvirtFiles
 from mdcluster.daemon._guests.packing import is_applied, restore_state
 from mdcluster.daemon._guests.permits import Mark, Permits
 from mdcluster.daemon._guests.processes import GuestProcesses
 from mdcluster.daemon._guests.reactions import Reaction, reaction_to, recent_crashes
 from mdcluster.daemon._guests.store import Store
-from mdcluster.daemon._guests.virsh import Condition, Virsh, VirshError
+from mdcluster.daemon._guests.virsh import Condition, Virsh, VirshError, condition_of
 from mdcluster.workers import IoTimeoutError
 
 log = logging.getLogger("mdcluster.daemon")
@@ -49,14 +51,6 @@ FILES_DEADLINE_MS: Final = 20_000
 _WITH_QEMU: Final = (GuestState.RUNNING, GuestState.IO_ERROR)
 
 
-class GuestKeeper(Protocol):
-    """The run, which saves the state of its guests for the daemon and for the next agent."""
-
-    progress: Progress
-
-    def note_guests(self, guests: tuple[GuestProgress, ...]) -> None: ...
-
-
 def libvirt_files(host: Host, setup: HostSetup) -> LibvirtFiles:
     return LibvirtFiles(host.root / setup.libvirt_root.lstrip("/"))
 
@@ -73,6 +67,8 @@ class Guests(Part):
         self._virsh = Virsh(commands.run, setup.virsh_program)
         self._processes = GuestProcesses(host, self._files)
         self._permits = Permits(host.mailbox.directory)
+        self._duties = Duties(host, commands, keeper, (self._virsh, self._processes))
+        self._is_alone = True
         self._prepared = set[str]()
         self._asked_ms: dict[str, int] = {}
         self._is_killed = False
@@ -106,12 +102,20 @@ class Guests(Part):
 
     async def start(self) -> None:
         """Only wait for the daemon's order. `is_up` starts the guests, as it does after a crash."""
+        if self._duties.assignment.duty is not Duty.ALONE:
+            return
         deadline_ms = self._host.now_ms() + ORDER_WAIT_MS
         while self._order() is None and self._host.now_ms() < deadline_ms:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
 
     async def is_up(self) -> bool:
+        assignment = self._duties.assignment
+        self._is_alone = assignment.duty is Duty.ALONE
         try:
+            await self._duties.end_earlier(assignment)
+            if not self._is_alone:
+                return await self._share(assignment)
+            await self._duties.carry_out(assignment)
             conditions = await self._virsh.conditions()
         except VirshError as error:
             return self._without_libvirt(error)
@@ -125,6 +129,21 @@ class Guests(Part):
                 return False
         self.step = ""
         self._require_some_guest()
+        return True
+
+    async def _share(self, assignment: Assignment) -> bool:
+        """Note the guests that are here. One that crashes waits until this host is alone again."""
+        states = await self._virsh.states()
+        self.step = self.outage = ""
+        self._prepared.clear()
+        active = {x for x, state in states.items() if state.is_active}
+        here = (self._known.keys() | active) - self._duties.arrivals(states)
+        conditions = {guest: condition_of(*state) for guest, state in states.items()}
+        for guest in (one for one in self._guests if one in here):
+            self._note(guest)
+            if not await self._tend(guest, conditions, None):
+                return False
+        await self._duties.carry_out(assignment)
         return True
 
     def _align_notes(self, off: Sequence[str]) -> None:
@@ -194,7 +213,7 @@ class Guests(Part):
 
     async def _start(self, guest: str, seen: Condition | None, order: GuestOrder | None) -> None:
         if order is None:
-            return  # The daemon has restarted, and will soon repeat it.
+            return  # The arrays are shared, or the daemon has restarted and will soon repeat it.
         self.step = f"starting the guest {guest}"
         try:
             bundle = await self._prepare(guest, order)
@@ -233,7 +252,8 @@ class Guests(Part):
         return bundle
 
     def _permit(self, guest: str) -> None:
-        self._permits.give(guest, Mark.MAY_START)
+        if self._is_alone:
+            self._permits.give(guest, Mark.MAY_START)
 
     def _require_some_guest(self) -> None:
         guests = [self._known[guest] for guest in self._guests]
@@ -289,9 +309,12 @@ class Guests(Part):
         return self._is_killed or self._keeper.progress.job.action is Action.ABORT
 
     async def _shut_down(self) -> None:
-        conditions: Mapping[str, Condition] = {}
+        conditions: dict[str, Condition] = {}
+        with suppress(VirshError, PartError):  # The kill at the end of the stop makes up for it.
+            await self._duties.end_earlier(Assignment())
         with suppress(VirshError):
             conditions = await self._virsh.conditions(LAST_QUERY_S)
+        conditions.pop(self._keeper.progress.duty.guest, None)  # A migration is no shutdown.
         await self._note_last_changes(conditions)
         for guest in self._known.keys() & self._guests:
             self._note(guest, is_stopping=True)

@@ -1,7 +1,7 @@
 """The files from which libvirt's hook learns what it may allow. Their names are a released format,
 since an administrator copies the hook and may keep it through upgrades."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from enum import StrEnum
 from pathlib import Path
 
@@ -21,10 +21,13 @@ class Permits:
             self._directory.mkdir(exist_ok=True)
             path.touch()
 
-    def revoke(self, guests: Iterable[str]) -> None:
+    def revoke(self, guests: Collection[str]) -> None:
+        for mark in (Mark.MAY_START, Mark.MAY_ARRIVE):
+            self.withdraw(guests, mark)
+
+    def withdraw(self, guests: Collection[str], mark: Mark) -> None:
         for guest in guests:
-            for mark in (Mark.MAY_START, Mark.MAY_ARRIVE):
-                (self._directory / f"{guest}.{mark}").unlink(missing_ok=True)
+            (self._directory / f"{guest}.{mark}").unlink(missing_ok=True)
 
     def list_only(self, guests: Collection[str]) -> None:
         for path in self._directory.glob(f"*.{Mark.LISTED}"):

@@ -6,7 +6,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from enum import Enum, auto
-from typing import Final
+from typing import Final, NamedTuple
 from xml.etree import ElementTree
 
 from mdcluster.daemon._failover.commands import Outcome
@@ -33,7 +33,8 @@ class Condition(Enum):
 
 
 # These are the numbers of virDomainState and its reasons, which libvirt never changes.
-_PAUSED, _SHUT_OFF, _CRASHED = 3, 5, 6
+_RUNNING, _PAUSED, _SHUT_OFF, _CRASHED = 1, 3, 5, 6
+_STARTING_UP, _MIGRATED = 11, 4
 _PAUSED_CONDITIONS: Final = {5: Condition.IO_ERROR, 10: Condition.PANICKED}
 _INTENDED_STOPS: Final = {1: "shutdown", 2: "destroyed", 4: "migrated", 5: "saved", 7: "snapshot"}
 _STATISTICS: Final = re.compile(
@@ -49,19 +50,51 @@ def condition_of(state: int, reason: int) -> Condition:
     return Condition.PANICKED if state == _CRASHED else Condition.ACTIVE
 
 
-class Virsh:
-    def __init__(self, run: Callable[..., Awaitable[Outcome]], program: str = "") -> None:
-        self._run, self._program = run, program or "virsh"
+class State(NamedTuple):
+    """libvirt's state and reason of a guest, for the finer distinctions of a migration."""
 
-    async def call(self, verb: str, *words: str, deadline_s: float = QUERY_S) -> str:
+    state: int
+    reason: int
+
+    @property
+    def is_active(self) -> bool:
+        return self.state != _SHUT_OFF
+
+    @property
+    def is_running(self) -> bool:
+        return self.state == _RUNNING
+
+    @property
+    def is_starting(self) -> bool:
+        return self == (_PAUSED, _STARTING_UP)
+
+    @property
+    def has_run(self) -> bool:
+        """Whether its QEMU has certainly executed. An arrived one looks as if it were suspended."""
+        return self.reason in _PAUSED_CONDITIONS if self.state == _PAUSED else self.is_active
+
+    @property
+    def has_migrated(self) -> bool:
+        return self == (_SHUT_OFF, _MIGRATED)
+
+
+class Virsh:
+    def __init__(
+        self, run: Callable[..., Awaitable[Outcome]], program: str = "", uri: str = URI
+    ) -> None:
+        self._run, self.program, self._uri = run, program or "virsh", uri
+
+    async def call(self, verb: str, *words: str, deadline_s: float | None = QUERY_S) -> str:
         """Return the output. libvirtd goes on with a call that is cancelled or overdue."""
         try:
             async with asyncio.timeout(deadline_s):
-                done = await self._run(self._program, "--quiet", "--connect", URI, verb, *words)
+                done = await self._run(
+                    self.program, "--quiet", "--connect", self._uri, verb, *words
+                )
         except TimeoutError:
             raise VirshError(f"virsh {verb} has not ended within {deadline_s:g} s") from None
         except OSError as error:
-            cause = f"cannot run {self._program}: {error.strerror}"
+            cause = f"cannot run {self.program}: {error.strerror}"
             raise VirshError(f"{cause}; install libvirt-clients") from None
         if done.code:
             cause = Outcome(done.code, done.output.replace("error: ", "")).summary
@@ -69,10 +102,13 @@ class Virsh:
         return done.output
 
     async def conditions(self, deadline_s: float = QUERY_S) -> dict[str, Condition]:
+        return {name: condition_of(*one) for name, one in (await self.states(deadline_s)).items()}
+
+    async def states(self, deadline_s: float = QUERY_S) -> dict[str, State]:
         """Return all guests that libvirt knows. It asks no QEMU for this, so none can delay it."""
         output = await self.call("domstats", "--state", "--nowait", deadline_s=deadline_s)
         found = _STATISTICS.findall(output)
-        return {name: condition_of(int(state), int(reason)) for name, state, reason in found}
+        return {name: State(int(state), int(reason)) for name, state, reason in found}
 
     async def define(self, xml: str) -> None:
         async with _as_file(xml) as path:

@@ -103,6 +103,8 @@ class FailoverInfo(NamedTuple):
     is_changing: bool = False
     failed_change: str = ""
     guests: tuple[GuestInfo, ...] = ()
+    migration: str = ""
+    peer: str = ""
 
 
 def failure_count(info: FailoverInfo) -> int:
@@ -143,11 +145,22 @@ def state_text(info: FailoverInfo) -> str:
     """Say where the group is, as in "running on beta, suspended"."""
     text = "waiting for a node" if info.state == "waiting" else info.state
     text += f" on {info.owner}" if info.owner else ""
-    text += f", to move to {info.target}" if info.target not in ("", info.owner) else ""
+    if info.migration:
+        text += _migration_text(info)
+    elif info.target not in ("", info.owner):
+        text += f", to move to {info.target}"
     text += f", {info.step}" if info.step else ""
     text += ", being changed" if info.is_changing else ""
     text += ", not serving" if info.has_fault and info.state == "running" else ""
     return text + _MODE_TEXTS.get(info.mode, "")
+
+
+def _migration_text(info: FailoverInfo) -> str:
+    if info.migration == "split":
+        return f" and {info.peer}"
+    if info.migration == "ending":
+        return f", releasing {info.peer}"
+    return "" if info.step else f", migrating to {info.peer}"
 
 
 def summary(info: FailoverInfo) -> str:

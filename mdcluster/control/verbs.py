@@ -339,6 +339,7 @@ class NodeArgs(NamedTuple):
     proposal: str  # a unique ID for this request
     node: str
     force: bool = False  # True lets `drain` stop services that no other node could start.
+    cold: bool = False  # True lets `drain` shut guests down instead of migrating them.
 
 
 class ContinueWithoutArgs(NamedTuple):
@@ -404,6 +405,7 @@ class FailoverMoveArgs(NamedTuple):
     array: str
     node: str
     force: bool = False  # end the other users of its mounts and arrays, and try an unfit node
+    cold: bool = False  # shut its guests down instead of migrating them
 
 
 ChangeArgs = (

@@ -73,7 +73,8 @@ class GuestHost(MockLibvirt):
         setup = HostSetup("a", True, timeout_ms=60_000, state_dir=str(self.state_dir))
         setup = setup._replace(virsh_program=str(self.program))
         self.progress = Progress(Job("g", epoch, Action.RUN, SPEC), setup)
-        self.mailbox.write(Plan(setup, guest_orders=(GuestOrder("g", epoch, digest, off),)))
+        orders = (GuestOrder("g", epoch, digest, off),)
+        self.mailbox.write(Plan(setup, jobs=(self.progress.job,), guest_orders=orders))
         Permits(self.mailbox.directory).list_only(GUESTS)
         return self.part()
 

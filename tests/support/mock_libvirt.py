@@ -59,6 +59,7 @@ class MockLibvirt:
         self.root, self.program, self.logs = root, root / "virsh", logs
         self._run_dir = run_dir
         logs.mkdir(exist_ok=True)
+        (logs / f".{node}").symlink_to(root)
         (root / "etc/libvirt/qemu").mkdir(parents=True)
         self.write(
             "mock/host", json.dumps({"node": node, "run_dir": f"{run_dir}", "logs": f"{logs}"})
@@ -82,11 +83,23 @@ class MockLibvirt:
 
     def switch(self, name, is_on=True):
         """libvirtd can be `stopped` or `hung`. A guest can be `GUEST.unstartable`, `GUEST.deaf` to
-        its power button, or have a `GUEST.io-error`."""
+        its power button, or have a `GUEST.io-error`. Its migration can be `GUEST.held-STEP`, or
+        `GUEST.loses-reply`. The host can have `no-ssh`."""
         if is_on:
             self.write(f"mock/{name}")
         else:
             (self.root / "mock" / name).unlink(missing_ok=True)
+
+    def migration_step(self, guest):
+        """Return copying, arrived, gone, or '' if the guest is not migrating from this host."""
+        with suppress(FileNotFoundError):
+            return (self.root / f"mock/{guest}.job").read_text()
+        return ""
+
+    def boots(self, guest):
+        """Return how often the guest was started on this host. An arrival does not count."""
+        file = self.root / f"mock/{guest}.boots"
+        return int(file.read_text()) if file.exists() else 0
 
     def set_memory(self, mib):
         self.write("proc/meminfo", f"MemTotal:       {mib * 1024} kB\n")
@@ -141,6 +154,9 @@ class MockLibvirt:
     def pid(self, guest):
         return mock_virsh.pid_of(self.root, guest)
 
+    def is_paused(self, guest):
+        return (self.root / f"mock/{guest}.state").read_text().split()[0] == str(mock_virsh.PAUSED)
+
     def running(self):
         files = (self.root / "run/libvirt/qemu").glob("*.pid")
         return sorted(file.stem for file in files if self.pid(file.stem))
@@ -152,6 +168,8 @@ class MockLibvirt:
 
     def close(self):
         self.switch("hung", False)
+        for held in self.root.glob("mock/*.held-*"):
+            held.unlink()
         for guest in self.running():
             self.crash(guest)
 

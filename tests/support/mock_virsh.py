@@ -20,8 +20,8 @@ import time
 from xml.etree import ElementTree
 
 RUNNING, PAUSED, SHUT_OFF = 1, 3, 5
-UNKNOWN, SHUTDOWN, DESTROYED, CRASHED = 0, 1, 2, 3
-BY_USER, IO_ERROR = 1, 5
+UNKNOWN, SHUTDOWN, DESTROYED, CRASHED, MIGRATED = 0, 1, 2, 3, 4
+BY_USER, FOR_MIGRATION, IO_ERROR = 1, 2, 5
 BLOCK = 4096
 WRITE_PERIOD_S = 0.05
 ROOT = ""
@@ -104,9 +104,9 @@ def call_hook(name, operation, xml):
 # --- the verbs ---------------------------------------------------------------------------------
 
 
-def domstats(_):
+def domstats(options):
     for file in sorted(os.listdir(f"{ROOT}/etc/libvirt/qemu")):
-        if file.endswith(".xml"):
+        if file.endswith(".xml") and options.get("domain", file[:-4]) == file[:-4]:
             state, reason = state_of(file[:-4])
             print(f"Domain: '{file[:-4]}'\n  state.state={state}\n  state.reason={reason}")
 
@@ -133,6 +133,7 @@ def start(options):
     tpm = f"var/lib/libvirt/swtpm/{domain.findtext('uuid')}/tpm2/tpm2-00.permall"
     if domain.find("devices/tpm") is not None and not exists(tpm):
         write(tpm, "blank")
+    write(f"mock/{name}.boots", str(int(read(f"mock/{name}.boots") or 0) + 1))
     launch(name, xml, is_paused="paused" in options)
 
 
@@ -172,6 +173,118 @@ def resume(options):
     set_state(options["domain"], RUNNING, 5)
 
 
+def connect(uri):
+    """Go on as the libvirtd of the host that the URI names."""
+    global ROOT  # noqa: PLW0603
+    if uri.startswith("qemu+ssh://"):
+        node, logs = uri.split("/")[2], json.loads(read("mock/host"))["logs"]
+        if exists("mock/no-ssh"):
+            raise Refusal(f"Cannot recv data: ssh: connect to host {node}: No route to host")
+        ROOT = os.readlink(f"{logs}/.{node}")
+
+
+def on_host(uri, work):
+    global ROOT  # noqa: PLW0603
+    own = ROOT
+    try:
+        connect(uri)
+        return work()
+    finally:
+        ROOT = own
+
+
+def migrate(options):
+    """As with libvirtd, the job outlasts its virsh."""
+    running_pid(name := options["domain"])
+    remove(f"mock/{name}.abort")
+    write(f"mock/{name}.job", "copying")
+    answer, answering = os.pipe()
+    if os.fork():
+        os.close(answering)
+        if error := os.read(answer, 1000).decode():
+            raise Refusal(error)
+        return
+    os.setsid()
+    os.closerange(0, 3)
+    for _ in range(3):
+        os.open(os.devnull, os.O_RDWR)
+    try:
+        run_migration(name, options["desturi"], is_suspended="suspend" in options)
+    except Refusal as refusal:
+        error = str(refusal)
+    else:
+        error = ""
+    finally:
+        remove(f"mock/{name}.job")
+    os.write(answering, error.encode())
+    os._exit(0)
+
+
+def hold_at(name, step):
+    write(f"mock/{name}.job", step)
+    while exists(f"mock/{name}.held-{step}"):
+        if step == "copying" and exists(f"mock/{name}.abort"):
+            raise Refusal("operation aborted: migration out: canceled by client")
+        time.sleep(0.01)
+
+
+def run_migration(name, uri, *, is_suspended):
+    xml, pid = definition(name), running_pid(name)
+    domain = ElementTree.fromstring(xml)
+    tpm = f"var/lib/libvirt/swtpm/{domain.findtext('uuid')}/tpm2/tpm2-00.permall"
+    files = {path: read(path) for path in (domain.findtext("os/nvram"), tpm) if path}
+    hold_at(name, "copying")
+
+    def arrive():
+        if pid_of(ROOT, name) or exists(f"mock/{name}.unstartable"):
+            raise Refusal("internal error: QEMU has exited on the target")
+        for operation in ("migrate", "prepare"):
+            call_hook(name, operation, xml)
+        for path, text in {f"etc/libvirt/qemu/{name}.xml": xml, **files}.items():
+            write(path, text)
+        launch(name, xml, is_paused=True)
+
+    if running_pid(name) != pid:
+        raise Refusal("operation failed: domain is no longer running")
+    set_state(name, PAUSED, FOR_MIGRATION)
+    try:
+        while not exists(f"mock/{name}.{pid}.halted") and pid_of(ROOT, name) == pid:
+            time.sleep(0.005)
+        counter = read(f"mock/{name}.{pid}.halted")
+        files[f"mock/{name}.memory"] = counter
+        on_host(uri, arrive)
+        if not is_suspended:
+            on_host(uri, lambda: set_state(name, RUNNING, 2))
+        hold_at(name, "arrived")
+        if exists(f"mock/{name}.loses-reply") or pid_of(ROOT, name) != pid:
+            raise Refusal("End of file while reading data: Input/output error")
+    except Refusal:
+        if pid_of(ROOT, name) == pid:
+            remove(f"mock/{name}.{pid}.halted")
+            set_state(name, RUNNING, 6)
+        raise
+    set_state(name, SHUT_OFF, MIGRATED)
+    os.kill(pid, signal.SIGKILL)
+    while pid_of(ROOT, name) == pid:
+        time.sleep(0.005)
+    hold_at(name, "gone")
+
+
+def domjobinfo(options):
+    running_pid(name := options["domain"])
+    if exists(f"mock/{name}.job"):
+        print("Job type:         Unbounded   \nOperation:        Outgoing migration")
+        print("Data remaining:   512.000 MiB\nData total:       1.000 GiB")
+    else:
+        print("Job type:         None        ")
+
+
+def domjobabort(options):
+    if not exists(f"mock/{options['domain']}.job"):
+        raise Refusal("Requested operation is not valid: no job is active on the domain")
+    write(f"mock/{options['domain']}.abort", "")
+
+
 def net_list(_):
     print(read("mock/networks"))
 
@@ -197,11 +310,26 @@ VERBS = {
     "destroy": destroy,
     "suspend": suspend,
     "resume": resume,
+    "migrate": migrate,
+    "domjobinfo": domjobinfo,
+    "domjobabort": domjobabort,
     "net-list": net_list,
     "domcapabilities": domcapabilities,
     "hypervisor-cpu-compare": compare_cpu,
 }
-WITH_VALUE = ("connect", "domain", "file")
+WITH_VALUE = ("connect", "domain", "file", "desturi")
+
+
+def shell():
+    """As in virsh, a command that fails neither ends the shell nor sets its exit code."""
+    import shlex  # noqa: PLC0415
+
+    for line in sys.stdin:
+        print("virsh # ", end="")
+        try:
+            virsh(shlex.split(line))
+        except SystemExit as error:
+            print(error, file=sys.stderr)
 
 
 def virsh(words):
@@ -213,8 +341,15 @@ def virsh(words):
             plain.append(word)
         else:
             options[name] = words.pop(0) if name in WITH_VALUE and not has_value else value
+    try:
+        connect(options.get("connect", ""))
+    except Refusal as refusal:
+        sys.exit(f"error: failed to connect to the hypervisor\nerror: {refusal}")
+    if not plain:
+        shell()
+        return
     verb, *rest = plain
-    options |= dict(zip(("file" if verb == "define" else "domain", "uri"), rest, strict=False))
+    options |= dict(zip(("file" if verb == "define" else "domain", "desturi"), rest, strict=False))
     while exists("mock/hung"):
         time.sleep(0.02)
     try:
@@ -284,9 +419,11 @@ def run_guest(name):
     except OSError as error:
         os.write(1, str(error).encode())
         return
+    # A guest that has arrived continues from its memory, however old that is.
+    counter = int(memory) if (memory := read(f"mock/{name}.memory")) else None
+    remove(f"mock/{name}.memory")
     os.write(1, b"ready")
     log = os.open(f"{host['logs']}/{name}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-    counter = None
     while exists("mock/host"):
         if read(f"mock/{name}.state").startswith(str(RUNNING)):
             if presses and not exists(f"mock/{name}.deaf"):
@@ -301,6 +438,8 @@ def run_guest(name):
                 os.write(log, f"{counter} {host['node']} {os.getpid()}\n".encode())
             except OSError:
                 set_state(name, PAUSED, IO_ERROR)
+        elif read(f"mock/{name}.state") == f"{PAUSED} {FOR_MIGRATION}":
+            write(f"mock/{name}.{os.getpid()}.halted", str(counter or ""))
         time.sleep(WRITE_PERIOD_S)
 
 

@@ -33,6 +33,8 @@ STARTED_WITHOUT_HELPER = {
     "mdcluster/control/server.py:_answer": "it sends the keepalives of one request",
     "mdcluster/control/server.py:_receive": CONNECTION,
     "mdcluster/control/server.py:serve": CONNECTION,
+    "daemon/_failover/commands.py:__aenter__": AWAITED,
+    "daemon/_guests/sending.py:run": AWAITED,
     "mdcluster/fence/chain.py:fence": AWAITED,
     "mdcluster/fence/registrations.py:preempted_member": AWAITED,
     "mdcluster/handlers/proposals.py:propose": AWAITED,

@@ -3,6 +3,7 @@
 Its service never runs on two nodes, and runs on one in the end. On the embedded driver the start
 program itself sees a second service. Guests share no files, so there the walk samples them.
 If the nodes have a mock of libvirt, the failover also has a guest, which `libvirt_guest.py` checks.
+The service makes its moves cold. Afterwards, the guest gets a failover of its own, and migrates.
 """
 
 import time
@@ -12,7 +13,7 @@ from pathlib import Path
 from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model._feature_table import Feature
-from tests.walk import faults, hidden_defects
+from tests.walk import faults, hidden_defects, services
 from tests.walk.admin import DONE
 from tests.walk.forecasts import Forecast
 from tests.walk.libvirt_guest import LibvirtGuest
@@ -33,6 +34,7 @@ NODE_VERBS = (Verb.DRAIN, Verb.UNDRAIN, Verb.CLEAR_FAILURES)
 VERBS = {*STEPS, Verb.FAILOVER_REMOVE}
 FAULTS = ("kill", "restart", "freeze", "terminate")
 FAULT_S = 3.0
+MIGRATIONS = 4
 FORECAST_SHARE = 0.7
 IN_SYNC = MemberStateName.IN_SYNC
 
@@ -43,7 +45,7 @@ class Episode:
         self._walk, self._nodes, self._admin = walk, walk.nodes, walk.admin
         self._array, self._rng, self._wait = array, rng, until
         self._guest = LibvirtGuest(self._nodes, array.name)
-        self._can_change = False
+        self._can_change = self._is_live = False
 
     def run(self, use=lambda node: None):
         """Call `use` with each settled owner. The array is left without a failover or an owner."""
@@ -68,6 +70,23 @@ class Episode:
         self._insist(Verb.FAILOVER_RESUME)
         self._insist(Verb.FAILOVER_MOVE)
         use(self._until("in the end one node serves", self._sole_owner))
+        self._until("the failover is removed", self._removed)
+        self._require_none("the removal")
+        if self._guest.arguments:
+            with services.left_out(self._nodes):
+                self._migrate(use)
+
+    def _migrate(self, use):
+        self._is_live = True
+        self._insist(Verb.FAILOVER)
+        for _ in range(MIGRATIONS):
+            owner = self._until("one node runs the guest", self._sole_owner)
+            others = [node for node in self._nodes.topology.voters if node != owner]
+            boots, target = self._guest.boots(), self._rng.choice(others)
+            self._step(Verb.FAILOVER_MOVE, node=target)
+            use(owner := self._until("one node runs the guest", self._sole_owner))
+            if (owner, self._guest.boots()) == (target, boots):
+                self._walk.report.count("live migrations")
         self._until("the failover is removed", self._removed)
         self._require_none("the removal")
 
@@ -99,8 +118,8 @@ class Episode:
         members = [x for x in detail.members if x.state is IN_SYNC] if detail else []
         return all(x.path for x in members) and [Path(x.path) for x in members]
 
-    def _step(self, verb):
-        rng, command = self._rng, self._send(verb)
+    def _step(self, verb, **given):
+        rng, command = self._rng, self._send(verb, **given)
         if rng.random() < 0.3:
             command.join(10 ** rng.uniform(-2.7, -0.3))
             node = rng.choice([*self._serving(), rng.choice(self._nodes.awake_voters)])
@@ -118,7 +137,10 @@ class Episode:
         if verb is Verb.FAILOVER:
             # From level 9 on, another unit changes the failover while it runs.
             extra = self._rng.choice(((), ("more",))) if self._can_change else ()
-            args |= {"units": ("walk", *extra), "prefer": tuple(voters)} | self._guest.arguments
+            units = () if self._is_live else ("walk", *extra)
+            args |= {"units": units, "prefer": tuple(voters)} | self._guest.arguments
+        if verb in (Verb.FAILOVER_MOVE, Verb.DRAIN) and self._guest.arguments:
+            args["cold"] = not self._is_live
         return self._admin.change(self._rng.choice(self._nodes.listening), verb, args | given, 0)
 
     def _finish(self, command):

@@ -7,8 +7,7 @@ It yields the nodes that could no longer serve.
 import shutil
 from contextlib import contextmanager
 
-from tests.timings import TIMEOUT_S
-from tests.walk.report import Violation
+from tests.walk.services import load
 
 
 @contextmanager
@@ -33,18 +32,10 @@ def mapped_snapshot(nodes, _standby, images):
 @contextmanager
 def no_start_program(nodes, standby, _images):
     """An embedded daemon is its own agent, and has only this program to start a service with."""
-
-    def load(settings):
-        config.write_text(settings)
-        ran = nodes.run_tool(standby, ["mdcadm", "--reload"], TIMEOUT_S)
-        if ran.returncode:
-            raise Violation(f"{standby} does not reload: {ran.stderr}")
-
-    config = nodes[standby].config
-    before = config.read_text()
-    load(before.replace("start_program = '", "start_program = '/missing"))
+    before = nodes[standby].config.read_text()
+    load(nodes, standby, before.replace("start_program = '", "start_program = '/missing"))
     yield {standby}
-    load(before)
+    load(nodes, standby, before)
 
 
 def possible(nodes):

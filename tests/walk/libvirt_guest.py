@@ -19,7 +19,12 @@ class LibvirtGuest:
             libvirt.define(guest_xml(self._name, f"/dev/md/{array}"))
 
     def _processes(self):
-        return {(node, pid) for node, one in self._libvirt.items() if (pid := one.pid(self._name))}
+        """A copy that has arrived by a migration does not count while it is paused."""
+        found = ((node, one, one.pid(self._name)) for node, one in self._libvirt.items())
+        return {(node, pid) for node, one, pid in found if pid and not one.is_paused(self._name)}
+
+    def boots(self):
+        return sum(one.boots(self._name) for one in self._libvirt.values())
 
     def hosts(self):
         """Return the nodes that run it. Processes that two samples both find have run together."""

@@ -138,7 +138,7 @@ ACTIONS: Final = {
     "failover-remove": _step_action("failover_remove", "array",
         "{array} has no failover now; --activate starts it.", "remove the failover of {array}",
         by="_failover:control"),
-    "drain": _step_action("drain", "node", "{name} is drained.", "", "force",
+    "drain": _step_action("drain", "node", "{name} is drained.", "", "force", "cold",
         by="_failover:control"),
     "undrain": _step_action("undrain", "node", "{name} is no longer drained.",
         by="_failover:control"),

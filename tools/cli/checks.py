@@ -192,6 +192,7 @@ def _check_misc_options(command: Command, action: str) -> None:
         *((name, ("action",)) for name in ("trust", "listed-only")),
         *((name, ("sync-budget",)) for name in ("total-speed", "max-syncs", "same-disk")),
         *((name, ("failover",)) for name in _failover.SETTING_OPTIONS),
+        ("cold", ("failover-move", "drain")),
         ("pull-cables", ("test-storage",)),
         ("listen", ("serve",)),
         ("tls-creds", ("serve",)),

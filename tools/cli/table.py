@@ -235,6 +235,8 @@ _FAILOVER_OPTIONS: Final = (
         "with --failover: a host reboots itself if it is fenced or cannot stop the services"),
     _failover_setting("no-reboot", "undo --reboot"),
     _own_action("failover-move", "move an array and its services to a node"),
+    _failover_setting("cold",
+        "with --failover-move or --drain: shut guests down instead of migrating them"),
     _own_action("failover-suspend", "leave the failover as it is, even if its services fail"),
     _own_action("failover-resume", "resume a failover that is suspended, stopped or has given up"),
     _own_action("failover-stop", "stop the services of a failover, and deactivate its arrays"),

@@ -218,17 +218,17 @@ VERB_HELP: Final = {
         codes="1 also if the settings are stored but the services do not start, or if a change "
         "has failed and is undone."),
     "failover-move": _change("--failover-move ARRAY NODE", "--failover-move data beta",
-        options="force", text="--force ends other processes that use its mounts or arrays, and "
-        "tries a node on which the services are not expected to start.",
+        options="force cold", text="Guests migrate live. --force ends other processes that use its "
+        "mounts or arrays, and tries a node on which the services are not expected to start.",
         codes="1 also if the services end up on another node."),
     "failover-suspend": _change("--failover-suspend ARRAY...", "--failover-suspend data"),
     "failover-resume": _change("--failover-resume ARRAY...", "--failover-resume data"),
     "failover-stop": _change("--failover-stop ARRAY...", "--failover-stop data"),
     "failover-remove": _change("--failover-remove ARRAY...", "--failover-remove data"),
-    "drain": _change("--drain NODE", "--drain alpha", options="force",
+    "drain": _change("--drain NODE", "--drain alpha", options="force cold",
         text="Run it before you stop or reboot a host, and --undrain afterwards. It moves only "
-        "failovers, so unmount the other arrays yourself. --force also stops services that no "
-        "other node is expected to start.",
+        "failovers, so unmount the other arrays yourself. Guests migrate live. --force also stops "
+        "services that no other node is expected to start.",
         codes="1 if the drain is refused, which changes nothing, or if a failover must wait. In "
         "that case NODE stays drained, and the services move as soon as they can."),
     "undrain": _change("--undrain NODE", "--undrain alpha"),

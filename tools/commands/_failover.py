@@ -51,7 +51,8 @@ def configure(runner: ChangeRunner, step: Step) -> None:
 def move(runner: ChangeRunner) -> None:
     array, node = values.array_name(runner.command.devices[0]), runner.command.devices[1]
     with runner.reporting_refusals(array=array, node=node):
-        args = FailoverMoveArgs(new_proposal_id(), array, node, runner.command.has("force"))
+        force, cold = runner.command.has("force"), runner.command.has("cold")
+        args = FailoverMoveArgs(new_proposal_id(), array, node, force, cold)
         reply = runner.send(Verb.FAILOVER_MOVE, args)
         if reply.text and not runner.dry_run:
             runner.output.error(f"warning: {reply.text}")

@@ -87,6 +87,7 @@ complete -c mdcadm -l with-array -d 'with --failover - an array that moves with 
 complete -c mdcadm -l reboot -d 'with --failover - a host reboots itself if it is fenced or cannot stop the services'
 complete -c mdcadm -l no-reboot -d 'undo --reboot'
 complete -c mdcadm -l failover-move -d 'move an array and its services to a node'
+complete -c mdcadm -l cold -d 'with --failover-move or --drain - shut guests down instead of migrating them'
 complete -c mdcadm -l failover-suspend -d 'leave the failover as it is, even if its services fail'
 complete -c mdcadm -l failover-resume -d 'resume a failover that is suspended, stopped or has given up'
 complete -c mdcadm -l failover-stop -d 'stop the services of a failover, and deactivate its arrays'

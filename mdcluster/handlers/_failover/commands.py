@@ -10,13 +10,14 @@ from mdcluster.control.protocol import NO_ID, Reply
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
 from mdcluster.core.events import ChangeRequested
-from mdcluster.core.model._failover import Mode, Stage
+from mdcluster.core.model._failover import Mode, Phase, Stage
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
 from mdcluster.core.model.reasons import Code, Reason, ReplyState
 from mdcluster.core.rules._failover import group_of
 from mdcluster.core.view import NodeView
+from mdcluster.handlers._failover import migrations
 from mdcluster.handlers._failover.configuring import Checked, Configurator
-from mdcluster.handlers._failover.goals import Goal
+from mdcluster.handlers._failover.goals import COLD_HINT, Goal
 from mdcluster.handlers._failover.users import other_users
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import TAKE_EFFECT_TIMEOUT_S, Proposals
@@ -49,7 +50,10 @@ class FailoverCommands:
             return None
         for goal in self._goals(verb, args).values():
             if (old := goal.before) and old.owner and self._stops_services(goal, args, old):
-                risks.append(f"the services of {old.name} stop on {old.owner}")
+                is_live = old.guests and not self._is_cold(goal, args)
+                what = "guests of {} migrate from {}" if is_live else "services of {} stop on {}"
+                risks.append(f"the {what.format(old.name, old.owner)}")
+        await self._check_migrations(verb, args, sink)
         risks += await self._check_users(verb, args)
         return plan._replace(risks=(*plan.risks, *risks))
 
@@ -61,6 +65,8 @@ class FailoverCommands:
         is_retry = self._proposals.is_cached_or_stored(args.proposal)
         checked = Checked() if is_retry else await self._configurator.check(args, sink)
         warnings = [*checked.warnings, *([] if is_retry else await self._check_users(verb, args))]
+        if not is_retry:
+            await self._check_migrations(verb, args, sink)
         goals, relay = self._goals(verb, args), ReplySink(NO_ID, relay_progress, sink.caller)
         for start in checked.activations:
             event = ChangeRequested(f"{start.array}/{uuid4()}", start, False)
@@ -90,6 +96,27 @@ class FailoverCommands:
             raise RequestError(Reason(Code.BUSY, "; ".join(found), hint))
         return found
 
+    def _is_cold(self, goal: Goal, args: AnyFailoverArgs) -> bool:
+        is_stop = goal.verb in (Verb.FAILOVER_STOP, Verb.FAILOVER_REMOVE)
+        return is_stop or (isinstance(args, NodeArgs | FailoverMoveArgs) and args.cold)
+
+    async def _check_migrations(self, verb: Verb, args: AnyFailoverArgs, sink: ReplySink) -> None:
+        """Refuse a move whose guests could not migrate live, unless it asks for a cold one."""
+        calls, cluster, found = self._node.runtime.remote_calls, self._view().cluster, []
+        goals = self._goals(verb, args) if verb in (Verb.DRAIN, Verb.FAILOVER_MOVE) else {}
+        for array, goal in goals.items():
+            group, info = group_of(cluster, array), goal.before
+            if not (group and info and info.guests and self._moves_away(goal, args, info.owner)):
+                continue
+            if not self._is_cold(goal, args):
+                sink.waiting(f"checking whether the guests of {info.name} can migrate")
+                target = goal.node if verb is Verb.FAILOVER_MOVE else ""
+                if why := await migrations.why_impossible(calls, cluster, group, target):
+                    found.append(f"{info.name} cannot migrate live: {why}")
+        if found:
+            hint = f"nothing was changed; {COLD_HINT}"
+            raise RequestError(Reason(Code.PREPARE_FAILED, "; ".join(found), hint))
+
     def _stops_services(self, goal: Goal, args: AnyFailoverArgs, old: FailoverInfo) -> bool:
         if goal.verb is Verb.FAILOVER_RESUME:  # It repeats a move that has failed.
             is_listed = old.owner in (old.candidates or (old.owner,))
@@ -110,7 +137,9 @@ class FailoverCommands:
         if isinstance(args, NodeArgs):
             pairs = zip(view.cluster.failovers, infos(view), strict=True)
             arrays = [
-                group.key for group, info in pairs if verb is Verb.DRAIN and info.owner == node
+                group.key
+                for group, info in pairs
+                if verb is Verb.DRAIN and node in (info.owner, info.peer)
             ]
         else:
             arrays = [self._node.array(args.array).uuid]
@@ -138,7 +167,8 @@ class FailoverCommands:
         while not goal.is_reached(info := info_of(view := await self._committed_view(), array)):
             assert info is not None
             info = info._replace(problem=self._node.with_paths(info.problem))
-            if (step := (info.state, info.epoch, bool(info.problem))) != last_step:
+            migration = (info.migration, info.step) if info.migration else None
+            if (step := (info.state, info.epoch, bool(info.problem), migration)) != last_step:
                 last_step, since_s = step, time.monotonic()
             if time.monotonic() - since_s > _timeout_s(info):
                 raise goal.error(Code.OUTCOME_UNKNOWN, info, view.cluster.drained)
@@ -149,6 +179,8 @@ class FailoverCommands:
 
 
 def _timeout_s(info: FailoverInfo) -> float:
+    if info.migration == Phase.SPLIT or (info.migration and info.problem):
+        return _PROBLEM_TIMEOUT_S
     if not info.problem:
         return _STEP_TIMEOUT_S
     is_serving = info.state == Stage.RUNNING and not info.has_fault
@@ -161,6 +193,6 @@ def _progress_text(info: FailoverInfo, view: NodeView) -> str:
         return f"{info.name} is on {info.owner}, which does not answer; see mdcadm --why"
     if info.problem:
         return f"{info.name}: {info.problem}"
-    if info.state == Stage.RUNNING and not info.is_changing:
+    if info.state == Stage.RUNNING and not (info.is_changing or info.migration):
         return ""
     return f"{info.name} is {state_text(info) if info.owner else 'being activated'}"

@@ -1,15 +1,21 @@
 """The result that each failover command waits for. This module does no I/O."""
 
 from dataclasses import dataclass
+from typing import Final
 
 from mdcluster.control._failover import FailoverInfo, summary
 from mdcluster.control.verbs import Verb
-from mdcluster.core.model._failover import FAILURES_MAX, Cause, Mode, Stage
+from mdcluster.core.model._failover import FAILURES_MAX, Cause, Mode, Phase, Stage
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.requests._failover.changes import MODE_BY_VERB
 from mdcluster.requests.errors import RequestError
 from mdcluster.status._failover.groups import wait_of
+from mdcluster.status._failover.guests import reunion
+
+COLD_HINT: Final = (
+    "fix that and repeat the command, or add --cold to shut the guests down and start them there"
+)
 
 
 def _keeps_failing(info: FailoverInfo) -> bool:
@@ -52,10 +58,19 @@ class Goal:
     def _runs_as_asked(self, info: FailoverInfo) -> bool:
         if info.state != Stage.RUNNING or info.target:
             return False
+        if info.migration and self.verb in (Verb.DRAIN, Verb.FAILOVER_MOVE):
+            if info.migration == Phase.SPLIT and info.failed_move:
+                cause = f"the guests of {info.name} are split between {info.owner} and {info.peer}"
+                cure = Hint("this ends when ", reunion(info))
+                raise RequestError(Reason(Code.FAILED, f"{cause}: {info.failed_move}", cure))
+            return False
         old = self.before
         if old and old.mode == Mode.SUSPENDED and old.problem and old.epoch == info.epoch:
             return False  # A service has failed meanwhile, so the writer is about to move it.
         has_to_leave = self.verb is (Verb.DRAIN if info.owner == self.node else Verb.FAILOVER_MOVE)
+        if info.failed_move and has_to_leave and info.guests and old and old.epoch == info.epoch:
+            cause = f"{info.name} could not migrate, and stays on {info.owner}: {info.failed_move}"
+            raise RequestError(Reason(Code.FAILED, cause, COLD_HINT))
         if info.failed_move and has_to_leave:
             cause = (
                 f"{info.name} could not move, and runs on {info.owner} again: {info.failed_move}"

@@ -43,7 +43,8 @@ def failover_change(verb: Verb, args: AnyFailoverArgs, view: NodeView) -> Failov
         return SetFailover(new_config(args, view))
     _require_level(view)
     if isinstance(args, NodeArgs):
-        return SetDrained(node_name(args.node, view), verb is Verb.DRAIN)
+        is_drain = verb is Verb.DRAIN
+        return SetDrained(node_name(args.node, view), is_drain, is_drain and _is_cold(args, view))
     state = find_array(array_states(view), args.array)
     if isinstance(args, ArrayModeArgs):
         return SetFailoverMode(state.uuid, MODE_BY_VERB[verb])
@@ -51,7 +52,12 @@ def failover_change(verb: Verb, args: AnyFailoverArgs, view: NodeView) -> Failov
     if voter and voter.node not in connected_nodes(view):
         cause = f"cannot move {state.name} to {name}, which is not connected"
         raise RequestError(Reason(Code.PREPARE_FAILED, cause, "see mdcadm --cluster"))
-    return MoveFailover(state.uuid, name)
+    return MoveFailover(state.uuid, name, _is_cold(args, view))
+
+
+def _is_cold(args: NodeArgs | FailoverMoveArgs, view: NodeView) -> bool:
+    """A cluster that cannot store the wish has no guests, so all its moves are cold."""
+    return args.cold and view.cluster.supports(Feature.GUESTS)
 
 
 def clearing_change(args: NodeArgs, view: NodeView) -> ClearFailures:

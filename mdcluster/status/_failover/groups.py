@@ -17,16 +17,21 @@ from mdcluster.control._failover import (
     summary,
 )
 from mdcluster.control.arrays import WaitInfo
-from mdcluster.core.model._failover import Group, Mode, Stage
+from mdcluster.core.model._failover import Group, Mode, Phase, Stage
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import Hint, mdcadm
-from mdcluster.core.model.ids import ArrayId
+from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules._failover import group_of
 from mdcluster.core.view import NodeView
 from mdcluster.status import _remembered
-from mdcluster.status._failover.guests import guest_differences, guest_infos, guest_waits
+from mdcluster.status._failover.guests import (
+    guest_differences,
+    guest_infos,
+    guest_waits,
+    migration_wait,
+)
 
 ArrayNames = Mapping[ArrayId, str]
 
@@ -50,13 +55,17 @@ def info_of(view: NodeView, array: str) -> FailoverInfo | None:
     return describe(group, view.cluster, array_names(view)) if group else None
 
 
+def _voter_name(cluster: ClusterState, node: NodeId) -> str:
+    voter = cluster.voter(node)
+    return voter.name if voter else node
+
+
 def describe(group: Group, cluster: ClusterState, names: ArrayNames) -> FailoverInfo:
     config, services, ownership = group.config, group.config.services, group.ownership
     state, owner = "waiting" if group.mode is Mode.AUTOMATIC else "stopped", ""
     if ownership:
         state = (Stage.STOPPING if ownership.stage is Stage.RELEASING else ownership.stage).value
-        voter = cluster.voter(ownership.owner.node)
-        owner = voter.name if voter else ownership.owner.node
+        owner = _voter_name(cluster, ownership.owner.node)
     return FailoverInfo(
         name=names.get(group.key, group.key),
         volumes=tuple(
@@ -94,6 +103,8 @@ def describe(group: Group, cluster: ClusterState, names: ArrayNames) -> Failover
         is_changing=group.former_services is not None,
         failed_change=group.failed_change,
         guests=guest_infos(group),
+        migration=group.migration.phase.value if group.migration else "",
+        peer=_voter_name(cluster, group.migration.peer.node) if group.migration else "",
     )
 
 
@@ -121,6 +132,8 @@ def wait_of(
         text = f"{subject} has given up after {failure_count(info)} failures: "
         text += "; ".join(failures)
         cause, ends = WaitCause.FAILOVER, Hint("you fix that, and run ", resume)
+    elif info.migration and runs_normally and not info.has_fault:
+        return migration_wait(info, f"{subject} is {summary(info)}")
     elif info.problem:
         cause = WaitCause.MOVING if runs_normally and not info.has_fault else WaitCause.FAILOVER
         text, ends = f"{text}: {info.problem}", _end_of_problem(info, drained)
@@ -181,13 +194,25 @@ def group_differences(
                 yield group, text
 
 
+def _whereabouts(info: FailoverInfo) -> object:
+    is_split = info.migration == Phase.SPLIT
+    return (
+        info.state,
+        info.epoch,
+        info.target,
+        info.peer,
+        is_split,
+        bool(info.peer and info.failed_move),
+    )
+
+
 def _differences(was: FailoverInfo | None, now: FailoverInfo) -> Iterator[str]:
     if was is None:
         yield "set up"
     else:
         if was.mode != now.mode:
             yield f"mode: {was.mode} -> {now.mode}"
-        if (was.state, was.epoch, was.target) != (now.state, now.epoch, now.target):
+        if _whereabouts(was) != _whereabouts(now):
             yield summary(now)
         elif now.step not in ("", was.step):
             yield now.step

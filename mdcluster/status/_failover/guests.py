@@ -5,7 +5,8 @@ from typing import Final
 
 from mdcluster.control._failover import FailoverInfo, GuestInfo, guest_text, troubled_guests
 from mdcluster.control.arrays import WaitInfo
-from mdcluster.core.model._failover import Group, GuestState, Stage
+from mdcluster.core.model._failover import Group, GuestState, Phase, Stage
+from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules._failover_guests import guest_states
 
@@ -35,6 +36,29 @@ def guest_waits(info: FailoverInfo) -> Iterator[WaitInfo]:
     for guest in troubled_guests(info):
         ends = _ENDS[guest.state].format(owner=info.owner)
         yield WaitInfo(info.name, guest_text(guest, info), 0, WaitCause.GUEST.value, (), ends)
+
+
+def migration_wait(info: FailoverInfo, text: str) -> WaitInfo:
+    """No crashed guest is restarted during a migration, so one that lasts is a fault."""
+    cause, ends = WaitCause.MOVING, "the migration has ended"
+    if info.migration == Phase.SPLIT:
+        text = f"{text}; its guests are split, and one that crashes is not restarted"
+        cause, ends = WaitCause.GUEST, reunion(info)
+    elif info.problem:
+        text = f"{text}: {info.problem}"
+        cause, ends = WaitCause.GUEST, f"you end whatever still uses its arrays on {info.peer}"
+    return WaitInfo(info.name, text, 0, cause.value, (), ends)
+
+
+def reunion(info: FailoverInfo) -> str:
+    onwards = mdcadm("--failover-move", info.name, info.peer)
+    cold = mdcadm("--failover-move", info.name, info.peer, "--cold")
+    return Hint(
+        "you fix the cause and run ",
+        onwards,
+        f", or move it back to {info.owner} in the same way, or restart the remaining guests with ",
+        cold,
+    )
 
 
 def guest_differences(was: FailoverInfo, now: FailoverInfo) -> Iterator[str]:

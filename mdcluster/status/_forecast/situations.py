@@ -100,7 +100,7 @@ def with_owner(situation: Situation, group: model.Group, name: str) -> Situation
     owner = Incarnation(voter.node, "")
     ownership = model.Ownership(owner, (1,) * len(group.arrays), model.Stage.RUNNING)
     groups = {one.key: one for one in cluster.failovers}
-    groups[group.key] = replace(group, ownership=ownership, target="")
+    groups[group.key] = replace(group, ownership=ownership, target="", migration=None)
     moved = {x: replace(situation.arrays[x], running=(owner,)) for x in group.arrays}
     cluster = replace(cluster, failovers=tuple(groups.values()))
     return replace(situation, cluster=cluster, arrays={**situation.arrays, **moved})

@@ -315,3 +315,17 @@ def test_arrays_that_do_not_move_delay_no_takeover():
     groups = failover(moving), failover(without_candidate, successor="a"), failover(staying)
     states = [moving, without_candidate, without_failover, staying]
     assert takeover_delays(states, *groups) == {"r0": 0}
+
+
+@pytest.mark.parametrize(("lost", "survivor"), ["ab", "ba"])
+def test_the_guests_of_either_holder_of_a_migration_move_after_its_loss(lost, survivor):
+    given, holding = situation(), model.Ownership(N2, (2,), model.Stage.RUNNING)
+    migration = model.Migration(N2, model.Phase.SPLIT, holding)
+    groups = (replace(given.cluster.failovers[0], migration=migration),)
+    given = replace(
+        given,
+        cluster=replace(given.cluster, failovers=groups),
+        arrays={ARRAY: replace(running_array(N1, N2), exclusive=True)},
+    )
+    outcome = forecast(given, [loss := Loss(LossKind.HOST, lost)])[loss][ARRAY]
+    assert (outcome.verdict, outcome.nodes) == (Verdict.MOVES, (survivor,))

@@ -229,7 +229,9 @@ class _Future:
             return next(iter(self._stranded.values()))
         users = {index.name_of(one) for state in states for one in state.running}
         staying, silent = sorted(users & side.nodes), sorted(users - side.nodes)
-        if not staying:
+        group = index.groups.get(states[0].uuid)
+        # The guests of a lost holder start again as they do after the loss of an only owner.
+        if not staying or (silent and group and group.migration):
             return self._take_over(states, silent, lost)
         if cause := next(filter(None, map(self._stranded.get, staying)), None):
             return cause

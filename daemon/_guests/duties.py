@@ -1,0 +1,175 @@
+"""The agent's side of a live migration. `core/rules/_migration.py` has the safety argument.
+
+The agent confirms a turn only after this, which it saves first so that the next agent can finish:
+
+* A migration that it has begun has ended, and the guest is either here or forgotten.
+* Unless its duty is `RECEIVE`, it admits no guest, and has killed each copy that was never resumed.
+* Unless its duty is `ALONE`, the hook refuses every start, and none is under way.
+"""
+
+import logging
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any, Protocol
+
+from mdcluster.core.model._failover import Duty, GuestState
+from mdcluster.daemon._failover.commands import Commands
+from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.records import Assignment, DutyProgress, GuestProgress, Progress
+from mdcluster.daemon._guests import obstacles
+from mdcluster.daemon._guests.permits import Mark, Permits
+from mdcluster.daemon._guests.processes import GuestProcesses
+from mdcluster.daemon._guests.sending import Place, Result, Transfer
+from mdcluster.daemon._guests.virsh import State, Virsh, VirshError
+
+log = logging.getLogger("mdcluster.daemon")
+
+
+class GuestKeeper(Protocol):
+    """The run, which saves the state of its guests for the daemon and for the next agent."""
+
+    progress: Progress
+
+    def note_guests(self, guests: tuple[GuestProgress, ...]) -> None: ...
+
+    def record(self, **changes: Any) -> None:
+        """Change the progress, and raise `PartError` unless it is saved."""
+
+
+class Duties:
+    def __init__(
+        self,
+        host: Host,
+        commands: Commands,
+        keeper: GuestKeeper,
+        libvirt: tuple[Virsh, GuestProcesses],
+    ) -> None:
+        self._host, self._commands, self._keeper = host, commands, keeper
+        self._virsh, self._processes = self._libvirt = libvirt
+        self._permits = Permits(host.mailbox.directory)
+
+    @property
+    def assignment(self) -> Assignment:
+        """The latest order's. It is read anew each time, since a step can take minutes."""
+        job = self._keeper.progress.job
+        orders = (one for one in self._host.mailbox.plan().jobs if one[:2] == job[:2])
+        return next(
+            orders, job._replace(assignment=Assignment(self._saved.turn, Duty.SHARE))
+        ).assignment
+
+    @property
+    def _saved(self) -> DutyProgress:
+        return self._keeper.progress.duty
+
+    @property
+    def _guests(self) -> Sequence[str]:
+        return self._keeper.progress.job.spec.guests
+
+    def _save(self, **changes: Any) -> None:
+        if (changed := self._saved._replace(**changes)) != self._saved:
+            self._keeper.record(duty=changed)
+
+    async def end_earlier(self, assignment: Assignment) -> None:
+        """Finish whatever an earlier duty has left. Raise `VirshError` if libvirt prevents it."""
+        if assignment.duty is not Duty.ALONE:
+            self._permits.withdraw(self._guests, Mark.MAY_START)
+        if self._saved.guest:
+            guest = self._saved.guest
+            result = await self._transfer().recover()
+            is_broken_off = result.place is Place.HERE and assignment.duty is Duty.SEND
+            error = f"the migration of {guest} was interrupted" if is_broken_off else result.error
+            self._end_transfer(result._replace(error=error), assignment)
+        if assignment.duty is not Duty.RECEIVE:
+            await self._kill_arrivals()
+
+    async def carry_out(self, assignment: Assignment) -> None:
+        """Take up the duty, and confirm it. For `SEND`, this lasts until the guests have left."""
+        if assignment.duty is Duty.RECEIVE:
+            self._save(is_admitting=True)
+            for guest in self._guests:
+                self._permits.give(guest, Mark.MAY_ARRIVE)
+        if assignment.turn == self._saved.turn:
+            return
+        error = ""
+        if assignment.duty is Duty.SEND:
+            await self._send_all(assignment)
+            error = self._saved.error if self._saved.turn == assignment.turn else ""
+        elif assignment.duty is Duty.SHARE:
+            if any(one.is_starting for one in (await self._states()).values()):
+                return
+            if assignment.peer:
+                progress = self._keeper.progress
+                error = await obstacles.of_sharing(self._host, self._commands, progress)
+        self._save(turn=assignment.turn, error=error, step="")
+
+    async def _states(self) -> Mapping[str, State]:
+        states = await self._virsh.states()
+        return {guest: states[guest] for guest in self._guests if guest in states}
+
+    # --- receiving -----------------------------------------------------------------------------
+
+    def arrivals(self, states: Mapping[str, State]) -> set[str]:
+        """Return the copies that are arriving, or have arrived and were never resumed."""
+        if not self._saved.is_admitting:
+            return set()
+        live = (GuestState.RUNNING, GuestState.IO_ERROR)
+        own = {one.name for one in self._keeper.progress.guests if one.state in live}
+        return {x for x, state in states.items() if state.is_active and not state.has_run} - own
+
+    async def _kill_arrivals(self) -> None:
+        if not self._saved.is_admitting:
+            return
+        self._permits.withdraw(self._guests, Mark.MAY_ARRIVE)
+        for guest in sorted(self.arrivals(await self._states())):
+            log.warning("guest %s: its copy here was never resumed, and is killed", guest)
+            self._processes.kill([guest])
+            try:
+                await self._virsh.destroy(guest)  # libvirt may be about to start its QEMU.
+            except VirshError:
+                if guest in self.arrivals(await self._states()):
+                    raise
+        self._save(is_admitting=False)
+
+    # --- sending -------------------------------------------------------------------------------
+
+    async def _send_all(self, assignment: Assignment) -> None:
+        states = {x: state for x, state in (await self._states()).items() if state.is_active}
+        if problem := obstacles.of_states(states):
+            self._save(turn=assignment.turn, error=problem)
+        for number, guest in enumerate(states, 1):
+            if self._saved.turn == assignment.turn or self.assignment != assignment:
+                break
+            if not self._processes.is_running(guest):
+                continue
+            step = f"migrating {guest} to {assignment.peer} ({number} of {len(states)})"
+            self._save(guest=guest, peer=assignment.peer, step=step)
+            log.info("guest %s: migrating to %s", guest, assignment.peer)
+            on_progress = partial(self._show_progress, step)
+            self._end_transfer(
+                await self._transfer().run(lambda: self.assignment == assignment, on_progress),
+                assignment,
+            )
+
+    def _show_progress(self, step: str, percent: int) -> None:
+        self._save(step=f"{step}, {percent} %" if percent else step)
+
+    def _transfer(self) -> Transfer:
+        def may_resume() -> bool:
+            return self.assignment.duty is not Duty.ALONE
+
+        route = self._saved.guest, self._saved.peer
+        return Transfer(self._host, self._commands, self._libvirt, route, may_resume)
+
+    def _end_transfer(self, result: Result, assignment: Assignment) -> None:
+        """A failure ends the turn in the same write, so that no later agent tries again in it."""
+        guest = self._saved.guest
+        if result.place is Place.THERE:
+            self._keeper.note_guests(
+                tuple(one for one in self._keeper.progress.guests if one.name != guest)
+            )
+        if result.error:
+            log.warning("%s", result.error)
+        if result.error and assignment.duty is Duty.SEND:
+            self._save(guest="", step="", turn=assignment.turn, error=result.error)
+        else:
+            self._save(guest="", step="")

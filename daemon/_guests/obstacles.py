@@ -1,0 +1,59 @@
+"""The reasons on this host why a group's guests cannot migrate live."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from mdcluster.core.model._failover import LayerKind
+from mdcluster.daemon._failover.commands import Commands
+from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._failover.layers import VolumeGroup, devices_of
+from mdcluster.daemon._failover.part import PartError
+from mdcluster.daemon._failover.records import Progress
+from mdcluster.daemon._guests.sending import uri_of
+from mdcluster.daemon._guests.virsh import State, Virsh, VirshError
+
+PROGRAM_OBSTACLE: Final = "[failover] start_program cannot run on two hosts"
+
+
+async def of_sharing(host: Host, commands: Commands, progress: Progress) -> str:
+    """Return why a second host must not open the group's layers, or ''."""
+    spec, setup = progress.job.spec, progress.setup
+    if setup.start_program:
+        return PROGRAM_OBSTACLE
+    for layer in () if setup.is_embedded else spec.layers:
+        if layer.kind is not LayerKind.LVM:
+            continue
+        volumes = VolumeGroup(commands, devices_of(host, setup, spec), layer.name)
+        try:
+            found = await volumes.unshareable()
+        except (PartError, OSError) as error:
+            return str(error)
+        if found:
+            kind = "a linear or striped volume without snapshots"
+            return f"{layer.name}/{found[0]} cannot be active on two hosts, since it is not {kind}"
+    return ""
+
+
+def of_states(states: Mapping[str, State]) -> str:
+    """A paused guest would run again after its migration, so it is left alone."""
+    paused = [guest for guest, state in states.items() if state.is_active and not state.is_running]
+    return f"the guest {paused[0]} is paused" if paused else ""
+
+
+async def of_move(host: Host, commands: Commands, progress: Progress, peer: str) -> str:
+    """Return why a migration to `peer` would fail, or ''. This changes nothing."""
+    if problem := await of_sharing(host, commands, progress):
+        return problem
+    program = progress.setup.virsh_program
+    try:
+        states = await Virsh(commands.run, program).states()
+    except VirshError as error:
+        return str(error)
+    own = {x: states[x] for x in progress.job.spec.guests if x in states and states[x].is_active}
+    if (problem := of_states(own)) or not own:
+        return problem
+    try:
+        await Virsh(commands.run, program, uri_of(peer)).states()
+    except VirshError as error:
+        return f"root on {progress.setup.node} does not reach libvirt on {peer} by ssh: {error}"
+    return ""
