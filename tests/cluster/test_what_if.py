@@ -28,6 +28,7 @@ def test_a_standby_reports_each_hidden_defect_and_a_move_heeds_it(tmp_path):
     with Standbys(tmp_path) as cluster:
         assert "moves to b in" in cluster.start_failover("--candidates=a,b")
         assert verdict_and_reason() == ("moves", "")
+        assert cluster.what_if("/dev/md/r")["columns"] == [["r"]]
 
         shutil.copy(tmp_path / "x", tmp_path / "snapshot")
         cluster.map("snapshot", "b")

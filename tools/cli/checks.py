@@ -155,7 +155,9 @@ def _check_sync_options(command: Command, action: str) -> None:
 
 def _check_what_if(command: Command, action: str) -> None:
     if action == "what-if" and len(command.steps) > 1:
-        raise UsageError("--what-if takes one node or site, since it forecasts single losses")
+        raise UsageError(
+            "--what-if takes one node, site or array, since it forecasts single losses"
+        )
 
 
 def _check_adoption(command: Command, action: str) -> None:

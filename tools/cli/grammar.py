@@ -8,7 +8,7 @@ it. Unknown, ambiguous, misplaced or contradictory options are refused, with sug
 from collections.abc import Sequence
 from typing import Final
 
-from mdcluster.tools.cli import _failover
+from mdcluster.tools.cli import _failover, _suggestions
 from mdcluster.tools.cli.checks import check
 from mdcluster.tools.cli.command import (
     DEVICELESS_ACTIONS,
@@ -60,8 +60,6 @@ _LAST_VALUE_WINS: Final = (
 )
 _FIRST_VALUE_WINS: Final = ("mail", "program", "delay", "pid-file")
 _VERB_BY_COMMON_WORD: Final = {"status": "cluster", "list": "mdstat", "start": "assemble"}
-_REPORT_WORDS: Final = frozenset({"status", "state", "list", "show", "info"})
-"""An unknown option with one of these words asks for a report, so no change is suggested for it."""
 _UNCOMBINABLE_ACTIONS: Final = (
     "examine",
     "adopt",
@@ -132,6 +130,11 @@ class _Parser:
             # In `--transfer --help`, the user asks for help and does not name a node.
             wants_help = option.kind in _MISC_KINDS and self.words[:1] in (["--help"], ["-h"])
             value = "" if wants_help else self._next_value(f"--{option.name}", option)
+        elif equals and option.kind is OptionKind.OPTIONAL_ARRAYS:
+            # `--what-if=NODE` means `--what-if NODE`, because `--drain=NODE` works too.
+            self._apply_option(option, "", f"--{option.name}")
+            self._add_device(value)
+            return
         elif equals and not option.metavar:
             raise UsageError(f"--{option.name} takes no value, but '{value}' is given")
         self._apply_option(option, value, f"--{option.name}")
@@ -144,7 +147,7 @@ class _Parser:
             shown = f"-{letter}"
             option = option_by_letter(letter, self.mode)
             if option is None:
-                close = _similar_options(word[1:])
+                close = _suggestions.similar_options(word[1:])
                 hint = f"; did you mean --{close[0]}?" if close else ""
                 raise UsageError(f"unknown option {shown} in {word}{hint}")
             if option.needs_value:
@@ -163,7 +166,7 @@ class _Parser:
             self.options["help-config"] = ""  # mdadm's `-c --help` describes the config file.
             return
         if option.kind is not OptionKind.ANY:
-            self._set_mode(option, shown)
+            self._set_mode(option, value, shown)
         is_action = option.kind in (*_MISC_KINDS, OptionKind.MEMBER) and option.name != "with"
         if is_action and self.mode in (Mode.MISC, Mode.MANAGE):
             self.verb = option.name
@@ -181,16 +184,16 @@ class _Parser:
         elif option.kind is not OptionKind.MODE:
             self._record_option(option, value)
 
-    def _set_mode(self, option: Option, shown: str) -> None:
+    def _set_mode(self, option: Option, value: str, shown: str) -> None:
         wanted = option.required_mode or (option.default_mode if self.mode is None else self.mode)
         if wanted is None:
             raise UsageError(f"{shown} does not set the mode, and so cannot be the first option.")
         if self.mode is None:
             self.mode = wanted
             if wanted is Mode.MISC and self.steps:
+                first = self.steps[0].device
                 raise UsageError(
-                    f"No action given for {self.steps[0].device} in --misc mode; "
-                    f"action options must come before device names: {shown} {self.steps[0].device}"
+                    _suggestions.device_before_option(first, option, value, self.words)
                 )
         elif wanted is not self.mode:
             raise UsageError(
@@ -309,9 +312,9 @@ def _find_long_option(name: str) -> Option:
         raise UsageError(
             f"option --{name} is ambiguous: {', '.join(f'--{full}' for full in begun)}"
         )
-    close = _similar_options(name)
+    close = _suggestions.similar_options(name)
     hint = f"; did you mean {' or '.join(f'--{one}' for one in close)}?" if close else ""
-    raise UsageError(f"unknown option --{name}{hint}")
+    raise UsageError(f"unknown option --{name}{hint or '; see mdcadm --help'}")
 
 
 def verb_suggestion(word: str) -> str:
@@ -320,11 +323,3 @@ def verb_suggestion(word: str) -> str:
     option = OPTIONS.get(name)
     is_verb = option and option.kind not in (OptionKind.PLAIN, OptionKind.ANY)
     return f"; did you mean --{name}?" if is_verb or name in ("help", "version") else ""
-
-
-def _similar_options(name: str) -> list[str]:
-    if _REPORT_WORDS.intersection(name.split("-")):
-        return ["detail", "cluster"]
-    import difflib  # noqa: PLC0415 - imported only after a typo, to keep start-up fast
-
-    return difflib.get_close_matches(name.lstrip("-"), [*OPTIONS, *SYNONYMS], n=2, cutoff=0.7)

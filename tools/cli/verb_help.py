@@ -100,7 +100,7 @@ VERB_HELP: Final = {
     "why": _report("--why [ARRAY...]", "--why", "--why /dev/md/data",
         text="Each entry is one cause: what is wrong, what ends it, and what waits for it.",
         codes="0 even if something is blocked; 1 for an unknown array."),
-    "what-if": _report("--what-if [NODE|SITE]", "--what-if", "--what-if alpha",
+    "what-if": _report("--what-if [NODE|SITE|ARRAY]", "--what-if", "--what-if alpha",
         text="It covers each host, disk, site and link, and the witness. Equal rows and columns "
         "are folded. The times leave out the start of the services.",
         codes="0 if all arrays would survive; 1 if one would stop; 4 if that is unknown, as "

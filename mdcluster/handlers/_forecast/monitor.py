@@ -110,6 +110,7 @@ class ForecastMonitor:
         if (situation := self.situation()) is None:
             cause = "there is no forecast without a writer"
             raise RequestError(Reason(Code.UNAVAILABLE, cause, "see mdcadm --why"))
+        args = self._with_named_array(args, situation)
         array = self._node.array(args.array) if args.array else None
         if array and not _is_in_use(array):
             raise RequestError(Reason(Code.CONFLICT, f"{array.name} does not run on any node"))
@@ -122,6 +123,15 @@ class ForecastMonitor:
         tabulate = partial(_table, situation, wanted, array, self.words(situation))
         data = await compute(situation, tabulate)
         sink.done("", data._replace(is_example=is_example))
+
+    def _with_named_array(self, args: WhatIfArgs, situation: Situation) -> WhatIfArgs:
+        """Take `name` for an array if there is such an array, but no such node or site."""
+        taken = {name for spec in situation.specs for name in (spec.name, spec.site)}
+        taken.update(loss.name for loss in losses(situation))
+        if args.name and args.name not in taken and not args.array:
+            with suppress(RequestError):
+                return WhatIfArgs(array=self._node.array(args.name).uuid)
+        return args
 
     async def run(self) -> None:
         config, _ = self._settings()
@@ -219,5 +229,5 @@ def _unknown_name(name: str, situation: Situation) -> Reason:
     names = sorted(
         {loss.name for loss in losses(situation) if loss.kind is not LossKind.DISK} - {""}
     )
-    cause = f"{name[:80]} is neither a voter nor a site"
+    cause = f"{name[:80]} is not a voter, a site or an array"
     return Reason(Code.NOT_FOUND, cause, f"choose from {', '.join(names)}")

@@ -3,6 +3,7 @@
 import pytest
 
 from mdcluster.tools.cli import grammar, usage
+from mdcluster.tools.cli._suggestions import DESTRUCTIVE_OPTIONS, similar_options
 from mdcluster.tools.cli.options import OptionKind, OptionSupport
 from mdcluster.tools.cli.table import OPTIONS, OPTIONS_BY_RELEASE, SYNONYMS
 from mdcluster.tools.cli.values import UsageError
@@ -38,3 +39,40 @@ def test_the_overview_names_every_command_of_our_own():
         n for n, o in OPTIONS.items() if o.support is OptionSupport.MDCADM_ONLY and o.kind in kinds
     )
     assert [name for name in own if f"--{name}" not in usage.help_text(None)] == []
+
+
+def refusal_of(*words):
+    with pytest.raises(UsageError) as caught:
+        grammar.parse(words)
+    return str(caught.value)
+
+
+@pytest.mark.parametrize("word", ["--forecast", "--forcast", "--whatif"])
+def test_a_guess_at_the_forecast_leads_to_it(word):
+    assert refusal_of(word).endswith("did you mean --what-if?")
+
+
+def test_no_typo_is_corrected_to_a_destructive_option():
+    assert OPTIONS.keys() >= DESTRUCTIVE_OPTIONS
+    for name in (*OPTIONS, *SYNONYMS):
+        meant = {SYNONYMS.get(one, one) for one in similar_options(f"{name}x")}
+        assert not meant & DESTRUCTIVE_OPTIONS, name
+    assert refusal_of("--forgte", "data") == "unknown option --forgte; see mdcadm --help"
+
+
+@pytest.mark.parametrize("option", ["--what-if", "--why", "--history", "--events"])
+def test_a_report_takes_its_subject_after_an_equals_sign(option):
+    assert grammar.parse([f"{option}=a"]).steps == grammar.parse([option, "a"]).steps
+
+
+@pytest.mark.parametrize(
+    "words", ["--what-if", "-D", "--action=check", "--action check", "--split --name=s"]
+)
+def test_the_advice_after_a_leading_array_is_accepted(words):
+    advice = refusal_of("/dev/md/a", *words.split()).partition("device names: ")[2]
+    assert len(grammar.parse(advice.split()).devices) == 1
+
+
+@pytest.mark.parametrize("words", ["--cluster", "--drain b", "--mount=/srv"])
+def test_a_leading_array_gets_no_example_that_would_be_refused(words):
+    assert ": --" not in refusal_of("/dev/md/a", *words.split())
