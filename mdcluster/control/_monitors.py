@@ -15,6 +15,11 @@ class Channel(StrEnum):
     PROGRAM = "program"
 
 
+class Delivery(NamedTuple):
+    key: str  # a digest of the alert
+    age_ms: int  # counted from the poll that raised the alert
+
+
 class Coverage(NamedTuple):
     """A period whose alerts have all been delivered on a channel. It may be empty."""
 
@@ -22,6 +27,7 @@ class Coverage(NamedTuple):
     start_age_ms: int
     end_age_ms: int
     problem: str = ""  # why deliveries fail
+    deliveries: tuple[Delivery, ...] = ()  # the latest ones, which may lie outside the period
 
 
 class MonitorReport(NamedTuple):

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
+from mdcluster.control._later_fields import tuple_length
 from mdcluster.control.arrays import (
     ArrayStateName,
     Health,
@@ -58,12 +59,14 @@ _START_STOP_EVENTS: Final = ("NewArray", "DeviceDisappeared")
 _SPARE_STATES: Final = (MemberStateName.SPARE, MemberStateName.RECOVERING)
 
 
+@tuple_length(5)
 class Alert(NamedTuple):
     event: str  # the alert's name, such as "DegradedArray"
     device: str  # the array's device, or the cluster's name
     member: str = ""  # a member's path or a node's name
     extra: str = ""  # free text
     local: bool = False  # Even a non-writer sends this, as other nodes may not see the problem.
+    member_uuid: str = ""  # Unlike the member's path, this is the same on all nodes.
 
     @property
     def severity(self) -> str:
@@ -352,18 +355,18 @@ def _member_alerts(before: MdstatArray, after: MdstatArray) -> Iterator[Alert]:
         if member.state is MemberStateName.IN_SYNC and (
             now is None or now.state is not member.state
         ):
-            yield Alert("Fail", device, _member_label(now or member, member))
+            yield Alert("Fail", device, _member_label(now or member, member), member_uuid=uuid)
         elif (
             member.state in _SPARE_STATES
             and now is not None
             and now.state is MemberStateName.FAULTY
         ):
-            yield Alert("FailSpare", device, _member_label(now, member))
+            yield Alert("FailSpare", device, _member_label(now, member), member_uuid=uuid)
     for uuid, member in new.items():
         was = old.get(uuid)
         joined = was is None or was.state is not MemberStateName.IN_SYNC
         if member.state is MemberStateName.IN_SYNC and joined:
-            yield Alert("SpareActive", device, _member_label(member, member))
+            yield Alert("SpareActive", device, _member_label(member, member), member_uuid=uuid)
 
 
 def _member_label(member: MemberInfo, before: MemberInfo) -> str:

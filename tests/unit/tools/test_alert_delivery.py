@@ -9,7 +9,7 @@ from mdcluster.control._monitors import Channel, MonitorsData
 from mdcluster.control.access import Caller
 from mdcluster.control.client import RefusedError
 from mdcluster.control.errors import ProtocolError
-from mdcluster.control.json_records import from_json
+from mdcluster.control.json_records import STR_MAX, from_json
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import NodeInfo, NodeRole
 from mdcluster.control.verbs import MonitorsArgs, Verb
@@ -109,6 +109,56 @@ def test_normally_only_the_writer_sends_and_its_successor_does_not_repeat(world)
     assert world.senders_of_an_alert() == "c"
     world.writer = "b"
     assert (world.settle(), world.advice()) == ("c", {})
+
+
+@pytest.mark.parametrize("early", ["abc", "c"], ids=["all saw it", "only the writer saw it"])
+def test_a_handover_right_after_an_alert_does_not_repeat_it(world, early):
+    world.settle()
+    here = FAIL._replace(member_uuid="d1")
+    there = here._replace(member="/dev/sdc")
+    world.poll(there, on=early.replace("c", ""), after_ms=0)
+    world.poll(here, on="c", after_ms=0)
+    world.writer = "b"
+    world.poll(there, on="".join(set("abc") - set(early)), after_ms=1000)
+    assert world.settle() == "c"
+
+
+def test_a_new_writer_waits_for_a_delivery_that_has_just_begun(world):
+    world.settle()
+    world.writer = "b"
+    world.poll(FAIL, on="ab")
+    world.writer = "c"
+    world.poll(FAIL, on="c", after_ms=0)
+    world.writer = "b"
+    assert world.settle() == "c"
+
+
+@pytest.mark.parametrize("second", [FAIL, FAIL._replace(member="/dev/sdc")], ids=["same", "other"])
+def test_a_further_failure_after_a_handover_is_sent(world, second):
+    world.settle()
+    world.poll(FAIL)
+    world.writer = "b"
+    world.poll(second, after_ms=1000)
+    assert world.settle() == "cb"
+
+
+def test_a_new_writer_sends_what_the_former_one_could_not(world):
+    world.settle()
+    world.broken = "c"
+    world.poll(FAIL)
+    world.writer = "b"
+    world.poll()
+    world.poll()
+    assert world.sent == "b"
+
+
+def test_a_flood_of_alerts_still_fits_a_report(world):
+    reports, ask = [], world.ask
+    world.ask = lambda name, args, caller: reports.append(args.report) or ask(name, args, caller)
+    world.start("c", AlertChannels("true", "root", syslog=True))
+    world.poll(*(FAIL._replace(device=f"/dev/md/{number}") for number in range(500)), on="c")
+    world.poll(on="c", after_ms=50_000)
+    assert STR_MAX // 2 < max(map(len, reports)) < STR_MAX - 1000
 
 
 @pytest.mark.parametrize(("absent", "sender"), [("c", "a"), ("ac", "b"), ("a", "c")])

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from mdcluster.control._monitors import Channel, Coverage
+from mdcluster.tools.live._alerting.deliveries import Deliveries, SentElsewhere
 from mdcluster.tools.live._alerting.retries import Failure
 from mdcluster.tools.live._alerting.turns import LAG_MAX_MS, Ahead, Sighting, Turn
 from mdcluster.tools.live.alerts import MAILED_EVENTS, Alert
@@ -19,6 +20,7 @@ class Item:
     seen: Sighting
     attempts: int = 0
     retry_ms: int = 0
+    is_repeat: bool = False  # this monitor has recently raised the same alert
 
 
 class Backlog:
@@ -31,16 +33,21 @@ class Backlog:
         self._failed: deque[Item] = deque(maxlen=ALERTS_MAX)
         self._covered_since_ms = now_ms
         self._problem = ""
+        self._deliveries = Deliveries()
 
     def add(self, alert: Alert, seen: Sighting) -> None:
         if len(self.held) + len(self._ready) >= ALERTS_MAX:
             del (self._ready or self.held)[0]
             self.disclaim(seen.end_ms)
-        (self._ready if alert.local else self.held).append(Item(alert, seen))
+        item = Item(alert, seen, is_repeat=self._deliveries.on_raised(alert, seen))
+        (self._ready if alert.local else self.held).append(item)
 
     def disclaim(self, now_ms: int) -> None:
         """Leave the alerts up to now to the other monitors, which may not have raised them yet."""
         self._covered_since_ms = now_ms + LAG_MAX_MS
+
+    def drop_sent(self, sent: SentElsewhere) -> None:
+        self.held = [x for x in self.held if x.is_repeat or not sent.includes(x.alert, x.seen)]
 
     def take_turns(self, ahead: Ahead, now_ms: int) -> None:
         turns = [(item, ahead.turn(item.seen, now_ms)) for item in self.held]
@@ -54,6 +61,8 @@ class Backlog:
 
     def on_delivered(self, item: Item) -> None:
         self._remove(item)
+        if not item.alert.local:
+            self._deliveries.on_sent(item.alert, item.seen)
         if item.attempts or item.alert.event in MAILED_EVENTS:  # A program may skip the others.
             self._problem = ""
 
@@ -72,9 +81,15 @@ class Backlog:
     def _remove(self, item: Item) -> None:
         (self._failed if item.attempts else self._ready).remove(item)
 
-    def coverage(self, now_ms: int, setup_problem: str) -> Coverage:
-        """Call this right after adding a poll's alerts."""
+    def coverage(
+        self, polled_ms: int, now_ms: int, setup_problem: str, deliveries_max: int
+    ) -> Coverage:
+        """Call this after adding the alerts of the poll at `polled_ms`."""
         waiting = (*self.held, *self._ready)
-        end_ms = min((item.seen.start_ms or item.seen.end_ms for item in waiting), default=now_ms)
+        end_ms = min(
+            (item.seen.start_ms or item.seen.end_ms for item in waiting), default=polled_ms
+        )
         problem = (setup_problem or self._problem)[:_PROBLEM_MAX_CHARS]
-        return Coverage(self.channel, now_ms - self._covered_since_ms, now_ms - end_ms, problem)
+        start_age_ms = now_ms - self._covered_since_ms
+        sent = self._deliveries.report(now_ms, deliveries_max)
+        return Coverage(self.channel, start_age_ms, now_ms - end_ms, problem, sent)

@@ -7,6 +7,7 @@ they are absent, have started too late, or have had a failure. Every wait has a 
 causes a duplicate.
 
 Monitors compare periods, not alerts, because paths, texts and percentages differ between nodes.
+That is not enough when the writer changes, so `deliveries.py` then compares alerts as well.
 """
 
 from collections.abc import Iterable
