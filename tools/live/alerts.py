@@ -98,11 +98,14 @@ class MonitorOptions(NamedTuple):
 
 
 class AlertDetector:
-    """Turns successive polls into alerts. All times must come from a monotonic clock."""
+    """Turns successive polls into alerts. All times must come from a monotonic clock.
 
-    def __init__(self, options: MonitorOptions) -> None:
-        self._options = options
-        self._failovers = FailoverAlerts()
+    The first poll reports each problem at once, unless `polls_again` promises further polls.
+    """
+
+    def __init__(self, options: MonitorOptions, polls_again: bool = False) -> None:
+        self._options, self._polls_again = options, polls_again
+        self._failovers = FailoverAlerts(polls_again=polls_again)
         self._last_poll: ClusterPoll | None = None
         self._last_status_with_writer: ClusterStatus | None = None
         self._no_writer_since_ms: int | None = None
@@ -134,8 +137,9 @@ class AlertDetector:
             else:
                 alerts += self._array_alerts(old.get(array.uuid), array)
         alerts += _new_wait_alerts(before, poll, new, "fork", "Forked")
-        alerts += self._blocked_alerts(new, poll.status, now_ms, first=before is None)
-        alerts += self._health_alerts(poll, new, now_ms, first=before is None)
+        is_only_poll = before is None and not self._polls_again
+        alerts += self._blocked_alerts(new, poll.status, now_ms, first=is_only_poll)
+        alerts += self._health_alerts(poll, new, now_ms, first=is_only_poll)
         alerts += _new_wait_alerts(before, poll, new, "slow", "SlowMember")
         gone = set(old) - {array.uuid for array in poll.arrays}
         for array in (old[uuid] for uuid in sorted(gone)):
@@ -218,7 +222,7 @@ class AlertDetector:
     def _blocked_alerts(
         self, arrays: list[MdstatArray], status: ClusterStatus, now_ms: int, *, first: bool
     ) -> Iterator[Alert]:
-        """Yield this node's Blocked and Unblocked alerts. The first poll does not wait for
+        """Yield this node's Blocked and Unblocked alerts. With `first`, they do not wait for
         `BLOCKED_ALERT_MS`, because `--oneshot` polls only once."""
         blocked = {
             x.uuid: x for x in arrays if x.health is Health.BLOCKED and x.causes != ("failover",)

@@ -85,7 +85,8 @@ class _Monitor:
             conf.spares,
             command.has("test"),
         )
-        self._detector, self._reminders = AlertDetector(self._options), Reminders(self._options)
+        self._detector = AlertDetector(self._options, polls_again=not command.has("oneshot"))
+        self._reminders = Reminders(self._options)
         self._everywhere = command.has("everywhere")
         self._sender = AlertSender(
             channels,

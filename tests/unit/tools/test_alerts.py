@@ -345,3 +345,16 @@ def test_an_alert_gives_the_root_cause_and_names_its_node() -> None:
         "Blocked": "on a: lease, writer; b and c are gone; see mdcadm --why",
         "NoWriter": "b and c are gone; no lease",
     }
+
+
+@pytest.mark.parametrize(
+    ("health", "cause", "event"),
+    [(Health.DEGRADED, "apply", "Unhealthy"), (Health.BLOCKED, "lease", "Blocked")],
+)
+def test_a_monitor_that_has_just_started_waits_until_a_problem_lasts(health, cause, event):
+    ill = poll_of(DATA._replace(health=health, causes=(cause,)))
+    for later, events in ((poll_of(DATA), []), (ill, [event])):
+        detector = AlertDetector(ALL, polls_again=True)
+        assert detector.on_poll(ill, 0) == [] and detector.has_pending_alert
+        assert [alert.event for alert in detector.on_poll(later, 60_000)] == events
+    assert [alert.event for alert in AlertDetector(ALL).on_poll(ill, 0)] == [event]

@@ -9,7 +9,8 @@ _STUCK_ALERT_MS: Final = 10_000
 
 
 class FailoverAlerts:
-    def __init__(self) -> None:
+    def __init__(self, *, polls_again: bool = False) -> None:
+        self._polls_again = polls_again
         self._running_epochs: dict[str, int] = {}
         self._since_ms: dict[tuple[str, str], int] = {}  # by event and group
         self._reported: set[tuple[str, str]] = set()
@@ -34,6 +35,6 @@ class FailoverAlerts:
         self._reported &= faults.keys()
         for event, name in sorted(faults.keys() - self._reported):
             lasts = now_ms - self._since_ms[event, name] >= _STUCK_ALERT_MS
-            if first or lasts or event == "FailoverFailed":
+            if (first and not self._polls_again) or lasts or event == "FailoverFailed":
                 self._reported.add((event, name))
                 yield event, name, f"{faults[event, name]}; see mdcadm --why"
