@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from mdcluster.control._later_fields import tuple_length
-from mdcluster.control.arrays import WaitInfo
+from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.core.model.cures import Cure
 
 
@@ -70,23 +70,26 @@ def first_few(names: Sequence[str], conjunction: str = "and", limit: int = 3) ->
     return f" {conjunction} ".join(filter(None, (", ".join(shown[:-1]), *shown[-1:])))
 
 
-def any_of(losses: Sequence[str]) -> str:
-    """Join labels that may be lists themselves, as in "host a or b, or site east"."""
-    text = first_few(losses, "or")
-    if len(losses) < 2 or not any(" or " in one for one in losses):
-        return text
-    return ", or ".join([*losses[:2], f"{len(losses) - 2} more"] if losses[3:] else losses)
+def if_any_fails(losses: Sequence[str]) -> str:
+    """Return a clause such as "if host a or b, or site east fails". A loss may be a list itself."""
+    shown = [*losses[:2], f"one of {len(losses) - 2} others"] if losses[3:] else losses
+    has_lists = any(" or " in one for one in shown)
+    return f"if {', or '.join(shown) if has_lists else first_few(shown, 'or')} fails"
 
 
-def summary(forecast: ForecastStatus) -> str:
+def summary(forecast: ForecastStatus, health: Health | None) -> str:
+    """Summarize the forecast in a way that agrees with the cluster's present `health`."""
+    is_well = health in (None, Health.HEALTHY)
     if forecast.stopped_by:
         remark = {
-            ForecastState.AT_RISK.value: "worse than the set-up promises",
-            ForecastState.MAINTENANCE.value: "during maintenance",
-        }.get(forecast.state, "no hidden defect")
-        return f"an array would stop without {any_of(forecast.stopped_by)} ({remark})"
+            ForecastState.AT_RISK.value: " (worse than the set-up promises)",
+            ForecastState.MAINTENANCE.value: " (during maintenance)",
+        }.get(forecast.state, " (a limit of the set-up, not a fault)" if is_well else "")
+        return f"{if_any_fails(forecast.stopped_by)}, an array stops{remark}"
     if forecast.state == ForecastState.UNKNOWN:
         return "unknown"
-    if forecast.state == ForecastState.AS_PROMISED:
-        return "the arrays would survive any single loss"
-    return "a single loss would cost more copies than the set-up promises"
+    if health is Health.BLOCKED:
+        return "none while something is blocked; see mdcadm --why"
+    if forecast.state != ForecastState.AS_PROMISED:
+        return "if one more part fails, it can cost more copies than the set-up promises"
+    return f"if {'any one' if is_well else 'one more'} part fails, the arrays survive"

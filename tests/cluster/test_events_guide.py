@@ -49,7 +49,7 @@ def follow(shell, command, shown):
             done = shell.attempt(command)
     failure = f"$ {command}\n{done.stdout}\nThe page shows:\n{shown}"
     assert shows(done.stdout, shown), failure
-    assert " --add " not in command or "afterwards" not in done.stdout, failure
+    assert " --add " not in command or "adds a risk" not in done.stdout, failure
     # As in mdadm, --wait exits with 1 if the sync has ended already.
     assert done.returncode in ((0, 1) if command.startswith("mdcadm --wait ") else (0,)), failure
 

@@ -40,7 +40,9 @@ def test_a_standby_reports_each_hidden_defect_and_a_move_heeds_it(tmp_path):
         outcome, reason = cluster.loss_of("a")
         assert (outcome["verdict"], outcome["copies"]) == ("moves", 1) and "b cannot read" in reason
         assert "to b costs a copy" in mdcadm(cluster, "a", "--drain", "a", "--dry-run").stdout
-        assert "r would stop: b cannot" in mdcadm(cluster, "a", "r", "-f", "1", "--dry-run").stdout
+        assert (
+            "r stops, because b cannot" in mdcadm(cluster, "a", "r", "-f", "1", "--dry-run").stdout
+        )
         cluster.lun("b", "y").unlink()
         assert_stays("b cannot read")
 
@@ -66,12 +68,12 @@ def test_maintenance_and_other_changes_are_warned_of(tmp_path):
     with Standbys(tmp_path) as cluster:
         cluster.start_failover("--candidates=a,b")
         cluster.until(lambda: cluster.loss_of("a")[0]["verdict"] == "moves", "b is fit")
-        warning = "without host a, r would stop: b is drained"
+        warning = "if host a fails, r stops, because b is drained"
         assert warning in mdcadm(cluster, "a", "--drain", "b", "--dry-run").stdout
         assert warning in cluster.command("--drain", "b")
         doctor = mdcadm(cluster, "a", "--doctor")
         assert doctor.returncode == 1 and warning in doctor.stdout
-        assert "\nForecast: an array would stop without host a" in doctor.stdout
+        assert "\nForecast: if host a" in doctor.stdout
         status = cluster["a"].status()
         assert status.forecast.state == "maintenance"
         assert not [wait for wait in status.problems if wait.cause == "forecast"]
@@ -115,9 +117,7 @@ def test_lost_luns_lower_health_and_raise_an_alert_without_a_command(tmp_path):
 
     def all_report_the_risk():
         statuses = (daemon.status() for daemon in cluster.live_daemons)
-        return all(
-            x.health == Health.DEGRADED and "would stop" in str(x.problems) for x in statuses
-        )
+        return all(x.health == Health.DEGRADED and "r stops" in str(x.problems) for x in statuses)
 
     with Standbys(tmp_path) as cluster:
         cluster.start_failover("--candidates=a,b")
@@ -131,7 +131,7 @@ def test_lost_luns_lower_health_and_raise_an_alert_without_a_command(tmp_path):
         assert "you map them to b" in mdcadm(cluster, "c", "--why").stdout
         words = "--monitor", "--scan", "--oneshot", "--json", "--config=/dev/null"
         (alert,) = map(json.loads, mdcadm(cluster, "c", *words).stdout.splitlines())
-        assert alert["event"] == "Unhealthy" and "r would stop: b cannot read" in str(alert)
+        assert alert["event"] == "Unhealthy" and "r stops, because b cannot read" in str(alert)
 
         for name in "xy":
             cluster.map(name, "b")
@@ -172,8 +172,8 @@ def test_examples_names_and_errors(tmp_path):
         assert ran.returncode == 4 and "choose from a, b, c" in ran.stderr
         assert mdcadm(cluster, "a", "--what-if", "a", "b").returncode == 2
 
-        assert "afterwards" not in assert_succeeded(mdcadm(cluster, "c", "--stop", "--local", "r"))
-        warning = "r would stop: nothing would start the array on another node"
+        assert "adds a risk" not in assert_succeeded(mdcadm(cluster, "c", "--stop", "--local", "r"))
+        warning = "r stops, because nothing would start the array on another node"
         assert warning in mdcadm(cluster, "a", "--exclusive", "r", "--dry-run").stdout
         assert warning in assert_succeeded(mdcadm(cluster, "b", "--stop", "--local", "r"))
         assert_succeeded(mdcadm(cluster, "b", "--assemble", "--local", "r"))

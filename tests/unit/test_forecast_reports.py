@@ -183,8 +183,30 @@ def test_the_examples_keep_their_disks_and_services_out_of_a_third_site():
 
 
 def test_the_summary_keeps_the_kinds_of_losses_apart():
-    status = ForecastStatus("as_promised", ("link to east or west", "network of alpha"))
-    assert "without link to east or west, or network of alpha (no hidden" in summary(status)
+    status = ForecastStatus("as_promised", ("the link to east or west", "host a"))
+    assert summary(status, Health.HEALTHY) == (
+        "if the link to east or west, or host a fails, an array stops "
+        "(a limit of the set-up, not a fault)"
+    )
+
+
+@pytest.mark.parametrize(
+    ("health", "stopped_by", "text"),
+    [
+        (Health.HEALTHY, (), "if any one part fails, the arrays survive"),
+        (Health.DEGRADED, (), "if one more part fails, the arrays survive"),
+        (Health.BLOCKED, (), "none while something is blocked; see mdcadm --why"),
+        (Health.DEGRADED, ("host a",), "if host a fails, an array stops"),
+    ],
+)
+def test_the_summary_agrees_with_the_health(health, stopped_by, text):
+    assert summary(ForecastStatus("as_promised", stopped_by), health) == text
+
+
+def test_a_risk_begins_with_the_loss():
+    situation = without_west_disk()
+    (problem,) = risks.assess(situation, words(situation)).problems
+    assert problem.reason.startswith("if site east fails, a failover stops, because beta")
 
 
 async def test_a_drain_during_an_election_is_reviewed_after_it():
@@ -266,9 +288,13 @@ LACKS_A = replace(SOUND, members=(MemberDefect(A, Flaw.UNREACHABLE),))
 @pytest.mark.parametrize(
     ("situation", "change", "warning"),
     [
-        (three_nodes(N1, N2), StopArray(ARRAY, N2.node), "host a.* r would stop: nothing would"),
-        (three_nodes(N1, N2), SetExclusive(ARRAY, True, N2.node), "host b.* r would stop: nothing"),
-        (three_nodes(exclusive=True, b=LACKS_A), ACTIVATE_B, "r would .*: b cannot read"),
+        (three_nodes(N1, N2), StopArray(ARRAY, N2.node), "host a.* r stops, because nothing would"),
+        (
+            three_nodes(N1, N2),
+            SetExclusive(ARRAY, True, N2.node),
+            "host b.* r stops, because nothing",
+        ),
+        (three_nodes(exclusive=True, b=LACKS_A), ACTIVATE_B, "r .*, because b cannot read"),
         (three_nodes(N1, N2, N3), StopArray(ARRAY, N2.node), ""),
         (three_nodes(N1, N2), StopArray(ARRAY), ""),
         (three_nodes(exclusive=True), ACTIVATE_B, ""),
@@ -289,7 +315,7 @@ async def test_a_transfer_warns_if_the_next_writer_could_not_fence():
     group = Group(FailoverConfig(Services((Volume(ARRAY),))))
     given = situations.with_owner(given, group, "a")
     (warning,) = await warnings_of(given, TransferWriter(N2.node))
-    assert "r would stop: b could not fence a: no key" in warning
+    assert "r stops, because b could not fence a: no key" in warning
     assert await warnings_of(three_nodes(N1, N2), TransferWriter(N2.node)) == []
 
 
@@ -311,7 +337,7 @@ def test_only_defects_are_problems():
     unknown = assess(replace(two_sites(), facts={"alpha": SOUND}))
     assert unknown.is_unknown and not unknown.problems
     (problem,) = assess(without_west_disk()).problems
-    assert "a failover would stop: beta cannot read /dev/mapper/west-1" in problem.reason
+    assert "a failover stops, because beta cannot read /dev/mapper/west-1" in problem.reason
 
 
 def test_a_removed_node_makes_the_forecast_worse_and_a_move_does_not():
@@ -319,7 +345,7 @@ def test_a_removed_node_makes_the_forecast_worse_and_a_move_does_not():
     moved = situations.with_owner(before, before.cluster.failovers[0], "beta")
     assert risks.worsenings(before, moved, words(moved)) == []
     alone = situations.with_nodes(before, before.specs[:1])
-    assert any("would stop" in text for text in risks.worsenings(before, alone, words(alone)))
+    assert any(" stop, because " in text for text in risks.worsenings(before, alone, words(alone)))
 
 
 def test_a_risk_raises_an_alert_and_maintenance_a_daily_reminder():

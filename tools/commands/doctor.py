@@ -152,7 +152,7 @@ def diagnose_checkups(
     advice = tuple(_merge_findings({name: one.advice for name, one in checkups.items()}))
     advice += tuple(_new_risk_advice(status))
     verdict = summarize_findings(findings) + (", apart from the advice" if advice else "")
-    forecast = summary(status.forecast) if status.forecast else ""
+    forecast = summary(status.forecast, status.health) if status.forecast else ""
     return Diagnosis(verdict, tuple(examined), findings, advice, forecast)
 
 

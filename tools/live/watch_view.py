@@ -216,7 +216,7 @@ def _header_lines(state: WatchState, width: int = WIDTH_MAX) -> Iterator[Text]:
         yield from _wrap([line], width)
         if forecast := status.forecast:
             colour = "" if forecast.state == _forecast.ForecastState.AS_PROMISED else "yellow"
-            yield Text(f"Forecast: {one_line(_forecast.summary(forecast))}", colour)
+            yield Text(f"Forecast: {one_line(_forecast.summary(forecast, status.health))}", colour)
     if state.problem:
         line = Text(f"RECONNECTING: {one_line(state.problem)}", "red")
         yield from _wrap([line], width)[:ERROR_LINES_MAX]

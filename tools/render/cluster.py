@@ -95,7 +95,7 @@ def _header_lines(status: ClusterStatus) -> Iterator[str]:
     if status.health:
         yield f"    Health : {status.health}"
     if status.forecast:
-        yield f"  Forecast : {one_line(_forecast.summary(status.forecast))}"
+        yield f"  Forecast : {one_line(_forecast.summary(status.forecast, status.health))}"
     yield f"    Writer : {one_line(status.writer) or 'none'}"
     yield f"      Term : {status.term}"
     yield f"     Lease : {_lease_text(status)}"

@@ -53,7 +53,7 @@ def _waits(found: Iterable[Shortfall], cause: WaitCause, words: Words) -> Iterat
     for finding in words.findings((x.loss, x.array, x.outcome) for x in found).values():
         reason, ends = words.explain(finding)
         by = (*finding.cause.nodes, *[*finding.devices][:_DEVICES_NAMED_MAX])
-        text = f"{words.consequence(finding)}: {reason}"
+        text = f"{words.consequence(finding)}, because {reason}"
         yield WaitInfo(CLUSTER_KEY, text, 0, cause.value, by, ends, cures_of(ends))
 
 
@@ -82,7 +82,9 @@ def worsenings(
     )
     known = {*map(words.key, told)}
     findings = (one for key, one in words.findings(worse).items() if key not in known)
-    return [f"afterwards, {words.consequence(x)}: {words.explain(x)[0]}" for x in findings]
+    return [
+        f"this adds a risk: {words.consequence(x)}, because {words.explain(x)[0]}" for x in findings
+    ]
 
 
 def _ends_migration(before: ArrayState | None, outcome: Outcome) -> bool:

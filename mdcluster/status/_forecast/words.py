@@ -4,7 +4,7 @@ from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from mdcluster.control._forecast import any_of, first_few
+from mdcluster.control._forecast import first_few, if_any_fails
 from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cures import Hint, mdcadm, steps_to_raise_level
 from mdcluster.core.model.ids import ArrayId, DeviceId
@@ -32,6 +32,14 @@ _LOSS_LABELS: Final = {
     LossKind.HOST_UPLINK: "network and disks of {}",
     LossKind.SITE_LINK: "link to {}",
 }
+_LOSS_SUBJECTS: Final = _LOSS_LABELS | {
+    LossKind.SITE_DISKS: "the storage at {}",
+    LossKind.HOST_LINK: "the network of {}",
+    LossKind.HOST_CABLE: "the cable of {}",
+    LossKind.HOST_UPLINK: "the uplink of {}",
+    LossKind.SITE_LINK: "the link to {}",
+}
+"""The losses as subjects of "fails". The table uses the shorter labels."""
 _FLAW_TEXTS: Final = {
     Flaw.UNREACHABLE: ("{node} cannot read {disks}", "you map {it} to {node}, or repair the path"),
     Flaw.TWIN: ("{node} sees a clone beside {disks}", "you unmap or import the clone"),
@@ -70,15 +78,17 @@ class Words:
     def disk(self, device: str) -> str:
         return self._paths.get(DeviceId(device), device)
 
-    def loss(self, kind: LossKind, names: Sequence[str]) -> str:
+    def loss(
+        self, kind: LossKind, names: Sequence[str], labels: Mapping[LossKind, str] = _LOSS_LABELS
+    ) -> str:
         shown = [*map(self.disk, names)] if kind is LossKind.DISK else names
-        return _LOSS_LABELS[kind].format(first_few(shown, "or", 2 if kind is LossKind.DISK else 3))
+        return labels[kind].format(first_few(shown, "or", 2 if kind is LossKind.DISK else 3))
 
     def losses(self, losses: Iterable[Loss]) -> list[str]:
         by_kind: dict[LossKind, list[str]] = {}
         for loss in losses:
             by_kind.setdefault(loss.kind, []).append(loss.name)
-        return [self.loss(kind, names) for kind, names in by_kind.items()]
+        return [self.loss(kind, names, _LOSS_SUBJECTS) for kind, names in by_kind.items()]
 
     def key(self, cause: Cause) -> Hashable:
         """Return a key for grouping causes. Causes with equal keys share one explanation."""
@@ -113,12 +123,13 @@ class Words:
         return found
 
     def consequence(self, finding: Finding) -> str:
-        """Return a clause such as "without host a, data would stop"."""
+        """Return a clause such as "if host a fails, data stops"."""
         arrays = first_few([*map(self.array, finding.arrays)])
-        fate = "stop" if finding.stops else "lose a copy needlessly"
+        verb, rest = ("stop", "") if finding.stops else ("lose", " a copy needlessly")
         if finding.cause.obstacle is Obstacle.UNRECORDED and not finding.stops:
-            fate = "not move completely"
-        return f"without {any_of(self.losses(finding.losses))}, {arrays} would {fate}"
+            verb, rest = "move", " only in part"
+        ending = "s" if len(finding.arrays) == 1 else ""
+        return f"{if_any_fails(self.losses(finding.losses))}, {arrays} {verb}{ending}{rest}"
 
     def explain(self, finding: Finding) -> tuple[str, str]:
         """Return the reason, and the text that completes "this ends when ..."."""
