@@ -2,6 +2,8 @@
 
 from typing import NamedTuple
 
+from mdcluster.control._later_fields import tuple_length
+
 
 class NodePlan(NamedTuple):
     node: str
@@ -18,9 +20,11 @@ class ChangePlan(NamedTuple):
     afterwards: tuple[str, ...] = ()  # automatic consequences, such as a recovery
 
 
+@tuple_length(5)
 class DryRunData(NamedTuple):
     writer: str
     changes: tuple[ChangePlan, ...]
     waits: tuple[str, ...] = ()  # operations that must end before the first change
     sync: str = ""  # the copying that would follow, such as "recover 251 MiB"
     risks: tuple[str, ...] = ()  # the losses that the changes could cause
+    moves: tuple[str, ...] = ()  # the failovers' expected moves, such as "move data to beta"

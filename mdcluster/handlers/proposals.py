@@ -90,6 +90,7 @@ class Proposals:
         if verb is Verb.ADOPT and requests[0].warning:
             plan = plan._replace(risks=(*plan.risks, requests[0].warning))
         risks = (*plan.risks, *await self._review(args, requests))
+        plan = plan._replace(moves=self._lookout.moves(requests) if self._lookout else ())
         return plan._replace(waits=tuple(map(self._node.with_paths, plan.waits)), risks=risks)
 
     async def _review(self, args: Args, requests: Changes) -> list[str]:

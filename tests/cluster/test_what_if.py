@@ -69,6 +69,8 @@ def test_maintenance_and_other_changes_are_warned_of(tmp_path):
         cluster.start_failover("--candidates=a,b")
         cluster.until(lambda: cluster.loss_of("a")[0]["verdict"] == "moves", "b is fit")
         warning = "if host a fails, r stops, because b is drained"
+        planned = mdcadm(cluster, "a", "--drain", "a", "--dry-run").stdout
+        assert planned.startswith("Would drain a and move r to b.\n")
         assert warning in mdcadm(cluster, "a", "--drain", "b", "--dry-run").stdout
         assert warning in cluster.command("--drain", "b")
         doctor = mdcadm(cluster, "a", "--doctor")

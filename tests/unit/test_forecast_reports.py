@@ -308,6 +308,16 @@ async def test_a_change_of_an_array_warns_only_if_the_forecast_gets_worse(
     assert re.search(warning or "^$", found), found
 
 
+@pytest.mark.parametrize(
+    ("alive", "node", "is_needed"), [("abc", "a", False), ("ac", "a", True), ("ac", "b", False)]
+)
+async def test_a_drain_warns_if_the_quorum_needs_the_host(alive, node, is_needed):
+    given = replace(three_nodes(N1, N3), alive=frozenset(alive))
+    warning = "if you stop a now, the cluster loses its quorum, because b is down"
+    assert await warnings_of(given, SetDrained(node, True)) == ([warning] if is_needed else [])
+    assert await warnings_of(given, SetDrained(node, False)) == []
+
+
 async def test_a_transfer_warns_if_the_next_writer_could_not_fence():
     method = FenceMethod(Provider.RESERVATION, 0, (FenceDefect("", "no key"),))
     broken = NodeFacts(fencing=(method,))

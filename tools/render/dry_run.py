@@ -32,7 +32,7 @@ def summary(data: object, actions: Sequence[str]) -> str:
     plan = from_json(DryRunData, data, "answer to a dry run", strict=False)
     if _does_nothing(plan):
         return "Would change nothing.\n"
-    *first, last = filter(None, (*actions, plan.sync))
+    *first, last = filter(None, (*actions, *plan.moves, plan.sync))
     lines = [f"Would {', '.join(first)}{' and ' * bool(first)}{last}."]
     lines += [f"Warning: {risk}." for risk in plan.risks]
     lines += [f"Pending now: {why}." for why in plan.waits]

@@ -19,7 +19,7 @@ from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules._failover import group_of, is_candidate
 from mdcluster.core.rules._forecast.facts import Situation
-from mdcluster.core.rules._forecast.forecast import planned_move
+from mdcluster.core.rules._forecast.forecast import planned_move, why_quorum_needs
 from mdcluster.core.rules._forecast.outcomes import (
     Cause,
     Loss,
@@ -34,6 +34,7 @@ from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.errors import RequestError
 from mdcluster.status._forecast import risks, situations
+from mdcluster.status._forecast.words import no_quorum
 
 _RENEWAL_WAIT_S: Final = 10
 _ELECTION_WAIT_S: Final = 5.0
@@ -64,12 +65,34 @@ class Lookout:
                 found += await self._review_failover(change, force or is_resume)
             elif isinstance(change, changes.AddMember):
                 found += await self._review_new_disk(change, cluster)
+            if isinstance(change, changes.SetDrained) and change.on:
+                found += self._review_shutdown(change.node)
         others = [
             one
             for one in requests
             if not isinstance(one.change, (changes.FailoverChange, *_REPAIRS))
         ]
         return [*found, *await self._review_others(others)]
+
+    def moves(self, requests: Changes) -> tuple[str, ...]:
+        """Return a phrase such as "move data to beta" for each move whose target is left open."""
+        if (before := self.monitor.situation_for_review()) is None:
+            return ()
+        after, found = before, []
+        for change in (x.change for x in requests if isinstance(x.change, changes.FailoverChange)):
+            after = situations.with_change(after, change)
+        for group in [x for x in _leaving_groups(before, after) if not x.target]:
+            if (outcome := planned_move(after, group)).verdict is Verdict.MOVES:
+                found.append(f"move {after.arrays[group.key].name} to {outcome.nodes[0]}")
+                after = situations.with_owner(after, group, outcome.nodes[0])
+        return tuple(found)
+
+    def _review_shutdown(self, node: str) -> list[str]:
+        """A drain usually precedes a shutdown, so warn if the quorum depends on that node."""
+        situation = self.monitor.situation_for_review()
+        if situation is None or (cause := why_quorum_needs(situation, node)) is None:
+            return []
+        return [f"if you stop {node} now, the cluster loses its quorum, because {no_quorum(cause)}"]
 
     async def review_reload(self) -> list[str]:
         if (before := self.monitor.situation_for_review()) is None:

@@ -189,6 +189,15 @@ class Words:
         return reason, "that is fixed; see mdcadm --doctor"
 
 
+def no_quorum(cause: Cause) -> str:
+    """Return why the remaining nodes would have no quorum."""
+    if cause.obstacle is not Obstacle.NO_QUORUM:
+        return _explain(cause, "")[0]
+    if not cause.nodes:
+        return "too few voters would be left"
+    return f"{first_few(cause.nodes)} {'are' if cause.nodes[1:] else 'is'} down"
+
+
 def _seen_failure(cause: Cause, array: str) -> tuple[str, str]:
     node = cause.nodes[-1]
     if cause.obstacle is Obstacle.NO_FENCE:

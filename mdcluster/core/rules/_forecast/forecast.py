@@ -104,6 +104,15 @@ def planned_move(situation: Situation, group: model.Group, target: str = "") -> 
     return min(outcomes, key=lambda one: (one.cause is None, one.copies))
 
 
+def why_quorum_needs(situation: Situation, node: str) -> Cause | None:
+    """Return why the others could elect no writer without this live voter, or None if they can."""
+    index, loss = Index(situation), Loss(LossKind.HOST, node)
+    if node not in index.alive:
+        return None
+    terms = quorum.possible_terms(index, loss, quorum.sides_after(index, loss))
+    return terms if isinstance(terms, Cause) else None
+
+
 def _as_recorded(
     situation: Situation, group: model.Group, owner: str, moves: list[Outcome]
 ) -> list[Outcome] | Cause:
