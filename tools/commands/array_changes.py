@@ -30,7 +30,10 @@ def sync_action(runner: ChangeRunner, step: Step) -> None:
         step, action=SyncActionName(word), trust=trust, listed_only=listed_only
     )
     plan = f"{'cancel the check or repair of' if word == 'idle' else word} {device}"
-    runner.report_step(step, reply, f"{word} of {device}", plan)
+    text = f"started a {word} of {device}"
+    if word == "idle":
+        text = f"no requested check or repair runs on {device} now"
+    runner.report_step(step, reply, text, plan)
 
 
 def split(runner: ChangeRunner) -> None:

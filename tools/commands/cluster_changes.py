@@ -30,7 +30,9 @@ def sync_speed(runner: ChangeRunner, step: Step) -> None:
     reply = runner.send_step(step, speed_max_kib=speed_kib)
     limit = {None: "as in the settings", 0: "unlimited"}.get(speed_kib, f"{speed_kib} KiB/s")
     rest = f", but {reply.text}" if reply.text and not runner.dry_run else ""
-    runner.report_step(step, reply, f"sync speed: {limit}{rest}.", f"set the sync speed: {limit}")
+    runner.report_step(
+        step, reply, f"the sync speed is now {limit}{rest}.", f"set the sync speed: {limit}"
+    )
 
 
 def sync_budget(runner: ChangeRunner, step: Step) -> None:
