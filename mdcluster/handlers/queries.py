@@ -9,6 +9,7 @@ from itertools import chain
 from typing import Final
 from uuid import uuid4
 
+from mdcluster.control._routine_waits import notable_reasons
 from mdcluster.control.arrays import (
     ArrayDetail,
     FailureInfo,
@@ -43,6 +44,7 @@ from mdcluster.status import _unfinished, health, views
 from mdcluster.status._node_states import NodeStates
 from mdcluster.status.mdstat_rows import MdstatRows
 from mdcluster.status.speed import SyncSpeeds
+from mdcluster.status.wait_ages import WaitAges
 from mdcluster.status.write_caches import with_write_caches
 from mdcluster.version import VERSION
 from mdcluster.write_gate import boottime_ms
@@ -216,13 +218,14 @@ class Queries:
 
     async def wait(self, args: ArrayArgs, sink: ReplySink) -> None:
         state, waited = self._node.array(args.array), False
-        work = _unfinished.AwaitedWork()
+        work, ages = _unfinished.AwaitedWork(), WaitAges()
         while sync := await self._awaited_sync(state.uuid, sink, work):
             waited = True
             waits = views.named_waits(self._node.view())
-            reasons = [wait.reason for wait in waits if wait.cause == WaitCause.WRITER]
-            reasons += [wait.reason for wait in waits if wait.subject == state.name]
-            sink.waiting(self._node.with_paths("; ".join(reasons)) if reasons else "", sync)
+            mine = [wait for wait in waits if wait.cause == WaitCause.WRITER]
+            mine += [wait for wait in waits if wait.subject == state.name]
+            reasons = notable_reasons(ages.with_ages(mine, boottime_ms()))
+            sink.waiting(self._node.with_paths(reasons) if reasons else "", sync)
             await self._node.next_event()
         level = self._node.view_without_waits().cluster.level
         unfinished = work.why_unfinished(level, waited=waited)

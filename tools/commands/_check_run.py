@@ -4,6 +4,7 @@ import time
 from contextlib import closing
 from typing import Final, Literal
 
+from mdcluster.control._routine_waits import notable_reasons
 from mdcluster.control.arrays import ArrayDetail, SyncKindName, SyncState, UnfinishedState
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.verbs import ActionArgs, ArrayArgs, SyncActionName, Verb
@@ -103,7 +104,7 @@ class CheckRun:
                 elif now_s - moved_s >= STUCK_AFTER_S:
                     self._stuck.add(name)
                     return array
-                progress.show(sync, "; ".join(wait.reason for wait in array.waiting))
+                progress.show(sync, notable_reasons(array.waiting))
                 time.sleep(min(POLL_MIN_S + (now_s - began_s) / 20, POLL_MAX_S))
 
 

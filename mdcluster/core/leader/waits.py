@@ -92,7 +92,9 @@ class WriterWaits:
             without = tuple(
                 v.name for v in voters if v.name not in have and v.node not in pipeline.acks
             )
-            text = f"{pipeline.stage}: stored by {len(pipeline.acks)}"
+            text = (
+                f"{pipeline.stage}: it is on {len(voters) - len(without)} of {len(voters)} voters"
+            )
             return Wait(
                 pipeline.key, WaitCause.QUORUM, text, without, "a quorum has stored the change"
             )

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.control.arrays import SyncState, WaitResult
+from mdcluster.control._routine_waits import ROUTINE_MS, notable_reasons
+from mdcluster.control.arrays import SyncState, WaitInfo, WaitResult
 from mdcluster.control.protocol import Request
 from mdcluster.control.server import ReplySink
 from mdcluster.tools.output import Output
@@ -167,3 +168,9 @@ def test_reports_have_colours_on_a_terminal_that_wants_them(path: Path) -> None:
                 assert terminal.wait_exit() == 0
                 assert b"suspect" in terminal.output
                 assert bool(COLOUR.search(terminal.output)) is coloured, env
+
+
+def test_the_steps_of_a_commit_are_mentioned_only_once_they_last() -> None:
+    commit, pause = WaitInfo("r", "storing", 0, "quorum"), WaitInfo("r", "paused", 0, "paused")
+    assert notable_reasons([commit, pause]) == "paused"
+    assert notable_reasons([commit._replace(since_ms=ROUTINE_MS), pause]) == "storing; paused"
