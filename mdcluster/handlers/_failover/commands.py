@@ -5,6 +5,7 @@ from typing import Final
 from uuid import uuid4
 
 from mdcluster.control._failover import FailoverInfo, state_text
+from mdcluster.control._routine_waits import ROUTINE_MS
 from mdcluster.control.dry_run import DryRunData
 from mdcluster.control.protocol import NO_ID, Reply
 from mdcluster.control.server import ReplySink
@@ -135,6 +136,7 @@ class FailoverCommands:
 
     async def _wait(self, array: ArrayId, goal: Goal, sink: ReplySink) -> FailoverInfo | None:
         last_step, last_text, since_s = None, "", 0.0
+        quiet_until_s = time.monotonic() + ROUTINE_MS / 1000  # A quick move needs no commentary.
         while not goal.is_reached(info := info_of(view := await self._committed_view(), array)):
             assert info is not None
             info = info._replace(problem=self._node.with_paths(info.problem))
@@ -142,7 +144,8 @@ class FailoverCommands:
                 last_step, since_s = step, time.monotonic()
             if time.monotonic() - since_s > _timeout_s(info):
                 raise goal.error(Code.OUTCOME_UNKNOWN, info, view.cluster.drained)
-            if (text := _progress_text(info, view)) != last_text:
+            is_notable = info.problem or time.monotonic() >= quiet_until_s
+            if is_notable and (text := _progress_text(info, view)) != last_text:
                 sink.waiting(last_text := text)
             await self._node.next_event()
         return info

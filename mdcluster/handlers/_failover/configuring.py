@@ -1,8 +1,11 @@
 """The checks of `--failover`, which lead from the command to the change that is proposed."""
 
+import asyncio
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 
+from mdcluster.control._routine_waits import ROUTINE_MS
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import FailoverArgs
 from mdcluster.core.model._failover import FailoverConfig, Group, Services
@@ -30,6 +33,19 @@ class Checked:
     interruptions: tuple[str, ...] = ()  # of a running group
 
 
+@contextmanager
+def _told_if_slow(sink: ReplySink, text: str) -> Iterator[None]:
+    def tell() -> None:
+        if not sink.finished:
+            sink.waiting(text)
+
+    timer = asyncio.get_running_loop().call_later(ROUTINE_MS / 1000, tell)
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
 class Configurator:
     def __init__(self, node: NodeAccess) -> None:
         self._node, self._view = node, node.view_without_waits
@@ -39,8 +55,8 @@ class Configurator:
             return Checked()
         stack = await stacks.find(self._node, changes.arrays_to_search(args, self._view()))
         config = changes.new_config(args, view := self._view(), stack)
-        sink.waiting("waiting for the check of each candidate")
-        warnings = await self._problems(args, config, stack)
+        with _told_if_slow(sink, "waiting for the check of each candidate"):
+            warnings = await self._problems(args, config, stack)
         warnings += mount_warnings(config, view)
         warnings += _left_behind(config.services, changes.at_level(stack, view), view)
         warnings += await candidates.warnings(self._node.runtime.remote_calls, view.cluster, config)
