@@ -39,6 +39,12 @@ _MEMBER_STATE_LABELS: Final = {
     MemberStateName.SPARE: " spare",
     MemberStateName.FAULTY: " faulty",
 }
+_ORDERING_TEXTS: Final = {
+    "flush+fua": "made durable by flushes and FUA",
+    "flush": "made durable by flushes",
+    "drain": "durable without flushes",
+    "fsync": "made durable by fsync",
+}
 _UNUSABLE_CAUSES: Final = ("lease", "leaving", "left", "path")
 """Reasons for being stuck that make an array unusable on this node, such as a lost I/O lease."""
 
@@ -205,12 +211,12 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
         yield _row("This Node", "stopped")
     if array.nbd_uri:
         yield _row("NBD Address", printable(array.nbd_uri))
-    for member in array.members:
+    members = sorted(array.members, key=lambda member: member.number)
+    for member in members:
         if member.ordering:  # This row has no path, as scripts grep for paths in the device table.
-            text = f"{member.write_cache}, {'FUA' if member.fua else 'no FUA'}"
-            text += f", ordering: {member.ordering}"
+            text = f"{member.write_cache}, {_ORDERING_TEXTS.get(member.ordering, member.ordering)}"
             yield _row(f"Member {member.number} Cache", printable(text))
-    if thin := [str(member.number) for member in array.members if member.thin]:
+    if thin := [str(member.number) for member in members if member.thin]:
         yield _row("Thin Members", ", ".join(thin))
     yield from _site_rows(array)
     yield from _snapshot_rows(array)
@@ -286,9 +292,9 @@ def _problem_rows(array: ArrayDetail, width: int) -> Iterator[str]:
 
 def _site_rows(array: ArrayDetail) -> Iterator[str]:
     for site in array.sites:
-        numbers = [str(member.number) for member in array.members if member.uuid in site.members]
+        numbers = sorted(member.number for member in array.members if member.uuid in site.members)
         copy = "full copy" if site.complete else "NO full copy"
-        members = f"member{'s' * (len(numbers) > 1)} {', '.join(numbers)}"
+        members = f"member{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}"
         yield _row("Site", printable(f"{site.name}: {copy}, {members}"))
 
 

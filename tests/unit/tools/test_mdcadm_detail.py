@@ -392,3 +392,14 @@ def test_failure_rows_have_no_path() -> None:
     members = (DETAIL.members[0]._replace(number=1, path="/my lun"),)
     array = DETAIL._replace(members=members, failures=(FailureInfo(1, "/my lun: gone", 0, 0),))
     assert "Failure : the disk: gone\n" in detail.detail_text(array)
+
+
+def test_rows_about_members_are_plain_and_in_the_order_of_their_numbers() -> None:
+    file = MemberInfo(2, 0, MemberStateName.IN_SYNC)._replace(write_cache="file", ordering="fsync")
+    disk = file._replace(number=1, role=1, write_cache="write back", ordering="flush+fua")
+    members = file._replace(thin=True), disk._replace(thin=True)
+    assert (
+        "    Member 1 Cache : write back, made durable by flushes and FUA\n"
+        "    Member 2 Cache : file, made durable by fsync\n"
+        "      Thin Members : 1, 2\n"
+    ) in detail.detail_text(DETAIL._replace(members=members))
