@@ -14,6 +14,7 @@ from mdcluster.core.quorum.stable_state import without_released
 from mdcluster.runtime import observe
 from mdcluster.runtime.attribution import NAME_MAX_CHARS, proposer_of
 from mdcluster.status._failover.groups import group_differences
+from mdcluster.status._new_array import new_array_text
 from mdcluster.status.differences import DisplayNames, differences
 
 DESCRIPTION_MAX_CHARS: Final = 768
@@ -59,7 +60,10 @@ class ChangeReporter:
         if state == entry.state:
             return
         names = replace(self._names(), arrays=arrays)
-        what = "; ".join(differences(state, entry.state, names, checkpoints=False))
+        if state is None and isinstance(entry.state, ArrayState):
+            what = new_array_text(entry.state, names)
+        else:
+            what = "; ".join(differences(state, entry.state, names, checkpoints=False))
         texts = [(entry.key, what)] if what else []
         if isinstance(state, ClusterState) and isinstance(entry.state, ClusterState):
             for group, text in group_differences(state, entry.state, arrays):

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
 from mdcluster.core.model.ids import CommitVersion, NodeId
 from mdcluster.runtime import observe
@@ -84,6 +84,17 @@ def test_a_new_array_is_described_within_the_size_limits(events: Events) -> None
     what, by = str(facts["what"]), str(facts["by"])
     assert what.startswith(f"new array {STATE.name}: raid1") and len(what) <= DESCRIPTION_MAX_CHARS
     assert len(by) == NAME_MAX_CHARS
+
+
+def test_a_new_array_is_described_without_its_defaults(events: Events) -> None:
+    first, second = STATE.members[:2]
+    members = replace(first, site="east"), replace(second, state=MemberState.RECOVERING)
+    state = replace(STATE, name="r", size_sectors=2048, members=members, running=(), exclusive=True)
+    changes().on_commit(entry(2, state))
+    assert events[0][1]["what"] == (
+        "new array r: raid1, 2 raid devices of 1024K; members: member 0 (site east), "
+        "member 1 (recovering); runs on: no node; exclusive"
+    )
 
 
 def test_a_released_array_is_new_when_it_returns(events: Events) -> None:
