@@ -22,6 +22,7 @@ from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
 from mdcluster.core.model.cures import DEVICE, mdcadm
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.view import NodeView
+from mdcluster.daemon.checks import _voting_only
 from mdcluster.daemon.checks._advice import daemon_advice, takeover_advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
 from mdcluster.daemon.reloading import settings_after_reload
@@ -130,6 +131,11 @@ class NodeChecker:
                 paths = path_states(path) if path else {}
                 members.append(MemberPaths(state.name, member.device, sum(paths.values())))
                 found += _path_findings(state, path or f"number {member.number}", paths)
+        role = []
+        if found and _voting_only.only_votes(
+            self._view(), states, readable, self._registry.former_paths
+        ):
+            found, role = [], warnings(Topic.PATHS, _voting_only.ADVICE)
         advice = daemon_advice(settings, [readable[x.uuid] for x in members if x.uuid in readable])
         managed = {array for group in self._view().cluster.failovers for array in group.arrays}
         devices = (m.device for state in states if state.uuid in managed for m in state.members)
@@ -138,7 +144,7 @@ class NodeChecker:
         advised = await self._check_in_thread(
             Topic.PATHS, lambda: [*advice, *takeover_advice(settings, moving, level)]
         )
-        return tuple(members), found, advised
+        return tuple(members), found, [*role, *advised]
 
     async def _check_power(self, settings: Settings) -> tuple[PowerStatus, ...]:
         """Each node starts with a different peer, because power switches accept few sessions."""

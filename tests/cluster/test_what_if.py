@@ -64,6 +64,19 @@ def test_a_standby_reports_each_hidden_defect_and_a_move_heeds_it(tmp_path):
         assert cluster.running() == "b"
 
 
+def test_the_doctor_misses_disks_only_on_a_host_that_may_need_them(tmp_path):
+    with Standbys(tmp_path) as cluster:
+        cluster.start_failover("--candidates=a,b")
+        cluster.command("--transfer", "a")
+        for name in "xy":
+            cluster.lun("c", name).unlink()
+        said = mdcadm(cluster, "a", "--doctor").stdout
+        assert "advice: paths: c: this host sees no member" in said and "error: paths" not in said
+        for name in "xy":
+            cluster.lun("b", name).unlink()
+        assert "error: paths: b: r: member number 0" in mdcadm(cluster, "a", "--doctor").stdout
+
+
 def test_maintenance_and_other_changes_are_warned_of(tmp_path):
     with Standbys(tmp_path) as cluster:
         cluster.start_failover("--candidates=a,b")

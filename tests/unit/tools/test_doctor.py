@@ -1,6 +1,8 @@
 """Findings of `--doctor` that need a second node or a misconfigured host, both faked here."""
 
+from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,8 +16,10 @@ from mdcluster.control.client import RefusedError
 from mdcluster.control.member_io import MemberCounters, MemberIoData, NodeCounters
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole, QuorumInfo
 from mdcluster.control.verbs import Verb
+from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.daemon.checks import host
+from mdcluster.daemon.checks._voting_only import only_votes
 from mdcluster.daemon.checks.config import configuration_findings
 from mdcluster.daemon.reloading import settings_after_reload
 from mdcluster.fence import checks
@@ -25,6 +29,7 @@ from mdcluster.tools.commands.doctor import NodeCheckup
 from mdcluster.tools.commands.fence_test import why_peers_cannot_fence
 from mdcluster.tools.live.latency import latencies
 from tests.unit.control.fake import FakeDaemon, canned_handler
+from tests.unit.core.samples import N1, N2, A, running_array
 
 KERNEL = "[driver]\nkind = 'kernel'\nmembers = []\n"
 AGENT = "[fence.agent]\ncommand = '/bin/true'\nnodes = { a = {}, b = {} }\n"
@@ -172,3 +177,15 @@ def test_the_fencing_test_says_that_it_lacks_the_settings(tmp_path, monkeypatch,
     with FakeDaemon(path := tmp_path / "control.sock", canned_handler({})):
         assert mdcadm.main(["--test-fencing", f"--socket={path}"]) == 1
     assert "settings does not exist; name" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("started_on", "readable", "lost", "expected"),
+    [(N2, (), (), True), (N1, (), (), False), (N2, (A,), (), False), (N2, (), (A,), False)],
+    ids=["no disks", "started here", "reads a member", "has lost its disks"],
+)
+def test_a_host_only_votes_if_it_neither_has_nor_needs_disks(started_on, readable, lost, expected):
+    cluster = ClusterState("u", "c", (Voter("a", N1.node), Voter("b", N2.node)))
+    view = SimpleNamespace(cluster=cluster, me=N1, name="a")
+    state = replace(running_array(N2), running=(N2,), started_on=(started_on.node,))
+    assert only_votes(view, [state], readable, lost) is expected
