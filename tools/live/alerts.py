@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
+from mdcluster.control._later_fields import tuple_length
 from mdcluster.control.arrays import (
     ArrayStateName,
     Health,
@@ -60,12 +61,14 @@ _START_STOP_EVENTS: Final = ("NewArray", "DeviceDisappeared")
 _SPARE_STATES: Final = (MemberStateName.SPARE, MemberStateName.RECOVERING)
 
 
+@tuple_length(5)
 class Alert(NamedTuple):
     event: str  # the alert's name, such as "DegradedArray"
     device: str  # the array's device, or the cluster's name
     member: str = ""  # a member's path or a node's name
     extra: str = ""  # free text
     local: bool = False  # Even a non-writer sends this, as other nodes may not see the problem.
+    member_uuid: str = ""  # Unlike the member's path, this is the same on all nodes.
 
     @property
     def severity(self) -> str:
@@ -97,11 +100,14 @@ class MonitorOptions(NamedTuple):
 
 
 class AlertDetector:
-    """Turns successive polls into alerts. All times must come from a monotonic clock."""
+    """Turns successive polls into alerts. All times must come from a monotonic clock.
 
-    def __init__(self, options: MonitorOptions) -> None:
-        self._options = options
-        self._failovers = FailoverAlerts()
+    The first poll reports each problem at once, unless `polls_again` promises further polls.
+    """
+
+    def __init__(self, options: MonitorOptions, polls_again: bool = False) -> None:
+        self._options, self._polls_again = options, polls_again
+        self._failovers = FailoverAlerts(polls_again=polls_again)
         self._last_poll: ClusterPoll | None = None
         self._last_status_with_writer: ClusterStatus | None = None
         self._no_writer_since_ms: int | None = None
@@ -133,8 +139,9 @@ class AlertDetector:
             else:
                 alerts += self._array_alerts(old.get(array.uuid), array)
         alerts += _new_wait_alerts(before, poll, new, "fork", "Forked")
-        alerts += self._blocked_alerts(new, poll.status, now_ms, first=before is None)
-        alerts += self._health_alerts(poll, new, now_ms, first=before is None)
+        is_only_poll = before is None and not self._polls_again
+        alerts += self._blocked_alerts(new, poll.status, now_ms, first=is_only_poll)
+        alerts += self._health_alerts(poll, new, now_ms, first=is_only_poll)
         alerts += _new_wait_alerts(before, poll, new, "slow", "SlowMember")
         gone = set(old) - {array.uuid for array in poll.arrays}
         for array in (old[uuid] for uuid in sorted(gone)):
@@ -217,7 +224,7 @@ class AlertDetector:
     def _blocked_alerts(
         self, arrays: list[MdstatArray], status: ClusterStatus, now_ms: int, *, first: bool
     ) -> Iterator[Alert]:
-        """Yield this node's Blocked and Unblocked alerts. The first poll does not wait for
+        """Yield this node's Blocked and Unblocked alerts. With `first`, they do not wait for
         `BLOCKED_ALERT_MS`, because `--oneshot` polls only once."""
         blocked = {
             x.uuid: x for x in arrays if x.health is Health.BLOCKED and x.causes != ("failover",)
@@ -354,18 +361,18 @@ def _member_alerts(before: MdstatArray, after: MdstatArray) -> Iterator[Alert]:
         if member.state is MemberStateName.IN_SYNC and (
             now is None or now.state is not member.state
         ):
-            yield Alert("Fail", device, _member_label(now or member, member))
+            yield Alert("Fail", device, _member_label(now or member, member), member_uuid=uuid)
         elif (
             member.state in _SPARE_STATES
             and now is not None
             and now.state is MemberStateName.FAULTY
         ):
-            yield Alert("FailSpare", device, _member_label(now, member))
+            yield Alert("FailSpare", device, _member_label(now, member), member_uuid=uuid)
     for uuid, member in new.items():
         was = old.get(uuid)
         joined = was is None or was.state is not MemberStateName.IN_SYNC
         if member.state is MemberStateName.IN_SYNC and joined:
-            yield Alert("SpareActive", device, _member_label(member, member))
+            yield Alert("SpareActive", device, _member_label(member, member), member_uuid=uuid)
 
 
 def _member_label(member: MemberInfo, before: MemberInfo) -> str:

@@ -1,9 +1,12 @@
 """The checks of `--failover`, which lead from the command to the change that is proposed."""
 
+import asyncio
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
+from mdcluster.control._routine_waits import ROUTINE_MS
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import FailoverArgs
 from mdcluster.core.model._failover import FailoverConfig, Group, Services
@@ -33,6 +36,19 @@ class Checked:
     interruptions: tuple[str, ...] = ()  # of a running group
 
 
+@contextmanager
+def _told_if_slow(sink: ReplySink, text: str) -> Iterator[None]:
+    def tell() -> None:
+        if not sink.finished:
+            sink.waiting(text)
+
+    timer = asyncio.get_running_loop().call_later(ROUTINE_MS / 1000, tell)
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
 class Configurator:
     def __init__(self, node: NodeAccess) -> None:
         self._node, self._view = node, node.view_without_waits
@@ -42,9 +58,9 @@ class Configurator:
             return Checked()
         stack = await stacks.find(self._node, changes.arrays_to_search(args, self._view()))
         config = changes.new_config(args, view := self._view(), stack)
-        sink.waiting("waiting for the check of each candidate")
-        warnings = await self._problems(args, config, stack)
-        definitions, of_guests = await guests.prepare(self._node, args, config)
+        with _told_if_slow(sink, "waiting for the check of each candidate"):
+            warnings = await self._problems(args, config, stack)
+            definitions, of_guests = await guests.prepare(self._node, args, config)
         if of_guests and not args.force:
             raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(of_guests), _FORCE_HINT))
         warnings += [text for text in of_guests if text not in warnings]
