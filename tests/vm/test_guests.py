@@ -1,7 +1,8 @@
 """A failover of two libvirt guests, through a drain, power cuts and a cut network, in one boot.
 
-A second failover has a file system, whose takeover is the benchmark's reference. With pytest's
-`-s`, the lines `BENCHMARK` have the times. Debian 13 runs only the drain and the first power cut.
+The commands come from `docs/recipes/LIBVIRT.md`. A second failover has a file system, whose
+takeover is the benchmark's reference. With pytest's `-s`, the lines `BENCHMARK` have the times.
+Debian 13 runs only the drain and the first power cut.
 """
 
 import os
@@ -13,7 +14,7 @@ import pytest
 from tests.vm.cluster import machines
 from tests.vm.cluster.installed import installed_lab_args
 from tests.vm.cluster.machines import NAMES, Hypervisors
-from tests.vm.cluster.recipes import LIMIT_S, shell
+from tests.vm.cluster.recipes import LIMIT_S, code_blocks, shell
 
 LAB = installed_lab_args(48, count=4)
 pytestmark = pytest.mark.kernel("6.12")
@@ -22,6 +23,33 @@ mdcadm --create /dev/md/data -R -l1 -n2 --assume-clean --exclusive /dev/mapper/d
 mkfs.ext4 -q -E lazy_itable_init=0 /dev/md_data
 mdcadm --failover data --mount=/srv/data
 """
+
+
+def recipe(heading, alpha, beta):
+    """Return the commands under this heading of the manual, for these two hosts."""
+    substitutions = {
+        "alpha": alpha.name,
+        "beta": beta.name,
+        "mpatha": "d1",
+        "mpathb": "d2",
+        "apt install": "true",  # The lab has unpacked the packages.
+        "20G": "4M",
+        " vda": " hda",  # The counter drives an IDE disk.
+    }
+    blocks = code_blocks("LIBVIRT.md", heading, substitutions)
+    return [line.split("# ", 1)[1] for _, text in blocks for line in text.splitlines()]
+
+
+def set_up(hosts, first, second):
+    """The guest web begins in an image file, as in the manual."""
+    hosts.install_hosts()
+    hosts.each("\n".join(recipe("Set up", first, second)))
+    machines.define_on_image(first, "web")
+    shell(first, "\n".join(recipe("Move a guest onto an array", first, second)))
+    shell(first, "lvcreate --name db --size 4M guests")
+    machines.define_on_volume(first, "db")
+    hosts.start_guests(first)
+    hosts.until_in_sync("pool")
 
 
 def until_owned(hosts, host, array="pool"):
@@ -42,43 +70,56 @@ def until_recovered(hosts):
     hosts.each("sync -f /")
 
 
-def plain_pause_s(hosts, first, second):
-    """Migrate both guests away and back by hand, and return the longest pause."""
-    hosts.share_pool(second)
+def pauses_s(hosts, since_s):
+    return {name: round(hosts.longest_pause_s(since_s, [name]), 2) for name in NAMES}
+
+
+def plain_pauses_s(hosts, source, target):
+    """Migrate both guests by hand, over the same kind of connection as a failover uses."""
+    hosts.share_pool(target)
     since_s = time.monotonic()
-    for source, target in ((first, second), (second, first)):
-        for name in NAMES:
-            shell(source, machines.migration(name, target, "--tunnelled"))
-        hosts.until_counting(target)
-    pause_s = hosts.longest_pause_s(since_s)
+    for name in NAMES:
+        shell(source, machines.migration(name, target, "--tunnelled"))
+    hosts.verify(target)
+    found = pauses_s(hosts, since_s)
     # The failover must bring the definitions itself.
-    shell(second, "virsh undefine web; virsh undefine --nvram db")
-    shell(second, "vgchange -an guests; mdcadm --deactivate /dev/md/pool")
-    return pause_s
+    shell(source, "virsh undefine web; virsh undefine --nvram db")
+    shell(source, "vgchange -an guests; mdcadm --deactivate /dev/md/pool")
+    return found
 
 
-def hand_over(hosts, owner):
+def hand_over(hosts, owner, standby):
     since_s = time.monotonic()
-    shell(owner, "mdcadm --failover pool --guest=web --guest=db")
+    shell(owner, *recipe("Protect the guests", owner, standby))
     until_owned(hosts, owner)
     hosts.verify(owner)
     assert not hosts.starts_since(since_s)
 
 
-def drain_pause_s(hosts, source, target):
+def drain_pauses_s(hosts, source, target):
+    check_ssh, _, drain = recipe("Migrate the guests", source, target)
+    shell(source, check_ssh)
     since_s = time.monotonic()
-    shell(source, f"mdcadm --drain {source.name}")
+    shell(source, drain)
     hosts.verify(target)
+    found = pauses_s(hosts, since_s)
     assert not hosts.starts_since(since_s) and not hosts.fenced()
     assert not shell(source, "virsh list --name").split()
-    pause_s = hosts.longest_pause_s(since_s)
+    assert "does not run it on this host" in shell(source, "virsh start web", 1)
     shell(source, f"mdcadm --undrain {source.name}")
-    return pause_s
+    return found
+
+
+def prepare_drill(hosts, owner, survivor):
+    shell(owner, FILE_SYSTEM)
+    until_owned(hosts, owner, "data")
+    # Without its own files, the survivor depends on the failover's copy.
+    shell(survivor, f"rm {machines.VARIABLES} {machines.TPM_STATE}")
+    shell(owner, *recipe("Do a drill", owner, survivor))
 
 
 def power_cut_times_s(hosts, owner, survivor):
     """Return the times until the survivor runs each guest's QEMU, and has mounted the reference."""
-    until_owned(hosts, owner, "data")
     hosts.each("sync -f /")
     times_s, since_s = {}, time.monotonic()
     owner.power_cut()
@@ -93,6 +134,9 @@ def power_cut_times_s(hosts, owner, survivor):
     hosts.until(all_there, f"{survivor.name} has taken over", LIMIT_S)
     hosts.verify(survivor)
     assert owner.name in hosts.fenced()
+    for name in NAMES:
+        boot = next(line for line in hosts.lines_since(name, since_s) if line.kind == "S")
+        times_s[f"{name} has booted"] = round(boot.at_s - since_s, 1)
     return times_s
 
 
@@ -108,7 +152,8 @@ def power_cut_in_migration(hosts, source, target):
     """The first guest has arrived and keeps running. The second is on its way, and must boot."""
     hosts.slow_migrations(source)
     since_s = time.monotonic()
-    source.spawn("move", f"mdcadm --failover-move pool {target.name}")
+    _, move, _ = recipe("Migrate the guests", source, target)
+    source.spawn("move", move)
     hosts.until_migrating(source, "db")
     source.power_cut()
     hosts.verify(target)
@@ -119,20 +164,20 @@ def power_cut_in_migration(hosts, source, target):
 def test_guests_move_and_never_run_twice(lab):
     first, second = lab.guests
     with closing(Hypervisors(lab)) as hosts:
-        hosts.install()
+        set_up(hosts, first, second)
         identity = hosts.identity(first)
-        plain_s = plain_pause_s(hosts, first, second)
-        hand_over(hosts, first)
-        drain_s = drain_pause_s(hosts, first, second)
-        print(f"BENCHMARK pause: drain {drain_s:.2f} s, plain migration {plain_s:.2f} s")
+        is_short = first.read_text("/etc/debian_version").startswith("13")
+        if not is_short:
+            print(f"BENCHMARK pauses in plain migrations: {plain_pauses_s(hosts, first, second)}")
+            first, second = second, first
+        hand_over(hosts, first, second)
+        print(f"BENCHMARK pauses in the drain: {drain_pauses_s(hosts, first, second)}")
         assert hosts.identity(second) == identity
 
-        shell(second, FILE_SYSTEM)
-        # Without its own files, the survivor depends on the failover's copy.
-        first.run(f"rm -f {machines.VARIABLES}")
+        prepare_drill(hosts, second, first)
         print(f"BENCHMARK seconds after the power cut: {power_cut_times_s(hosts, second, first)}")
         assert hosts.identity(first) == identity
-        if first.read_text("/etc/debian_version").startswith("13"):
+        if is_short:
             return
 
         until_recovered(hosts)
@@ -141,4 +186,5 @@ def test_guests_move_and_never_run_twice(lab):
         power_cut_in_migration(hosts, second, first)
         until_recovered(hosts)
         hosts.verify(first)
+        assert hosts.identity(first) == identity
         hosts.shut_down()

@@ -73,13 +73,13 @@ DOMAIN = """<domain type='qemu'>
 <name>{name}</name><memory unit='MiB'>32</memory>
 <os><type arch='x86_64' machine='pc'>hvm</type>{firmware}</os><features><acpi/></features>
 <devices>
-<disk type='block' device='disk'>
-<driver name='qemu' type='raw' cache='none'/><source dev='{disk}'/><target dev='hda' bus='ide'/>
-</disk>
+{disk}<target dev='hda' bus='ide'/></disk>
 <serial type='udp'><source mode='connect' host='127.0.0.1' service='{port}'/></serial>
 <controller type='usb' model='none'/><memballoon model='none'/>{tpm}
 </devices>
 </domain>"""
+VOLUME = "<disk type='block'><driver name='qemu' type='raw' cache='none'/><source dev='{}'/>"
+IMAGE = "<disk type='file'><driver name='qemu' type='qcow2'/><source file='{}'/>"
 FIRMWARE = f"""<loader readonly='yes' type='pflash'>/usr/share/seabios/bios-256k.bin</loader>
 <nvram template='/usr/share/seabios/blank_VARS.fd'>{VARIABLES}</nvram>"""
 TPM = "<tpm model='tpm-tis'><backend type='emulator' version='2.0'/></tpm>"
@@ -95,11 +95,24 @@ def disk_of(name):
     return f"/dev/guests/{name}"
 
 
-def domain_xml(name):
+def _define(host, name, disk):
     firmware, tpm = (FIRMWARE, TPM) if name == "db" else ("", "")
-    return DOMAIN.format(
-        name=name, disk=disk_of(name), port=PORTS[name], firmware=firmware, tpm=tpm
-    )
+    xml = DOMAIN.format(name=name, disk=disk, port=PORTS[name], firmware=firmware, tpm=tpm)
+    host.write_text(f"/root/{name}.xml", xml)
+    shell(host, f"virsh define /root/{name}.xml")
+
+
+def define_on_volume(host, name):
+    host.write_direct(disk_of(name), 0, counter.boot_sector().ljust(4096, b"\0"))
+    _define(host, name, VOLUME.format(disk_of(name)))
+
+
+def define_on_image(host, name):
+    image = f"/var/lib/libvirt/images/{name}.qcow2"
+    add_packages(host, "qemu-utils")
+    host.write_bytes("/root/disk", counter.boot_sector().ljust(4096, b"\0"))
+    shell(host, f"qemu-img convert -f raw -O qcow2 /root/disk {image}")
+    _define(host, name, IMAGE.format(image))
 
 
 def migration(name, target, options):
@@ -133,16 +146,21 @@ class Hypervisors(InstalledCluster):
         return f" {self._keys[name]}"
 
     def install(self):
+        self.install_hosts()
+        first = self.lab["node1"]
+        shell(first, POOL)
+        for name in NAMES:
+            define_on_volume(first, name)
+        self.start_guests(first)
+
+    def install_hosts(self):
         install_libvirt(self.lab)
         self._keys = dict(self.lab.each(self._make_key))
         super().install()
-        first = self.lab["node1"]
-        shell(first, POOL + WRITE_VARIABLES)
-        for name in NAMES:
-            first.write_direct(disk_of(name), 0, counter.boot_sector().ljust(4096, b"\0"))
-            first.write_text(f"/root/{name}.xml", domain_xml(name))
-            shell(first, f"virsh define /root/{name}.xml; virsh start {name}")
-        self.until_counting(first)
+
+    def start_guests(self, host):
+        shell(host, WRITE_VARIABLES + "".join(f"; virsh start {name}" for name in NAMES))
+        self.until_counting(host)
         self.each("sync -f /")
 
     def close(self):

@@ -2,6 +2,7 @@
 
 import re
 from concurrent.futures import ThreadPoolExecutor
+from textwrap import dedent
 
 from tests.vm.lab.boot import CHECKOUT
 
@@ -16,25 +17,21 @@ SUBSTITUTIONS = {
     "fence_apc ip=pdu username=admin password=secret": "fence_lab",
     "qemu+ssh": "qemu+tcp",
 }
-"""The only substitutions that the lab makes in the manual's code blocks."""
-_SUBSTITUTION_PATTERN = "|".join(map(re.escape, SUBSTITUTIONS))
+"""The substitutions that the lab makes in the manual's code blocks, unless a test has its own."""
+_HEADING_OR_BLOCK = re.compile(r"^#+ ([^\n]*)|^ *```(\w+)\n(.*?)^ *```", re.M | re.S)
 
 
-def code_blocks(page, heading):
+def code_blocks(page, heading, substitutions=SUBSTITUTIONS):
     """Return (language, text after substitutions) for each code block under this heading."""
     (path,) = CHECKOUT.glob(page if page == "README.md" else f"docs/*/{page}")
-    text = path.read_text()
+    pattern = "|".join(map(re.escape, substitutions))
     found, inside = [], False
-    for block in re.finditer(r"^#+ ([^\n]*)|^```(\w+)\n(.*?)^```", text, re.M | re.S):
+    for block in _HEADING_OR_BLOCK.finditer(path.read_text()):
         if block[1]:
             inside = block[1] == heading
         elif inside:
-            found.append(
-                (
-                    block[2],
-                    re.sub(_SUBSTITUTION_PATTERN, lambda word: SUBSTITUTIONS[word[0]], block[3]),
-                )
-            )
+            text = re.sub(pattern, lambda word: substitutions[word[0]], dedent(block[3]))
+            found.append((block[2], text))
     assert found, f"{page} has no recipe under {heading}"
     return found
 
