@@ -1,156 +1,158 @@
-"""Live migration, with real daemons and agents, and a mock of libvirt with real processes.
+"""The disks, configuration files and command lines that users of mdadm and md-cluster bring."""
 
-A mock guest takes its counter along, so a stale copy that runs repeats a number. Each test ends
-with the check for that.
-"""
-
-import json
-import os
-import signal
-from concurrent.futures import ThreadPoolExecutor
+import io
+import shutil
+from pathlib import Path
 
 import pytest
 
-from mdcluster.daemon._failover.records import Mailbox
-from tests.cluster.commands import mdcadm, refusal
-from tests.cluster.guests import Hypervisors
-from tests.support import mock_libvirt
+from mdcluster.tools import mdcinspect
+from tests import foreign_images, md_cluster_images, plain_images
+from tests.cluster.admin import InProcessMdcadm
+from tests.cluster.images import superblock
+from tests.cluster.traced import FULL_SPEED, TracedCluster
+from tests.plain_images import MIB
 
 pytestmark = pytest.mark.cluster
 
+MIRROR = ("-l1", "-n2", "--assume-clean")
 
-@pytest.fixture
-def cluster(tmp_path):
-    with ThreadPoolExecutor() as pool, Hypervisors(tmp_path) as made:
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with TracedCluster(tmp_path_factory.mktemp("c"), 2, settings=FULL_SPEED) as made:
         made.start_all()
-        made.protect("web", "db")
-        made.pool = pool
         yield made
 
 
-def move_until(cluster, guest, step):
-    """Begin a move from a to b, and hold it at this step of the guest's migration."""
-    a = cluster.libvirt["a"]
-    a.switch(f"{guest}.held-{step}")
-    command = cluster.pool.submit(mdcadm, cluster, "c", "--failover-move", "r", "b")
-    cluster.until(lambda: a.migration_step(guest) == step, f"{guest} is {step}")
-    return command
+@pytest.fixture
+def mdcadm(cluster, capsys):
+    def run(*words, code=0):
+        got, out, err = InProcessMdcadm(capsys)(cluster["b"], *map(str, words))
+        assert got == code, err
+        return out + err
+
+    return run
 
 
-def kill_agent(cluster, node):
-    pid_file = Mailbox(cluster[node].socket.parent).directory / "pid"
-    os.kill(old := int(pid_file.read_text()), signal.SIGKILL)
-    cluster.until(lambda: pid_file.read_text() not in ("", str(old)), "a new agent runs")
+@pytest.fixture
+def make_stopped_array(cluster, mdcadm):
+    def make(name):
+        legs = [cluster.image(f"{name}-{leg}", 13) for leg in range(2)]
+        mdcadm("-C", name, *MIRROR, *legs)
+        mdcadm("--stop", name, "--config=none", "--wait-clean", "-W")
+        return legs
+
+    return make
 
 
-def test_a_drain_migrates_the_guests_and_a_cold_move_restarts_them(cluster):
-    a, b, c = cluster.libvirt.values()
-    cluster.command("--failover", "r", "--guest=web,mail,db")
-    a.set_state("web", "enrolled")
-    a.virsh("shutdown", "mail")
-    cluster.until_states(web="running", mail="off", db="running")
-    assert "the guests of r migrate from a" in cluster.command("--drain", "a", "--dry-run")
-
-    assert "running on b" in cluster.command("--drain", "a")
-    assert cluster.running() == {"web": "b", "db": "b"}
-    assert (b.boots("web"), b.boots("db"), b.state("web")) == (0, 0, ("enrolled", "enrolled"))
-    cluster.until_write_on("b", "web", "db")
-    cluster.until_states(web="running", mail="off", db="running")
-    assert "migrating db to b (2 of 2)" in cluster.report("--history", "r")
-    cluster.until(lambda: not b.virsh("start", "mail", check=False).returncode, "mail starts")
-
-    cluster.command("--failover-move", "r", "c", "--cold")
-    cluster.until_write_on("c", "web", "mail", "db")
-    assert c.boots("web") == 1
+def test_a_vmfs_disk_needs_confirmation(cluster, mdcadm, make_stopped_array, monkeypatch):
+    disk = Path(foreign_images.image(cluster.images / "vmfs", (MIB, bytes.fromhex("0dd001c0"))))
+    before = disk.stat().st_mtime_ns
+    monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
+    assert "VMFS" in mdcadm("-C", "v", *MIRROR, disk, "missing", code=1)
+    make_stopped_array("v")
+    assert "VMFS" in mdcadm("v", "--add", disk, code=1)
+    assert disk.stat().st_mtime_ns == before
 
 
-def test_an_impossible_migration_is_refused_before_anything_changes(cluster):
-    a, b, _ = cluster.libvirt.values()
-    a.switch("no-ssh")
-    text = refusal(cluster, "c", "--drain", "a")
-    assert "does not reach libvirt on b by ssh" in text and "--cold" in text
-    assert "drained" not in cluster.report("--why")
-    a.switch("no-ssh", False)
-    a.virsh("suspend", "db")
-    assert "the guest db is paused" in refusal(cluster, "c", "--failover-move", "r", "b")
-    a.virsh("resume", "db")
-    b.set_memory(mib=100)
-    assert "on b, 128 MiB of memory" in refusal(cluster, "c", "--failover-move", "r", "b")
-    assert (a.boots("web"), cluster.running()) == (1, {"web": "a", "db": "a"})
+def test_an_unlisted_member_is_not_touched(cluster, mdcadm, make_stopped_array, tmp_path):
+    first, second = make_stopped_array("u")
+    before = superblock(second).events
+    assert str(second) in mdcadm("-A", "u", first, code=1)
+    assert "a copy" in mdcadm("-AR", "u", shutil.copy(first, tmp_path), code=1)
+    assert "1 drive (out of 2)" in mdcadm("-AR", "u", first)
+    assert superblock(second).events == before
+    mdcadm("u", "--re-add", "missing", "--test")
+    cluster.until_in_sync("u")
+    mdcadm("u", "--re-add", "missing", "--test", code=2)
+    assert "level" in mdcadm("-G", "u", "-l10", "-n3", code=1)
+    mdcadm("-G", "u", "-l1", "-n3", "--force")
 
 
-def test_a_failed_migration_leaves_the_guests_running_until_they_are_reunited(cluster):
-    a, b, _ = cluster.libvirt.values()
-    b.switch("web.unstartable")
-    text = refusal(cluster, "c", "--failover-move", "r", "b")
-    assert "stays on a" in text and "QEMU has exited" in text and "--cold" in text
-    b.switch("web.unstartable", False)
-
-    a.switch("db.loses-reply")
-    assert "split between a and b" in refusal(cluster, "c", "--failover-move", "r", "b")
-    assert cluster.running() == {"web": "b", "db": "a"}
-    assert json.loads(cluster.report("--cluster", "--json"))["health"] == "degraded"
-    assert "its guests are split" in cluster.report("--why")
-    assert "does not run it on this host" in b.virsh("start", "db", check=False).stderr
-    cluster.command("--failover-move", "r", "a")
-    cluster.until_write_on("a", "web", "db")
-
-    refusal(cluster, "c", "--failover-move", "r", "b")
-    a.switch("db.loses-reply", False)
-    cluster.command("--failover-move", "r", "b")
-    cluster.until_write_on("b", "web", "db")
-    assert [host.boots(guest) for host in (a, b) for guest in ("web", "db")] == [1, 1, 0, 0]
+def test_assemble_follows_the_config_file(cluster, mdcadm, make_stopped_array, tmp_path):
+    first, second = make_stopped_array("x")
+    uuid, conf = cluster.detail("x").uuid, tmp_path / "conf"
+    assert "No such file" in mdcadm("-A", "/dev/md/x", "-c", conf, code=1)
+    for text in (
+        f"ARRAY /dev/md/x UUID={'1' * 32}",
+        f"ARRAY /dev/md/x UUID={uuid} devices={first}",
+        f"DEVICE {first}\nARRAY /dev/md/x UUID={uuid}",
+    ):
+        conf.write_text(text)
+        mdcadm("-A", "/dev/md/x", "-c", conf, code=1)
+        assert not cluster.detail("x").running
+    for identity in (f"UUID={uuid}", "name=host:x", f"devices={first},{second}"):
+        conf.write_text(f"DEVICE {cluster.images}/*\nARRAY /dev/md400 {identity}")
+        assert "/dev/md/x has been started with 2" in mdcadm("-A", "/dev/md400", "-c", conf)
+        mdcadm("--readonly", "x", "--config", conf)
+        mdcadm("--stop", "x", "--config", conf)
 
 
-def test_a_cold_move_of_a_split_group_restarts_only_the_guests_that_are_left(cluster):
-    a, b, _ = cluster.libvirt.values()
-    a.switch("db.loses-reply")
-    refusal(cluster, "c", "--drain", "a")
-    a.set_state("db", "last words")
-    cluster.command("--drain", "a", "--cold")
-    cluster.until_write_on("b", "web", "db")
-    assert (b.boots("web"), b.boots("db"), b.state("db")[0]) == (0, 1, "last words")
+def test_an_array_without_a_line_in_the_config_file_starts(
+    cluster, mdcadm, make_stopped_array, tmp_path
+):
+    make_stopped_array("y")
+    conf = tmp_path / "conf"
+    for text, option in (
+        ("", "-A"),
+        (f"ARRAY /dev/md/other UUID={cluster.detail('y').uuid}", "-As"),
+        (f"DEVICE {tmp_path}/local*\nARRAY /dev/md/local UUID={'1' * 32}", "-A"),
+    ):
+        conf.write_text(text)
+        said = mdcadm(option, "/dev/md/y", f"--config={conf}")
+        assert f"warning: /dev/md/y not identified in config file {conf}" in said
+        assert "/dev/md/y has been started with 2" in said
+        mdcadm("--stop", "y")
+    mdcadm("-A", "/dev/md/unknown", f"--config={conf}", code=1)
 
 
-def test_a_migration_shows_its_progress_and_can_be_called_off(cluster):
-    command = move_until(cluster, "web", "copying")
-    cluster.until(lambda: "migrating web to b (1 of 2), 50 %" in cluster.group().step, "progress")
-    cluster.command("--failover-move", "r", "a")
-    assert "(1 of 2), 50 %" in command.result().stderr
-    cluster.until_write_on("a", "web", "db")
-    assert cluster.libvirt["a"].boots("web") == 1
+def test_a_numbered_array_is_named_as_by_mdadm(mdcadm, make_stopped_array):
+    make_stopped_array("401")
+    assert "/dev/md401 has been started" in mdcadm("-A", "/dev/md401")
+    assert "\nmd401 : active" in mdcadm("--mdstat")
+    assert "ARRAY /dev/md401 " in mdcadm("-Ds")
 
 
-@pytest.mark.parametrize(("lost", "survivor"), ["ab", "ba"])
-def test_the_survivor_of_a_migration_keeps_its_guest_and_starts_the_other(cluster, lost, survivor):
-    a, b, _ = cluster.libvirt.values()
-    move_until(cluster, "db", "arrived")
-    kept, stale = b.pid("web"), b.pid("db")
-    a.switch("db.loses-reply")
-    cluster[lost].kill()
-    if survivor == "a":
-        a.switch("db.held-arrived", False)
-    cluster.until(lambda: not cluster.libvirt[lost].running(), "the lost host has no guest")
-    cluster.until(lambda: b.pid("db") != stale, "the paused copy is killed")
-    cluster.until_write_on(survivor, "web", "db")
-    assert b.pid("web") == kept if survivor == "b" else a.boots("db") == 1
-    assert stale not in (pid for *_, pid in mock_libvirt.writes(cluster.logs_dir, "db"))
+def test_create_over_a_stopped_array(cluster, mdcadm, make_stopped_array, monkeypatch, capsys):
+    (a, b), c = make_stopped_array("r"), cluster.image("r-c", 13)
+    old = cluster.detail("r").uuid
+    mdcadm("-A", "r")
+    mdcadm("r", "--add", c, "--replace", a)
+    cluster.until_in_sync("r")
+    mdcadm("-CR", "r", *MIRROR, a, b, code=1)
+    cluster.until(
+        lambda: InProcessMdcadm(capsys)(cluster["b"], "--stop", "r")[0] == 0, "r is stopped"
+    )
+    monkeypatch.setattr("sys.stdin", io.StringIO("n\ny\n"))
+    assert "would be replaced" in mdcadm("-C", "r", *MIRROR, a, b, code=1)
+    assert "add --run" in mdcadm("-C", "r", *MIRROR, a, b, "--force", code=1)
+    mdcadm("-CR", "r", *MIRROR, a, b, "--uuid", old, code=1)
+    mdcadm("-CR", "r", *MIRROR, a, b, "--size=1T", code=1)
+    mdcadm("-CR", "r", *MIRROR, a, b, "--dry-run")
+    assert cluster.detail("r").uuid == old
+    mdcadm("-C", "r", *MIRROR, a, b)
+    assert cluster.detail("r").uuid != old
+    mdcadm("r", "--add", c, "--dry-run")
+    mdcadm("--stop", "r")
+    mdcadm("-AR", "r", c, code=1)
+    mdcadm("-CR", "r", *MIRROR, a, b)
+    mdcadm("--adopt", "--force", "--name=old", c)
+    assert cluster.detail("old").uuid == old
 
 
-@pytest.mark.parametrize(("node", "step"), [("a", "gone"), ("b", "arrived")])
-def test_a_migration_outlasts_an_agent(cluster, node, step):
-    a, b, _ = cluster.libvirt.values()
-    command = move_until(cluster, "web", step)
-    kill_agent(cluster, node)
-    a.switch(f"web.held-{step}", False)
-    assert command.result().returncode == 0
-    cluster.until_write_on("b", "web", "db")
-    assert b.boots("web") == 0
-
-
-def test_a_new_agent_breaks_off_a_migration_that_is_still_copying(cluster):
-    command = move_until(cluster, "web", "copying")
-    kill_agent(cluster, "a")
-    assert "the migration of web was interrupted" in command.result().stderr
-    cluster.until_write_on("a", "web", "db")
-    assert cluster.libvirt["a"].boots("web") == 1
+@pytest.mark.parametrize("kind", ["crash", pytest.param("ten", marks=pytest.mark.soak)])
+def test_only_the_dirty_chunks_of_md_cluster_are_resynced(cluster, mdcadm, kind):
+    paths = md_cluster_images.members(cluster.images, kind)
+    for path in paths:
+        md_cluster_images.set_bits(path, 0, 3)
+    md_cluster_images.set_bits(paths[1], 3, 29)
+    start = superblock(Path(paths[0])).data_offset_sectors * 512
+    plain_images.patch(paths[0], start, b"x" * 30 * MIB)
+    mdcadm("--adopt", f"--name={kind}", *paths)
+    cluster.until(lambda: not cluster.detail(kind).bitmap.slots_dirty, "the bits are resynced")
+    data = Path(paths[1]).read_bytes()[start:]
+    copied = [chunk for chunk in range(30) if data[chunk * MIB : (chunk + 1) * MIB] == b"x" * MIB]
+    assert copied == [3, 20, 29]
+    mdcadm("--stop", kind)
+    assert mdcinspect.main(["rings", paths[0]]) == 0

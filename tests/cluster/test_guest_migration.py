@@ -1,0 +1,156 @@
+"""Live migration, with real daemons and agents, and a mock of libvirt with real processes.
+
+A mock guest takes its counter along, so a stale copy that runs repeats a number. Each test ends
+with the check for that.
+"""
+
+import json
+import os
+import signal
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from mdcluster.daemon._failover.records import Mailbox
+from tests.cluster.commands import mdcadm, refusal
+from tests.cluster.guests import Hypervisors
+from tests.support import mock_libvirt
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with ThreadPoolExecutor() as pool, Hypervisors(tmp_path) as made:
+        made.start_all()
+        made.protect("web", "db")
+        made.pool = pool
+        yield made
+
+
+def move_until(cluster, guest, step):
+    """Begin a move from a to b, and hold it at this step of the guest's migration."""
+    a = cluster.libvirt["a"]
+    a.switch(f"{guest}.held-{step}")
+    command = cluster.pool.submit(mdcadm, cluster, "c", "--failover-move", "r", "b")
+    cluster.until(lambda: a.migration_step(guest) == step, f"{guest} is {step}")
+    return command
+
+
+def kill_agent(cluster, node):
+    pid_file = Mailbox(cluster[node].socket.parent).directory / "pid"
+    os.kill(old := int(pid_file.read_text()), signal.SIGKILL)
+    cluster.until(lambda: pid_file.read_text() not in ("", str(old)), "a new agent runs")
+
+
+def test_a_drain_migrates_the_guests_and_a_cold_move_restarts_them(cluster):
+    a, b, c = cluster.libvirt.values()
+    cluster.command("--failover", "r", "--guest=web,mail,db")
+    a.set_state("web", "enrolled")
+    a.virsh("shutdown", "mail")
+    cluster.until_states(web="running", mail="off", db="running")
+    assert "the guests of r migrate from a" in cluster.command("--drain", "a", "--dry-run")
+
+    assert "running on b" in cluster.command("--drain", "a")
+    assert cluster.running() == {"web": "b", "db": "b"}
+    assert (b.boots("web"), b.boots("db"), b.state("web")) == (0, 0, ("enrolled", "enrolled"))
+    cluster.until_write_on("b", "web", "db")
+    cluster.until_states(web="running", mail="off", db="running")
+    assert "migrating db to b (2 of 2)" in cluster.report("--history", "r")
+    cluster.until(lambda: not b.virsh("start", "mail", check=False).returncode, "mail starts")
+
+    cluster.command("--failover-move", "r", "c", "--cold")
+    cluster.until_write_on("c", "web", "mail", "db")
+    assert c.boots("web") == 1
+
+
+def test_an_impossible_migration_is_refused_before_anything_changes(cluster):
+    a, b, _ = cluster.libvirt.values()
+    a.switch("no-ssh")
+    text = refusal(cluster, "c", "--drain", "a")
+    assert "does not reach libvirt on b by ssh" in text and "--cold" in text
+    assert "drained" not in cluster.report("--why")
+    a.switch("no-ssh", False)
+    a.virsh("suspend", "db")
+    assert "the guest db is paused" in refusal(cluster, "c", "--failover-move", "r", "b")
+    a.virsh("resume", "db")
+    b.set_memory(mib=100)
+    assert "on b, 128 MiB of memory" in refusal(cluster, "c", "--failover-move", "r", "b")
+    assert (a.boots("web"), cluster.running()) == (1, {"web": "a", "db": "a"})
+
+
+def test_a_failed_migration_leaves_the_guests_running_until_they_are_reunited(cluster):
+    a, b, _ = cluster.libvirt.values()
+    b.switch("web.unstartable")
+    text = refusal(cluster, "c", "--failover-move", "r", "b")
+    assert "stays on a" in text and "QEMU has exited" in text and "--cold" in text
+    b.switch("web.unstartable", False)
+
+    a.switch("db.loses-reply")
+    assert "split between a and b" in refusal(cluster, "c", "--failover-move", "r", "b")
+    assert cluster.running() == {"web": "b", "db": "a"}
+    assert json.loads(cluster.report("--cluster", "--json"))["health"] == "degraded"
+    assert "its guests are split" in cluster.report("--why")
+    assert "does not run it on this host" in b.virsh("start", "db", check=False).stderr
+    cluster.command("--failover-move", "r", "a")
+    cluster.until_write_on("a", "web", "db")
+
+    refusal(cluster, "c", "--failover-move", "r", "b")
+    a.switch("db.loses-reply", False)
+    cluster.command("--failover-move", "r", "b")
+    cluster.until_write_on("b", "web", "db")
+    assert [host.boots(guest) for host in (a, b) for guest in ("web", "db")] == [1, 1, 0, 0]
+
+
+def test_a_cold_move_of_a_split_group_restarts_only_the_guests_that_are_left(cluster):
+    a, b, _ = cluster.libvirt.values()
+    a.switch("db.loses-reply")
+    refusal(cluster, "c", "--drain", "a")
+    a.set_state("db", "last words")
+    cluster.command("--drain", "a", "--cold")
+    cluster.until_write_on("b", "web", "db")
+    assert (b.boots("web"), b.boots("db"), b.state("db")[0]) == (0, 1, "last words")
+
+
+def test_a_migration_shows_its_progress_and_can_be_called_off(cluster):
+    command = move_until(cluster, "web", "copying")
+    cluster.until(lambda: "migrating web to b (1 of 2), 50 %" in cluster.group().step, "progress")
+    cluster.command("--failover-move", "r", "a")
+    assert "(1 of 2), 50 %" in command.result().stderr
+    cluster.until_write_on("a", "web", "db")
+    assert cluster.libvirt["a"].boots("web") == 1
+
+
+@pytest.mark.parametrize(("lost", "survivor"), ["ab", "ba"])
+def test_the_survivor_of_a_migration_keeps_its_guest_and_starts_the_other(cluster, lost, survivor):
+    a, b, _ = cluster.libvirt.values()
+    move_until(cluster, "db", "arrived")
+    kept, stale = b.pid("web"), b.pid("db")
+    a.switch("db.loses-reply")
+    cluster[lost].kill()
+    if survivor == "a":
+        a.switch("db.held-arrived", False)
+    cluster.until(lambda: not cluster.libvirt[lost].running(), "the lost host has no guest")
+    cluster.until(lambda: b.pid("db") != stale, "the paused copy is killed")
+    cluster.until_write_on(survivor, "web", "db")
+    assert b.pid("web") == kept if survivor == "b" else a.boots("db") == 1
+    assert stale not in (pid for *_, pid in mock_libvirt.writes(cluster.logs_dir, "db"))
+
+
+@pytest.mark.parametrize(("node", "step"), [("a", "gone"), ("b", "arrived")])
+def test_a_migration_outlasts_an_agent(cluster, node, step):
+    a, b, _ = cluster.libvirt.values()
+    command = move_until(cluster, "web", step)
+    kill_agent(cluster, node)
+    a.switch(f"web.held-{step}", False)
+    assert command.result().returncode == 0
+    cluster.until_write_on("b", "web", "db")
+    assert b.boots("web") == 0
+
+
+def test_a_new_agent_breaks_off_a_migration_that_is_still_copying(cluster):
+    command = move_until(cluster, "web", "copying")
+    kill_agent(cluster, "a")
+    assert "the migration of web was interrupted" in command.result().stderr
+    cluster.until_write_on("a", "web", "db")
+    assert cluster.libvirt["a"].boots("web") == 1
