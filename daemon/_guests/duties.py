@@ -119,7 +119,7 @@ class Duties:
     async def _kill_arrivals(self) -> None:
         if not self._saved.is_admitting:
             return
-        self._permits.withdraw(self._guests, Mark.MAY_ARRIVE)
+        self._permits.end_arrivals(self._guests)
         for guest in sorted(self.arrivals(await self._states())):
             log.warning("guest %s: its copy here was never resumed, and is killed", guest)
             self._processes.kill([guest])

@@ -10,6 +10,7 @@ class Mark(StrEnum):
     LISTED = "listed"  # A failover has this guest, so it needs one of the other marks.
     MAY_START = "may-start"
     MAY_ARRIVE = "may-arrive"  # by a live migration
+    ARRIVING = "arriving"  # The hook writes this one, to tell an arrival from a plain start.
 
 
 class Permits:
@@ -22,7 +23,11 @@ class Permits:
             path.touch()
 
     def revoke(self, guests: Collection[str]) -> None:
-        for mark in (Mark.MAY_START, Mark.MAY_ARRIVE):
+        self.withdraw(guests, Mark.MAY_START)
+        self.end_arrivals(guests)
+
+    def end_arrivals(self, guests: Collection[str]) -> None:
+        for mark in (Mark.MAY_ARRIVE, Mark.ARRIVING):
             self.withdraw(guests, mark)
 
     def withdraw(self, guests: Collection[str], mark: Mark) -> None:

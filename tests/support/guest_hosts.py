@@ -7,6 +7,7 @@ from mdcluster.core.model._failover import Action
 from mdcluster.daemon._failover.commands import Commands, Outcome
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.records import (
+    Assignment,
     GuestOrder,
     HostSetup,
     Job,
@@ -86,6 +87,14 @@ class GuestHost(MockLibvirt):
 
     def note_guests(self, guests):
         self.progress = self.progress._replace(guests=guests)
+
+    def record(self, **changes):
+        self.progress = self.progress._replace(**changes)
+
+    def assign(self, turn, duty):
+        plan = self.mailbox.plan()
+        job = plan.jobs[0]._replace(assignment=Assignment(turn, duty))
+        self.mailbox.write(plan._replace(jobs=(job,)))
 
     @property
     def states(self):

@@ -1,0 +1,39 @@
+"""The host to which guests migrate, on a mock of libvirt."""
+
+import pytest
+
+from mdcluster.core.model._failover import Duty
+from tests.support.guest_hosts import GUESTS
+
+TO_B = "qemu+ssh://b/system"
+
+
+@pytest.fixture
+async def receiver(hosts):
+    """The guests run on the first host. Return the part of the second, which admits them."""
+    a, b = hosts
+    a.define_all()
+    a.set_state("web", "first")
+    await b.fetch(a, digest := await a.pack(taken=GUESTS))
+    assert await a.own(digest).is_up()
+    b.install_hook()
+    part = b.own(digest, epoch=2)
+    b.assign(1, Duty.RECEIVE)
+    assert await part.is_up()
+    return part
+
+
+async def test_a_host_that_admits_guests_starts_none(hosts, receiver):
+    a, b = hosts
+    b.define_all()
+    assert "does not run it on this host" in b.virsh("start", "db", check=False).stderr
+    a.virsh("migrate", "--suspend", "web", TO_B)
+    assert (a.running(), b.running()) == (["db"], ["web"])
+    b.virsh("destroy", "web")
+    assert "does not run it on this host" in b.virsh("start", "web", check=False).stderr
+
+    assert b.hook("db", "migrate").returncode == 0  # libvirt then rejects this migration.
+    for turn, duty in ((2, Duty.SHARE), (3, Duty.RECEIVE)):
+        b.assign(turn, duty)
+        assert await receiver.is_up()
+    assert "does not run it on this host" in b.virsh("start", "db", check=False).stderr
