@@ -201,6 +201,8 @@ class GuestProgress(NamedTuple):
     tried_ms: int = 0  # when libvirt was last asked to start it
     is_starting: bool = False  # libvirt may still be working on that request
     is_stopping: bool = False  # The agent has begun to stop it, so its end is no choice of a user.
+    # It has run here in this epoch, and has not left. So its files are newer than any bundle.
+    has_run: bool = False
 
 
 class DutyProgress(NamedTuple):

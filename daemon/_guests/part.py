@@ -181,7 +181,8 @@ class Guests(Part):
         if has_ended and await self._is_host_shutting_down():
             return False
         if has_ended or reaction is Reaction.NOTE_RUNNING:
-            self._permit(guest)  # It has run here, so its files are current.
+            self._note(guest, has_run=True)
+            self._permit(guest)
         hint = f"see /var/log/libvirt/qemu/{guest}.log"
         match reaction:
             case Reaction.NOTE_RUNNING:
@@ -240,12 +241,13 @@ class Guests(Part):
         )
         if bundle is None:
             raise GuestError("this host lacks its definition; start a host that has it")
-        is_current = is_applied(store.applied(guest), bundle)
+        is_marked = is_applied(store.applied(guest), bundle)
+        is_current = is_marked or self._known[guest].has_run
         await self._in_thread(partial(restore_state, files, bundle, only_missing=is_current))
         present = await self._in_thread(partial(files.definition, guest))
         if not present or not (is_current or present == bundle.contents.xml):
             await self._virsh.define(bundle.contents.xml)
-        if not is_current:
+        if not is_marked:
             await self._in_thread(partial(store.set_applied, guest, bundle.stamp))
         self._prepared.add(guest)
         self._permit(guest)

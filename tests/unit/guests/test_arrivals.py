@@ -3,6 +3,8 @@
 import pytest
 
 from mdcluster.core.model._failover import Duty
+from mdcluster.daemon._guests.bundles import expanded
+from tests.support.failover_rig import until
 from tests.support.guest_hosts import GUESTS
 
 TO_B = "qemu+ssh://b/system"
@@ -37,3 +39,22 @@ async def test_a_host_that_admits_guests_starts_none(hosts, receiver):
         b.assign(turn, duty)
         assert await receiver.is_up()
     assert "does not run it on this host" in b.virsh("start", "db", check=False).stderr
+
+
+@pytest.mark.parametrize("how", ["crash", "destroy"])
+async def test_the_files_of_an_arrived_guest_outlast_the_senders_bundle(hosts, receiver, how):
+    a, b = hosts
+    a.virsh("migrate", "--suspend", "web", TO_B)
+    b.virsh("resume", "web")
+    assert await receiver.is_up()
+    b.set_state("web", "newer")
+    b.crash("web") if how == "crash" else b.virsh(how, "web")
+    await until(lambda: not b.pid("web"))
+    assert await receiver.is_up()
+
+    a.crash("db")
+    b.assign(2, Duty.ALONE)
+    assert await b.part().is_up()
+    assert (bool(b.pid("web")), b.state("web")) == (how == "crash", ("newer", "newer"))
+    bundle = b.store.bundle(await b.pack(a.copies.latest, epoch=2), "web")
+    assert expanded(bundle.contents.variables) == b"newer"
