@@ -16,7 +16,7 @@ from typing import Final
 
 from mdcluster._tasks import every, start_job, start_monitor
 from mdcluster.config.settings import Settings
-from mdcluster.core.model._failover import Cause, Duty, Group, Order, Services, Stage
+from mdcluster.core.model._failover import Duty, Group, Order, Services, Stage
 from mdcluster.core.model.cluster import Voter
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.node import Node
@@ -275,12 +275,9 @@ class Exchange:
     async def _prepare_start(self, group: Group, start: _Start, committed: str) -> None:
         copies = self.copies(group.key)
         try:
-            with suppress(MdclusterError, TimeoutError):
+            with suppress(TimeoutError):
                 async with asyncio.timeout(LAST_FETCH_S):
-                    for node in (
-                        self._former_owner(group) if group.cause is not Cause.HOST_LOST else ()
-                    ):
-                        await self._follow(group, node)
+                    await self._fetch_last(group, committed)
             with suppress(MdclusterError, TimeoutError):
                 async with asyncio.timeout(LAST_FETCH_S):
                     await self.find_set(group)
@@ -289,6 +286,17 @@ class Exchange:
         finally:
             start.is_ready = True
             self._on_change()
+
+    async def _fetch_last(self, group: Group, committed: str) -> None:
+        """This host may have been down for long. A lost owner may be back, and otherwise another
+        candidate may have received more from it."""
+        for node in self._former_owner(group):
+            with suppress(MdclusterError):
+                await self._follow(group, node)
+                return
+        for node in self._peers(self._candidates(group)):
+            with suppress(MdclusterError):
+                await self.fetch(group.key, node, committed)
 
     async def hand_over(self, keys: Container[str]) -> None:
         """Pack these groups once more after their stop, and wait until the standbys have that."""

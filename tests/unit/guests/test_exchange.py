@@ -10,6 +10,7 @@ from mdcluster.config.settings import FailoverSettings, Paths, Settings
 from mdcluster.control.json_records import to_json
 from mdcluster.core.model import _failover as model
 from mdcluster.daemon._guests import exchange
+from mdcluster.daemon._guests.bundles import expanded
 from mdcluster.errors import MdclusterError
 from mdcluster.mesh.roster import LinkState
 from tests.support.failover_rig import until
@@ -92,3 +93,26 @@ async def test_only_a_voter_gets_a_bundle(pair):
         await owner.methods["guests_bundle"]("a spectator", f"g/{group.definitions}/web")
     with pytest.raises(MdclusterError, match="no such failover"):
         await owner.methods["guests_bundle"](NODES[1], f"../{group.definitions}/web")
+
+
+@pytest.mark.parametrize("former_owner", [kit.CLUSTER.voters[0].name, "a third host"])
+async def test_a_takeover_fetches_the_bundles_that_it_has_missed(hosts, pair, former_owner):
+    """The standby was down, and has come back together with a host that has newer bundles."""
+    group, holder, standby = pair
+
+    def variables_on(host):
+        data = host.store.bundle(group.definitions, "web").contents.variables
+        return data and expanded(data)
+
+    standby.exchange.close()
+    hosts[0].set_state("web", "missed")
+    await until(lambda: variables_on(hosts[0]) == b"missed")
+    ownership = model.Ownership(kit.INCARNATIONS[1], (2,), model.Stage.STARTING)
+    group = replace(
+        group, ownership=ownership, cause=model.Cause.HOST_LOST, former_owner=former_owner
+    )
+    heir = Daemon(hosts[1], 1, group, holder.peers)
+    order = model.Order("g", 2, model.Action.RUN, SERVICES, definitions=group.definitions)
+    heir.exchange.on_order(order)
+    await until(heir.exchange.orders)
+    assert variables_on(hosts[1]) == b"missed"
