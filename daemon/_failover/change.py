@@ -40,6 +40,8 @@ class Running(Protocol):
     def record(self, **changes: Any) -> None:
         """Save these fields of the progress, or raise `PartError`."""
 
+    def note_own_mounts(self) -> None: ...
+
     async def report_failure(self, detail: str) -> None: ...
 
     async def start_parts(self, selection: Selection | None = None) -> None: ...
@@ -90,6 +92,7 @@ class Changer:
                 change = change._replace(error=str(error))
                 self._run.record(change=change)
         start_error = await self._undo(change) if change.error else ""
+        self._run.note_own_mounts()  # Once the command has returned, new mounts are somebody else's.
         self._run.record(
             job=self._run.progress.job._replace(revision=change.revision),
             change=None,

@@ -401,8 +401,7 @@ class AgentLink:
             if is_here and not group.former_services:
                 spec = _spec(services, map(self._name_of, group.arrays))
                 compare = partial(difference, services, names=names, taken=taken)
-                with suppress(MdclusterError):  # The next round asks the agent again.
-                    found.append(await self.queries.difference(spec, compare))
+                found.append(await self.queries.difference(spec, compare))
         return tuple(filter(None, found))
 
     async def _ask(self, question: object) -> Any:

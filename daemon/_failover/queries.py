@@ -17,6 +17,7 @@ from mdcluster.daemon._failover.interpreters import interpreter_problems
 from mdcluster.daemon._failover.layer_check import layer_advice, layer_obstacles
 from mdcluster.daemon._failover.records import MAPPER, HostSetup, Spec, Transient
 from mdcluster.daemon._failover.stack import find_stack
+from mdcluster.errors import MdclusterError
 from mdcluster.requests._failover.mount_warnings import NESTING_RISK, are_nested
 from mdcluster.requests._failover.stacks import Stack
 from mdcluster.requests._failover.values import NFS_UNIT
@@ -36,6 +37,7 @@ class HostQueries:
         transient: Callable[[str], Awaitable[Transient]],
     ) -> None:
         self._setup, self._candidacies, self._transient = setup, candidacies, transient
+        self._unanswered = set[str]()  # the groups that the agent has failed to examine last time
 
     async def on_stack(self, _: NodeId, arrays: str) -> Stack:
         names, found = arrays.splitlines(), Stack()
@@ -55,9 +57,17 @@ class HostQueries:
         """Compare a running group with its record. The agent is asked only if they differ."""
         if self._setup().is_embedded or not spec.managed:
             return None
-        if compare(await self._stack(spec.managed, spec.name, Transient())) is None:
+        had_no_answer = spec.name in self._unanswered
+        self._unanswered.discard(spec.name)
+        if (found := compare(await self._stack(spec.managed, spec.name, Transient()))) is None:
             return None
-        return compare(await self._stack(spec.managed, spec.name, await self._transient(spec.name)))
+        try:
+            ignored = await self._transient(spec.name)
+        except MdclusterError:
+            # LVM may only be slow to name a snapshot, but a lasting silence must hide nothing.
+            self._unanswered.add(spec.name)
+            return found if had_no_answer else None
+        return compare(await self._stack(spec.managed, spec.name, ignored))
 
     async def _stack(self, arrays: Sequence[str], group: str, ignored: Transient) -> Stack:
         """The mounts of other groups are ignored too, since they may lie inside this one's."""

@@ -253,7 +253,7 @@ class Run:
         except (PartError, OSError) as error:
             await self.report_failure(self.progress.start_error or str(error))
         else:
-            self._note_own_mounts()
+            self.note_own_mounts()
             self._update(state=ServiceState.UP, detail="", start_error="")
         # All groups poll at the same moments, so that they can share their queries to systemd.
         return POLL_S - asyncio.get_running_loop().time() % POLL_S
@@ -300,7 +300,7 @@ class Run:
     def _mount_points(self) -> set[str]:
         return {str(one.point) for one in mounts_of(self._host.root / "proc/self").values()}
 
-    def _note_own_mounts(self) -> None:
+    def note_own_mounts(self) -> None:
         """Remember what the services have mounted, because they will do that on any host."""
         if (before := self._points_before_services) is not None:
             self._points_before_services = None

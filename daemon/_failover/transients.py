@@ -45,6 +45,12 @@ class Transients:
         result is used until the open devices change."""
         spec = progress.job.spec
         devices = devices_of(self._host, progress.setup, spec)
+        table = mounts_of(self._host.root / "proc/self").values()
+        recorded = {one.array for one in spec.volumes}
+        if not any(
+            devices.path(x) not in recorded and devices.mounts(x, table) for x in devices.above()
+        ):
+            return set()
         block = self._host.root / "sys/class/block"
         uuids = {read_attribute(block / one, "dm/uuid") for one in devices.above()}
         known, task = self._searches.get(spec.name, (None, None))

@@ -46,12 +46,13 @@ def notes(guest):
     return [one for one in found["notes"] if one["cause"] == "unrecorded"]
 
 
-def cure(guest, about):
+def cure(hosts, guest, about):
+    hosts.until(lambda: notes(guest), "the difference is found")
     (note,) = notes(guest)
     assert about in note["reason"]
     (command,) = note["cures"][0]["commands"]
     shell(guest, shlex.join(command))
-    assert not notes(guest)
+    hosts.until(lambda: not notes(guest), "the difference is gone")
 
 
 def move_layout(hosts, first, second, layout, mount):
@@ -77,9 +78,10 @@ def change_units(hosts, guest):
     assert "job.timer" in hosts.detail().failover.units
 
 
-def change_mounts(guest):
+def change_mounts(hosts, guest):
     shell(guest, f"{SNAPSHOT}; mount -m /dev/vg/b /srv/b; mount -o remount,nosuid /srv/a")
-    cure(guest, "/srv/b")
+    cure(hosts, guest, "/srv/b")
+    assert [one.mount_point for one in hosts.detail().failover.mapped] == ["/srv/a", "/srv/b"]
     shell(guest, "umount /srv/copy; lvremove -qy vg/copy")
     user = guest.spawn("user", "cd /srv/b; exec sleep infinity")
     assert "busy" in shell(guest, "mdcadm --failover data --drop-mount=/srv/b", code=1)
@@ -87,11 +89,12 @@ def change_mounts(guest):
     shell(guest, "mdcadm --failover data --drop-mount=/srv/b; ! mountpoint -q /srv/b")
 
 
-def spread(guest, other):
+def spread(hosts, guest, other):
     shell(guest, CREATE.format("more", "[34]"))
     shell(guest, "vgextend vg /dev/md_more; lvextend -L+8M vg/a /dev/md_more")
+    hosts.until(lambda: notes(guest), "the difference is found")
     assert "array more" in shell(guest, f"mdcadm --failover-move data {other.name}", code=1)
-    cure(guest, "the array more")
+    cure(hosts, guest, "the array more")
 
 
 @pytest.fixture
@@ -121,8 +124,8 @@ def test_a_running_failover_changes_and_then_moves(lab, hosts):
     shell(first, VOLUMES)
     server = shell(first, "systemctl show -P MainPID app")
     change_units(hosts, first)
-    change_mounts(first)
-    spread(first, second)
+    change_mounts(hosts, first)
+    spread(hosts, first, second)
     assert shell(first, "systemctl show -P MainPID app") == server
 
     options = "mdcadm --failover data --mount=/srv/a --mount-options="

@@ -2,6 +2,8 @@
 
 import shlex
 from dataclasses import replace
+from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -18,8 +20,11 @@ from mdcluster.core.model._failover import (
     Volume,
 )
 from mdcluster.core.rules._forecast.facts import Remedy
-from mdcluster.daemon._failover.records import Transient
+from mdcluster.daemon._failover import queries
+from mdcluster.daemon._failover.records import HostSetup, Spec, Transient
+from mdcluster.daemon._failover.records import Volume as AgentVolume
 from mdcluster.daemon._failover.stack import find_stack
+from mdcluster.errors import MdclusterError
 from mdcluster.handlers._failover.candidates import arguments
 from mdcluster.handlers._failover.live_changes import interruptions
 from mdcluster.handlers._failover.stacks import layer_name
@@ -158,6 +163,14 @@ def test_a_directory_that_is_bound_to_itself_counts_only_for_its_flags(mounted):
     line = "md_data /docker /srv/a/docker {}nosuid,relatime ext4 commit=9"
     assert not mounted(WHOLE, line.format("")).binds
     assert mounted(WHOLE, line.format("ro,")).binds
+
+
+async def test_an_agent_that_cannot_tell_hides_a_difference_for_one_round(mounted, monkeypatch):
+    monkeypatch.setattr(queries, "find_stack", lambda *_: mounted(WHOLE, BOUND))
+    asked = queries.HostQueries(HostSetup, tuple, AsyncMock(side_effect=MdclusterError("silent")))
+    spec, services = Spec((AgentVolume("data", "/srv/a"),)), replace(RECORDED, binds=())
+    found = [await asked.difference(spec, partial(differs, services)) for _ in range(2)]
+    assert [one and one.remedy for one in found] == [None, Remedy.RECORD]
 
 
 def test_another_array_must_move_with_the_files_that_need_it(mounted):
