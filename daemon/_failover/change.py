@@ -92,7 +92,7 @@ class Changer:
                 change = change._replace(error=str(error))
                 self._run.record(change=change)
         start_error = await self._undo(change) if change.error else ""
-        self._run.note_own_mounts()  # Once the command has returned, new mounts are somebody else's.
+        self._run.note_own_mounts()  # Once the command has returned, a new mount is not theirs.
         self._run.record(
             job=self._run.progress.job._replace(revision=change.revision),
             change=None,
