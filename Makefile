@@ -22,8 +22,24 @@ export PATH := $(PATH):/usr/sbin:/sbin
 .PHONY: help demo test lint unit scenarios planted cluster walk copy-walk sim bench plot fuzz tools clean
 .PHONY: generated vm vm-smoke vm-soak vm-tools lab install install-host uninstall vm-bench
 
+# `make help` prints the targets in this order. Any other target with a `##` comment comes last.
+HELP_TOPICS := \
+	'Everyday: demo check test lint unit scenarios cluster sim generated clean' \
+	'Longer tests: test-extended test-debian soak fuzz' \
+	'The simulator: planted forecasts sim-soak coverage' \
+	'Random walks: walk copy-walk pairs kernel-walk kernel-pairs' \
+	'Guests with real kernels: vm-core vm vm-smoke vm-fixed vm-soak lab' \
+	'Figures and pictures: bench vm-bench plot screenshot' \
+	'Installation: deb install install-host uninstall' \
+	'Tools for the tests: tools extended-tools vm-tools'
+
 help: ## this list
-	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
+	@printf '%s\n' $(HELP_TOPICS) | awk -F ':.*## ' ' \
+		function show(name) { printf "  %-16s%s\n", name, text[name]; delete text[name] } \
+		FILENAME != "-" { if (/^[a-z-]+:.*## /) text[$$1] = $$2; next } \
+		{ split($$0, topic, ": "); print topic[1] ":"; count = split(topic[2], names, " "); \
+			for (i = 1; i <= count; i++) show(names[i]); print "" } \
+		END { print "Other:"; for (name in text) show(name) }' $(MAKEFILE_LIST) -
 
 demo: $(READY) ## three daemons, a RAID1, a resync taken over, a failover: watch it (under 1 min)
 	@$(BIN)/python -m tests.demo
