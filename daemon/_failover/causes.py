@@ -8,7 +8,7 @@ from typing import Final
 from mdcluster.daemon._failover import systemd
 from mdcluster.daemon._failover.commands import Commands, summarise
 
-_DEADLINE_S: Final = 2.0
+_DEADLINE_S: Final = 4.0
 _JOURNAL_LAG_S: Final = 0.2
 _LOG_LINE_BYTES_MAX: Final = 140
 _NEEDS: Final = ("Requires", "Requisite", "BindsTo")

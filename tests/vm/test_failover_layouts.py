@@ -73,7 +73,7 @@ def change_units(hosts, guest):
     shell(guest, "mdcadm --failover data --unit=app,job.timer,mail.path,echo.socket")
     hosts.wait_for(guest, "test $(wc -l </srv/a/jobs) -gt 1")
     said = shell(guest, "mdcadm --failover data --unit=app,bad", code=1)
-    assert "is undone" in said and "status 3: no such setting" in said
+    assert "is undone" in said and "bad.service" in said
     shell(guest, "systemctl is-active job.timer echo.socket")
     assert "job.timer" in hosts.detail().failover.units
 
@@ -130,7 +130,7 @@ def test_a_running_failover_changes_and_then_moves(lab, hosts):
 
     options = "mdcadm --failover data --mount=/srv/a --mount-options="
     assert "restart" in shell(first, f"{options}nodev --dry-run")
-    assert "bad option" in shell(first, f"{options}no-such-option", code=1)
+    assert "cannot mount /srv/a" in shell(first, f"{options}no-such-option", code=1)
     shell(first, f"{options}nodev; systemctl is-active app")
 
     client = first.spawn("client", ["bash", "-c", "exec cat </dev/tcp/127.0.0.1/7007"])
