@@ -209,3 +209,12 @@ async def test_the_hook_admits_a_guest_only_while_the_part_runs_it(host, part):
     assert "move it with mdcadm --failover-move" in host.hook("web", "migrate").stderr
     assert "--force-boot" in host.hook("web", "restore").stderr
     assert host.hook("web", "release").returncode == host.hook("other", "migrate").returncode == 0
+
+
+@pytest.mark.parametrize("operation", ["start", "started"])
+async def test_a_start_that_is_under_way_does_not_outlast_a_kill(host, part, operation):
+    """libvirtd may be held up after "prepare", while there is no QEMU to kill yet."""
+    assert host.hook("web", operation).returncode == 0
+    part.kill()
+    assert "does not run it on this host" in host.hook("web", operation).stderr
+    assert host.hook("web", "reconnect").returncode == 0
