@@ -106,6 +106,10 @@ class Transfer:
         state = (await self._virsh.states()).get(self._guest)
         if state and state.is_active != self._processes.is_running(self._guest):
             raise VirshError(f"libvirt has not finished with the migration of {self._guest}")
+        if state and state.is_paused_to_migrate:
+            # A libvirtd that restarts before the last reply leaves the choice to its client.
+            # Only this host resumes the peer's copy, so that one has not run.
+            await self._virsh.call("resume", "--domain", self._guest)
         if not (state and state.has_migrated):
             return Result(Place.HERE)
         async with self._remote_shell() as shell:

@@ -34,7 +34,7 @@ class Condition(Enum):
 
 # These are the numbers of virDomainState and its reasons, which libvirt never changes.
 _RUNNING, _PAUSED, _SHUT_OFF, _CRASHED = 1, 3, 5, 6
-_STARTING_UP, _MIGRATED = 11, 4
+_STARTING_UP, _MIGRATING, _MIGRATED = 11, 2, 4
 _PAUSED_CONDITIONS: Final = {5: Condition.IO_ERROR, 10: Condition.PANICKED}
 _INTENDED_STOPS: Final = {1: "shutdown", 2: "destroyed", 4: "migrated", 5: "saved", 7: "snapshot"}
 _STATISTICS: Final = re.compile(
@@ -67,6 +67,10 @@ class State(NamedTuple):
     @property
     def is_starting(self) -> bool:
         return self == (_PAUSED, _STARTING_UP)
+
+    @property
+    def is_paused_to_migrate(self) -> bool:
+        return self == (_PAUSED, _MIGRATING)
 
     @property
     def has_run(self) -> bool:

@@ -7,12 +7,14 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from mdcluster.core.model._failover import Duty
 from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.records import Spec, Volume
+from mdcluster.daemon._failover.records import DutyProgress, Spec, Volume
 from mdcluster.daemon._failover.users import OtherUsers
 from mdcluster.daemon._guests import part as guests_part
 from mdcluster.daemon._guests import processes, reactions, virsh
 from mdcluster.daemon._shutdown_guard.processes import stat_fields
+from tests.support import mock_virsh
 from tests.support.failover_host import MOUNT_LINE, FakeHost
 from tests.support.failover_rig import until
 from tests.support.guest_hosts import GUESTS
@@ -218,3 +220,12 @@ async def test_a_start_that_is_under_way_does_not_outlast_a_kill(host, part, ope
     part.kill()
     assert "does not run it on this host" in host.hook("web", operation).stderr
     assert host.hook("web", "reconnect").returncode == 0
+
+
+async def test_a_guest_that_a_restart_of_libvirtd_leaves_in_mid_migration_runs_on(host, part):
+    host.write("mock/web.state", f"{mock_virsh.PAUSED} {mock_virsh.FOR_MIGRATION}")
+    host.record(duty=DutyProgress(guest="web", peer="b"))
+    host.assign(1, Duty.SEND)
+    assert await part.is_up()
+    assert not host.is_paused("web")
+    assert host.progress.duty.error == "the migration of web was interrupted"
