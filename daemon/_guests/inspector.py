@@ -8,13 +8,13 @@ import asyncio
 import json
 import secrets
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
 
 from mdcluster._programs import run_program
 from mdcluster.config.settings import Settings
-from mdcluster.control.checkup import Finding, Topic, errors
+from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.control.json_records import from_json
 from mdcluster.core.model._failover import Group, Services, Unfitness
 from mdcluster.core.model.ids import ArrayId, NodeId
@@ -35,6 +35,10 @@ from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.workers import Workers
 
 STEP_S: Final = 60.0
+NO_HOOK: Final = (
+    "libvirt's hook is missing or old, so virsh could start a guest on two hosts during a "
+    "migration; install it as LIBVIRT.md describes"
+)
 
 
 class Inspector:
@@ -76,7 +80,15 @@ class Inspector:
             for group in self._exchange.groups()
             for text in _texts(await self._group_problems(group))
         ]
-        return errors(Topic.HOST, *texts)
+        return [*errors(Topic.HOST, *texts), *await self._hook_findings()]
+
+    async def _hook_findings(self) -> list[Finding]:
+        for group in self._exchange.groups()[:1]:
+            copies = self._exchange.copies(group.key)
+            with suppress(MdclusterError):  # The other checks report files that cannot be read.
+                if not await copies.in_thread(copies.files.has_current_hook):
+                    return warnings(Topic.HOST, NO_HOOK)
+        return []
 
     async def _group_problems(self, group: Group) -> list[Problem]:
         services, host = group.config.services, self._host_of(group)

@@ -11,6 +11,7 @@ from mdcluster.daemon._guests.permits import Mark
 from mdcluster.files import read_bounded
 
 VARIABLES_DIRECTORY: Final = PurePosixPath("/var/lib/libvirt/qemu/nvram")
+_HOOK: Final = "etc/libvirt/hooks/qemu.d/mdcluster"
 _RUN_DIRECTORY: Final = "run/libvirt/qemu"
 
 
@@ -50,8 +51,10 @@ class LibvirtFiles:
 
     def has_old_hook(self) -> bool:
         """The hook of release 0.8 refuses every start on a failover's array."""
-        text = _read_text(self.root / "etc/libvirt/hooks/qemu.d/mdcluster")
-        return bool(text) and Mark.MAY_START not in text
+        return (self.root / _HOOK).exists() and not self.has_current_hook()
+
+    def has_current_hook(self) -> bool:
+        return Mark.MAY_START in _read_text(self.root / _HOOK)
 
     def has_secret(self, uuid: str) -> bool:
         return (self.root / f"etc/libvirt/secrets/{uuid}.xml").exists()

@@ -178,7 +178,9 @@ def test_the_command_and_the_forecast_name_what_would_break_a_takeover(cluster):
     for libvirt in (b, c):
         libvirt.set_memory(mib=100)
     until_forecast_names(cluster, "128 MiB of memory are needed")
-    assert "would not fit" in mdcadm(cluster, "c", "--doctor").stdout
+    (b.root / "etc/libvirt/hooks/qemu.d/mdcluster").unlink()
+    text = " ".join(mdcadm(cluster, "c", "--doctor").stdout.split())
+    assert "would not fit" in text and text.count("hook is missing or old") == 1
 
 
 def test_no_definition_travels_without_keys(tmp_path):
