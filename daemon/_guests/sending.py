@@ -47,6 +47,13 @@ class Result(NamedTuple):
     error: str = ""
 
 
+class _Attempt(NamedTuple):
+    """The outcome of one attempt to resume an arrived guest."""
+
+    cause: str = ""  # why the guest is not known to have run on the peer
+    may_pass: bool = False
+
+
 def uri_of(node: str) -> str:
     """ssh must fail instead of asking a question. Its own settings can name another address."""
     return f"qemu+ssh://{quote(node, safe='')}/system?no_tty=1"
@@ -156,28 +163,29 @@ class Transfer:
         return self._commands.dialogue(*argv)
 
     async def _resume(self, open_shell: Dialogue) -> Result:
-        deadline_ms, cause = self._host.now_ms() + RESUME_MS, await self._try_resume(open_shell)
-        while cause and self._may_resume() and self._host.now_ms() < deadline_ms:
+        deadline_ms = self._host.now_ms() + RESUME_MS
+        cause, may_pass = await self._try_resume(open_shell)
+        while may_pass and self._may_resume() and self._host.now_ms() < deadline_ms:
             log.warning("guest %s: it is not resumed yet: %s", self._guest, cause)
             await asyncio.sleep(ABORT_PERIOD_S)
             async with self._remote_shell() as shell:
-                cause = await self._try_resume(shell)
+                cause, may_pass = await self._try_resume(shell)
         lost = f"{self._guest} could not be resumed on {self._peer}, and starts afresh: {cause}"
         return Result(Place.THERE, lost if cause else "")
 
-    async def _try_resume(self, shell: Dialogue) -> str:
-        """Return why the guest is not known to have run on the peer, or ''."""
+    async def _try_resume(self, shell: Dialogue) -> _Attempt:
         if not self._may_resume():
-            return "the migration is over"
+            return _Attempt("the migration is over")
         name = shlex.quote(self._guest)
         try:
             async with asyncio.timeout(QUERY_S):
                 done = await shell.finish(f"resume --domain {name}\ndomstats --state {name}\n")
         except TimeoutError:
-            return f"{self._peer} does not answer"
+            return _Attempt(f"{self._peer} does not answer", may_pass=True)
         # virsh's exit code says nothing about the commands that it has read.
         found = _STATE.search(done.output)
         state = State(int(found[1]), int(found[2])) if found else None
         if state and state.has_run:
-            return ""
-        return summarise("\n".join(_ERROR.findall(done.output))) or "it stays paused"
+            return _Attempt()
+        cause = summarise("\n".join(_ERROR.findall(done.output))) or "it stays paused"
+        return _Attempt(cause, may_pass=state is None or state.is_active)

@@ -1,8 +1,12 @@
 """The host to which guests migrate, on a mock of libvirt."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from mdcluster.core.model._failover import Duty
+from mdcluster.daemon._failover.records import DutyProgress
+from mdcluster.daemon._guests import sending
 from mdcluster.daemon._guests.bundles import expanded
 from tests.support.failover_rig import until
 from tests.support.guest_hosts import GUESTS
@@ -58,3 +62,15 @@ async def test_the_files_of_an_arrived_guest_outlast_the_senders_bundle(hosts, r
     assert (bool(b.pid("web")), b.state("web")) == (how == "crash", ("newer", "newer"))
     bundle = b.store.bundle(await b.pack(a.copies.latest, epoch=2), "web")
     assert expanded(bundle.contents.variables) == b"newer"
+
+
+@pytest.mark.usefixtures("receiver")
+async def test_the_sender_does_not_wait_for_a_copy_that_has_ended(hosts, monkeypatch):
+    a, b = hosts
+    a.virsh("migrate", "--suspend", "web", TO_B)
+    b.virsh("destroy", "web")
+    a.record(duty=DutyProgress(guest="web", peer="b"))
+    a.assign(1, Duty.SEND)
+    monkeypatch.setattr(sending.log, "warning", Mock(side_effect=[None]))  # A retry logs too.
+    assert await a.part().is_up()
+    assert "web could not be resumed on b" in a.progress.duty.error
