@@ -20,7 +20,7 @@ PROTOCOLS = {
     6: "cba01ab35471",
     7: "fcacf8d5ac44",
     8: "b94a0e64cf39",
-    9: "333a5f14671b",
+    9: "17a66ed8b6ae",
 }
 JOURNALS = {
     2: "8eea1d36b1cd",
@@ -30,7 +30,7 @@ JOURNALS = {
     6: "e6652686531f",
     7: "4ff5e2c809ff",
     8: "2a94152ae97b",
-    9: "5014e0a77bab",
+    9: "1562635ec783",
 }
 """The fingerprint of the classes at each feature level. A released level must never change."""
 
