@@ -6,18 +6,21 @@ from typing import TYPE_CHECKING
 
 __all__ = [
     "ARGS", "ActionArgs", "ActivateArgs", "AdoptArgs", "Args", "ArrayArgs", "ArrayDetail",
-    "ArrayList", "ArrayModeArgs", "ArrayStateName", "ArraySummary", "AssembleArgs", "BitmapInfo",
+    "ArrayList", "ArrayModeArgs", "ArrayStateName", "ArraySummary", "AssembleArgs", "BindInfo",
+    "BitmapInfo",
     "ChangeArgs", "ChangePlan", "CheckInfo", "Checkup", "CheckupArgs", "Client", "ClusterStatus",
     "Code", "ConnectionLostError", "ContinueWithoutArgs", "ControlError", "CreateArgs", "Cure",
     "DaemonSilentError", "Diagnostics", "DiagnosticsArgs", "DryRunData", "EraseArgs", "EventLine",
     "EventsArgs", "ExclusiveArgs", "FailedFenceInfo", "FailedStartInfo",
     "FailoverArgs", "FailoverInfo", "FailoverMoveArgs",
-    "FailureInfo", "Finding", "ForecastStatus", "GrowArgs", "Health", "HistoryArgs", "HistoryData",
+    "FailureInfo", "Finding", "ForecastStatus", "GrowArgs", "GuestInfo", "Health",
+    "HistoryArgs", "HistoryData",
     "HistoryEntry", "LayerInfo", "LinkInfo", "LossRow", "ManageArgs", "ManageResult", "MappedInfo",
     "MdstatArray", "MdstatData", "MemberArgs", "MemberCounters", "MemberInfo", "MemberIoData",
     "MemberPaths", "MemberStateName", "MemberStep", "MismatchInfo", "MonitorsArgs", "NoArgs",
     "NoDaemonError", "NodeArgs", "NodeCounters", "NodeInfo", "NodePlan", "NodeRole", "Note",
-    "OutcomeInfo", "PowerStatus", "ProtocolError", "QuorumInfo", "RefusalCount", "RefusedError",
+    "OutcomeInfo", "PartitionInfo", "PowerStatus",
+    "ProtocolError", "QuorumInfo", "RefusalCount", "RefusedError",
     "RejoinArgs", "ReleaseArgs", "ReloadArgs", "ReplaceArgs", "Reply", "ReplyState",
     "ResolveForkArgs", "Scope", "SectorRange", "ServiceFailure", "Setting", "Severity",
     "ShutdownArgs", "SiteInfo", "SnapshotInfo", "SplitArgs", "StartResult", "StopArgs",
@@ -34,9 +37,12 @@ _MODULES = (
 
 if TYPE_CHECKING:
     from mdcluster.control._failover import (
+        BindInfo,
         FailoverInfo,
+        GuestInfo,
         LayerInfo,
         MappedInfo,
+        PartitionInfo,
         ServiceFailure,
         VolumeInfo,
     )

@@ -33,6 +33,7 @@ TESTED_ELSEWHERE = {
     "slow": "cluster/test_evidence.py::test_a_slow_path_is_told_from_a_slow_disk",
     "failover": "cluster/test_failover_commands.py::test_a_failover_that_keeps_failing",
     "forecast": "cluster/test_what_if.py::test_lost_luns_lower_health",
+    "guest": "cluster/test_guests.py::test_a_guest_is_restarted_or_reported_while_the_others_stay",
     "moving": "cluster/test_failover_commands.py::test_daily_work",
     "maintenance": "cluster/test_failover_commands.py::test_daily_work",
     "unfinished": "cluster/test_unfinished_checks.py::test_interrupted_work_is_reported",

@@ -11,7 +11,7 @@ from mdcluster.daemon._failover.layers import VolumeGroup
 from mdcluster.daemon._failover.part import PartError
 from mdcluster.daemon._failover.stack import Devices
 from tests.support.failover_host import FakeHost
-from tests.unit.test_failover_layers import UNIT, MapperHost
+from tests.support.mapper_host import UNIT, MapperHost
 
 UUID = "Zk3dQ1-aaaa-bbbb-cccc-dddd-eeee-ffffff"
 REFUSAL = "Refusing activation of partial LV vg/a. Use '--activationmode partial' to override."

@@ -11,7 +11,7 @@ from mdcluster.daemon._failover.check import host_problems
 from mdcluster.daemon._failover.layer_check import layer_advice
 from mdcluster.daemon._failover.part import PartError
 from mdcluster.handlers._failover import candidates
-from tests.unit.test_failover_layers import LUKS, LVM, SETUP, SPEC, MapperHost
+from tests.support.mapper_host import LUKS, LVM, SETUP, SPEC, MapperHost
 
 DEVICES_FILE = "etc/lvm/devices/system.devices"
 

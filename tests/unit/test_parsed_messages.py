@@ -17,6 +17,7 @@ MESSAGE = re.compile(
 )
 PROSE = re.compile(r"[;,:?] [a-z]{2}|[a-z]{2}: $|^ [a-z]+$")
 KNOWN = {
+    "daemon/_guests/virsh.py": 1,  # the prefix of virsh's own errors
     "mdcluster/config/settings.py": 1,  # an error of tomllib
     "mdcluster/core/model/refusal_texts.py": 4,  # the first release has no reason codes
     "mdcluster/handlers/_member_failures.py": 2,  # events and the stored history hold only text

@@ -158,6 +158,7 @@ MODULES_THAT_WRITE = {
     "daemon/_failover/network.py": "promote_secondaries of an interface",
     "daemon/_failover/records.py": "orders, lease and report in the run directory",
     "daemon/_failover/systemd.py": "unit files below /run/systemd",
+    "daemon/_guests/store.py": "the guests' bundles, in the state directory",
     "daemon/_shutdown_guard/deadline.py": "the SysRq trigger, and its own command line",
     "daemon/_shutdown_guard/guard.py": "the flags of network interfaces in sysfs",
     "daemon/_storage_test/context.py": "what a storage test must clean up, in the state directory",

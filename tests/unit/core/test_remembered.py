@@ -4,6 +4,7 @@ from mdcluster.core.model._failover import DETAIL_BYTES_MAX, FailoverConfig, Gro
 from mdcluster.core.model.changes import ClearFailures, RecordFence
 from mdcluster.core.model.cluster import ClusterState, FailedFence, Voter
 from mdcluster.core.rules import _remembered
+from mdcluster.core.rules._failover import clipped
 
 GROUP = Group(FailoverConfig(Services((Volume("r"),))))
 
@@ -14,7 +15,13 @@ def test_many_failed_starts_lose_old_details_but_no_node():
         group = _remembered.with_failed_start(group, node, node * 999)
     assert [one.node for one in group.failed_starts] == [*"bcdefa"]
     details = [one.detail for one in group.failed_starts]
-    assert details == [_remembered.NO_DETAIL] * 2 + [node * DETAIL_BYTES_MAX for node in "defa"]
+    assert details == [_remembered.NO_DETAIL] * 2 + [clipped(node * 999) for node in "defa"]
+
+
+def test_a_long_detail_is_cut_between_words():
+    cut = clipped("änother " * 99)
+    assert cut.endswith(" änother ...") and len(cut.encode()) <= DETAIL_BYTES_MAX
+    assert len(clipped("x" * 999)) == DETAIL_BYTES_MAX
 
 
 def test_a_success_of_one_method_keeps_the_failure_of_another():
