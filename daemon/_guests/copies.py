@@ -23,6 +23,8 @@ from mdcluster.workers import Workers
 FILES_DEADLINE_MS: Final = 30_000
 SETS_MAX: Final = 2
 """A host offers the committed set and its latest one."""
+BUNDLES_MAX: Final = 2 * GUESTS_MAX
+"""The set of a change has the former guests and the new ones."""
 _T = TypeVar("_T")
 
 
@@ -86,10 +88,16 @@ class Copies:
         await self.in_thread(partial(self._store.prune, {*kept, self.latest}))
 
     async def pack(
-        self, guests: Sequence[str], basis: str, epoch: int, taken: Collection[str] = ()
+        self,
+        guests: Sequence[str],
+        basis: str,
+        epoch: int,
+        taken: Collection[str] = (),
+        leaving: Collection[str] = (),
     ) -> str:
         """Store the guests' present set, and return its digest. A guest whose files are not current
-        here keeps its bundle from the set `basis`, unless it is among those `taken` from here."""
+        here keeps its bundle from the set `basis`, unless it is among those `taken` from here.
+        The guests that a change is `leaving` out keep theirs too, since it may be undone."""
 
         def pack_one(guest: str, earlier: BundleSet, latest: BundleSet) -> Bundle:
             stored, own = earlier.get(guest), latest.get(guest)
@@ -103,7 +111,8 @@ class Copies:
 
         def pack_all() -> str:
             earlier, latest = self._store.bundles(basis), self._store.bundles(self.latest)
-            return self._store.put({guest: pack_one(guest, earlier, latest) for guest in guests})
+            kept = {guest: earlier[guest] for guest in leaving if guest in earlier}
+            return self._store.put(kept | {x: pack_one(x, earlier, latest) for x in guests})
 
         return await self.in_thread(pack_all)
 
@@ -123,7 +132,7 @@ class Copies:
     async def take(self, reply: Any, fetch: Fetch) -> Offer:
         """Fetch and store all that is new in another host's offer."""
         offer = from_json(Offer, reply, "offer", strict=False)
-        if len(offer.sets) > SETS_MAX or any(len(one.bundles) > GUESTS_MAX for one in offer.sets):
+        if len(offer.sets) > SETS_MAX or any(len(one.bundles) > BUNDLES_MAX for one in offer.sets):
             raise GuestError("its offer of definitions is too large")
         for digest, offered in offer.sets:
             own, fetched = await self.bundles(digest), {}

@@ -21,6 +21,7 @@ from mdcluster.core.model.cluster import Voter
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.rules._failover import clipped, group_of
+from mdcluster.core.rules._failover_guests import has_guests
 from mdcluster.daemon._failover.records import GuestOrder, Hazard, Spec
 from mdcluster.daemon._guests.checks import storage_problems
 from mdcluster.daemon._guests.copies import Copies, Holding, Offer
@@ -119,7 +120,7 @@ class Exchange:
         return [
             group
             for group in self._node.stable_state.cluster.failovers
-            if group.config.services.guests
+            if has_guests(group)
             and (self.owns(group) or self._me in (one.node for one in self._candidates(group)))
         ]
 

@@ -213,7 +213,7 @@ class Inspector:
             if not draft.force or await copies.bundles(basis):
                 kept = {*group.config.services.guests}
         epoch = state.last_join_epoch if state else 0
-        return await copies.pack(guests, basis, epoch, taken={*guests} - kept)
+        return await copies.pack(guests, basis, epoch, {*guests} - kept, kept - {*guests})
 
     async def _on_check(self, caller: NodeId, token: str) -> list[str]:
         draft = await self._draft(caller, token)

@@ -29,10 +29,14 @@ def with_guest_states(group: Group, states: Mapping[str, GuestState]) -> Group:
     return replace(group, guests=notes)
 
 
+def has_guests(group: Group) -> bool:
+    """The guests that a change drops count until its end, because it may be undone."""
+    return any(one.guests for one in (group.config.services, group.former_services) if one)
+
+
 def with_definitions(group: Group, digest: str) -> Group:
     """Record a new digest. An empty one keeps the old, unless the group has no guests."""
-    has_guests = bool(group.config.services.guests)
-    return replace(group, definitions=(digest or group.definitions) if has_guests else "")
+    return replace(group, definitions=(digest or group.definitions) if has_guests(group) else "")
 
 
 def is_current(group: Group, status: ServiceStatus) -> bool:

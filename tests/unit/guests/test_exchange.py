@@ -9,10 +9,13 @@ import pytest
 from mdcluster.config.settings import FailoverSettings, Paths, Settings
 from mdcluster.control.json_records import to_json
 from mdcluster.core.model import _failover as model
+from mdcluster.core.rules._failover_guests import with_definitions
 from mdcluster.daemon._guests import exchange
 from mdcluster.daemon._guests.bundles import expanded
+from mdcluster.daemon._guests.inspector import Inspector
 from mdcluster.errors import MdclusterError
 from mdcluster.mesh.roster import LinkState
+from mdcluster.requests._failover.guests import Draft
 from tests.support.failover_rig import until
 from tests.support.guest_hosts import GUESTS, SPEC
 from tests.support.mock_libvirt import guest_xml
@@ -26,7 +29,9 @@ class Daemon:
     def __init__(self, host, number, group, peers):
         self.methods, self.me, self.peers, self.is_deaf = {}, NODES[number], peers, False
         cluster = replace(kit.CLUSTER, failovers=(group,))
-        node = Mock(stable_state=SimpleNamespace(cluster=cluster, entries={"g": None}))
+        self.array = SimpleNamespace(last_join_epoch=1)
+        state = SimpleNamespace(cluster=cluster, entries={"g": None}, array=lambda _: self.array)
+        self.node = node = Mock(stable_state=state)
         node.env.me.node = self.me
         mesh = Mock(links=lambda: [Mock(node=NODES[1 - number], state=LinkState.UP)])
         settings = Settings(
@@ -116,3 +121,31 @@ async def test_a_takeover_fetches_the_bundles_that_it_has_missed(hosts, pair, fo
     heir.exchange.on_order(order)
     await until(heir.exchange.orders)
     assert variables_on(hosts[1]) == b"missed"
+
+
+@pytest.mark.parametrize("new_guests", [("web",), ()])
+async def test_a_dropped_guest_can_start_on_every_host_until_the_change_has_ended(
+    hosts, pair, new_guests
+):
+    """The owner has packed the new list by the time that the change fails."""
+    group, owner, standby = pair
+    services = replace(SERVICES, guests=new_guests)
+    inspector = Inspector(owner.node, owner, owner.exchange, None, None)
+    digest = ""
+    if new_guests:
+        with inspector._published(Draft(services, owner.me, (), "", False)) as token:
+            digest = await inspector._on_pack(owner.me, token)
+    changing = replace(group, config=model.FailoverConfig(services), former_services=SERVICES)
+    changing = with_definitions(changing, digest)
+    for daemon in (owner, standby):
+        daemon.node.stable_state.cluster = replace(kit.CLUSTER, failovers=(changing,))
+    assert owner.exchange.orders()
+    await until(lambda: owner.exchange._replica("g").packed == new_guests)
+
+    (order,) = owner.exchange.orders()
+    await standby.exchange.find_set(changing)
+    assert all(host.store.bundle(order.definitions, "db") for host in hosts)
+    for daemon in (owner, standby):
+        undone = replace(group, definitions=changing.definitions)
+        daemon.node.stable_state.cluster = replace(kit.CLUSTER, failovers=(undone,))
+    await until(lambda: owner.exchange.definitions("g", GUESTS) == group.definitions)
