@@ -50,6 +50,8 @@ def nodes_to_confirm(node_name: str, view: NodeView) -> tuple[list[NodeId], str]
         raise RequestError("a node cannot declare itself fenced; run --fence-ack on another node")
     # A node may answer while an earlier incarnation awaits fencing, as the writer's waits show.
     awaited = any(w.cause is WaitCause.FENCING and name in w.blocked_by for w in view.waiting)
+    # A new writer has no such wait until it has evicted that incarnation.
+    awaited = awaited or any(one.node in nodes for one in view.replaced)
     answers = any(node in view.up and node not in view.suspects for node in nodes)
     # Refuse a live node. On a follower, `suspects` includes every node that awaits fencing.
     if (view.role == views.WRITER_ROLE or view.writer is not None) and answers and not awaited:

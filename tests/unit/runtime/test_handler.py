@@ -274,6 +274,8 @@ FENCING_WAIT = Wait(kit.ARRAY, WaitCause.FENCING, "n1: no fence provider confirm
     [
         ({}, "n1 is alive and responding"),
         ({"waiting": (FENCING_WAIT,)}, ""),
+        ({"replaced": frozenset(kit.INCARNATIONS[1:2])}, ""),
+        ({"replaced": frozenset(kit.INCARNATIONS[:1])}, "n1 is alive"),
         ({"suspects": frozenset(kit.NODES[1:])}, ""),
         ({"role": "voter", "writer": None}, "there is no writer"),
         ({"role": "voter", "writer": kit.NODES[1]}, "n1 is alive"),
