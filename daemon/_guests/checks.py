@@ -77,6 +77,8 @@ def file_problems(files: LibvirtFiles, domain: Domain, spec: Spec) -> Iterator[P
     with suppress(GuestError):
         if parse_domain(files.definition(name)).uuid != domain.uuid:
             yield f"another guest is also called {name}; rename it with virsh domrename"
+    if old := files.other_name(domain):
+        yield f"{name} is still defined here as {old}; run virsh domrename {old} {name}"
     if files.has_old_hook() and any(one.source.startswith("/dev/md") for one in domain.disks):
         yield f"libvirt's hook is too old to let a failover start {name}; install it again"
     yield from _hazards(files, domain)

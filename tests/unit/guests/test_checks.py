@@ -85,6 +85,11 @@ async def test_a_definition_that_would_not_work_here(host, xml, beginning):
         ("etc/libvirt/qemu/autostart/web.xml", "", "hazard: web starts at boot"),
         ("var/lib/libvirt/qemu/save/web.save", "", "hazard: web has a saved state"),
         ("etc/libvirt/qemu/web.xml", guest_xml("x", "/dev/sda"), "another guest is also called"),
+        (
+            "etc/libvirt/qemu/old.xml",
+            PLAIN.replace("<name>web", "<name>old"),
+            "web is still defined here as old; run virsh domrename old web",
+        ),
         ("etc/libvirt/hooks/qemu.d/mdcluster", "an old one", "libvirt's hook is too old"),
         ("mock/stopped", "", "libvirt does not answer"),
     ],
