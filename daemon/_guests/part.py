@@ -22,7 +22,7 @@ from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.part import Part, PartError
 from mdcluster.daemon._failover.records import Assignment, GuestOrder, GuestProgress, HostSetup
-from mdcluster.daemon._guests import memory
+from mdcluster.daemon._guests import last_stop, memory
 from mdcluster.daemon._guests.bundles import Bundle
 from mdcluster.daemon._guests.domain import GuestError
 from mdcluster.daemon._guests.duties import Duties, GuestKeeper
@@ -168,12 +168,23 @@ class Guests(Part):
         self.step, self.outage = "waiting for libvirt", f"the guests are not watched: {error}"
         return False
 
+    async def _condition(self, guest: str, conditions: Mapping[str, Condition]) -> Condition | None:
+        """After its own restart, libvirtd no longer tells a shutdown from a crash."""
+        condition = conditions.get(guest)
+        if condition is Condition.DIED and self._known[guest].state in _WITH_QEMU:
+            log_file = self._files.log_file(guest)
+            with suppress(GuestError):
+                if await self._in_thread(partial(last_stop.was_intended, log_file)):
+                    return Condition.SHUT_DOWN
+        return condition
+
     async def _tend(
         self, guest: str, conditions: Mapping[str, Condition], order: GuestOrder | None
     ) -> bool:
         """Return False if the host is shutting down."""
+        condition = await self._condition(guest, conditions)
         known, now_ms = self._known[guest], self._host.now_ms()
-        reaction = reaction_to(conditions.get(guest), known, now_ms)
+        reaction = reaction_to(condition, known, now_ms)
         # libvirt may not have finished the stop of an earlier epoch. Its end is no new shutdown.
         if reaction is Reaction.NOTE_RUNNING and not self._processes.is_running(guest):
             return True
@@ -330,7 +341,7 @@ class Guests(Part):
         for guest, known in self._known.items():
             if known.is_stopping or guest not in self._guests:
                 continue
-            condition = conditions.get(guest)
+            condition = await self._condition(guest, conditions)
             if condition is Condition.ACTIVE and self._processes.is_running(guest):
                 self._note(guest, state=GuestState.RUNNING, detail="")
             elif condition is Condition.SHUT_DOWN and known.state in _WITH_QEMU:

@@ -46,6 +46,12 @@ def write(path, text):
     os.replace(staged, f"{ROOT}/{path}")
 
 
+def log(name, text):
+    os.makedirs(f"{ROOT}/var/log/libvirt/qemu", exist_ok=True)
+    with open(f"{ROOT}/var/log/libvirt/qemu/{name}.log", "a") as file:
+        file.write(f"{time.strftime('%F %T')}.000+0000: {text}\n")
+
+
 def exists(path):
     return os.path.exists(f"{ROOT}/{path}")
 
@@ -141,6 +147,7 @@ def launch(name, xml, *, is_paused):
     """Start the guest's process, and wait until it has opened its disk."""
     set_state(name, *((PAUSED, BY_USER) if is_paused else (RUNNING, 1)))
     write(f"run/libvirt/qemu/{name}.xml", f"<domstatus>{xml}</domstatus>")
+    log(name, "starting up")
     answer, answering = os.pipe()
     actions = [(os.POSIX_SPAWN_DUP2, answering, 1)]
     actions += [(os.POSIX_SPAWN_OPEN, 2, f"{ROOT}/mock/log", os.O_WRONLY | os.O_CREAT, 0o600)]
@@ -157,6 +164,7 @@ def shutdown(options):
 
 def destroy(options):
     pid = running_pid(name := options["domain"])
+    log(name, "shutting down, reason=destroyed")
     set_state(name, SHUT_OFF, DESTROYED)
     os.kill(pid, signal.SIGKILL)
     while pid_of(ROOT, name):
@@ -423,10 +431,11 @@ def run_guest(name):
     counter = int(memory) if (memory := read(f"mock/{name}.memory")) else None
     remove(f"mock/{name}.memory")
     os.write(1, b"ready")
-    log = os.open(f"{host['logs']}/{name}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    writes = os.open(f"{host['logs']}/{name}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     while exists("mock/host"):
         if read(f"mock/{name}.state").startswith(str(RUNNING)):
             if presses and not exists(f"mock/{name}.deaf"):
+                log(name, "shutting down, reason=shutdown")
                 set_state(name, SHUT_OFF, SHUTDOWN)
                 return
             try:
@@ -435,7 +444,7 @@ def run_guest(name):
                 counter = int.from_bytes(disk.read()[:8]) if counter is None else counter
                 disk.write((counter + 1).to_bytes(8).ljust(BLOCK, b"\0"))
                 counter += 1
-                os.write(log, f"{counter} {host['node']} {os.getpid()}\n".encode())
+                os.write(writes, f"{counter} {host['node']} {os.getpid()}\n".encode())
             except OSError:
                 set_state(name, PAUSED, IO_ERROR)
         elif read(f"mock/{name}.state") == f"{PAUSED} {FOR_MIGRATION}":

@@ -70,6 +70,19 @@ async def test_guests_that_are_all_off_are_no_failure(host, part, how):
     assert (host.states, host.running()) == (["off", "off"], [])
 
 
+@pytest.mark.parametrize(("how", "step"), [("shutdown", "is_up"), ("destroy", "stop")])
+async def test_a_restart_of_libvirtd_turns_no_shutdown_into_a_crash(host, part, how, step):
+    await end(host, "web", how)
+    await end(host, "db", how)
+    host.virsh("start", "db")
+    await end(host, "db", "crash")
+    for guest in GUESTS:
+        host.write(f"mock/{guest}.state", f"{mock_virsh.SHUT_OFF} {mock_virsh.UNKNOWN}")
+    await getattr(part, step)()
+    assert host.states == ["off", "running"]
+    assert host.running() == (["db"] if step == "is_up" else [])
+
+
 async def test_the_shutdown_of_the_host_marks_no_guest_as_off_and_restarts_none(host, part):
     host.commands.system_state = "stopping"
     await end(host, "web", "shutdown")

@@ -1,0 +1,18 @@
+"""The reason for a guest's last stop. A restarted libvirtd has forgotten it, but the log has it."""
+
+import os
+import re
+from pathlib import Path
+from typing import Final
+
+_TAIL_BYTES: Final = 4096
+_EVENT: Final = re.compile(rb"^[-+:. \d]+: (?:starting up|shutting down, reason=(\w+))", re.M)
+_INTENDED: Final = (b"shutdown", b"destroyed", b"saved")
+
+
+def was_intended(log: Path) -> bool:
+    """Return whether the log ends with a stop on purpose. This blocks, and may raise OSError."""
+    with log.open("rb") as file:
+        file.seek(max(os.fstat(file.fileno()).st_size - _TAIL_BYTES, 0))
+        reasons = _EVENT.findall(file.read(_TAIL_BYTES))
+    return bool(reasons) and reasons[-1] in _INTENDED
