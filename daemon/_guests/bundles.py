@@ -28,8 +28,14 @@ DIGEST: Final = re.compile(r"[0-9a-f]{16}")
 class Stamp(NamedTuple):
     """The order of one guest's bundles. The later owner wins, whatever the hosts' clocks say."""
 
-    epoch: int = 0  # the join epoch of the owner in the group's first array
+    epoch: int = 0  # see `stamp_epoch`
     serial: int = 0
+
+
+def stamp_epoch(last_join_epoch: int, *, is_alone: bool) -> int:
+    """Return the epoch for the stamps of a run that begins, given that of the group's first array.
+    The host that is left alone after a migration outranks the other, even if that joined later."""
+    return 2 * last_join_epoch + (1 if is_alone else 0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,6 +23,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.rules._failover import clipped, group_of
 from mdcluster.core.rules._failover_guests import has_guests
 from mdcluster.daemon._failover.records import GuestOrder, Hazard, Spec
+from mdcluster.daemon._guests.bundles import stamp_epoch
 from mdcluster.daemon._guests.checks import storage_problems
 from mdcluster.daemon._guests.copies import Copies, Holding, Offer
 from mdcluster.daemon._guests.domain import GuestError
@@ -57,6 +58,7 @@ class _Start:
     epoch: int
     off: tuple[str, ...]
     is_shared: bool  # another host has the arrays too
+    stamp_epoch: int
     is_ready: bool = False  # the attempt to fetch the former owner's last bundles has ended
     # A set that the former owner had no time to commit stands in for the committed one.
     stand_ins: dict[str, str] = field(default_factory=dict)
@@ -172,7 +174,9 @@ class Exchange:
         if start and start.epoch == order.epoch and (is_shared or not start.is_shared):
             start.off, start.is_shared = order.off, is_shared
             return
-        replica.start, replica.packed = _Start(order.epoch, order.off, is_shared), ()
+        state = self._node.stable_state.array(group.key)
+        epoch = stamp_epoch(state.last_join_epoch if state else 0, is_alone=not is_shared)
+        replica.start, replica.packed = _Start(order.epoch, order.off, is_shared, epoch), ()
         work = self._prepare_start(group, replica.start, order.definitions)
         self._jobs[group.key, order.epoch] = start_job("last fetch of guests", work)
 
@@ -269,7 +273,8 @@ class Exchange:
 
     async def _pack(self, group: Group) -> str:
         copies, guests = self.copies(group.key), group.config.services.guests
-        epoch = group.ownership.join_epochs[0] if group.ownership and self.owns(group) else 0
+        start = self._replica(group.key).start
+        epoch = start.stamp_epoch if start and self.owns(group) else 0
         copies.latest = await copies.pack(guests, self.basis(group), epoch)
         return copies.latest
 

@@ -24,6 +24,7 @@ from mdcluster.core.rules._failover_guests import guests_off
 from mdcluster.daemon._failover.commands import PATH, Outcome
 from mdcluster.daemon._failover.records import Hazard, Problem, Spec
 from mdcluster.daemon._guests import checks, memory
+from mdcluster.daemon._guests.bundles import stamp_epoch
 from mdcluster.daemon._guests.domain import Domain, GuestError
 from mdcluster.daemon._guests.exchange import CALL_S, Exchange
 from mdcluster.daemon._guests.obstacles import PROGRAM_OBSTACLE
@@ -212,7 +213,7 @@ class Inspector:
             basis = self._exchange.basis(group)
             if not draft.force or await copies.bundles(basis):
                 kept = {*group.config.services.guests}
-        epoch = state.last_join_epoch if state else 0
+        epoch = stamp_epoch(state.last_join_epoch if state else 0, is_alone=False)
         return await copies.pack(guests, basis, epoch, {*guests} - kept, kept - {*guests})
 
     async def _on_check(self, caller: NodeId, token: str) -> list[str]:

@@ -10,7 +10,7 @@ from mdcluster.config.settings import FailoverSettings, Paths, Settings
 from mdcluster.control.json_records import to_json
 from mdcluster.core.model import _failover as model
 from mdcluster.core.rules._failover_guests import with_definitions
-from mdcluster.daemon._guests import exchange
+from mdcluster.daemon._guests import exchange, packing
 from mdcluster.daemon._guests.bundles import expanded
 from mdcluster.daemon._guests.inspector import Inspector
 from mdcluster.errors import MdclusterError
@@ -149,3 +149,29 @@ async def test_a_dropped_guest_can_start_on_every_host_until_the_change_has_ende
         undone = replace(group, definitions=changing.definitions)
         daemon.node.stable_state.cluster = replace(kit.CLUSTER, failovers=(undone,))
     await until(lambda: owner.exchange.definitions("g", GUESTS) == group.definitions)
+
+
+async def test_the_survivor_of_a_migration_outranks_the_host_that_joined_later(
+    hosts, pair, monkeypatch
+):
+    """The other host became the owner, packed with a clock that is ahead, and died at once."""
+    group, survivor, lost = pair
+    digest = group.definitions
+    for daemon in (survivor, lost):
+        daemon.exchange.close()
+        daemon.array.last_join_epoch, daemon.is_deaf = 2, True
+    shared = model.Order("g", 1, model.Action.RUN, SERVICES, duty=model.Duty.SHARE)
+    survivor.exchange.on_order(shared)
+    lost.exchange.on_order(replace(shared, epoch=2))
+    assert await hosts[1].own(digest, epoch=2).is_up()
+    hosts[1].set_state("web", "stale")
+    ownership = model.Ownership(kit.INCARNATIONS[1], (2,), model.Stage.RUNNING)
+    with monkeypatch.context() as patch:
+        patch.setattr(packing.time, "time_ns", lambda: 1 << 70)
+        await lost.exchange._pack(replace(group, ownership=ownership))
+
+    survivor.exchange.on_order(replace(shared, duty=model.Duty.ALONE))
+    hosts[0].set_state("web", "current")
+    await survivor.exchange._pack(group)
+    await hosts[1].fetch(hosts[0], digest)
+    assert expanded(hosts[1].store.bundle(digest, "web").contents.variables) == b"current"
