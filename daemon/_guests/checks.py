@@ -13,6 +13,7 @@ from mdcluster.daemon._guests.libvirt_files import VARIABLES_DIRECTORY, LibvirtF
 from mdcluster.daemon._guests.virsh import Virsh, VirshError
 
 _DIRECT_CACHE_MODES: Final = ("none", "directsync")
+_SET_CACHE: Final = "set cache='none' with virsh edit"
 
 
 def is_on_arrays(path: str, spec: Spec) -> bool:
@@ -50,8 +51,10 @@ def _disk_problems(subject: str, disk: Disk, spec: Spec) -> Iterator[Problem]:
     elif spec.layers and [disk.source] == [f"/dev/md/{array}" for array in spec.arrays]:
         cure = "close it, and keep the host from opening a guest's volumes"
         yield f"{subject} holds the {spec.layers[0]}, which the host has opened too; {cure}"
+    elif disk.cache == "unsafe":  # The other modes pass the guest's flushes on to the arrays.
+        yield f"{subject} has the cache mode unsafe, so a takeover would lose writes; {_SET_CACHE}"
     elif disk.cache not in _DIRECT_CACHE_MODES:
-        yield Hazard(f"{subject} has the cache mode {disk.cache}; set cache='none' with virsh edit")
+        yield Hazard(f"{subject} has the cache mode {disk.cache}; {_SET_CACHE}")
 
 
 def file_problems(files: LibvirtFiles, domain: Domain, spec: Spec) -> Iterator[Problem]:

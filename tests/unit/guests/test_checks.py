@@ -52,6 +52,7 @@ async def test_a_sound_guest_has_no_findings(host):
     [
         (guest_xml("web", "/dev/sda"), "the disk vda of web, /dev/sda, is outside"),
         (guest_xml("web", "/dev/md/r", cache="writeback"), "hazard: the disk vda of web has the"),
+        (guest_xml("web", "/dev/md/r", cache="unsafe"), "the disk vda of web has the cache mode"),
         (
             guest_xml("web", "/dev/md/r", machine="pc-q35-99"),
             "web needs the machine type pc-q35-99",

@@ -199,6 +199,14 @@ async def test_the_guests_start_in_order_while_the_memory_lasts(host):
     assert host.running() == ["db", "web"]
 
 
+async def test_neither_autostart_nor_a_saved_state_breaks_a_takeover(host):
+    host.define_all()
+    host.write("etc/libvirt/qemu/autostart/web.xml")
+    saved = host.write("var/lib/libvirt/qemu/save/web.save")
+    assert await host.own(await host.pack(taken=GUESTS)).is_up()
+    assert host.running() == ["db", "web"] and not saved.exists()
+
+
 async def test_no_guest_starts_without_a_lease(host):
     host.define_all()
     host.mailbox.revoke_lease()
