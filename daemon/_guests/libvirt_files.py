@@ -28,6 +28,9 @@ class LibvirtFiles:
     def pid_file(self, guest: str) -> Path:
         return self.root / _RUN_DIRECTORY / f"{guest}.pid"
 
+    def log_file(self, guest: str) -> Path:
+        return self.root / f"var/log/libvirt/qemu/{guest}.log"
+
     def definition(self, guest: str) -> str:
         """Return what `virsh dumpxml --inactive --security-info` prints, or '' if nothing."""
         text = _read_text(self.definition_file(guest))

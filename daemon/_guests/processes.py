@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover.cgroups import Cgroups
 from mdcluster.daemon._failover.host import Host
+from mdcluster.daemon._guests.departure import Departure
 from mdcluster.daemon._guests.libvirt_files import LibvirtFiles
 from mdcluster.daemon._shutdown_guard.processes import entries, stat_fields
 
@@ -64,6 +65,9 @@ class GuestProcesses:
 
     def is_running(self, guest: str) -> bool:
         return (qemu := self._qemu(guest)) is not None and qemu.is_alive
+
+    def departure(self, guest: str) -> Departure:
+        return Departure(self._files.log_file(guest), lambda: self.is_running(guest))
 
     def pids(self, guests: Iterable[str]) -> set[int]:
         """Return all that is left of these guests. They are down only when this is empty."""

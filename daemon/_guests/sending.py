@@ -88,14 +88,22 @@ class Transfer:
         """Raise `VirshError` if libvirt does not tell where the guest is. `recover` then must."""
         # The connection for the resume is opened first, since the guest would have to wait for it.
         async with self._remote_shell() as shell:
+            departure = asyncio.create_task(self._processes.departure(self._guest).wait())
+            migration = asyncio.create_task(self._migrate())
             helpers = (self._abort_unless(is_wanted), self._report(on_progress))
             tasks = [asyncio.create_task(one) for one in helpers]
             try:
-                error = await self._migrate()
-                for task in filter(asyncio.Task.done, tasks):
-                    task.result()  # Only an exception ends a helper.
+                await asyncio.wait([departure, migration], return_when=asyncio.FIRST_COMPLETED)
+                for task in (*tasks, departure):
+                    if not task.cancel():
+                        task.result()  # This raises the exception that may have ended it.
+                if not migration.done():
+                    result = await self._resume(shell)
+                    await migration  # libvirt still lists the guest as active until then.
+                    return result
+                error = migration.result()
             finally:
-                for task in tasks:
+                for task in (*tasks, departure, migration):
                     task.cancel()
             if not (error or self._processes.is_running(self._guest)):
                 return await self._resume(shell)

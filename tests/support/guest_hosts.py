@@ -91,9 +91,9 @@ class GuestHost(MockLibvirt):
     def record(self, **changes):
         self.progress = self.progress._replace(**changes)
 
-    def assign(self, turn, duty):
+    def assign(self, turn, duty, peer=""):
         plan = self.mailbox.plan()
-        job = plan.jobs[0]._replace(assignment=Assignment(turn, duty))
+        job = plan.jobs[0]._replace(assignment=Assignment(turn, duty, peer))
         self.mailbox.write(plan._replace(jobs=(job,)))
 
     @property

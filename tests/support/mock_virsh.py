@@ -46,6 +46,12 @@ def write(path, text):
     os.replace(staged, f"{ROOT}/{path}")
 
 
+def log(name, text):
+    os.makedirs(f"{ROOT}/var/log/libvirt/qemu", exist_ok=True)
+    with open(f"{ROOT}/var/log/libvirt/qemu/{name}.log", "a") as file:
+        file.write(f"{time.strftime('%F %T')}.000+0000: {text}\n")
+
+
 def exists(path):
     return os.path.exists(f"{ROOT}/{path}")
 
@@ -141,6 +147,7 @@ def launch(name, xml, *, is_paused):
     """Start the guest's process, and wait until it has opened its disk."""
     set_state(name, *((PAUSED, BY_USER) if is_paused else (RUNNING, 1)))
     write(f"run/libvirt/qemu/{name}.xml", f"<domstatus>{xml}</domstatus>")
+    log(name, "starting up")
     answer, answering = os.pipe()
     actions = [(os.POSIX_SPAWN_DUP2, answering, 1)]
     actions += [(os.POSIX_SPAWN_OPEN, 2, f"{ROOT}/mock/log", os.O_WRONLY | os.O_CREAT, 0o600)]
@@ -263,6 +270,7 @@ def run_migration(name, uri, *, is_suspended):
             remove(f"mock/{name}.{pid}.halted")
             set_state(name, RUNNING, 6)
         raise
+    log(name, "shutting down, reason=migrated")
     set_state(name, SHUT_OFF, MIGRATED)
     os.kill(pid, signal.SIGKILL)
     while pid_of(ROOT, name) == pid:

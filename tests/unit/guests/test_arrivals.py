@@ -1,12 +1,13 @@
 """The host to which guests migrate, on a mock of libvirt."""
 
+import asyncio
 from unittest.mock import Mock
 
 import pytest
 
 from mdcluster.core.model._failover import Duty
 from mdcluster.daemon._failover.records import DutyProgress
-from mdcluster.daemon._guests import sending
+from mdcluster.daemon._guests import departure, sending
 from mdcluster.daemon._guests.bundles import expanded
 from tests.support.failover_rig import until
 from tests.support.guest_hosts import GUESTS
@@ -74,3 +75,33 @@ async def test_the_sender_does_not_wait_for_a_copy_that_has_ended(hosts, monkeyp
     monkeypatch.setattr(sending.log, "warning", Mock(side_effect=[None]))  # A retry logs too.
     assert await a.part().is_up()
     assert "web could not be resumed on b" in a.progress.duty.error
+
+
+@pytest.mark.usefixtures("receiver")
+async def test_a_guest_does_not_wait_for_libvirt_to_clean_up_after_it(hosts):
+    a, b = hosts
+    a.switch("web.held-gone")
+    a.assign(1, Duty.SEND, "b")
+    sender = asyncio.create_task(a.part().is_up())
+    await until(lambda: a.migration_step("web") == "gone")
+    await until(lambda: "state.state=1" in b.virsh("domstats", "web").stdout)
+    assert not sender.done()
+    a.switch("web.held-gone", False)
+    assert await sender
+    assert (a.running(), a.progress.duty.error) == ([], "")
+
+
+async def test_a_departure_needs_a_new_line_in_the_log_and_the_end_of_qemu(tmp_path, monkeypatch):
+    monkeypatch.setattr(departure, "POLL_S", 0)
+    line = "2026-05-04 22:08:47.382+0000: shutting down, reason={}\n".format
+    log, is_running = tmp_path / "web.log", False
+    log.write_text(line("migrated"))
+    waiting = asyncio.create_task(departure.Departure(log, lambda: is_running).wait())
+    steps = ("", False), (line("crashed"), False), (line("migrated"), True), ("", False)
+    for text, is_running in steps:  # noqa: B007 - the lambda reads it
+        assert not waiting.done()
+        with log.open("a") as file:
+            file.write(text)
+        for _ in range(3):
+            await asyncio.sleep(0)
+    assert waiting.done()
