@@ -1,7 +1,22 @@
 """Blocking calls of the host's programs."""
 
+import os
+import shutil
 import subprocess
 from collections.abc import Mapping, Sequence
+
+
+def normal_priority_prefix(program: str, search_path: str) -> list[str]:
+    """Return the words that drop real-time priority, so that the program cannot delay heartbeats.
+
+    SCHED_RESET_ON_FORK is unsuitable, because it would also demote the daemon's own threads.
+    A missing program gets no prefix, so that its caller sees the usual error.
+    """
+    chrt = shutil.which("chrt", path=search_path)
+    real_time = os.sched_getscheduler(0) in (os.SCHED_RR, os.SCHED_FIFO)
+    if chrt and real_time and shutil.which(program, path=search_path):
+        return [chrt, "--other", "0"]
+    return []
 
 
 def run_program(

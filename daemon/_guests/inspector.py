@@ -10,9 +10,10 @@ import secrets
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from subprocess import CompletedProcess
 from typing import Final
 
-from mdcluster._programs import run_program
+from mdcluster._programs import normal_priority_prefix, run_program
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.control.json_records import from_json
@@ -144,7 +145,10 @@ class Inspector:
         return {one.name: one.memory_kib for one in domains if one.name not in off}
 
     async def _run(self, key: str, *argv: str) -> Outcome:
-        call = partial(run_program, argv, QUERY_S, env={"PATH": PATH})
+        def call() -> CompletedProcess[str]:
+            command = [*normal_priority_prefix(argv[0], PATH), *argv]
+            return run_program(command, QUERY_S, env={"PATH": PATH})
+
         done = await self._workers.run(f"virsh for {key}", round(3000 * QUERY_S), call)
         return Outcome(done.returncode, done.stderr if done.returncode else done.stdout)
 

@@ -3,11 +3,12 @@
 import asyncio
 import contextlib
 import os
-import shutil
 import signal
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+
+from mdcluster._programs import normal_priority_prefix
 
 INPUT_MAX_BYTES = 4096
 """The limit for standard input. PIPE_BUF bytes fit into a pipe before the program reads them."""
@@ -37,7 +38,8 @@ async def run_bounded(
     source, (output, sink) = _pipe_containing(stdin), os.pipe()
     try:
         process = await asyncio.create_subprocess_exec(
-            *_at_normal_priority(command),
+            *normal_priority_prefix(str(command), ENVIRONMENT["PATH"]),
+            command,
             stdin=source,
             stdout=sink,
             stderr=sink,
@@ -69,18 +71,6 @@ async def run_bounded(
     if code is None or code < 0:
         return RunResult(None, f"killed by signal {-(code or 0)}{reader.last_line(redact)}")
     return RunResult(code, f"exit code {code}{reader.last_line(redact)}", reader.data)
-
-
-def _at_normal_priority(command: Path) -> list[str | Path]:
-    """Return a command line that drops real-time priority, so the program cannot delay heartbeats.
-
-    SCHED_RESET_ON_FORK is unsuitable, because it would also demote the daemon's own threads.
-    """
-    chrt = shutil.which("chrt", path=ENVIRONMENT["PATH"])
-    real_time = os.sched_getscheduler(0) in (os.SCHED_RR, os.SCHED_FIFO)
-    if chrt and real_time and os.access(command, os.X_OK):
-        return [chrt, "--other", "0", command]
-    return [command]
 
 
 def _pipe_containing(data: bytes) -> int:
