@@ -141,11 +141,12 @@ def power_cut_times_s(hosts, owner, survivor):
 
 
 def cut_network(hosts, owner, survivor):
-    hosts.make_writer(survivor)  # The writer keeps the quorum disk, so the owner loses.
-    hosts.lab.network.isolate(owner.name)
+    """The owner loses its link. If it kept the carrier, it would win the tie and go on."""
+    since_s = time.monotonic()
+    shell(owner, "ip link set eth0 down")
     hosts.verify(survivor)
     owner.wait_dead(LIMIT_S)
-    hosts.lab.network.heal()
+    assert hosts.starts_since(since_s) == [(name, survivor.name) for name in NAMES]
 
 
 def power_cut_in_migration(hosts, source, target):
