@@ -36,6 +36,8 @@ its program has read its configuration."""
 
 
 class Running(GuestKeeper, Protocol):
+    def note_own_mounts(self) -> None: ...
+
     async def report_failure(self, detail: str) -> None: ...
 
     async def start_parts(self, selection: Selection | None = None) -> None: ...
@@ -86,6 +88,7 @@ class Changer:
                 change = change._replace(error=str(error))
                 self._run.record(change=change)
         start_error = await self._undo(change) if change.error else ""
+        self._run.note_own_mounts()  # Once the command has returned, a new mount is not theirs.
         self._run.record(
             job=self._run.progress.job._replace(revision=change.revision),
             change=None,
