@@ -153,7 +153,8 @@ def power_cut_in_migration(hosts, source, target):
     """The first guest has arrived and keeps running. The second is on its way, and must boot."""
     hosts.slow_migrations(source)
     since_s = time.monotonic()
-    _, move, _ = recipe("Migrate the guests", source, target)
+    check_ssh, move, _ = recipe("Migrate the guests", source, target)
+    shell(source, check_ssh)
     source.spawn("move", move)
     hosts.until_migrating(source, "db")
     source.power_cut()
