@@ -103,7 +103,8 @@ class Transfer:
                     return result
                 error = migration.result()
             finally:
-                for task in (*tasks, departure, migration):
+                migration.cancel()
+                for task in (*tasks, departure):
                     task.cancel()
             if not (error or self._processes.is_running(self._guest)):
                 return await self._resume(shell)

@@ -1,11 +1,15 @@
 """The findings that would break a guest's takeover."""
 
+import os
+from unittest.mock import MagicMock
+
 import pytest
 
 from mdcluster.core.model._failover import Layer, LayerKind
 from mdcluster.daemon._failover.records import Hazard, Spec, Volume
 from mdcluster.daemon._guests import checks
 from mdcluster.daemon._guests.domain import parse_domain
+from mdcluster.daemon._guests.inspector import Inspector
 from tests.support.guest_hosts import SPEC
 from tests.support.mock_libvirt import MACHINE, disk_xml, guest_uuid, guest_xml
 
@@ -107,3 +111,15 @@ async def test_firmware_that_libvirt_would_choose_must_exist(host):
 async def test_the_host_must_not_open_the_volumes_on_a_guests_disk(host):
     (found,) = await findings(host, PLAIN, SPEC._replace(layers=LAYERS[1:]))
     assert "holds the volume group my-vg, which the host has opened too" in found
+
+
+async def test_the_daemons_virsh_does_not_inherit_its_scheduling_policy(monkeypatch):
+    """`SCHED_BATCH` stands in for `SCHED_RR`, which needs privileges."""
+    monkeypatch.setattr(os, "SCHED_RR", os.SCHED_BATCH)
+    inspector = Inspector(*(MagicMock() for _ in range(5)))
+    os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+    try:
+        done = await inspector._run("r", "sh", "-c", "chrt -p $$")
+    finally:
+        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
+    assert "SCHED_OTHER" in done.output
