@@ -271,6 +271,7 @@ def run_migration(name, uri, *, is_suspended):
             remove(f"mock/{name}.{pid}.halted")
             set_state(name, RUNNING, 6)
         raise
+    log(name, "shutting down, reason=migrated")
     set_state(name, SHUT_OFF, MIGRATED)
     os.kill(pid, signal.SIGKILL)
     while pid_of(ROOT, name) == pid:
