@@ -11,11 +11,13 @@ from mdcluster.daemon._failover.network import Assignment, Network
 from mdcluster.daemon._failover.part import Part, PartError
 
 GAP_MAX_MS: Final = 10_000
-"""How long the interface or the host's own address may be missing, as in a network's restart."""
+"""How long the floating address may be impossible to add before the part fails. The interface or
+the host's own address can be missing for a moment, as during a restart of the network."""
 
 
 class FloatingAddress:
-    """Questions about an address, which this host need not have."""
+    """Looks up a floating address on this host: whether it is assigned, on which interface it
+    belongs, and whether clients could reach it there. This class changes nothing."""
 
     def __init__(self, network: Network, address: str, interface: str = "") -> None:
         self._network, self._interface = network, interface
@@ -76,7 +78,10 @@ class HeldAddress(FloatingAddress, Part):
                 self._network.announce(one)
 
     def _yield_to_host(self) -> None:
-        """Leave the subnet's first place to the host, whose connections take it as their source."""
+        """If the floating IPv4 address is the first of its subnet, move it behind the host's own.
+
+        Linux uses the first address as the source of the host's outgoing connections.
+        """
         for one in self.present() if self._address.version == 4 else ():
             plan = self._host.mailbox.plan()
             specs = *plan.candidacies, *(job.spec for job in plan.jobs)
@@ -103,7 +108,11 @@ class HeldAddress(FloatingAddress, Part):
         await asyncio.wrap_future(self._host.network_thread.submit(self._remove))
 
     def pause(self) -> None:
-        """The agent repeats this throughout a pause, so an error is raised by the next call."""
+        """Begin to remove the address, without waiting.
+
+        The agent repeats this call throughout a pause. Each call raises the error of the removal
+        before it, if that has failed.
+        """
         earlier = self._removal
         if earlier is None or earlier.done():
             self._removal = self._host.network_thread.submit(self._remove)

@@ -1,4 +1,4 @@
-"""The question to the neighbours whether one of them has an address. It changes no cache."""
+"""Probes whether another host on the link uses an IP address. No neighbour's cache is changed."""
 
 import select
 import socket
@@ -14,7 +14,10 @@ _ANSWER_WAIT_S: Final = 0.3
 
 
 def claimant(interface: str, ip: bytes) -> str:
-    """Return the MAC address of a neighbour that answers, or ''. Only an Ethernet is probed."""
+    """Return the MAC address of another host that answers for `ip`, or ''.
+
+    An interface that is not an Ethernet is not probed, and gives ''.
+    """
     is_ipv4 = len(ip) == 4
     protocol = ETH_P_ARP if is_ipv4 else _ETH_P_IPV6
     with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as link:
@@ -36,7 +39,7 @@ def claimant(interface: str, ip: bytes) -> str:
 
 
 def arp_probe(mac: bytes, ip: bytes) -> bytes:
-    """Return a request without a sender's address (RFC 5227, 2.1.1)."""
+    """Return an ARP request for `ip` that has no sender's IP address (RFC 5227, 2.1.1)."""
     return struct.pack("!HHBBH6s10x4s", ARPHRD_ETHER, ETH_P_IP, 6, 4, 1, mac, ip)
 
 
@@ -51,7 +54,8 @@ def neighbour_solicitation(ip: bytes) -> bytes:
 
 
 def is_claim(packet: bytes, ip: bytes) -> bool:
-    """Return whether an ARP packet comes from the address, or an IPv6 packet advertises it."""
+    """Return whether the packet shows that its sender uses `ip`: an ARP packet from that address,
+    or an IPv6 neighbour advertisement for it."""
     if len(ip) == 4:
         return packet[14:18] == ip
     kind = socket.IPPROTO_ICMPV6, _ADVERTISEMENT

@@ -1,9 +1,12 @@
 """The failover agent, which carries out the daemon's plan and enforces the service lease.
 
-The daemon stays connected to the agent's socket, where a newline from either side means that its
-file has changed. A connection that begins with a `Spec` asks for a check instead, and one with
-one of the keys in `records.py` for what that key describes. The agent ends when no daemon is
-connected and nothing runs.
+The daemon stays connected to the agent's socket. A newline on that connection means that the sender
+has changed its file: the daemon's plan or lease, or the agent's report.
+
+Any other connection carries one question. A `Spec` asks for the check of a group, and the `_KEY`
+constants in `records.py` describe the other questions.
+
+The agent ends when no daemon is connected and nothing runs.
 """
 
 import asyncio
@@ -43,12 +46,14 @@ from mdcluster.requests._failover.guests import is_guest_name
 log = logging.getLogger("mdcluster.daemon")
 
 TICK_S: Final = 0.25
-"""The longest sleep while anything runs, because timers stand still in a suspended host."""
+"""The agent's longest sleep while a group runs. Timers stand still in a suspended host, so a long
+sleep could miss the end of the service lease."""
 WAKE_DELAY_PER_GROUP_S: Final = 0.1
 SYSTEMD_WAIT_S: Final = 5.0
 FIRST_CONTACT_MS: Final = 5000
 REPLACEMENT_MS: Final = 3000
-"""The lease that must be left for the start of an upgraded agent."""
+"""After an upgrade, an agent with running groups restarts itself only if this much of the service
+lease is left."""
 
 
 class Ending(Enum):
@@ -103,8 +108,10 @@ class Agent:
         task.add_done_callback(lambda _: self._wake.set())
 
     def _on_units_changed(self) -> None:
-        """Have every group check its units. The groups that start together would otherwise each
-        be checked once for every other."""
+        """Have every group check its units, after a delay that grows with the number of groups.
+
+        Without the delay, each of the groups that start together would cause a check of all others.
+        """
         if not self._is_wake_due:
             self._is_wake_due = True
             delay_s = WAKE_DELAY_PER_GROUP_S * (len(self._live_runs) - 1)

@@ -26,7 +26,10 @@ class _Batch(Generic[_Answer]):
 
 
 class Batches(Generic[_Answer]):
-    """Each kind of question has one command at a time. Those who ask meanwhile share the next."""
+    """Combines questions of the same kind into one command.
+
+    One command of each kind runs at a time. All callers that ask meanwhile share the next one.
+    """
 
     def __init__(self) -> None:
         self._latest: dict[Hashable, _Batch[_Answer]] = {}

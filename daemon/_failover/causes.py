@@ -33,9 +33,10 @@ _RESULTS_WITH_STATUS: Final = {
 
 
 async def why_unit_failed(commands: Commands, unit: str) -> str:
-    """Return one sentence without a full stop, or '' if the cause is not known in time.
+    """Return why the unit has failed or has not started, as a sentence without a full stop.
 
-    Call this before `systemctl reset-failed`, which erases the evidence.
+    Return '' if the cause is not found in time. Call this before `systemctl reset-failed`, which
+    erases the evidence.
     """
     inquiry = _Inquiry(commands)
     with suppress(OSError, ValueError, systemd.SystemdError):  # This includes the timeout.
@@ -45,7 +46,10 @@ async def why_unit_failed(commands: Commands, unit: str) -> str:
 
 
 class _Inquiry:
-    """`sentence` is the best answer so far, so that a slow journal costs only the details."""
+    """Asks systemd and the journal why a unit has failed.
+
+    `sentence` always holds the best answer so far, so a timeout loses only the details.
+    """
 
     def __init__(self, commands: Commands) -> None:
         self._commands = commands

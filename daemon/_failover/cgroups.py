@@ -29,7 +29,11 @@ class Cgroups:
         self._names = {*units, *(f"_{unit}" for unit in units)}
 
     def set_frozen(self, frozen: bool) -> None:
-        """Repeat the call while the units are frozen, or a new command of theirs blocks systemd."""
+        """Freeze or thaw all processes of the units.
+
+        Repeat the call while the units are frozen. Each call also kills any command that systemd
+        has since spawned into them, because systemd would hang on that command.
+        """
         for group in self._groups(unified_hierarchy(self._host)):
             with suppress(OSError):  # The unit has just ended.
                 (group / "cgroup.freeze").write_text(str(int(frozen)))
@@ -52,7 +56,10 @@ class Cgroups:
                     self._host.kill(pid, signal.SIGKILL)
 
     def kill(self) -> None:
-        """Avoid cgroup.kill, after which some kernels also kill the unit's next process."""
+        """Send SIGKILL to every process of the units, and leave the units thawed.
+
+        This avoids `cgroup.kill`, after which some kernels also kill the unit's next process.
+        """
         self.set_frozen(True)
         killed = set[int]()
         while pids := self.pids() - killed:

@@ -31,8 +31,10 @@ from mdcluster.requests._failover.mount_options import chosen_options
 POLL_S: Final = 0.25
 WATCH_S: Final = 5.0
 PROBATION_POLLS: Final = 12
-"""New units must pass this many checks in a row, since systemd calls a simple unit active before
-its program has read its configuration."""
+"""New units must pass more than this many checks in a row before a change counts as done.
+
+systemd calls a simple unit active before its program has read its configuration.
+"""
 
 
 class Running(GuestKeeper, Protocol):
@@ -48,8 +50,11 @@ class Changer:
         self._host, self._commands, self._run = host, commands, run
 
     async def change(self, wanted: Job) -> None:
-        """Finish the change that has begun, or else the one to `wanted`. Raise if the new parts of
-        a failed change do not stop, because the former services cannot be restored then."""
+        """Change the running services to those of `wanted`, or finish a change that has begun.
+
+        A change that fails is undone, and its error is recorded. If the new parts do not stop then,
+        this raises an error, because the former services cannot be restored.
+        """
         if (change := self._run.progress.change) is None:
             try:
                 require_valid(self._host, self._run.progress.setup, wanted.spec)
@@ -70,7 +75,10 @@ class Changer:
         steps.result()
 
     async def _watch(self, parts: Sequence[Part], until: asyncio.Task[None]) -> None:
-        """A change can take long, as with fsck, and must not hide a fault of the other parts."""
+        """Check `parts` regularly until the task `until` ends, and report their failures.
+
+        A change can take long, as with fsck, and must not hide a fault of the parts that stay.
+        """
         while not (await asyncio.wait([until], timeout=WATCH_S))[0]:
             try:
                 for part in parts:
@@ -109,7 +117,10 @@ class Changer:
         return Change(wanted.revision, progress.job.spec, wanted.spec, tuple(sorted(adopted)))
 
     async def _require_independent_units(self, spec: Spec, leaving: set[str]) -> None:
-        """systemd passes a stop on to the units that require the stopped one."""
+        """Raise `PartError` if a stop of the `leaving` units would also stop a unit that stays.
+
+        systemd passes a stop on to the units that require the stopped one.
+        """
         staying = {*spec.units} - leaving
         if not (leaving and staying and self._run.progress.setup.runs_units):
             return
@@ -131,7 +142,10 @@ class Changer:
         await self._await_up(self._parts(selection))
 
     async def _undo(self, change: Change) -> str:
-        """Return why the former services did not start again, or ''."""
+        """Stop the parts that the change has added, and start the former ones again.
+
+        Return why the former parts did not start, or ''.
+        """
         former, target = change.former, change.target
         if self._run.progress.job.spec != former:
             await self._drop(_only_in(target, former, change.adopted))
@@ -154,7 +168,7 @@ class Changer:
             raise PartError("the stop has exceeded [failover] timeout_ms") from None
 
     async def _close_layers(self, former: Spec, target: Spec) -> None:
-        """Close whatever is open on the arrays that leave."""
+        """Close the LUKS devices and volume groups on the arrays that the change drops."""
         arrays = tuple(x for x in former.volumes if x.is_array and x.array not in target.arrays)
         if arrays and (layers := tuple(x for x in former.layers if x not in target.layers)):
             spec = Spec(arrays, layers=layers)
@@ -176,7 +190,11 @@ class Changer:
 
 
 def _require_independent_mounts(spec: Spec, leaving: frozenset[str]) -> None:
-    """The kernel passes an unmount inside a bind mount on to the same place in its source."""
+    """Raise `PartError` if an unmount of the `leaving` points would also unmount one that stays.
+
+    The kernel passes an unmount inside a bind mount on to the same place in the bind mount's
+    source.
+    """
     staying = sorted({one.mount_point for one in spec.mounts} - leaving)
     for point, bind in product(staying, spec.mounts):
         if (copy := copy_of(spec, point, bind)) in leaving:

@@ -27,7 +27,11 @@ _FILES_DEADLINE_MS: Final = 20_000
 async def host_problems(
     host: Host, setup: HostSetup, spec: Spec, running: Sequence[Spec], *, only_fatal: bool = False
 ) -> list[str]:
-    """Return each problem with its next step. `running` has the groups that run on this host."""
+    """Return this host's problems with running the group `spec`, each with its next step.
+
+    `running` has the groups that run on this host. With `only_fatal`, return only the problems that
+    would make a start fail.
+    """
     if invalid := [*spec_problems(spec, setup)]:
         return invalid
 
@@ -60,9 +64,9 @@ async def host_problems(
 
 
 async def address_claims(host: Host, setup: HostSetup, spec: Spec) -> list[str]:
-    """Return a warning if another host answers for the address.
+    """Return a warning for each of the group's addresses for which another host answers.
 
-    That is no problem of the check, since the other host may be a proxy, or about to retire.
+    These are only warnings, since the other host may be a proxy, or about to be retired.
     """
     if not spec.address or setup.is_embedded or any(spec_problems(spec, setup)):
         return []
@@ -103,7 +107,8 @@ def _fstab_problems(host: Host, volume: Volume, device: str) -> Iterator[Problem
 
 
 def _alias(volume: Volume) -> str:
-    """Return /dev/md/NAME or /dev/GROUP/VOLUME."""
+    """Return the other name by which /etc/fstab may know the volume's device: /dev/md/NAME for an
+    array, or /dev/GROUP/VOLUME for a logical volume."""
     if volume.is_array:
         return f"/dev/md/{volume.array}"
     if not volume.is_mapped:
@@ -113,7 +118,10 @@ def _alias(volume: Volume) -> str:
 
 
 def _mount_problems(host: Host, volume: Volume, device: str, known: set[str]) -> Iterator[Problem]:
-    """`known` has the group's mount points, before and after the change that is being checked."""
+    """Yield this host's problems with mounting `device` on the volume's mount point.
+
+    `known` has the group's mount points, before and after the change that is being checked.
+    """
     point, (own, others) = volume.mount_point, host.mount_points(device)
     path, unit_file = host.root / point[1:], f"etc/systemd/system/{mount_unit_name(point)}"
     if os.path.lexists(host.root / unit_file):
@@ -195,7 +203,11 @@ def _unit_problems(name: str, unit: systemd.Properties) -> Iterator[Problem]:
 
 
 async def _boot_starter(host: Host, unit: str) -> str | None:
-    """Return the unit through which a boot starts `unit`. Links by generators count too."""
+    """Return the unit whose start at boot also starts `unit`, or None if a boot does not start it.
+
+    The result is `unit` itself if that is enabled. Dependencies from systemd's generators count
+    too.
+    """
     starters, seen = {unit: unit}, {unit}  # The values are the last units that are not targets.
     while starters:
         shown = await systemd.show_shared(host, [*starters], "UnitFileState", *_STARTERS)

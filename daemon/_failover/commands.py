@@ -1,4 +1,4 @@
-"""The agent's child processes. A cancelled one is killed, but not awaited, since it may hang."""
+"""The agent's child processes. A cancelled child is killed, but not awaited, since it may hang."""
 
 import asyncio
 import logging
@@ -20,7 +20,8 @@ log = logging.getLogger("mdcluster.daemon")
 PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _POLL_S: Final = 0.1
 _SUMMARY_BYTES_MAX: Final = 180
-"""The cluster stores 240 bytes of an error, which also has to name the step that has failed."""
+"""The limit on the summary of a command's output. The cluster stores 240 bytes of an error, and the
+error must also name the step that has failed."""
 
 
 class _Kind(StrEnum):
@@ -29,7 +30,7 @@ class _Kind(StrEnum):
 
 
 class ExecError(OSError):
-    """No process has run the program, so it has had no effect."""
+    """The program could not be started, so it has had no effect."""
 
 
 class Outcome(NamedTuple):
@@ -47,7 +48,11 @@ class Outcome(NamedTuple):
 
 
 def summarise(output: str, bytes_max: int = _SUMMARY_BYTES_MAX) -> str:
-    """Return the first lines that fit whole. Warnings count only if there is nothing else."""
+    """Join as many of the output's first lines as fit into `bytes_max`.
+
+    Warnings are left out, unless the output has nothing else. A first line that is too long is cut
+    after a word.
+    """
     lines = [" ".join(line.split()) for line in output.splitlines() if line.strip()]
     lines = [line for line in lines if not line.lower().startswith("warning:")] or lines
     if not lines:
@@ -68,7 +73,10 @@ def _leading(pieces: list[str], bytes_max: int) -> str:
 
 
 class Dialogue:
-    """A program that starts at once, and gets its input later. It ends with the `async with`."""
+    """A program that starts when the `async with` begins, and gets its input later from `finish`.
+
+    If the program still runs at the end of the `async with`, it is killed.
+    """
 
     def __init__(self, run: Callable[[int], Coroutine[Any, Any, Outcome]]) -> None:
         self._run = run
@@ -96,7 +104,10 @@ class Dialogue:
 
 
 class Commands:
-    """A marker file names each running child, so that the next agent can find it."""
+    """Runs the commands of one group, or those of the agent itself.
+
+    A marker file names each running child, so that the next agent can find that child.
+    """
 
     def __init__(self, directory: Path, owner: str) -> None:
         self._directory, self._owner = directory, owner
@@ -108,13 +119,17 @@ class Commands:
         return Dialogue(partial(self._capture, argv, _Kind.CHILD))
 
     async def run_to_end(self, *argv: str) -> Outcome:
-        """Run a command that survives a cancellation and the agent. Wait for an earlier one."""
+        """Run a command that must not be killed halfway, such as fsck.
+
+        The command keeps running if this call is cancelled or the agent ends. It starts only after
+        any earlier command of this kind has ended.
+        """
         while self._living(_Kind.LASTING):  # noqa: ASYNC110 - it may not be our child
             await asyncio.sleep(_POLL_S)
         return await self._capture(argv, _Kind.LASTING)
 
     async def interrupt(self) -> None:
-        """Ask the command of `run_to_end` to end, and wait for that."""
+        """Send SIGTERM to any command that `run_to_end` has started, and wait until it ends."""
         self.signal_lasting(signal.SIGTERM)
         while self._living(_Kind.LASTING):  # noqa: ASYNC110
             await asyncio.sleep(_POLL_S)
@@ -183,7 +198,7 @@ def _spawn(
     out: IO[str] | None,
     stdin: int = subprocess.DEVNULL,
 ) -> subprocess.Popen[bytes]:
-    """Start a child without asyncio, which would delay its marker."""
+    """Start a child without asyncio, which would delay the writing of the child's marker file."""
     return subprocess.Popen(
         argv,
         stdin=stdin,

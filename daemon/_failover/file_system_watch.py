@@ -28,7 +28,10 @@ class FileSystemWatch:
         self._next_probe_ms = self._host.now_ms() + PROBE_INTERVAL_MS
 
     def stop(self) -> None:
-        """End a probe that still waits, since it would keep the mount busy."""
+        """End any probe of this file system that still waits.
+
+        Such a probe would keep the mount busy.
+        """
         self._host.prober.abandon(self._point)
 
     async def check(self, *, is_writable: bool) -> None:

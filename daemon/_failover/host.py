@@ -18,7 +18,10 @@ from mdcluster.workers import Workers
 
 
 def array_device(root: Path, array: str) -> str:
-    """Return the array's device, present or future. /dev/md/NAME could be a foreign array."""
+    """Return the path of the device that the array has, or will have once it is active.
+
+    The path uses the kernel's name, because /dev/md/NAME could lead to a foreign array.
+    """
     block, names = root / "sys/block", kernel_names(array)
     kinds = {name: read_attribute(block / name, "md/metadata_version") for name in names}
     ours = [name for name in names if kinds[name] == "external:mdcluster"]
@@ -51,7 +54,10 @@ class Host:
         return self.mailbox.directory / f"{spec.name}.runs-here"
 
     def device(self, array: str, setup: HostSetup) -> str:
-        """Return the device of a `Volume`, present or future."""
+        """Return the device path for a `Volume.array`, even if the device does not exist yet.
+
+        With the embedded driver, an array's path is that of its NBD socket.
+        """
         if array.startswith("/"):
             return array
         name, _, partition = array.partition("/")

@@ -1,4 +1,4 @@
-"""The check that the interpreter of a script exists. In doubt, it finds nothing."""
+"""The check that a script's interpreter exists. If in doubt, the check reports no problem."""
 
 import os
 import re
@@ -53,5 +53,8 @@ def _first_line(path: str) -> tuple[str, str]:
 
 
 def _shown(name: str) -> str:
-    """Make the carriage return visible that an editor may have left at the end of the line."""
+    """Return the name for a message, quoted and escaped if it has an unprintable character.
+
+    An editor may have left a carriage return at the end of the script's first line.
+    """
     return name if name.isprintable() else ascii(name)

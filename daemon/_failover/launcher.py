@@ -56,7 +56,7 @@ class Launcher:
             os.sched_setscheduler(self._child.pid, os.SCHED_OTHER, os.sched_param(0))
 
     async def reap(self) -> None:
-        """Give a child that has nothing left to do a moment to end."""
+        """Wait up to two seconds for the child process that was launched to end, and reap it."""
         for _ in range(POLLS_PER_LAUNCH):
             if self._has_child():
                 await asyncio.sleep(POLL_S)

@@ -15,12 +15,12 @@ from mdcluster.daemon._failover.part import PartError
 from mdcluster.daemon._failover.records import MAPPER, Hazard, HostSetup, Problem, Spec
 
 _TOOLS: Final = {LayerKind.LUKS: ("dmsetup", "dmsetup"), LayerKind.LVM: ("lvm", "lvm2")}
-"""Each kind needs this program, from this package."""
+"""The program that each kind of layer needs, and the package that provides the program."""
 _PROGRAM_DIRECTORIES: Final = ("usr/local/sbin", "usr/sbin", "usr/bin", "sbin")
 _TOKEN_OPTIONS: Final = {"tpm2-device", "pkcs11-uri", "fido2-device"}
-"""With these options, a token can stand in for a key file."""
+"""The options of /etc/crypttab with which a hardware token replaces the key file."""
 _NETWORK_OPTION: Final = "_netdev"
-"""This option only waits for the network. It takes Clevis to fetch a key from there."""
+"""The option of /etc/crypttab that waits for the network. It fetches no key; that needs Clevis."""
 _CLEVIS_UNIT: Final = "systemd/system/clevis-luks-askpass.path"
 _NO_KEY_FILE: Final = ("", "-", "none")
 _RELOAD: Final = "run systemctl daemon-reload"
@@ -29,7 +29,10 @@ _RELOAD: Final = "run systemctl daemon-reload"
 async def layer_problems(
     host: Host, setup: HostSetup, spec: Spec, *, is_running: bool
 ) -> AsyncIterator[Problem]:
-    """The arrays of a running group are not read, since their I/O may be held."""
+    """Yield this host's problems with opening the group's LUKS devices and volume groups.
+
+    If the group `is_running` here, its arrays are not read, since their I/O may be held.
+    """
     for text in name_clashes(host, setup, spec):
         yield text
     devices = devices_of(host, setup, spec)
@@ -51,9 +54,10 @@ async def layer_problems(
 
 
 async def layer_obstacles(run: Run, root: Path, spec: Spec) -> list[str]:
-    """Return further reasons why a start would fail here.
+    """Return the reasons, beyond `layer_problems`, why the layers would not open on this host.
 
-    Earlier releases have accepted such hosts, so `--failover` only warns of these.
+    These are a missing Clevis, and LVM's activation filter. Earlier releases have accepted such
+    hosts, so `--failover` only warns of them.
     """
     found = []
     for layer in spec.layers:
@@ -71,7 +75,8 @@ async def layer_obstacles(run: Run, root: Path, spec: Spec) -> list[str]:
 
 
 async def layer_advice(run: Run, root: Path, spec: Spec) -> list[str]:
-    """Return the findings that may do harm, but need not keep the services from starting."""
+    """Return warnings about this host's LVM settings that may harm the group, but need not keep its
+    services from starting."""
     if not (groups := _volume_groups(root, spec)):
         return []
     allowed, visible = await volume_list(run), await visible_devices(run, root)
@@ -96,7 +101,10 @@ def _is_installed(root: Path, program: str) -> bool:
 
 
 def _volume_groups(root: Path, spec: Spec) -> list[Layer]:
-    """Return none without LVM, whose absence `layer_problems` reports."""
+    """Return the layers that are volume groups, or none if LVM is not installed.
+
+    `layer_problems` reports the missing LVM.
+    """
     groups = [layer for layer in spec.layers if layer.kind is LayerKind.LVM]
     return groups if groups and _is_installed(root, "lvm") else []
 
@@ -110,9 +118,9 @@ def _mounted_volumes(spec: Spec) -> set[str]:
 
 
 def _physical_volumes(root: Path, spec: Spec, group: Layer) -> list[tuple[str, str]]:
-    """Return two names for each device on which the group is likely to lie.
+    """Return the path and an alias of each device on which the volume group probably lies.
 
-    Only the owner could tell for sure, since the record has just the order of the layers.
+    Only the owner could tell for sure, since the cluster records just the order of the layers.
     """
     mounted = {one.array for one in spec.volumes if one.mount_point}
     earlier = _luks_devices(spec.layers[: spec.layers.index(group)])
@@ -132,7 +140,8 @@ def _group_problems(layer: Layer, report: GroupReport) -> Iterator[str]:
 
 
 def _crypttab_entry(root: Path, name: str) -> tuple[str, set[str]] | None:
-    """Return the key file and the names of the options."""
+    """Return the key file and the option names that /etc/crypttab gives for the device `name`, or
+    None if the device has no line there."""
     lines = map(str.split, read_attribute(root, "etc/crypttab").splitlines())
     if (words := next((one for one in lines if one[:1] == [name]), None)) is None:
         return None

@@ -43,7 +43,7 @@ def name_clashes(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
 
 
 class GroupReport(NamedTuple):
-    """The fields are columns of `vgs`."""
+    """The properties of one volume group. Each field is the `vgs` column of the same name."""
 
     vg_missing_pv_count: str
     vg_shared: str
@@ -64,8 +64,11 @@ class VolumeGroup:
         raise PartError(f"vgs does not list the volume group {self._name}; see vgs --foreign")
 
     async def snapshots(self) -> list[str]:
-        """Return the names in /dev/mapper of the snapshots. A thin snapshot that `vgchange` would
-        activate does not count, since somebody has made it a volume of its own."""
+        """Return the names in /dev/mapper of the volume group's snapshots.
+
+        A thin snapshot that `vgchange` would activate does not count, since somebody has made it a
+        volume of its own.
+        """
         columns = "--options=lv_dm_path,lv_attr,origin"
         output = await self._lvm("lvs", "--readonly", "--noheadings", "--separator=|", columns)
         rows = (row for line in output.splitlines() if len(row := line.strip().split("|")) == 3)
@@ -76,7 +79,11 @@ class VolumeGroup:
         ]
 
     async def unshareable(self) -> list[str]:
-        """Return the volumes whose mapping keeps a state, so that only one host may have them."""
+        """Return the logical volumes that must not be active on two hosts at once.
+
+        These are all but the plain linear and striped ones, because the others keep state in the
+        kernel.
+        """
         columns = "--options=lv_name,lv_attr,segtype"
         output = await self._lvm("lvs", "--readonly", "--noheadings", "--separator=|", columns)
         rows = (row for line in output.splitlines() if len(row := line.strip().split("|")) == 3)

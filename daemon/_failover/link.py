@@ -1,4 +1,4 @@
-"""The daemon's link between the core and the agent. Without a group, it starts nothing."""
+"""The daemon's link between the core and the agent. The agent is started only when needed."""
 
 import asyncio
 import json
@@ -58,7 +58,7 @@ MIGRATION_CHECK_TIMEOUT_S: Final = 55.0
 USERS_TIMEOUT_S: Final = 9.0
 USERS_NAMED_MAX: Final = 8
 LINGER_S: Final = 30.0
-"""How long the agent stays after a check, which a new group usually follows."""
+"""How long an agent without groups keeps running after a check, since a new group often follows."""
 RETRY_S: Final = 0.2
 QUIET_ATTEMPTS: Final = 5
 
@@ -305,7 +305,11 @@ class AgentLink:
             self._runtime.feed(observed)
 
     def _status_of(self, run: Progress) -> model.ServiceStatus:
-        """Return the run's state, unless the agent has had no way to report a change of it."""
+        """Return the run's status for the core.
+
+        If the agent does not answer, or the service lease cannot be written, the saved state may be
+        stale. A run that was up or starting is then reported as starting, with that cause.
+        """
         doubt = self._agent_error or self._lease_error
         if doubt and run.state in (ServiceState.STARTING, ServiceState.UP):
             # This outage moves nothing, since the agent could not carry out a stop either.
@@ -344,7 +348,8 @@ class AgentLink:
         return self._observed.unfit if self._observed else ()
 
     async def start_problems(self) -> tuple[model.Unfitness, ...]:
-        """Return those findings of the check that would make a start on this host fail."""
+        """Return the problems that would make a start on this host fail, for each group that may
+        come here. The agent's check and the guests' check each give at most one for a group."""
         groups = self._node.stable_state.cluster.failovers
         keys = {self._name_of(group.key): group.key for group in groups}
 
@@ -388,7 +393,10 @@ class AgentLink:
             return [f"the failover agent does not answer; see {self._launcher.log_hint}"]
 
     async def _start_and_ask(self, question: object) -> Any:
-        """Ask the agent, even if this node has no group yet. Raise TimeoutError if it is silent."""
+        """Start the agent if necessary, and return its answer to the question.
+
+        Raise TimeoutError if the agent does not answer in time.
+        """
         self._recent_checks += 1
         self.publish()
         try:
@@ -424,7 +432,11 @@ class AgentLink:
         return users
 
     async def _transient(self, name: str) -> Transient:
-        """Raise `MdclusterError` if the group runs here, but the agent cannot tell."""
+        """Ask the agent which mounts and snapshots of the group `name` are not meant to move.
+
+        The result is empty if the group does not run here. Raise `MdclusterError` if the agent
+        cannot tell.
+        """
         if not any(
             x.job.spec.name == name and x.state is not ServiceState.DOWN for x in self._report.runs
         ):
@@ -439,7 +451,8 @@ class AgentLink:
         )
 
     async def differences(self) -> tuple[Difference, ...]:
-        """Compare each group that runs here with its record, unless it is being changed."""
+        """Return how the mounts and layers of the groups that run here differ from the cluster's
+        record. A group whose services are being changed is skipped."""
         stable_state, found = self._node.stable_state, []
         groups, me = stable_state.cluster.failovers, self._node.env.me
         names = {ArrayId(key): self._name_of(key) for key in stable_state.entries}

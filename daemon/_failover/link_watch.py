@@ -1,4 +1,4 @@
-"""Whether clients could reach each group's addresses on this host, which need not be the owner."""
+"""Watches whether clients could reach each group's addresses here. Every candidate does this."""
 
 import asyncio
 from collections.abc import Callable, Iterable
@@ -13,7 +13,8 @@ from mdcluster.daemon._failover.records import HostSetup, Spec, Unfit
 
 POLL_MS: Final = 1000
 SETTLE_MS: Final = 8000
-"""An outage becomes a fault after this time, and a host stays unfit for as long after one.
+"""A link's outage becomes a fault after this time. The host also stays unfit for this time after
+the outage has ended.
 
 So neither a short outage nor the reboot of a switch that serves all hosts moves a group.
 """
@@ -33,7 +34,8 @@ class LinkWatch:
         self._pending: Future[dict[Spec, str]] | None = None
 
     def poll(self, specs: Iterable[Spec], setup: HostSetup) -> None:
-        """Begin a look at the links if one is due, and take the result of one that has ended."""
+        """Start a background check of the groups' network links if one is due, and record the
+        result of a check that has ended. This never waits."""
         now_ms = self._host.now_ms()
         if not (self._pending or setup.is_embedded) and now_ms >= self._asked_ms + POLL_MS:
             valid = [x for x in specs if x.address and not any(spec_problems(x, setup))]

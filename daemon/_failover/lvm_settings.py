@@ -10,7 +10,7 @@ from mdcluster.daemon._failover.commands import Outcome
 from mdcluster.daemon._failover.records import MAPPER
 
 Run = Callable[..., Awaitable[Outcome]]
-"""It runs the command that its arguments form."""
+"""A function that runs a command, given as one argument for each word."""
 
 _ANY_HOST_TAG: Final = "@*"
 
@@ -23,13 +23,19 @@ class Admission(Enum):
 
 
 class VolumeList(NamedTuple):
-    """The filter `activation/volume_list`. vgchange skips other volumes, and still succeeds."""
+    """LVM's activation filter, `activation/volume_list` in lvm.conf.
+
+    vgchange skips the volumes that the filter does not admit, and still reports success.
+    """
 
     entries: tuple[str, ...] | None  # None if the setting is absent
     has_host_tags: bool
 
     def admission(self, group: str, devices: Collection[str] = ()) -> Admission:
-        """Judge those of `devices` that are volumes of the group, or else any one volume."""
+        """Return whether the filter lets LVM activate the volumes of `group` among `devices`.
+
+        If `devices` has no volume of that group, the admission of any one volume is enough.
+        """
         if self.entries is None:  # With host tags, LVM's default is the list ["@*"].
             return Admission.DEPENDS_ON_TAGS if self.has_host_tags else Admission.ADMITTED
         prefix = _device(group, "")

@@ -26,7 +26,11 @@ def _needs(spec: Spec, volume: Volume, other: Volume) -> bool:
 
 
 def copy_of(spec: Spec, point: str, bind: Volume) -> str:
-    """Return the group's mount point that repeats `point` inside this bind mount, or ''."""
+    """Return the path at which the bind mount `bind` shows the mount point `point` again.
+
+    Return '' unless `point` lies inside the source of `bind`, and that path is also one of the
+    group's mount points.
+    """
     copy = bind.mount_point + point.removeprefix(bind.array)
     is_inside = bind.is_bind and is_within(point, bind.array) and point != bind.array
     return copy if is_inside and any(one.mount_point == copy for one in spec.mounts) else ""

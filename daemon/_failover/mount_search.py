@@ -1,4 +1,4 @@
-"""The mounts of some devices in the kernel's table, as the records that would repeat them."""
+"""Turns the kernel's mount table into the records from which another host repeats the mounts."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
@@ -19,7 +19,11 @@ class DeviceMounts(NamedTuple):
 def sort_out(
     mounts: Sequence[Mount], table: Sequence[Mount], *, is_device_read_only: bool
 ) -> DeviceMounts:
-    """`mounts` are those of one device, in the order of `table`, which has the host's."""
+    """Divide one device's `mounts` into whole file systems and bind mounts.
+
+    `table` has all mounts of the host, in the same order. A bind mount whose source is visible
+    nowhere becomes a problem.
+    """
     found = DeviceMounts([], [], [])
     unique = {(one.point, _root(one)): one for one in mounts}.values()
     for one in unique:
@@ -40,13 +44,19 @@ def sort_out(
 
 
 def _changes_nothing(bind: Mount, holder: Mount) -> bool:
-    """Docker and others bind a directory to itself, only to control its propagation."""
+    """Return whether `bind` only mounts a directory of `holder` onto itself, with the same flags.
+
+    Docker and others do that to control the propagation of mounts.
+    """
     path = f"{holder.point}{bind.root.removeprefix(holder.root.rstrip('/'))}"
     return path == str(bind.point) and bind.flags == holder.flags
 
 
 def _root(mount: Mount) -> str:
-    """An editor replaces a file, and a bind mount then keeps the old one under this name."""
+    """Return the path inside its file system that the mount shows, without the suffix //deleted.
+
+    The kernel adds that suffix when an editor replaces a file that is the source of a bind mount.
+    """
     return mount.root.removesuffix("//deleted")
 
 
@@ -56,7 +66,8 @@ def _top(mount: Mount) -> str:
 
 
 def _sources(bind: Mount, whole: Iterable[Mount], table: Sequence[Mount]) -> Iterator[str]:
-    """Yield the paths at which the whole mounts show the root of the bind mount."""
+    """Yield each path that could be the source of `bind`: a visible path in one of the `whole`
+    mounts that leads to the same file or directory."""
     for holder in sorted(whole, key=lambda one: -len(one.root)):
         if not is_within(_root(bind), top := holder.root.rstrip("/")):
             continue

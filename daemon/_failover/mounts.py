@@ -19,7 +19,8 @@ from mdcluster.daemon._failover.users import unmount_in_other_namespaces
 from mdcluster.requests._failover.mount_options import OPPOSITES, flags, own_options
 
 _FSCK_FATAL_BITS: Final = 2 | 4
-"""As at boot, only a due reboot and uncorrected errors prevent the mount."""
+"""The bits of fsck's exit code that prevent the mount, as they do at boot: a reboot is needed, or
+errors were left uncorrected."""
 _READ_ONLY_KINDS: Final = frozenset(("cramfs", "erofs", "iso9660", "romfs", "squashfs", "udf"))
 
 
@@ -87,7 +88,11 @@ class Mount(Part):
             await self._check()
 
     async def _find_partition(self, array: str, number: str) -> None:
-        """Look below the array itself, since another array may have the partition's name."""
+        """Make sure that the kernel has the array's partition `number`, or raise `PartError`.
+
+        The search is below the array's own directory in sysfs, since another array may have the
+        partition's name.
+        """
         partition = self._host.block_dir(array) / os.path.basename(self._device)
         if not partition.exists():
             await self._commands.run("partx", "--add", array)
@@ -95,7 +100,10 @@ class Mount(Part):
             raise PartError(f"{array} has no partition {number}; see partx --show {array}")
 
     async def _check(self) -> None:
-        """A pause does not end fsck, since the array holds its I/O meanwhile."""
+        """Run fsck, and raise `PartError` if the file system needs a manual repair.
+
+        A pause does not end fsck, since the array holds its I/O meanwhile.
+        """
         self.step = f"checking the file system of {self._point} with fsck"
         done = await self._commands.run_to_end("fsck", "-a", "-T", "-M", self._device)
         if done.code < 0 or done.code & _FSCK_FATAL_BITS:
@@ -112,7 +120,11 @@ class Mount(Part):
         return True
 
     async def _follow_device(self) -> None:
-        """Accept a read-only mount only for as long as its array is read-only."""
+        """Handle a mount that is read-only although it should be writable.
+
+        Accept the mount while its device is read-only, and remount it once the device is writable
+        again. If a read-only device does not explain the mount's state, raise `PartError`.
+        """
         if self._has_read_only_device:
             self._had_read_only_device = True
         elif self._had_read_only_device:
@@ -184,7 +196,10 @@ class BindMount(Mount):
             await self._commands.run("mount", f"--options={options}", "--", self._point)
 
     async def _prepare(self) -> None:
-        """systemd would create a missing source, and the services would start without its files."""
+        """Raise `PartError` if the source of the bind mount is missing.
+
+        systemd would create an empty source, and the services would start without their files.
+        """
         source, holder = self._volume.array, self._spec.file_system_of(self._volume.array)
         is_there = holder and holder.mount_point in self._host.mount_points(self._device)[0]
         if not is_there or (await self._commands.run("test", "-e", source)).code:

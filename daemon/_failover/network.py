@@ -1,4 +1,4 @@
-"""The host's IP addresses, by rtnetlink(7), so that dropping one needs no other program."""
+"""Reads and changes the host's IP addresses by rtnetlink(7), so no other program is needed."""
 
 import os
 import socket
@@ -69,7 +69,7 @@ class Network:
         return address_probe.claimant(socket.if_indextoname(one.interface), one.address.ip.packed)
 
     def announce(self, one: Assignment) -> None:
-        """Update the neighbours' caches, if the interface is an Ethernet."""
+        """Tell the neighbours that the address is on this host, if the interface is an Ethernet."""
         name, ip = socket.if_indextoname(one.interface), one.address.ip.packed
         with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as link:
             link.bind((name, 0))
@@ -87,7 +87,11 @@ class Network:
 
 
 def has_link(interface: Path) -> bool:
-    """A bridge keeps its carrier while a guest's port has one, so its network cards decide."""
+    """Return whether the interface, given as its directory in sysfs, has a carrier.
+
+    An interface above network cards also needs a carrier on one of those cards, because a bridge
+    keeps its own while any guest's port has one.
+    """
     try:
         is_up = (interface / "carrier").read_text().strip() == "1"
     except FileNotFoundError:  # A container's sysfs may show other interfaces.
@@ -130,7 +134,10 @@ def gratuitous_arp(mac: bytes, ip: bytes) -> bytes:
 
 
 def neighbour_advertisement(mac: bytes, ip: bytes) -> bytes:
-    """Return one with the Override flag (RFC 4861, 4.4). The kernel fills in the checksum."""
+    """Return an IPv6 neighbour advertisement with the Override flag (RFC 4861, 4.4).
+
+    The kernel fills in the checksum.
+    """
     return struct.pack("!B3xB3x16sBB6s", 136, 0x20, ip, 2, 1, mac)
 
 

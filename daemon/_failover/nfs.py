@@ -54,9 +54,10 @@ def _causes(root: Path, show: UnitProperty, mount_points: Sequence[str]) -> Iter
 
 
 def _lacks_scope(root: Path) -> bool:
-    """Look for the setting's name in the program's file, since its usage text omits the option.
+    """Return whether this host's rpc.nfsd is too old to know the setting `scope`.
 
-    A version number would miss a distribution's backport.
+    This searches the program's file for the word. The usage text omits the option, and a version
+    number would miss a distribution's backport.
     """
     for directory in ("usr/sbin", "usr/bin", "sbin"):
         with suppress(OSError):
@@ -65,7 +66,10 @@ def _lacks_scope(root: Path) -> bool:
 
 
 def _followed(root: Path, path: Path, mount_points: Sequence[str]) -> Path:
-    """Follow the path's first link. Nothing on the array is read, since its I/O may be held."""
+    """Return `path` with its first symbolic link resolved.
+
+    The search ends at any of `mount_points`, since the array's I/O may be held.
+    """
     for part in (*reversed(path.parents), path):
         if str(part) in mount_points:
             break

@@ -11,12 +11,15 @@ class PartError(MdclusterError):
 
 
 class Part:
-    """`pause`, `resume` and `kill` return at once, whatever hangs."""
+    """One piece of a running group, such as a mount, an address or the units.
+
+    `pause`, `resume` and `kill` must return at once, even if the storage or systemd hangs.
+    """
 
     step = ""
-    """The work in progress that may rightly take long, for the status."""
+    """The part's current work, in words for the status, if that work may take long, as fsck may."""
     outage = ""
-    """The fault that has made `step` necessary. It is reported, but moves nothing."""
+    """The fault that has made `step` necessary. It is reported, but does not move the group."""
 
     async def start(self) -> None:
         raise NotImplementedError
@@ -29,7 +32,10 @@ class Part:
         await self.stop()
 
     async def is_up(self) -> bool:
-        """Return False while the part is changing. Raise `PartError` if it has failed."""
+        """Return True if the part works, and False while it is still starting or recovering.
+
+        Raise `PartError` if the part has failed.
+        """
         raise NotImplementedError
 
     def pause(self) -> None:

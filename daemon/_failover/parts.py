@@ -37,7 +37,10 @@ def require_valid(host: Host, setup: HostSetup, spec: Spec) -> None:
 def parts_of(
     host: Host, commands: Commands, run: GuestKeeper, selection: Selection | None = None
 ) -> list[Part]:
-    """Return the parts that may exist, or the selected ones, in the order of their start."""
+    """Return all parts of the run, or only the selected ones, in the order in which they start.
+
+    The list is empty until the run has recorded its devices, since no part can exist before that.
+    """
     progress = run.progress
     spec, setup, parts = progress.job.spec, progress.setup, list[Part]()
     if not progress.devices:
@@ -65,7 +68,10 @@ def parts_of(
 
 
 async def stop_premature_units(parts: list[Part]) -> None:
-    """Stop units that run before their mounts. They would go on writing below the mount point."""
+    """Stop the group's units if they run while one of its mounts is missing.
+
+    They would go on writing to the directory that the mount is about to hide.
+    """
     if any(isinstance(part, Mount) and not part.is_mounted for part in parts):
         for part in parts:
             if isinstance(part, Units) and part.has_processes:

@@ -48,7 +48,10 @@ class Prober:
         self._child: _Child | None = None
 
     async def probe(self, call: str, point: str) -> int | None:
-        """Return the errno of `os.<call>` for an absent attribute, or None if the child ended."""
+        """Have the child call `os.<call>` on the mount point, for an attribute that does not exist.
+
+        Return the call's errno, or 0. Return None if the child has ended or cannot start.
+        """
         try:
             if not self._child or self._child.has_ended:
                 self._child = _Child()
@@ -58,7 +61,10 @@ class Prober:
         return await self._child.ask(call, point)
 
     def abandon(self, point: str) -> None:
-        """Cancel the calls that still use this mount. Those for other mounts then return None."""
+        """Cancel the unanswered probes of this mount point, and kill the child if there were any.
+
+        The unanswered probes of other mount points then return None.
+        """
         if self._child and self._child.cancel(point):
             self._child.end()
 
@@ -103,7 +109,7 @@ class _Child:
         return answer
 
     def cancel(self, point: str) -> bool:
-        """Return whether any call for this mount was unanswered."""
+        """Cancel the unanswered calls for this mount point, and return whether there were any."""
         answers = [one.answer for one in self._calls.values() if one.point == point]
         for answer in answers:
             answer.cancel()

@@ -9,11 +9,11 @@ from mdcluster.daemon._failover.records import Progress, Spec
 
 
 class NotBegunError(PartError):
-    """Nothing of the program has run."""
+    """The start or stop program could not be started, so it has had no effect."""
 
 
 def described(spec: Spec) -> dict[str, str]:
-    """Return the variables that tell the programs about the services."""
+    """Return the environment variables that describe the group to its start and stop programs."""
     volumes = [one for one in spec.volumes if not one.is_bind]
     return {
         "MDCLUSTER_ARRAY": spec.name,

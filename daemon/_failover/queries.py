@@ -28,7 +28,10 @@ _LVM_TIMEOUT_S: Final = 5.0
 
 
 class HostQueries:
-    """The argument of each remote call has one item per line."""
+    """Answers the questions about this host's mounts, layers, programs and NFS settings.
+
+    The `on_` methods are remote calls, whose argument has one item on each line.
+    """
 
     def __init__(
         self,
@@ -54,7 +57,11 @@ class HostQueries:
     async def difference(
         self, spec: Spec, compare: Callable[[Stack], Difference | None]
     ) -> Difference | None:
-        """Compare a running group with its record. The agent is asked only if they differ."""
+        """Return how a running group's mounts and layers differ from its record, or None.
+
+        If `compare` finds a difference, the agent is asked which mounts and snapshots are not meant
+        to move, and the comparison is repeated without those.
+        """
         if self._setup().is_embedded or not spec.managed:
             return None
         had_no_answer = spec.name in self._unanswered
@@ -70,7 +77,10 @@ class HostQueries:
         return compare(await self._stack(spec.managed, spec.name, ignored))
 
     async def _stack(self, arrays: Sequence[str], group: str, ignored: Transient) -> Stack:
-        """The mounts of other groups are ignored too, since they may lie inside this one's."""
+        """Return the layers and mounts on `arrays`, apart from the `ignored` ones.
+
+        The mounts of other groups are left out too, since they may lie inside those of `group`.
+        """
         specs = self._candidacies()
         theirs = {x.mount_point for spec in specs if group not in spec.arrays for x in spec.mounts}
         ignored = ignored._replace(mount_points=(*ignored.mount_points, *theirs))
@@ -109,7 +119,7 @@ class HostQueries:
 
 
 def _nested_mounts(specs: Sequence[Spec]) -> Iterator[str]:
-    """Yield a warning for each two groups that may come to this host, and have nested mounts."""
+    """Yield a warning for each pair of groups of which one has a mount point inside the other's."""
     for first, second in combinations(specs, 2):
         points = ([x.mount_point for x in one.volumes if x.mount_point] for one in (first, second))
         if pair := next((pair for pair in product(*points) if are_nested(*pair)), None):

@@ -1,4 +1,4 @@
-"""The files through which the daemon and the agent talk. They outlast both, but not a reboot.
+"""The files through which the daemon and the agent talk. They last until the host reboots.
 
 Each file has one writer. After an upgrade the two may be different releases, so a new field needs
 a default.
@@ -20,15 +20,18 @@ UNIT_RUN_DIR: Final = Path("/run/mdcluster")
 """The run directory of an agent that systemd starts."""
 MAPPER: Final = layout.MAPPER
 FATAL_KEY: Final = "only_fatal"
-"""A check with this key leaves out each `Hazard`."""
+"""The key that asks a check only for the problems that would make a start fail."""
 CLAIMS_KEY: Final = "claims"
-"""The only key of the question whether another host answers for an address, and of its answer."""
+"""The key of the question whether other hosts use a group's addresses. The answer has it too."""
 MIGRATION_KEY: Final = "migration"
-"""The only key of the question why a group could not migrate to a node, and of its answer."""
+"""The key of the question why a group's guests could not migrate to a given node.
+
+The answer has the same key.
+"""
 USERS_KEY: Final = "users"
-"""The only key of the question for a group's other users, and of its answer."""
+"""The key of the question for other users of a group's arrays. The answer has it too."""
 TRANSIENT_KEY: Final = "transient"
-"""The only key of the question for a group's `Transient`, and of its answer."""
+"""The key of the question for a group's `Transient`. The answer has it too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +42,7 @@ class Hazard:
 
 
 Problem = str | Hazard
-"""A finding of the check. A plain text would keep the services from starting."""
+"""A finding of the check. A plain string, unlike a `Hazard`, would make the start fail."""
 
 
 class Volume(NamedTuple):
@@ -92,17 +95,22 @@ class Spec(NamedTuple):
 
     @property
     def managed(self) -> tuple[str, ...]:
-        """The arrays on which the agent sets up mounts or layers. The services use the others."""
+        """The arrays on which the agent sets up mounts or layers. The services use the group's
+        other arrays directly."""
         mounted = {one.array.partition("/")[0] for one in self.mounts}
         return tuple(array for array in self.arrays if self.layers or array in mounted)
 
     def file_system_of(self, path: str) -> Volume | None:
-        """Return the mount that has this path, leaving out the bind mounts."""
+        """Return the group's innermost mount that contains `path`. Bind mounts do not count."""
         above = (x for x in self.mounts if not x.is_bind and is_within(path, x.mount_point))
         return max(above, key=lambda one: len(one.mount_point), default=None)
 
     def holder(self, source: str) -> str:
-        """Return the `Volume.array` whose device stores the data of this one."""
+        """Return the `Volume.array` of the device that stores the data of `source`.
+
+        For the source path of a bind mount, that is the device of the file system around the path.
+        Any other source is returned unchanged.
+        """
         found = self.file_system_of(source) if Volume(source).is_bind else None
         return found.array if found else source
 
@@ -147,13 +155,19 @@ class Job(NamedTuple):
     assignment: Assignment = Assignment()  # Only that in the `Plan` is current.
 
     def escalated(self, action: Action) -> "Job":
-        """Return the job with the more urgent action, so that a stop is never taken back."""
+        """Return the job with the more urgent of its own action and `action`.
+
+        So a stop is never taken back.
+        """
         urgency = Action.RUN, Action.STOP, Action.ABORT
         return self._replace(action=max(self.action, action, key=urgency.index))
 
 
 class GuestOrder(NamedTuple):
-    """The rest of a job with guests. It follows once the daemon has fetched what it can."""
+    """The addition to a `Job` that the agent needs to start guests.
+
+    The daemon adds it to the plan once it has tried to fetch the former owner's last bundles.
+    """
 
     group: str
     epoch: int
@@ -162,7 +176,7 @@ class GuestOrder(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """The daemon's file."""
+    """The file in which the daemon tells the agent what to run, and with which settings."""
 
     setup: HostSetup = HostSetup()
     candidacies: tuple[Spec, ...] = ()  # the groups that may come to this host
@@ -243,7 +257,7 @@ class Unfit(NamedTuple):
 
 
 class Report(NamedTuple):
-    """The agent's file."""
+    """The agent's file. It has the state of the agent's runs, for the daemon and the next agent."""
 
     runs: tuple[Progress, ...] = ()
     is_leaving: bool = False

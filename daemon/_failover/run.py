@@ -46,9 +46,9 @@ CHANGING_POLL_S: Final = 0.5
 RETRY_MIN_S: Final = 0.05
 RETRY_MAX_S: Final = 2.0
 FAILING_STOP_MS: Final = 10_000
-"""How long a stop may keep failing before it counts as stuck."""
+"""How long a stop may keep failing before the group is reported as stuck."""
 SLOW_STEP_MS: Final = 4000
-"""A step is reported only after this time, since each report costs the cluster a commit."""
+"""A part's slow step is reported only after this time, since each report costs a commit."""
 
 
 class _Failures(NamedTuple):
@@ -95,13 +95,20 @@ class Run:
         return self.is_down or (self._phase is RunPhase.WATCHING and not is_sending)
 
     def want(self, job: Job) -> None:
-        """Take note of the latest order's services. They are started once the present ones are."""
+        """Remember the latest order, and wake the run if the services or the duty have changed.
+
+        A change of the services begins only after the present ones have been started.
+        """
         if job.revision > self._wanted.revision or job.assignment != self._wanted.assignment:
             self._wanted = job
             self.wake.set()
 
     def steer(self, action: Action, setup: HostSetup, known_lease_ms: int = 0) -> None:
-        """`known_lease_ms` was just read for all runs. Only a fresh reading can end the lease."""
+        """Start, pause, stop or kill the run, as `action` and the service lease require.
+
+        This never waits. `known_lease_ms` is the end of the lease, as the agent has just read it
+        for all runs. If that time has passed, the lease is read again before it counts as ended.
+        """
         if self.is_down:
             return
         job = self.progress.job.escalated(action)
@@ -118,7 +125,7 @@ class Run:
         self._report_slow_step()
 
     def _on(self, event: RunEvent) -> bool:
-        """Return whether the event has led to another phase."""
+        """Apply the event to the run's phase, and return whether the phase has changed."""
         before, self._phase = self._phase, TRANSITIONS[self._phase].get(event, self._phase)
         return self._phase is not before
 
@@ -189,7 +196,8 @@ class Run:
             self._update(state=ServiceState.STARTING, step=busy.step, detail=busy.outage)
 
     def _parts(self) -> list[Part]:
-        """Keep the parts while their inputs are the same, since they remember what they saw."""
+        """Return the run's parts. They are built anew only when their inputs change, because they
+        remember earlier observations, such as a unit's crashes."""
         progress = self.progress
         inputs = (
             progress.job.spec,
@@ -305,14 +313,20 @@ class Run:
         return {str(one.point) for one in mounts_of(self._host.root / "proc/self").values()}
 
     def note_own_mounts(self) -> None:
-        """Remember what the services have mounted, because they will do that on any host."""
+        """Record the mount points that have appeared since the services began to start.
+
+        The services will mount these on any host, so the cluster's record need not list them.
+        """
         if (before := self._points_before_services) is not None:
             self._points_before_services = None
             own = {*self.progress.own_mounts, *(self._mount_points() - before)}
             self._update(own_mounts=tuple(sorted(own)))
 
     async def _start_program(self, programs: Programs) -> None:
-        """Save that the program may have run, and take that back only if it certainly has not."""
+        """Run the start program, after saving that it may have run and so needs the stop program.
+
+        That note is taken back only if the program could not be started at all.
+        """
         was_unused = self.progress.is_program_unused
         self._update(is_program_unused=False)
         try:
@@ -338,7 +352,10 @@ class Run:
         return RETRY_MAX_S
 
     async def _stop_programs(self) -> float:
-        """Stop the programs' services for a pause, because they cannot be frozen."""
+        """Run the stop program for a pause, since the start program's services cannot be frozen.
+
+        Return the delay in seconds before the run's next step.
+        """
         if programs := [part for part in self._parts() if isinstance(part, Programs)]:
             self._update(is_started=False)
             if not await self._try_to_stop(programs):
@@ -389,6 +406,10 @@ def _remark(progress: Progress) -> str:
 
 
 def _reloaded(old: HostSetup, new: HostSetup) -> HostSetup:
-    """Take the new settings, unless they could not stop what the old ones have started."""
+    """Return the `new` settings, or the `old` ones if the new could not stop the running services.
+
+    That is so if the node's name, the use of systemd, the NBD directory or the use of a start
+    program has changed.
+    """
     kinds = {(x.node, x.has_systemd, x.nbd_dir, bool(x.start_program)) for x in (old, new)}
     return new if len(kinds) == 1 else old

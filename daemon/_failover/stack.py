@@ -19,10 +19,10 @@ _NOTED_MAX: Final = 3
 
 
 class Devices:
-    """A device is known by its kernel name, such as dm-3. `arrays` may also be paths.
+    """The partitions and mapped devices above some arrays, by their kernel names, such as dm-3.
 
-    The devices that `ignored` names in /dev/mapper, and those above them, do not count as above
-    the arrays.
+    `arrays` may be names or paths. The devices that `ignored` names in /dev/mapper, and those above
+    them, do not count as above the arrays.
     """
 
     def __init__(self, root: Path, arrays: Iterable[str], ignored: Collection[str] = ()) -> None:
@@ -37,7 +37,7 @@ class Devices:
         return any(read_attribute(self._block / array, "ro") == "1" for array in self.arrays)
 
     def name(self, device: str) -> str:
-        """Return the name in /dev/mapper, or '' for any other device."""
+        """Return the device's name in /dev/mapper, or '' if it is not a mapped device."""
         return read_attribute(self._block / device, "dm/name")
 
     def path(self, device: str) -> str:
@@ -87,7 +87,10 @@ class Devices:
         return [one for one in table if one.number == number or one.source == path]
 
     def partition(self, device: str) -> tuple[str, int]:
-        """Return the array and the number of one of its partitions. An array itself has 0."""
+        """Return the array of which `device` is a partition, and the partition's number.
+
+        For any other device, return the device itself and 0.
+        """
         for array in self.arrays:
             if number := read_attribute(self._block / array, f"{device}/partition"):
                 return array, int(number)
@@ -125,7 +128,10 @@ class Devices:
 
 
 def find_stack(root: Path, arrays: Mapping[str, str], ignored: Transient | None = None) -> Stack:
-    """Describe what is open and mounted on the arrays, which are given as devices by name."""
+    """Return the layers and mounts on the arrays, and the reasons why any of them could not move.
+
+    `arrays` has the device of each array, by the array's name.
+    """
     ignored = ignored or Transient()
     devices = Devices(root, arrays.values(), ignored.devices)
     names, above = dict(zip(devices.arrays, arrays, strict=True)), devices.above()

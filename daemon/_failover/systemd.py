@@ -80,7 +80,10 @@ def related_units(unit: Properties, kinds: Iterable[str]) -> set[str]:
 
 
 def has_ended(unit: Properties) -> bool:
-    """Between the halves of a restart, a unit has a job or counts as activating."""
+    """Return whether the unit is inactive or failed, and systemd has no job for it.
+
+    A unit in the middle of a restart has not ended: it has a job, or counts as activating.
+    """
     return unit["ActiveState"] in ("inactive", "failed") and unit["Job"] in ("", "0")
 
 
@@ -107,7 +110,11 @@ def watch_units(root: Path, on_change: Callable[[], None]) -> None:
 
 
 class UnitFiles:
-    """Every candidate has the files in advance, which also spares a move the slow reload."""
+    """Writes the groups' mount units and drop-ins to /run/systemd/system.
+
+    Every candidate installs them in advance, so that a move need not wait for systemd's slow
+    reload.
+    """
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -147,10 +154,10 @@ class UnitFiles:
             return is_written and not self._reload_due.exists()
 
     async def _are_loaded(self, paths: Iterable[Path]) -> bool:
-        """Return whether systemd already uses these new files.
+        """Return whether systemd already uses these new files, so that no reload is needed.
 
-        It reads a unit's files when the unit is first needed. So only a unit that was loaded before
-        needs a reload, whose time grows with all units and devices of the host.
+        systemd reads a unit's files when the unit is first needed. So only a unit that was loaded
+        before needs a reload, whose time grows with all units and devices of the host.
         """
         units = {x: x.parent.stem if x.name == _DROP_IN else x.name for x in paths}
         kinds, commands = ("FragmentPath", "DropInPaths"), self._host.commands_of("agent")

@@ -24,7 +24,10 @@ class Transients:
         self._searches: dict[str, tuple[set[str], asyncio.Task[set[str] | None]]] = {}
 
     async def of(self, progress: Progress) -> Transient | None:
-        """Return None if LVM gives no answer in time."""
+        """Return the run's mounts and LVM snapshots that the next owner need not set up.
+
+        Return None if the run has not begun to start its parts, or if LVM gives no answer in time.
+        """
         spec = progress.job.spec
         if not progress.devices or (snapshots := await self._snapshots(progress)) is None:
             return None
@@ -41,8 +44,12 @@ class Transients:
         return Transient(tuple(sorted(points)), tuple(sorted(snapshots)))
 
     async def _snapshots(self, progress: Progress) -> set[str] | None:
-        """LVM reads the arrays, whose I/O may be held. So only one search runs at a time, and its
-        result is used until the open devices change."""
+        """Return the LVM snapshots' names in /dev/mapper, or None if LVM gives no answer in time.
+
+        The set is empty if every mounted volume is in the group's record. LVM reads the arrays,
+        whose I/O may be held. So one search runs at a time, and its result is used until the open
+        devices change.
+        """
         spec = progress.job.spec
         devices = devices_of(self._host, progress.setup, spec)
         table = mounts_of(self._host.root / "proc/self").values()

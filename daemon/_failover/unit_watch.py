@@ -12,7 +12,11 @@ RESTART_DELAY_MAX_MS: Final = 12_000
 
 
 class RestartWatch:
-    """With a `RestartSec=` of a few seconds, a unit never reaches systemd's own start limit."""
+    """Detects a unit that keeps crashing, or that waits too long for its automatic restart.
+
+    systemd does not give up on such a unit: with a `RestartSec=` of a few seconds, the unit never
+    reaches its start limit.
+    """
 
     def __init__(self, name: str, unit: Properties, now_ms: int) -> None:
         self._name = name

@@ -16,11 +16,11 @@ from mdcluster.daemon._failover.unit_watch import IdleTimer, RestartWatch
 
 _WATCHED: Final = ("ActiveState", "SubState", "Job", "NRestarts", "TimeoutStartUSec")
 _WORKING_CPU_SHARE: Final = 0.1
-"""A start that uses less of a CPU than this is taken to be polling for something."""
+"""A starting unit that uses less than this share of a CPU counts as waiting, not as working."""
 
 
 class Units(Part):
-    """It runs `units`, which are some or all of the group's, and the services that they trigger."""
+    """The part that runs some or all of a group's units, and the services that those trigger."""
 
     def __init__(
         self, host: Host, commands: Commands, progress: Progress, units: Sequence[str] = ()
@@ -42,7 +42,10 @@ class Units(Part):
         return bool(self._cgroups.pids())
 
     async def start(self) -> None:
-        """Only begin the start. It may never end, and Restart= may yet mend one that fails."""
+        """Ask systemd to start the units, without waiting. `is_up` reports the outcome.
+
+        A start may never end, and `Restart=` may still repair one that fails.
+        """
         await self._commands.run("systemctl", "reset-failed", "--", *self._units)
         await self._commands.run("systemctl", "start", "--no-block", "--", *self._units)
 
@@ -67,7 +70,11 @@ class Units(Part):
         return True
 
     def _require_progress(self, name: str, unit: systemd.Properties) -> None:
-        """Fail a start without a timeout of its own once it is idle, which no log recovery is."""
+        """Raise `PartError` if the unit's start has been idle for `[failover] timeout_ms`.
+
+        Idle means no I/O on the group's devices and hardly any CPU time, so a log recovery is not
+        idle. A start that has its own timeout is left to systemd.
+        """
         if unit["ActiveState"] == "activating" and unit["TimeoutStartUSec"] != "infinity":
             return
         io = [read_attribute(self._host.block_dir(one), "stat") for one in self._devices]

@@ -42,7 +42,10 @@ _GUEST_CGROUP: Final = re.compile(r"machine\.slice|docker(-\w+\.scope)?|lxc\.pay
 
 
 class OtherUsers(Part):
-    """A part that only has work in a stop: after the services, and before the mounts."""
+    """The part that ends the other users of a group's arrays, and does nothing at the start.
+
+    It stops after the services, and before the mounts.
+    """
 
     def __init__(self, host: Host, commands: Commands, progress: Progress) -> None:
         self._host, self._commands = host, commands
@@ -122,7 +125,10 @@ class OtherUsers(Part):
         return [point for point in points if point not in self._points]
 
     def _points_of_other_groups(self) -> set[str]:
-        """One group's mount may be inside another's. Each group stops its own services."""
+        """Return the mount points of the other groups on this host.
+
+        They may lie inside this group's mounts, but this group's stop must leave them alone.
+        """
         jobs = self._host.mailbox.plan().jobs
         return {one.mount_point for job in jobs for one in job.spec.volumes} - self._points
 
@@ -133,7 +139,8 @@ class OtherUsers(Part):
         return await systemd.stopped_with(self._commands, units)
 
     async def own_units(self) -> set[str]:
-        """Return the units that stop with the services, or both start and stop with the group."""
+        """Return the units that count as the group's own: those that systemd stops with its units,
+        and those that systemd both starts and stops with its units or mounts."""
         if not (dependents := await self._dependent_units()):
             return set()
         kinds = "Wants", "Requires", "BindsTo"
@@ -151,7 +158,11 @@ class OtherUsers(Part):
         return guests if guests and await self._runs_guests() else []
 
     async def _end_gently(self, users: list[Process]) -> None:
-        """Wait for the services, which may still be saving their data after their stop command."""
+        """Send SIGTERM to the users, and wait for those that may belong to the services.
+
+        Those may still be saving their data. The services' containers and virtual machines get no
+        signal. The wait lasts at most `[failover] timeout_ms`.
+        """
         services = await self._possible_services(users)
         # SIGTERM would switch off a virtual machine in the middle of its shutdown.
         guests = [*filter(_is_guest, services)]
@@ -177,7 +188,7 @@ class OtherUsers(Part):
             await self._commands.run("systemctl", "stop", "--", *sorted(units))
 
     async def _signal(self, users: list[Process], number: signal.Signals) -> list[Process]:
-        """Return the processes that outlive the signal."""
+        """Send the signal to the processes, wait briefly, and return those that are still alive."""
         for one in users:
             log.warning("%s: sending %s to %s", self._spec.name, number.name, _label(one))
             with suppress(ProcessLookupError):

@@ -16,9 +16,9 @@ from typing import Any, Final, NamedTuple
 from mdcluster.daemon._guests.domain import Domain, GuestError, parse_domain
 
 ENCODED_MAX_BYTES: Final = 700_000
-"""A bundle must fit into the result of one remote call."""
+"""The limit on an encoded bundle, which must fit into the result of one remote call."""
 FILE_MAX_BYTES: Final = 65 << 20
-"""The UEFI variables of an ARM guest have 64 MiB, nearly all of them zeros."""
+"""The limit on an uncompressed file. An ARM guest's UEFI variables have 64 MiB, mostly zeros."""
 TPM_FILE_MAX_BYTES: Final = 1 << 20
 TPM_FILES_MAX: Final = 16
 TPM_FILE: Final = re.compile(r"(tpm2|tpm1\.2)/\w[\w.-]{0,63}", re.ASCII)
@@ -26,21 +26,30 @@ DIGEST: Final = re.compile(r"[0-9a-f]{16}")
 
 
 class Stamp(NamedTuple):
-    """The order of one guest's bundles. The later owner wins, whatever the hosts' clocks say."""
+    """The version of a guest's bundle. The higher stamp marks the newer bundle.
+
+    The epoch is compared first, so a later owner's bundle wins, whatever the hosts' clocks say.
+    """
 
     epoch: int = 0  # see `stamp_epoch`
     serial: int = 0
 
 
 def stamp_epoch(last_join_epoch: int, *, is_alone: bool) -> int:
-    """Return the epoch for the stamps of a run that begins, given that of the group's first array.
-    The host that is left alone after a migration outranks the other, even if that joined later."""
+    """Return the `Stamp.epoch` for a new run, from the last join epoch of the group's first array.
+
+    The host that is left alone after a migration gets a higher epoch than the other holder, even if
+    that holder joined later.
+    """
     return 2 * last_join_epoch + (1 if is_alone else 0)
 
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """The files are compressed, since they stay in the daemon's locked memory."""
+    """A guest's definition, UEFI variables and TPM state.
+
+    The variables and the TPM's files are compressed, since they stay in the daemon's locked memory.
+    """
 
     xml: str
     variables: bytes = b""  # empty if the guest has none
@@ -58,7 +67,11 @@ class Bundle:
 
 
 def digest_of(bundles: Iterable[Bundle]) -> str:
-    """Return a set's name. It covers the definitions, but not the state, which changes often."""
+    """Return the digest that names a set of bundles.
+
+    The digest covers the guests' definitions, but not their UEFI variables and TPM state, which
+    change often.
+    """
     definitions = sorted(one.contents.xml for one in bundles)
     return hashlib.sha256(json.dumps(definitions).encode()).hexdigest()[:16]
 
@@ -108,7 +121,7 @@ def decode(text: object, guest: str) -> Bundle:
 
 
 def parse_stamp(value: Any) -> Stamp:
-    """Raise ValueError unless this is a stamp as JSON has it."""
+    """Return the stamp for a JSON list of two integers. Raise ValueError for any other value."""
     if not isinstance(value, list) or [type(one) for one in value] != [int, int]:
         raise ValueError("this is not a stamp")
     return Stamp(*value)

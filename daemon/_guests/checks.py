@@ -17,7 +17,10 @@ _SET_CACHE: Final = "set cache='none' with virsh edit"
 
 
 def is_on_arrays(path: str, spec: Spec) -> bool:
-    """Judge by the name alone, since a standby has none of the devices."""
+    """Return whether the path is on the group's arrays, layers or mounts.
+
+    Only the path's name is examined, since a standby has none of the devices.
+    """
     patterns = [
         rf"/dev/md[/_]{re.escape(x)}({'p' if x[-1].isdigit() else ''}\d+)?" for x in spec.arrays
     ]
@@ -58,7 +61,10 @@ def _disk_problems(subject: str, disk: Disk, spec: Spec) -> Iterator[Problem]:
 
 
 def file_problems(files: LibvirtFiles, domain: Domain, spec: Spec) -> Iterator[Problem]:
-    """Yield the findings that need no libvirtd. This blocks."""
+    """Yield this host's problems with starting the guest that can be found without libvirtd.
+
+    This reads files, and so blocks.
+    """
     name = domain.name
     yield from storage_problems(domain, spec)
     variables = "" if files.variables_file(domain) else domain.variables
@@ -99,7 +105,10 @@ def _hazards(files: LibvirtFiles, domain: Domain) -> Iterator[Hazard]:
 
 
 async def libvirt_problems(virsh: Virsh, domains: Sequence[Domain]) -> AsyncIterator[str]:
-    """Ask once for each machine type and CPU, however many guests have it."""
+    """Yield a problem for each network, machine type, firmware or CPU model that libvirt lacks.
+
+    Guests with the same machine type, firmware and CPU model are checked only once.
+    """
     try:
         await virsh.conditions()
         networks = await virsh.active_networks() if any(x.networks for x in domains) else set()

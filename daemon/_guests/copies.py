@@ -22,9 +22,9 @@ from mdcluster.workers import Workers
 
 FILES_DEADLINE_MS: Final = 30_000
 SETS_MAX: Final = 2
-"""A host offers the committed set and its latest one."""
+"""The most sets in one offer: the committed set, and the offering host's latest one."""
 BUNDLES_MAX: Final = 2 * GUESTS_MAX
-"""The set of a change has the former guests and the new ones."""
+"""The most bundles in one set. During a change, a set has both the former and the new guests."""
 _T = TypeVar("_T")
 
 
@@ -45,18 +45,24 @@ class Offer(NamedTuple):
 
 
 class Holding(NamedTuple):
-    """A host's latest set, in a form that fits into the argument of a remote call."""
+    """A summary of a host's latest set, short enough for the argument of a remote call.
+
+    A standby sends it to the owner, which thus learns whether the standby is up to date.
+    """
 
     digest: str = ""
     stamps: str = ""  # their checksum
 
 
 Fetch = Callable[[str, str], Awaitable[Any]]
-"""Asks the offering host for a bundle, by the digest of its set and the name of its guest."""
+"""A function that fetches one bundle from the offering host, given a set's digest and a guest."""
 
 
 class Copies:
-    """All work on the files runs in one queue, so each step sees the results of the earlier."""
+    """Packs, offers and fetches the bundles of one group on this host.
+
+    All work on the files runs in one queue, so each step sees the results of the earlier ones.
+    """
 
     def __init__(self, state_dir: Path, group: str, files: LibvirtFiles, workers: Workers) -> None:
         self.files, self._workers, self._group = files, workers, group
@@ -79,7 +85,11 @@ class Copies:
         return Holding(self.latest, str(zlib.crc32(repr(stamps).encode()))) if stamps else Holding()
 
     async def is_latest_newer(self, committed: str, guests: Collection[str]) -> bool:
-        """Return whether the latest set has these guests, none of them older than committed."""
+        """Return whether this host's latest set can replace the set with the digest `committed`.
+
+        Both sets must be here. The latest must have exactly `guests`, and no bundle that is older
+        than the committed one.
+        """
         old, new = await self.bundles(committed), await self.bundles(self.latest)
         is_whole = bool(old) and new.keys() == {*guests}
         return is_whole and all(new[x].stamp >= old[x].stamp for x in old.keys() & new.keys())
@@ -95,9 +105,12 @@ class Copies:
         taken: Collection[str] = (),
         leaving: Collection[str] = (),
     ) -> str:
-        """Store the guests' present set, and return its digest. A guest whose files are not current
-        here keeps its bundle from the set `basis`, unless it is among those `taken` from here.
-        The guests that a change is `leaving` out keep theirs too, since it may be undone."""
+        """Pack the files of `guests` into a set, store the set, and return its digest.
+
+        A guest whose files on this host are not current keeps its bundle from the set `basis`,
+        unless the guest is in `taken`. The guests in `leaving`, which a change drops, also keep
+        their bundles, since the change may be undone.
+        """
 
         def pack_one(guest: str, earlier: BundleSet, latest: BundleSet) -> Bundle:
             stored, own = earlier.get(guest), latest.get(guest)
@@ -130,7 +143,8 @@ class Copies:
         return await self.in_thread(partial(encode, bundle))
 
     async def take(self, reply: Any, fetch: Fetch) -> Offer:
-        """Fetch and store all that is new in another host's offer."""
+        """Parse another host's offer, and fetch and store each bundle that this host lacks or has
+        in an older version. Return the offer."""
         offer = from_json(Offer, reply, "offer", strict=False)
         if len(offer.sets) > SETS_MAX or any(len(one.bundles) > BUNDLES_MAX for one in offer.sets):
             raise GuestError("its offer of definitions is too large")

@@ -13,7 +13,7 @@ XML_MAX_BYTES: Final = 1 << 20
 
 
 class GuestError(MdclusterError):
-    """A step for one guest has failed. It says nothing about the other guests."""
+    """A step for one guest has failed. The other guests may still work."""
 
 
 class SourceKind(Enum):
@@ -118,7 +118,7 @@ def _named_cpu(cpu: Element | None) -> str:
 
 
 def _disk(disk: Element) -> Disk | None:
-    """Return None for an empty drive."""
+    """Parse a <disk> element. Return None for an empty drive."""
     source, driver, target = disk.find("source"), disk.find("driver"), disk.find("target")
     if source is None:
         return None

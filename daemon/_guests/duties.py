@@ -1,10 +1,13 @@
 """The agent's side of a live migration. `core/rules/_migration.py` has the safety argument.
 
-The agent confirms a turn only after this, which it saves first so that the next agent can finish:
+The writer gives each holder a duty for each turn. The agent saves its progress before it sends or
+admits a guest, so that the next agent can finish the work. The agent confirms a turn only when all
+of this is true:
 
-* A migration that it has begun has ended, and the guest is either here or forgotten.
-* Unless its duty is `RECEIVE`, it admits no guest, and has killed each copy that was never resumed.
-* Unless its duty is `ALONE`, the hook refuses every start, and none is under way.
+* Any migration that the agent has begun has ended, and the guest is either here or forgotten.
+* Unless the duty is `RECEIVE`, no guest is admitted, and each copy that was never resumed has been
+  killed.
+* Unless the duty is `ALONE`, the hook refuses every start, and no start is under way.
 """
 
 import logging
@@ -26,7 +29,7 @@ log = logging.getLogger("mdcluster.daemon")
 
 
 class GuestKeeper(Protocol):
-    """The run, which saves the state of its guests for the daemon and for the next agent."""
+    """The methods of a `Run` that save its guests' state, for the daemon and the next agent."""
 
     progress: Progress
 
@@ -50,7 +53,10 @@ class Duties:
 
     @property
     def assignment(self) -> Assignment:
-        """The latest order's. It is read anew each time, since a step can take minutes."""
+        """The turn, duty and peer of the group's latest order, or `SHARE` if there is no order.
+
+        The plan is read anew each time, since a step can take minutes.
+        """
         job = self._keeper.progress.job
         orders = (one for one in self._host.mailbox.plan().jobs if one[:2] == job[:2])
         return next(
@@ -70,7 +76,11 @@ class Duties:
             self._keeper.record(duty=changed)
 
     async def end_earlier(self, assignment: Assignment) -> None:
-        """Finish whatever an earlier duty has left. Raise `VirshError` if libvirt prevents it."""
+        """Clean up after the duties that came before `assignment`.
+
+        Settle an interrupted migration. Withdraw the permits, and kill the unresumed copies, that
+        the new duty does not allow. Raise `VirshError` if libvirt prevents that.
+        """
         if assignment.duty is not Duty.ALONE:
             self._permits.withdraw(self._guests, Mark.MAY_START)
         if self._saved.guest:
@@ -83,7 +93,11 @@ class Duties:
             await self._kill_arrivals()
 
     async def carry_out(self, assignment: Assignment) -> None:
-        """Take up the duty, and confirm it. For `SEND`, this lasts until the guests have left."""
+        """Carry out the assignment's duty, and then confirm its turn.
+
+        For `SEND`, this returns only when the guests have left, or the sending has failed or been
+        called off.
+        """
         if assignment.duty is Duty.RECEIVE:
             self._save(is_admitting=True)
             for guest in self._guests:
@@ -109,7 +123,7 @@ class Duties:
     # --- receiving -----------------------------------------------------------------------------
 
     def arrivals(self, states: Mapping[str, State]) -> set[str]:
-        """Return the copies that are arriving, or have arrived and were never resumed."""
+        """Return the guests that are migrating here, or have arrived and were never resumed."""
         if not self._saved.is_admitting:
             return set()
         live = (GuestState.RUNNING, GuestState.IO_ERROR)
@@ -161,7 +175,11 @@ class Duties:
         return Transfer(self._host, self._commands, self._libvirt, route, may_resume)
 
     def _end_transfer(self, result: Result, assignment: Assignment) -> None:
-        """A failure ends the turn in the same write, so that no later agent tries again in it."""
+        """Record the result of one guest's migration, and forget the guest if it has left.
+
+        A failure to send also confirms the turn in the same write, so that no later agent tries
+        again in that turn.
+        """
         guest = self._saved.guest
         if result.place is Place.THERE:
             self._keeper.note_guests(

@@ -44,7 +44,7 @@ CALL_S: Final = 10.0
 LAST_FETCH_S: Final = 5.0
 """How long a start waits for the former owner's last bundles."""
 HAND_OVER_S: Final = 4.0
-"""How long a daemon that shuts down stays for the standbys to fetch the last bundles."""
+"""How long a daemon that shuts down waits for the standbys to fetch the last bundles."""
 HOLDERS_WAIT_MS: Final = 30_000
 OLD_AFTER_MS: Final = 60_000
 PRUNE_PERIOD_MS: Final = 60_000
@@ -53,7 +53,7 @@ NEEDS_KEYS: Final = "guests are copied only over links with keys; see mdclusterd
 
 @dataclass(slots=True)
 class _Start:
-    """This host's present or last epoch as the owner."""
+    """The data for starting a group's guests, from this host's present or last epoch as owner."""
 
     epoch: int
     off: tuple[str, ...]
@@ -99,7 +99,7 @@ class Exchange:
         calls.methods["guests_bundle"] = self._on_bundle
 
     def start_if_needed(self) -> None:
-        """A host without guests does no periodic work for them."""
+        """Start the periodic exchange, unless this host has neither guests nor stored bundles."""
         if self._task is None and (self._has_leftovers or self._replicas or self.groups()):
             self._task = start_monitor("exchange of guests", self._run)
 
@@ -189,12 +189,17 @@ class Exchange:
         )
 
     def definitions(self, group: str, guests: tuple[str, ...]) -> str:
-        """Return the digest to commit for a run of these guests, or '' to keep the present one."""
+        """Return the digest that the writer should commit for the group, or '' to keep the old.
+
+        There is a digest once this host has packed exactly `guests`, and the connected standbys
+        have fetched the set or the wait for them has ended.
+        """
         replica = self._replicas.get(group)
         return replica.reported if replica and guests and replica.packed == guests else ""
 
     def problems(self, group: Group) -> tuple[str, ...]:
-        """Return why this host's bundles would not do for a takeover."""
+        """Return why a takeover of the group's guests would fail or use old files, as far as this
+        host's bundles and the owner's last offer show."""
         replica = self._replica(group.key)
         cause = f": {replica.error}" if replica.error else ""
         if self.owns(group):
@@ -294,8 +299,11 @@ class Exchange:
             self._on_change()
 
     async def _fetch_last(self, group: Group, committed: str) -> None:
-        """This host may have been down for long. A lost owner may be back, and otherwise another
-        candidate may have received more from it."""
+        """Fetch the newest bundles before a start, since this host may have been down for long.
+
+        Ask the former owner first. If that fails, ask the other candidates, which may have received
+        later bundles than this host.
+        """
         for node in self._former_owner(group):
             with suppress(MdclusterError):
                 await self._follow(group, node)
@@ -305,7 +313,8 @@ class Exchange:
                 await self.fetch(group.key, node, committed)
 
     async def hand_over(self, keys: Container[str]) -> None:
-        """Pack these groups once more after their stop, and wait until the standbys have that."""
+        """Pack the stopped groups in `keys` once more, and wait briefly until the standbys have
+        fetched the new bundles."""
         with suppress(MdclusterError, TimeoutError):
             async with asyncio.timeout(HAND_OVER_S):
                 for group in (one for one in self.groups() if one.key in keys):
@@ -335,7 +344,10 @@ class Exchange:
     # --- the remote calls ----------------------------------------------------------------------
 
     async def fetch(self, group: str, node: NodeId, digest: str = "") -> Offer:
-        """Fetch one set, or else the node's committed and latest ones."""
+        """Fetch from `node` the newer bundles of the set `digest`, and return the node's offer.
+
+        Without a digest, fetch those of the node's committed and latest sets.
+        """
         if not self.has_keys:
             raise GuestError(NEEDS_KEYS)
 
@@ -377,7 +389,7 @@ class Exchange:
         return Offer(sets, await self._owners_problems(group, replica) if self.owns(group) else ())
 
     def _is_last_home(self, group: Group) -> bool:
-        """Return whether the group is leaving this host, or has come from it."""
+        """Return whether the group is stopping on this host, or this host is its former owner."""
         if group.ownership and self.owns(group):
             return group.ownership.stage in (Stage.STOPPING, Stage.RELEASING)
         return group.former_owner == self._node.config.name

@@ -65,7 +65,7 @@ class Inspector:
     # --- stored groups -------------------------------------------------------------------------
 
     def subject(self) -> object:
-        """Return a value whose change calls for a new check."""
+        """Return a value that changes whenever the guests need to be checked again."""
         groups = self._exchange.groups()
         return [(x.definitions, x.guests, self._exchange.problems(x)) for x in groups]
 
@@ -136,7 +136,11 @@ class Inspector:
     async def _memory_with_neighbours(
         self, key: ArrayId, domains: list[Domain], host: str
     ) -> dict[str, int]:
-        """All groups of a host arrive together when it dies. A guest that is off needs nothing."""
+        """Return the memory in KiB of each guest that this host would take over if `host` died.
+
+        These are `domains`, and the guests of the other groups on `host`. Guests that are shut down
+        are left out.
+        """
         domains, off = [*domains], set[str]()
         for group in self._exchange.groups():
             off.update(guests_off(group))
@@ -167,7 +171,11 @@ class Inspector:
         return await copies.in_thread(partial(memory.shortfall, copies.files, wanted))
 
     async def _on_prepare(self, caller: NodeId, argument: str) -> Prepared:
-        """Have the guests packed if the draft names no set, and then checked by each candidate."""
+        """Have each candidate check the guests of the `Draft` in `argument`.
+
+        If the draft names no set of definitions, its source node packs the guests first. Return the
+        set's digest, and each candidate's problems.
+        """
         if caller != self._node.env.me.node:
             raise GuestError("only its own commands may ask for that")
         draft = from_json(Draft, json.loads(argument), "draft")
@@ -206,7 +214,11 @@ class Inspector:
         return draft
 
     async def _on_pack(self, caller: NodeId, token: str) -> str:
-        """A guest that the group has already may have run elsewhere, so it keeps its bundle."""
+        """Pack the guests of the caller's draft on this host, and return the digest of the set.
+
+        A guest that already belongs to the group may have run elsewhere since. So it keeps its
+        bundle, unless its files here are current.
+        """
         draft, stable_state = await self._draft(caller, token), self._node.stable_state
         key, guests = draft.services.volumes[0].array, draft.services.guests
         copies, state = self._exchange.copies(key), stable_state.array(key)

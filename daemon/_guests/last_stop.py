@@ -1,4 +1,4 @@
-"""The reason for a guest's last stop. A restarted libvirtd has forgotten it, but the log has it."""
+"""Reads from a guest's log why the guest last stopped. A restarted libvirtd has forgotten that."""
 
 import os
 import re

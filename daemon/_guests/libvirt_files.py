@@ -32,7 +32,10 @@ class LibvirtFiles:
         return self.root / f"var/log/libvirt/qemu/{guest}.log"
 
     def definition(self, guest: str) -> str:
-        """Return what `virsh dumpxml --inactive --security-info` prints, or '' if nothing."""
+        """Return the guest's XML, as `virsh dumpxml --inactive --security-info` prints it.
+
+        Return '' if the guest is not defined on this host.
+        """
         text = _read_text(self.definition_file(guest))
         return text[max(text.find("<domain "), 0) :]  # A warning against edits comes first.
 
@@ -60,7 +63,10 @@ class LibvirtFiles:
         return (self.root / f"var/lib/libvirt/qemu/save/{guest}.save").exists()
 
     def has_old_hook(self) -> bool:
-        """The hook of release 0.8 refuses every start on a failover's array."""
+        """Return whether an outdated version of mdcluster's hook for libvirt is installed.
+
+        The hook of release 0.8 refuses every start on a failover's array.
+        """
         return (self.root / _HOOK).exists() and not self.has_current_hook()
 
     def has_current_hook(self) -> bool:
@@ -70,8 +76,11 @@ class LibvirtFiles:
         return (self.root / f"etc/libvirt/secrets/{uuid}.xml").exists()
 
     def variables_file(self, domain: Domain) -> Path | None:
-        """Return None if the variables are outside libvirt's directory. They are not copied then,
-        so that a definition from the network cannot have an arbitrary file replaced."""
+        """Return the file with the guest's UEFI variables, if it is in libvirt's own directory.
+
+        Otherwise return None. Such a file is not copied, so that a definition from the network
+        cannot have an arbitrary file replaced.
+        """
         path = PurePosixPath(domain.variables or VARIABLES_DIRECTORY / f"{domain.name}_VARS.fd")
         is_inside = path.parent == VARIABLES_DIRECTORY and path.name != ".."
         return self.path(str(path)) if is_inside else None

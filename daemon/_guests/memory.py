@@ -18,7 +18,10 @@ def running_kib(files: LibvirtFiles) -> dict[str, int]:
 
 
 def shortfall(files: LibvirtFiles, wanted_kib: dict[str, int]) -> str:
-    """Say by how much the guests would not fit, or return ''. Those that run here fit already."""
+    """Return '' if the guests fit, or else a sentence with the needed and the available memory.
+
+    A guest that already runs on this host needs no further memory.
+    """
     total = re.search(r"MemTotal: *(\d+)", read_attribute(files.root, "proc/meminfo"))
     running = running_kib(files)
     needed_kib = sum(kib for guest, kib in wanted_kib.items() if guest not in running)

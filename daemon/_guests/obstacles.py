@@ -16,7 +16,10 @@ PROGRAM_OBSTACLE: Final = "[failover] start_program cannot run on two hosts"
 
 
 async def of_sharing(host: Host, commands: Commands, progress: Progress) -> str:
-    """Return why a second host must not open the group's layers, or ''."""
+    """Return why the group cannot be started on a second host for a live migration, or ''.
+
+    The obstacles are a start program, and logical volumes that only one host may activate.
+    """
     spec, setup = progress.job.spec, progress.setup
     if setup.start_program:
         return PROGRAM_OBSTACLE
@@ -35,7 +38,10 @@ async def of_sharing(host: Host, commands: Commands, progress: Progress) -> str:
 
 
 def of_states(states: Mapping[str, State]) -> str:
-    """A paused guest would run again after its migration, so it is left alone."""
+    """Return a sentence that names a paused guest, or '' if no guest is paused.
+
+    A paused guest prevents a migration, because the migration would resume it.
+    """
     paused = [guest for guest, state in states.items() if state.is_active and not state.is_running]
     return f"the guest {paused[0]} is paused" if paused else ""
 

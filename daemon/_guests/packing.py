@@ -32,7 +32,7 @@ from mdcluster.files import read_bounded, sync_dir
 
 READINGS_MAX: Final = 10
 SETTLE_S: Final = 0.05
-"""The time between two readings. It also exceeds the resolution of a file's timestamps."""
+"""The delay between two readings of a guest's files. It exceeds their timestamps' resolution."""
 
 
 class _Reading(NamedTuple):
@@ -50,7 +50,11 @@ class Packer:
 
     def pack(self, guest: str, stored: Bundle | None, epoch: int, *, is_home: bool) -> Bundle:
         """Return the guest's latest bundle, which the caller stores.
-        `is_home` says that the guest runs here, or that a command takes it from here."""
+
+        That is a new bundle if the guest's files here are current and have changed, or if the guest
+        has a new owner. Otherwise it is `stored`. `is_home` says that the guest runs here, or that
+        a command takes it from here.
+        """
         applied = self._store.applied(guest)
         is_current = is_home or (stored is not None and is_applied(applied, stored))
         if not (is_current and (contents := self._settled_contents(guest))):
@@ -69,7 +73,10 @@ class Packer:
         return Bundle(stamp, contents)
 
     def _settled_contents(self, guest: str) -> Contents | None:
-        """The firmware and the TPM write at any time, so only two equal readings count."""
+        """Return the guest's definition and files, or None if the guest is not defined here.
+
+        The firmware and the TPM write at any time, so the files are read until two readings agree.
+        """
         if not (xml := self._files.definition(guest)):
             return None
         known = self._readings.get(guest)

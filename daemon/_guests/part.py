@@ -41,11 +41,13 @@ POLL_S: Final = 0.05
 RETRY_MS: Final = 15_000
 """The delay before libvirt is asked again to start a guest."""
 POWER_BUTTON_MS: Final = 5000
-"""The period of the requests to shut down. A guest ignores those that come while it boots."""
+"""The time between two requests that a guest shut down. A guest ignores them while it boots."""
 ORDER_WAIT_MS: Final = 3000
-"""After this time, the run polls for the order, which is slower."""
+"""How long `Guests.start` waits for the daemon's `GuestOrder`. After that, the run's slower polls
+wait for the order."""
 LAST_QUERY_S: Final = 5.0
-"""A stop asks libvirt only briefly, since a host's shutdown stops libvirtd before the daemon."""
+"""How long a stop waits for libvirt to report the guests' states. The wait is short, because a
+host's shutdown stops libvirtd before the daemon."""
 KILL_WAIT_MS: Final = 3000
 FILES_DEADLINE_MS: Final = 20_000
 _WITH_QEMU: Final = (GuestState.RUNNING, GuestState.IO_ERROR)
@@ -87,7 +89,10 @@ class Guests(Part):
         self._keeper.note_guests((*(self._known | {guest: after}).values(),))
 
     def _order(self) -> GuestOrder | None:
-        """Return None until the daemon has tried to fetch the former owner's last bundles."""
+        """Return the daemon's `GuestOrder` for this run.
+
+        The result is None until the daemon has tried to fetch the former owner's last bundles.
+        """
         job, orders = self._keeper.progress.job, self._host.mailbox.plan().guest_orders
         return next((x for x in orders if (x.group, x.epoch) == (job.group, job.epoch)), None)
 
@@ -101,7 +106,10 @@ class Guests(Part):
     # --- running -----------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Only wait for the daemon's order. `is_up` starts the guests, as it does after a crash."""
+        """Wait briefly for the daemon's `GuestOrder`, without starting a guest.
+
+        `is_up` starts the guests, and also restarts them after a crash.
+        """
         if self._duties.assignment.duty is not Duty.ALONE:
             return
         deadline_ms = self._host.now_ms() + ORDER_WAIT_MS
@@ -132,7 +140,11 @@ class Guests(Part):
         return True
 
     async def _share(self, assignment: Assignment) -> bool:
-        """Note the guests that are here. One that crashes waits until this host is alone again."""
+        """Watch the guests on this host during a migration, and carry out the assignment's duty.
+
+        A guest that crashes is not restarted until this host is the only holder again. Return False
+        if a guest has ended while the host is shutting down.
+        """
         states = await self._virsh.states()
         self.step = self.outage = ""
         self._prepared.clear()
@@ -147,7 +159,11 @@ class Guests(Part):
         return True
 
     def _align_notes(self, off: Sequence[str]) -> None:
-        """Note the new guests, and forget the dropped ones. An undone change brings those back."""
+        """Add a `GuestProgress` for each new guest, and remove those of the dropped guests.
+
+        A new guest in `off` stays shut down. The dropped guests are kept until the change has
+        ended, since it may be undone.
+        """
         known, listed = self._known, self._keeper.progress.job.spec.guests
         for guest in self._guests:
             if guest not in known or known[guest].is_stopping:
@@ -169,7 +185,11 @@ class Guests(Part):
         return False
 
     async def _condition(self, guest: str, conditions: Mapping[str, Condition]) -> Condition | None:
-        """After its own restart, libvirtd no longer tells a shutdown from a crash."""
+        """Return the guest's condition, or None if libvirt does not know the guest.
+
+        A restarted libvirtd cannot tell a shutdown from a crash. So if a running guest seems to
+        have died, the guest's log decides.
+        """
         condition = conditions.get(guest)
         if condition is Condition.DIED and self._known[guest].state in _WITH_QEMU:
             log_file = self._files.log_file(guest)
@@ -181,7 +201,10 @@ class Guests(Part):
     async def _tend(
         self, guest: str, conditions: Mapping[str, Condition], order: GuestOrder | None
     ) -> bool:
-        """Return False if the host is shutting down."""
+        """Record one guest's condition, and start or restart the guest if that is due.
+
+        Return False if the guest has ended while the host is shutting down.
+        """
         condition = await self._condition(guest, conditions)
         known, now_ms = self._known[guest], self._host.now_ms()
         reaction = reaction_to(condition, known, now_ms)
@@ -245,7 +268,10 @@ class Guests(Part):
         self._note(guest, state=GuestState.RUNNING, detail="", is_starting=False)
 
     async def _prepare(self, guest: str, order: GuestOrder) -> Bundle:
-        """Give libvirt the guest's current files, and then let the hook admit it."""
+        """Restore the guest's files and definition from its bundle, unless they are current here.
+
+        Then let libvirt's hook admit the guest's start, and return the bundle.
+        """
         store, files = self._store, self._files
         bundle: Bundle | None = await self._in_thread(
             lambda: store.bundle(order.definitions, guest)
@@ -275,7 +301,11 @@ class Guests(Part):
             raise PartError(f"the guest {troubled[0].name} does not run: {troubled[0].detail}")
 
     async def _is_host_shutting_down(self) -> bool:
-        """libvirt-guests then shuts the guests down, which libvirt cannot tell from their own."""
+        """Return whether the host is powering off or rebooting.
+
+        The service libvirt-guests then shuts the guests down, which must not count as a user's wish
+        to keep them off.
+        """
         setup = self._keeper.progress.setup
         if setup.has_systemd:
             return await systemd.is_shutting_down(self._commands)
@@ -286,7 +316,8 @@ class Guests(Part):
     # --- stopping ----------------------------------------------------------------------------
 
     async def drop(self) -> None:
-        """A guest that ignores the request is killed in time for the change to succeed."""
+        """Shut down the guests that a change drops. A guest that ignores the request is killed
+        early enough for the change to end within its timeout."""
         self._permits.revoke(self._guests)
         timeout_ms = self._keeper.progress.setup.timeout_ms
         with suppress(TimeoutError):
@@ -337,7 +368,8 @@ class Guests(Part):
             await asyncio.sleep(POLL_S)
 
     async def _note_last_changes(self, conditions: Mapping[str, Condition]) -> None:
-        """Record who has shut down or started a guest since the last poll, for the next owner."""
+        """Record which guests were shut down or started since the last poll, so that the next owner
+        starts the right ones."""
         for guest, known in self._known.items():
             if known.is_stopping or guest not in self._guests:
                 continue

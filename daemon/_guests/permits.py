@@ -1,5 +1,8 @@
-"""The files from which libvirt's hook learns what it may allow. Their names are a released format,
-since an administrator copies the hook and may keep it through upgrades."""
+"""The marker files that tell libvirt's hook which guests may start or arrive on this host.
+
+Their names are a released format, since an administrator copies the hook and may keep the copy
+through upgrades.
+"""
 
 from collections.abc import Collection
 from enum import StrEnum

@@ -29,7 +29,10 @@ class Qemu(NamedTuple):
 
     @property
     def is_alive(self) -> bool:
-        """The first thread of a killed QEMU can end while another still waits for its I/O."""
+        """Whether any thread of this QEMU process still lives.
+
+        The first thread of a killed QEMU can end while another still waits for its I/O.
+        """
         process = _PROC / str(self.pid)
         states = (stat_fields(task)[:1] for task in entries(process / "task"))
         is_same = _start_time(process) == self.start_time
@@ -37,7 +40,11 @@ class Qemu(NamedTuple):
 
 
 def find_qemu(files: LibvirtFiles, guest: str) -> Qemu | None:
-    """The PID file outlasts a QEMU that ends while libvirtd is stopped, so it proves nothing."""
+    """Return the guest's QEMU process, or None if there is none.
+
+    The process in the PID file must name the guest in its command line, because the file outlasts a
+    QEMU that ends while libvirtd is stopped.
+    """
     pid_file = files.pid_file(guest)
     if not (pid := read_attribute(pid_file.parent, pid_file.name)).isdecimal():
         return None
@@ -70,7 +77,8 @@ class GuestProcesses:
         return Departure(self._files.log_file(guest), lambda: self.is_running(guest))
 
     def pids(self, guests: Iterable[str]) -> set[int]:
-        """Return all that is left of these guests. They are down only when this is empty."""
+        """Return the PIDs of the guests' QEMU and helper processes. The guests are down only when
+        the result is empty."""
         found = self._qemus(guests)
         return {one.pid for one in found if one.is_alive} | self._scopes(found).pids()
 

@@ -1,4 +1,4 @@
-"""The decision what a guest's condition means, and what the owner does about it."""
+"""Decides how the owner reacts to the condition that libvirt reports for a guest."""
 
 from enum import Enum, auto
 from typing import Final
@@ -24,10 +24,11 @@ class Reaction(Enum):
 
 
 def reaction_to(condition: Condition | None, known: GuestProgress, now_ms: int) -> Reaction:
-    """`condition` is None if libvirt does not know the guest.
+    """Return what the agent should do about a guest, given its condition and its saved state.
 
-    libvirt's reason for a stop counts only if the guest has run in this epoch. Otherwise, it is
-    left over from an earlier stop of the whole group.
+    `condition` is None if libvirt does not know the guest. libvirt's reason for a stop counts only
+    if the guest has run in this epoch. Otherwise, the reason is left over from an earlier stop of
+    the whole group.
     """
     if condition is Condition.ACTIVE:
         return Reaction.NOTE_RUNNING
@@ -47,7 +48,10 @@ def recent_crashes(known: GuestProgress, now_ms: int) -> int:
 
 
 def statuses_of(run: Progress) -> tuple[GuestStatus, ...]:
-    """Leave out the guests that only wait for their start, since each report costs a commit."""
+    """Return the states of the run's guests, for the report to the writer.
+
+    Guests that only wait for their start are left out, since each report costs a commit.
+    """
     return tuple(
         GuestStatus(one.name, one.state, clipped(one.detail))
         for one in run.guests

@@ -1,4 +1,4 @@
-"""A group's bundles on this host, for root alone. All calls block.
+"""Stores a group's bundles in the state directory, where only root can read them. All calls block.
 
 guests/GROUP/DIGEST/GUEST    A set has a bundle for each guest, and appears all at once.
 guests/GROUP/applied/GUEST   libvirt's files here are at least as new as the bundle with
@@ -29,7 +29,8 @@ from mdcluster.files import read_bounded, sync_dir, write_synced
 from mdcluster.requests._failover.guests import is_guest_name
 
 UNCOMMITTED_S: Final = 600
-"""How long a set is kept for the command that has distributed it, but has not committed it yet."""
+"""How long an unused set is kept after its last change. A command may have distributed the set, and
+not have committed it yet."""
 
 BundleSet = Mapping[str, Bundle]
 
@@ -40,14 +41,17 @@ class Store:
         self._cache: dict[str, tuple[int, BundleSet]] = {}
 
     def bundle(self, digest: str, guest: str) -> Bundle | None:
-        """A damaged bundle counts as missing, so that it is fetched again."""
+        """Return the guest's bundle from the set `digest`, or None.
+
+        A damaged bundle counts as missing, so that it is fetched again.
+        """
         with suppress(OSError, GuestError):
             data = read_bounded(self._set(digest) / _plain(guest), ENCODED_MAX_BYTES)
             return decode(data.decode(errors="replace"), guest)
         return None
 
     def bundles(self, digest: str) -> BundleSet:
-        """Return the set, or nothing unless it is whole."""
+        """Return the bundles of the set `digest` by guest, or none if any is missing or damaged."""
         with suppress(OSError, GuestError):
             version = self._set(digest).stat().st_ctime_ns
             if (cached := self._cache.get(digest)) and cached[0] == version:

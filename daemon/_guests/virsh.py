@@ -15,7 +15,7 @@ from mdcluster.daemon._guests.domain import GuestError, Machine
 URI: Final = "qemu:///system"
 QUERY_S: Final = 20.0
 START_S: Final = 120.0
-"""QEMU may have to clear all of a guest's memory before it starts."""
+"""The deadline for a guest's start. QEMU may first have to clear all of the guest's memory."""
 
 
 class VirshError(GuestError):
@@ -74,7 +74,11 @@ class State(NamedTuple):
 
     @property
     def has_run(self) -> bool:
-        """Whether its QEMU has certainly executed. An arrived one looks as if it were suspended."""
+        """Whether the guest's QEMU has certainly executed the guest's code.
+
+        A guest that is paused without an I/O error or a panic does not count, because one that has
+        just arrived by migration looks the same.
+        """
         return self.reason in _PAUSED_CONDITIONS if self.state == _PAUSED else self.is_active
 
     @property
@@ -89,7 +93,10 @@ class Virsh:
         self._run, self.program, self._uri = run, program or "virsh", uri
 
     async def call(self, verb: str, *words: str, deadline_s: float | None = QUERY_S) -> str:
-        """Return the output. libvirtd goes on with a call that is cancelled or overdue."""
+        """Run a virsh command, and return its output. Raise `VirshError` if it fails or is late.
+
+        libvirtd goes on with a command that is cancelled or late.
+        """
         try:
             async with asyncio.timeout(deadline_s):
                 done = await self._run(
@@ -109,7 +116,10 @@ class Virsh:
         return {name: condition_of(*one) for name, one in (await self.states(deadline_s)).items()}
 
     async def states(self, deadline_s: float = QUERY_S) -> dict[str, State]:
-        """Return all guests that libvirt knows. It asks no QEMU for this, so none can delay it."""
+        """Return the state of each guest that libvirt knows.
+
+        libvirt asks no QEMU for this, so a hung guest cannot delay the answer.
+        """
         output = await self.call("domstats", "--state", "--nowait", deadline_s=deadline_s)
         found = _STATISTICS.findall(output)
         return {name: State(int(state), int(reason)) for name, state, reason in found}
@@ -119,7 +129,10 @@ class Virsh:
             await self.call("define", "--file", path)
 
     async def start(self, guest: str) -> None:
-        """Discard a saved state. The guest may have changed its disks on another host since."""
+        """Boot the guest, and discard any saved memory image of it.
+
+        The guest may have changed its disks on another host since the image was saved.
+        """
         await self.call("start", "--domain", guest, "--force-boot", deadline_s=START_S)
 
     async def shut_down(self, guest: str) -> None:
@@ -153,7 +166,10 @@ def _options(machine: Machine, emulator_option: str) -> list[str]:
 
 @asynccontextmanager
 async def _as_file(text: str) -> AsyncIterator[str]:
-    """Yield a path that leaves nothing behind, since a definition may hold passwords."""
+    """Yield the path of a file in memory that holds `text`.
+
+    Nothing is written to disk, since a definition may hold passwords.
+    """
     fd = os.memfd_create("xml")
     try:
         os.write(fd, text.encode())

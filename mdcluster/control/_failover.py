@@ -123,7 +123,10 @@ def is_outage(info: FailoverInfo) -> bool:
 
 
 def troubled_guests(info: FailoverInfo) -> list[GuestInfo]:
-    """Return the guests that should run, and do not. A failed group has its own report."""
+    """Return the guests that keep crashing, cannot start, or are paused after an I/O error.
+
+    The list is empty unless the group is starting or running.
+    """
     is_served = info.state in ("starting", "running")
     return [one for one in info.guests if is_served and one.state in _GUEST_TROUBLES]
 
@@ -133,7 +136,7 @@ def guest_text(guest: GuestInfo, info: FailoverInfo) -> str:
 
 
 def guests_text(info: FailoverInfo) -> str:
-    """List the guests, as in "web, db (off)". One without a remark is in its group's state."""
+    """List the guests, as in "web, db (off)". A guest in its group's own state gets no remark."""
     usual = ("running", "starting", "stopping", "stopped")
     return ", ".join(
         name if state in usual else f"{name} ({_GUEST_TROUBLES.get(state, state)})"
@@ -184,7 +187,7 @@ def _command_text(info: FailoverInfo) -> str:
 
 
 def settings_of(info: FailoverInfo) -> dict[str, str]:
-    """Return the text of each setting by its label. It is empty if the setting is not in use."""
+    """Return the text of each setting by its label. A setting that is not in use has ''."""
     divided = {one.array for one in info.partitions}
     mounts = [x for x in info.volumes if x.mount_point or not (info.layers or x.array in divided)]
     mounts += [

@@ -49,7 +49,7 @@ _URGENCY = {Action.RUN: 0, Action.STOP: 1, Action.ABORT: 2}
 
 
 def _rank(order: Order) -> tuple[int, int, int]:
-    """Within one epoch, an order replaces only one of a lower rank."""
+    """Return the order's precedence. Within an epoch, an order replaces only one of lower rank."""
     return _URGENCY[order.action], order.revision, order.turn
 
 
@@ -85,7 +85,10 @@ class LocalServices:
         self._checks = ev.checks
 
     def condition(self) -> Condition:
-        """Return this node's condition in a tie, apart from its storage."""
+        """Return this node's fitness to run failovers, which breaks a tie in an election.
+
+        The node's access to the storage is not judged here.
+        """
         is_ready = self._readiness is Readiness.READY and not self._departures.shutting_down
         unfit = [one.group for one in self._unfit]
         doubtful = doubtful_groups(self._stable_state.cluster, self._env.name, self._checks, unfit)
@@ -113,7 +116,11 @@ class LocalServices:
 
     @property
     def has_inherited_lease(self) -> bool:
-        """Whether the agent may still have the long lease of an earlier daemon's restart."""
+        """Whether this node holds a group, but this daemon has not granted a service lease yet.
+
+        The agent may then still have the long lease that the previous daemon granted for its
+        restart.
+        """
         return not self._lease_until_ms and any(map(self._unfinished_ownership, self._groups))
 
     def update(self, restart_window_ms: int) -> None:
@@ -152,7 +159,8 @@ class LocalServices:
         return None if is_down else ownership
 
     def _strays(self, owned: list[tuple[Group, Ownership]]) -> list[ServiceStatus]:
-        """Return the services on this host whose arrays the cluster has taken from it."""
+        """Return the services that are not down on this host, although the cluster has taken their
+        arrays away from this node."""
         epochs = {group.key: mine.epoch for group, mine in owned if self._is_listed(group, mine)}
         return [
             status
@@ -195,7 +203,12 @@ class LocalServices:
         )
 
     def _keep_movable(self, group: Group, array: ArrayId) -> None:
-        """Let the group go elsewhere if md here cannot start or stop one of its arrays."""
+        """Free the group for another node if md on this node is stuck on the array for too long.
+
+        If the array cannot start, this node leaves the array. If the array cannot stop after a loss
+        of the storage, this node gives up its I/O lease so as to be fenced, provided that the other
+        nodes keep a quorum.
+        """
         departures = self._departures
         if group.ownership is None:
             departures.on_assemble_requested(array)

@@ -17,10 +17,10 @@ GUESTS_MAX: Final = 64
 CONFIG_BYTES_MAX: Final = 1024
 """The limit on all paths and names of one group, so that the cluster entry fits onto a witness."""
 CHANGES_MAX: Final = 4
-"""This many running groups can change at once, since each of them then stores two lists."""
+"""The most running groups that can change at once. Each of them stores two lists of services."""
 DETAIL_BYTES_MAX: Final = 240
 FAILURES_MAX: Final = 4
-"""A group lists this many failures. Below feature level 8, it then stays stopped."""
+"""The most failures that a group lists. Below feature level 8, the writer gives up at this many."""
 _EPOCHS_PER_RESTART: Final = 1 << 40
 
 
@@ -38,7 +38,7 @@ class LayerKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Layer:
-    """A LUKS device or a volume group above the arrays. Each host has the keys by itself."""
+    """A LUKS device or a volume group above the arrays. Each host keeps its own LUKS keys."""
 
     kind: LayerKind
     name: str
@@ -256,7 +256,7 @@ class Action(StrEnum):
 
 
 class Duty(StrEnum):
-    """What a holder does with the guests. Only `ALONE` allows it to start one."""
+    """What a node that has the arrays may do with the guests. Only `ALONE` lets it start one."""
 
     ALONE = "alone"
     SHARE = "share"  # It keeps the guests that it has.
@@ -266,7 +266,10 @@ class Duty(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """An order holds until the group's next one. After `STOP` or `ABORT`, an epoch never runs."""
+    """The core's instruction to the agent about one group, valid until the group's next order.
+
+    After `STOP` or `ABORT`, the services never run again in that epoch.
+    """
 
     group: ArrayId
     epoch: int

@@ -34,12 +34,15 @@ def group_of(cluster: ClusterState, array: str) -> Group | None:
 
 
 def holder_of(cluster: ClusterState, array: str) -> Group | None:
-    """Like `group_of`, but also find the group that is still dropping the array."""
+    """Return the group that has the array, or that is still dropping it in a change, or None."""
     return next((group for group in cluster.failovers if array in group.held_arrays), None)
 
 
 def join_epoch_of(state: ArrayState | None, node: Incarnation) -> int:
-    """Return the number of the node's activation of the array, or 0 if it is not active there."""
+    """Return the number that identifies the node's present activation of the array.
+
+    Return 0 if the array is not active on that node, or is active only for a sync.
+    """
     if state is None or state.sync_only or node not in state.running:
         return 0
     slot = state.slot_of(node)
@@ -60,7 +63,10 @@ def takeover_delay_ms(timing: Timing) -> int:
 
 
 def service_lease_extra_ms(timing: Timing, restart_window_ms: int) -> int:
-    """Return how much longer than the I/O lease the services may run, to ride out an election."""
+    """Return by how much the service lease outlasts the I/O lease.
+
+    The extra time lets the services run on through an election, or through the daemon's restart.
+    """
     span_ms = max(takeover_delay_ms(timing), timing.min_true_ms(restart_window_ms))
     return timing.shorten_for_drift(span_ms - timing.io_lease_ms - 2 * timing.grace_ms)
 
@@ -91,8 +97,11 @@ def best_node(
     unfit: Container[str] = (),
     doubted: Container[str] = (),
 ) -> str:
-    """Choose among `nodes`, which must not be empty. The `unfit` ones reach no clients. The
-    `doubted` ones may well work, so they get their turn once the others have failed."""
+    """Return the name of the best owner for the group among `nodes`, which must not be empty.
+
+    The target of a move comes first. Clients cannot reach the `unfit` nodes, so those come last.
+    The `doubted` nodes may well work, so they get their turn once the others have failed.
+    """
     preferred = group.config.preferred
     target = group.origin if group.failed_move else group.target
     stopped_on = group.former_owner if group.cause is Cause.COMMAND and not group.origin else ""
@@ -160,9 +169,10 @@ def _moving_cold(group: Group, *, cold: bool) -> Group:
 
 
 def _free_to_leave(group: Group) -> Group:
-    """Let a command try again what has failed before.
+    """Return the group without its failures and its failed move, so that a command can try again.
 
-    A node with a listed failure counts as tried, so the group would go straight back to its owner.
+    A node with a listed failure counts as tried, so the group would otherwise go straight back to
+    its owner.
     """
     return replace(without_failures(group), failed_move="", moves_cold=False)
 
@@ -221,7 +231,10 @@ def _in_mode(group: Group, mode: Mode) -> Group:
 def settings_refusal(
     cluster: ClusterState, config: FailoverConfig, arrays: Arrays
 ) -> Reason | None:
-    """Apply all rules for new settings, except that the owner must have the new arrays."""
+    """Return why the group cannot have the settings `config`, or None.
+
+    This does not check that the owner of a running group has the arrays that `config` adds.
+    """
     if refusal := _config_refusal(cluster, config):
         return refusal
     new = Group(config)
@@ -278,7 +291,10 @@ def _live_change_refusal(cluster: ClusterState, group: Group, name: str) -> Reas
 
 
 def revised(group: Group, arrays: Arrays) -> Group | None:
-    """Have the owner run the group's present services. Return None if it lacks an array."""
+    """Return the group with a new revision, which makes its owner change to the recorded services.
+
+    Return None if the owner lacks one of the arrays, or has activated the first array anew.
+    """
     ownership = group.ownership
     assert ownership is not None
     epochs = tuple(join_epoch_of(arrays.get(array), ownership.owner) for array in group.arrays)
@@ -360,7 +376,10 @@ def _config_refusal(cluster: ClusterState, config: FailoverConfig) -> Reason | N
 
 
 def _resources(services: Services, arrays: Arrays) -> list[str]:
-    """Return everything that only one group can have, since any two may meet on one host."""
+    """Return a label for each array, layer, mount point, unit, guest and address of the services.
+
+    No two groups may share one of these, since any two groups may meet on one host.
+    """
     return [
         *(f"the array {_name_of(volume.array, arrays)}" for volume in services.volumes),
         *(f"the {layer}" for layer in services.layers),

@@ -20,7 +20,10 @@ def guests_off(group: Group) -> tuple[str, ...]:
 
 
 def with_guest_states(group: Group, states: Mapping[str, GuestState]) -> Group:
-    """Replace the notes. A name that the group does not list is ignored."""
+    """Return the group with `states` as the record of its guests.
+
+    A guest that `states` lacks counts as running. A name that the group does not list is ignored.
+    """
     notes = tuple(
         GuestNote(index, states[name])
         for index, name in enumerate(group.config.services.guests)
@@ -30,27 +33,39 @@ def with_guest_states(group: Group, states: Mapping[str, GuestState]) -> Group:
 
 
 def has_guests(group: Group) -> bool:
-    """The guests that a change drops count until its end, because it may be undone."""
+    """Return whether the group has guests. Those that a change drops count until the change has
+    ended, because it may be undone."""
     return any(one.guests for one in (group.config.services, group.former_services) if one)
 
 
 def with_definitions(group: Group, digest: str) -> Group:
-    """Record a new digest. An empty one keeps the old, unless the group has no guests."""
+    """Return the group with `digest` as the digest of its guests' definitions.
+
+    An empty `digest` keeps the old one. A group without guests records none.
+    """
     return replace(group, definitions=(digest or group.definitions) if has_guests(group) else "")
 
 
 def is_current(group: Group, status: ServiceStatus) -> bool:
-    """Return whether the status is about the latest list of guests. An older one would bring back
-    definitions that lack a new guest."""
+    """Return whether the owner's status refers to the latest revision of the group's services.
+
+    An older status would bring back definitions that lack a new guest.
+    """
     return group.ownership is not None and status.revision == group.ownership.revision
 
 
 def with_reported_guests(group: Group, status: ServiceStatus) -> Group:
-    """Copy the owner's status. A guest that the status does not list keeps its note."""
+    """Return the group with the guests' states and the digest that its owner reports.
+
+    A guest that the status does not list keeps its recorded state.
+    """
     states = guest_states(group) | {one.name: one.state for one in status.guests}
     return with_definitions(with_guest_states(group, states), status.definitions)
 
 
 def without_owner(group: Group) -> Group:
-    """Forget the guests' troubles, since the next owner tries to start each guest afresh."""
+    """Return the group for its next owner: the record keeps only which guests were shut down.
+
+    Crashes and failed starts are forgotten, since the next owner tries each guest afresh.
+    """
     return with_guest_states(group, dict.fromkeys(guests_off(group), GuestState.OFF))

@@ -16,7 +16,8 @@ from mdcluster.core.rules.cluster._votes import is_host_quorum
 from mdcluster.core.timing import Timing
 
 TRIES_MAX: Final = 32
-"""With the default timings, the pauses between this many tries exceed a quarter of an hour."""
+"""The writer gives up on a group after this many failures in a row. With the default timings, the
+pauses between the tries add up to more than a quarter of an hour."""
 
 _FAULTS: Final = (Cause.HOST_LOST, Cause.STORAGE_LOST, Cause.SERVICE_FAILED)
 
@@ -54,8 +55,10 @@ def pause_ms(group: Group, timing: Timing) -> int:
 
 
 def awaits_agents(group: Group) -> bool:
-    """Return whether to wait a moment for a candidate that reports its agent as absent. The agent
-    may be starting, but a group that is down after a fault takes any node that is ready."""
+    """Return whether the writer should wait a moment for a candidate whose agent is absent.
+
+    That agent may be starting. But a group that is down after a fault takes any node that is ready.
+    """
     is_down = group.ownership is None and not group.target
     return not (is_down and group.cause in _FAULTS)
 
@@ -66,7 +69,10 @@ def gives_up(group: Group, level: int) -> bool:
 
 
 def released(group: Group, level: int) -> Group:
-    """Return the group once no node has its arrays."""
+    """Return the group without an owner, for use when no node has its arrays any more.
+
+    After too many failures, the group's mode becomes `FAILED`.
+    """
     mode = Mode.FAILED if gives_up(group, level) else group.mode
     return replace(group, ownership=None, mode=mode, problem="", restarts=0)
 
@@ -96,20 +102,27 @@ def with_status(group: Group, status: ServiceStatus) -> Group:
 
 
 def with_readonly(group: Group, states: Iterable[ArrayState]) -> Group:
-    """Remember which arrays are read-only, since an array forgets that when it is deactivated."""
+    """Return the group with a record of which of its arrays are read-only.
+
+    An array forgets that when it is deactivated, but must be read-only on the next owner too.
+    """
     if group.mode not in (Mode.AUTOMATIC, Mode.SUSPENDED):
         return group
     return replace(group, readonly=tuple(at for at, state in enumerate(states) if state.readonly))
 
 
 def moves_for_fault(group: Group, lasted_ms: int, timing: Timing) -> bool:
-    """Return whether to look for a fit node. A fault that follows the group never stops it."""
+    """Return whether a fault that has lasted `lasted_ms` justifies a move to a fit node.
+
+    The moves end before `FAILURES_MAX` is reached, so that a fault which occurs on every node never
+    makes the writer give up on the group.
+    """
     has_tries = group.failure_count < model.FAILURES_MAX - 1
     return has_tries and lasted_ms >= _FAULT_GRACE * timing.retry_max_ms
 
 
 def fit_nodes(nodes: Iterable[str], unfit: Collection[str]) -> list[str]:
-    """Return the nodes for whose sake services may be stopped."""
+    """Return the `nodes` that are not `unfit`. Only they are worth stopping the services for."""
     return [name for name in nodes if name not in unfit]
 
 
@@ -117,7 +130,10 @@ def fit_nodes(nodes: Iterable[str], unfit: Collection[str]) -> list[str]:
 
 
 def after_change(group: Group, status: ServiceStatus, arrays: Arrays) -> Group:
-    """End a change once the owner reports on it. If the owner has undone it, so does the record."""
+    """Return the group with its change of services ended, once the owner has reported the result.
+
+    If the owner has undone the change, the record also goes back to the former services.
+    """
     former, ownership = group.former_services, group.ownership
     if not (former and ownership) or status.revision != ownership.revision:
         return group
@@ -145,13 +161,20 @@ def abandons_release(group: Group, waited_ms: int, timing: Timing, level: int) -
 
 
 def sent_back(group: Group, why: str) -> Group:
-    """Return the group without an owner, and bound for the node that still has an array."""
+    """Return the group after a move has failed because its owner cannot deactivate an array.
+
+    The result has no owner, and its next start is directed to that same node.
+    """
     group = replace(group, ownership=None, target="", problem="", restarts=group.restarts + 1)
     return replace(group, origin=group.former_owner, failed_move=clipped(why))
 
 
 def left_alone(group: Group) -> Group:
-    """Return a group that has no owner and gets none. A move was never meant to stop it."""
+    """Return the record for a group that has no owner, and whose mode lets it get none.
+
+    If the group was suspended in the middle of a move, a fault is recorded, because the move was
+    not meant to leave the services down.
+    """
     if group.mode is Mode.SUSPENDED and group.origin:
         problem = f"it was suspended during its move from {group.origin}"
         return replace(group, problem=clipped(problem), has_fault=True)
@@ -161,9 +184,11 @@ def left_alone(group: Group) -> Group:
 def eligible_nodes(
     cluster: ClusterState, group: Group, ready: Collection[str], refused: Collection[str] = ()
 ) -> list[str]:
-    """Return the `ready` nodes that may start the group. `refused` could not activate its arrays.
+    """Return the `ready` nodes that may start the group.
 
-    The node that a move has left is the last resort, even if it is drained.
+    The node that a move has left is the last resort, even if it is drained. It is added if the move
+    has failed, or the other nodes have all failed or `refused` to activate the arrays, or the group
+    has failed `FAILURES_MAX` times.
     """
     nodes = [name for name in ready if is_candidate(cluster, group, name)]
     tried = {*refused, *(failure.node for failure in group.failures)}
@@ -175,7 +200,8 @@ def eligible_nodes(
 
 
 def why_move_failed(cluster: ClusterState, group: Group, new_owner: str) -> str:
-    """Return `Group.failed_move` for a group that is about to start on `new_owner`."""
+    """Return why the group, which is about to start on `new_owner`, is back on the node that a move
+    has left. Return '' if there is no failed move."""
     if new_owner != group.origin:
         return ""
     if group.failed_move or is_candidate(cluster, group, new_owner):

@@ -51,7 +51,7 @@ from mdcluster.core.rules._failover import clipped, is_candidate
 from mdcluster.core.rules._remembered import without_failed_start
 
 PATIENCE: Final = 30
-"""The holders get this many `retry_max_ms` for each phase before the first guest moves."""
+"""The time limit of the phases PREPARING and OPENING, each in multiples of `retry_max_ms`."""
 
 _LIVE_STAGES: Final = (Stage.STARTING, Stage.RUNNING)
 _LIVE_GUESTS: Final = (GuestState.RUNNING, GuestState.IO_ERROR)
@@ -105,13 +105,19 @@ def begun(group: Group, peer: Incarnation) -> Group:
 
 
 def peer_view(group: Group) -> Group:
-    """Return the group as if the peer were its owner. It has none until the peer has the arrays."""
+    """Return the group as if the migration's peer were its owner.
+
+    Until the peer has all arrays, the result has no owner.
+    """
     assert group.migration is not None
     return replace(group, ownership=group.migration.holding, cause=group.migration.cause)
 
 
 def as_seen_by(group: Group, node: NodeId) -> Group:
-    """Return a group to which the node applies an owner's rules, whichever holder it is."""
+    """Return the group with `node` as its owner if that node is the peer of a migration.
+
+    Otherwise return the group unchanged. Both holders can thus follow an owner's rules.
+    """
     is_peer = group.migration is not None and group.migration.peer.node == node
     return peer_view(group) if is_peer else group
 
@@ -171,7 +177,10 @@ def _in_phase(group: Group, phase: Phase) -> Group:
 
 
 def _failed(group: Group, why: str) -> Group:
-    """Give up the move until the next command, and keep the first reason."""
+    """Return the group with its move given up until the next command.
+
+    `why` is recorded as the reason, unless the group has one already.
+    """
     return replace(group, target="", failed_move=group.failed_move or clipped(why))
 
 
@@ -190,7 +199,7 @@ def _with_peer_in(group: Group, stage: Stage) -> Group:
 
 
 def _dismissed(group: Group, cause: Cause, stage: Stage = Stage.STOPPING) -> Group:
-    """End the migration with the departure of the peer."""
+    """Return the group in the phase ENDING, in which the peer stops and gives up the arrays."""
     group = replace(group, migration=replace(_migration(group), cause=cause))
     return _in_phase(_with_peer_in(group, stage), Phase.ENDING)
 
@@ -239,9 +248,10 @@ def _with_reports(group: Group, facts: Facts) -> Group:
 def _peer_leaves(
     group: Group, peer: Holder, facts: Facts, *, was_owner: bool = False
 ) -> Group | None:
-    """Return the group after the peer's next step towards its end, if one is due.
+    """Return the group after the peer's next step out of the migration, or None if none is due.
 
-    The owner takes such a step as the peer, so the holder that lasts longer is the owner.
+    To apply this to the owner, the caller swaps the two roles and sets `was_owner`. So the holder
+    that stays ends up as the owner.
     """
     migration = _migration(group)
     assert migration.holding is not None
@@ -285,7 +295,11 @@ def _trouble(cause: Cause, name: str, holder: Holder) -> str:
 
 
 def _before_activation(group: Group, facts: Facts) -> Group:
-    """Give the peer the arrays, or take them back. An owner in trouble goes on by itself."""
+    """Return the group after the next step of a migration whose peer has not had all arrays yet.
+
+    The migration goes on to OPENING once the peer has them. It ends if either node is in trouble or
+    the move is no longer wanted. The usual rules then deal with the owner.
+    """
     migration, (owner, name), peer = _migration(group), _names(group, facts), facts.peer
     if migration.phase is Phase.ENDING:
         return _dropped(group) if peer.fate is Fate.GONE else _noting(group, peer.problem)
@@ -344,7 +358,10 @@ def _open(group: Group, facts: Facts) -> Group:
 
 
 def _both_running(group: Group, facts: Facts) -> Group:
-    """Both holders have confirmed their duties, so both have finished their starts."""
+    """Return the group with both holders marked as running, and their failed starts forgotten.
+
+    Call this once both have confirmed their duties, which shows that both have started.
+    """
     for name in _names(group, facts):
         group = without_failed_start(group, name)
     group = replace(group, ownership=replace(_ownership(group), stage=Stage.RUNNING), origin="")
@@ -352,7 +369,11 @@ def _both_running(group: Group, facts: Facts) -> Group:
 
 
 def _settle(group: Group, facts: Facts) -> Group:
-    """Decide between two holders whose guests are all at rest."""
+    """Return the group after the next step, once no guest is in transit between the holders.
+
+    A holder without guests leaves. If both have guests, the migration is tried again, is finished
+    as a cold move, or waits in SPLIT.
+    """
     (owner, peer), destination = _names(group, facts), _destination(group, facts)
     has_left, has_arrived = not _has_guests(facts.owner), _has_guests(facts.peer)
     if has_left and (has_arrived or destination == peer):
@@ -372,7 +393,8 @@ def _settle(group: Group, facts: Facts) -> Group:
 
 
 def _stop_for(group: Group, destination: str, facts: Facts) -> Group:
-    """Stop the guests that are not on the destination, which then starts them."""
+    """Return the group set up for a cold move: each holder other than `destination` shuts its
+    guests down, and `destination` then starts them."""
     owner, peer = _names(group, facts)
     if destination == peer:
         return _handed_over(group, facts)

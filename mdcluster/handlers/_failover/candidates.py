@@ -21,8 +21,8 @@ _CHECK_TIMEOUT_S: Final = 30.0
 
 
 async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:
-    """Return each problem once, with the nodes that have it. The owner needs a check only
-    if its services change."""
+    """Ask the candidates whether they could run `config`, and return each problem once, with the
+    names of the nodes that have it. The owner is asked only if its services would change."""
     group = group_of(cluster, config.services.volumes[0].array)
     is_same = group and group.config.services == config.services
     owners = (group.ownership.owner.node,) if is_same and group and group.ownership else ()
@@ -32,7 +32,10 @@ async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverCo
 
 
 async def warnings(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:
-    """Return the findings that do not keep the services from running."""
+    """Return the candidates' warnings about interpreters, NFS, layers and addresses in use.
+
+    None of these makes `--failover` refuse the settings.
+    """
     services, questions = config.services, {"failover_program_check": ""}
     if NFS_UNIT in services.units:
         questions["failover_nfs_check"] = "\n".join(services.mount_points)
@@ -106,7 +109,10 @@ def _storage_only(services: Services) -> Services:
 
 
 def _only_bind(services: Services, bind: Bind) -> Services:
-    """A bind mount can be checked only together with the file system of its source."""
+    """Return the services reduced to `bind` and the file system that has its source.
+
+    A candidate can check a bind mount only together with that file system.
+    """
     holder = layout.holder_of(bind, services)
     needed = {bind.mount_point, holder.mount_point if holder else ""}
     kept = layout.without_mounts(services, {*services.mount_points} - needed)
@@ -119,6 +125,6 @@ def _only_addresses(services: Services, addresses: Sequence[str]) -> Services:
 
 
 def _json(services: Services) -> str:
-    """Leave out the empty fields, which have their defaults."""
+    """Return the services as compact JSON, without the fields that are empty as by default."""
     fields = {key: value for key, value in to_json(services).items() if value}
     return json.dumps(fields, ensure_ascii=False, separators=(",", ":"))

@@ -29,11 +29,14 @@ from mdcluster.status._failover.groups import info_of, infos
 from mdcluster.status.views import WRITER_ROLE
 
 _STEP_TIMEOUT_S: Final = 600.0
-"""The limit for a step without a known problem, such as a database's recovery."""
+"""How long a command waits for one step of a group that reports no problem. Such a step may be as
+slow as a database's recovery."""
 _PROBLEM_TIMEOUT_S: Final = 10.0
-"""A problem may pass: the writer tries the other candidates, and repeats a failed stop."""
+"""How long a command waits for a group that reports a problem. The problem may pass, since the
+other candidates are tried, and a failed stop is repeated."""
 _NO_CANDIDATE_TIMEOUT_S: Final = 2.0
-"""A new writer knows of no ready candidate until their first reports."""
+"""How long a command waits for a group that runs well but cannot move. A new writer knows of no
+ready candidate until the first reports arrive."""
 
 
 class FailoverCommands:
@@ -84,7 +87,10 @@ class FailoverCommands:
         sink.done("; ".join(warnings), {"failovers": [info for info in results if info]})
 
     async def _check_users(self, verb: Verb, args: AnyFailoverArgs) -> list[str]:
-        """Refuse a move that other users would hinder. Return those that `force` will end."""
+        """Refuse a move if anything besides the services uses the group's arrays on its owner.
+
+        With `--force`, the move ends those users, so return warnings that name them instead.
+        """
         found = []
         for array, goal in self._goals(verb, args).items():
             group, info = group_of(self._view().cluster, array), goal.before
@@ -102,7 +108,7 @@ class FailoverCommands:
         return is_stop or (isinstance(args, NodeArgs | FailoverMoveArgs) and args.cold)
 
     async def _check_migrations(self, verb: Verb, args: AnyFailoverArgs, sink: ReplySink) -> None:
-        """Refuse a move whose guests could not migrate live, unless it asks for a cold one."""
+        """Refuse a move or a drain whose guests could not migrate live, unless it has `--cold`."""
         calls, cluster, found = self._node.runtime.remote_calls, self._view().cluster, []
         goals = self._goals(verb, args) if verb in (Verb.DRAIN, Verb.FAILOVER_MOVE) else {}
         for array, goal in goals.items():

@@ -91,7 +91,11 @@ class Configurator:
     async def _problems(
         self, args: FailoverArgs, config: FailoverConfig, stack: Stack
     ) -> list[str]:
-        """Refuse the command, or return the problems that do not justify that."""
+        """Check the arrays and the candidates, and raise `RequestError` if they have problems.
+
+        Return the problems as warnings instead if the command has `--force`, or if they only
+        concern mounts that the command has not named.
+        """
         found = [text async for text in stacks.unmountable_arrays(self._node, config.services)]
         if found and not args.force:
             raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join((*found, *stack.problems))))
@@ -114,7 +118,7 @@ def _changing_group(view: NodeView, config: FailoverConfig) -> Group | None:
 
 
 def _left_behind(services: Services, found: Stack, view: NodeView) -> Iterator[str]:
-    """Name whatever is on the arrays now, but would not be there after a move."""
+    """Yield a warning for each mount or layer that is on the arrays now, but would not move."""
     yield from (*found.problems, *found.notes)
     names, group = array_names(view), group_of(view.cluster, services.arrays[0])
     dropped = {*(group.config.services.mount_points if group else ())} - {*services.mount_points}

@@ -19,7 +19,10 @@ COLD_HINT: Final = (
 
 
 def _keeps_failing(info: FailoverInfo) -> bool:
-    """Return whether the quick tries are over. No command waits for the slow ones."""
+    """Return whether the group should run, but does not after `FAILURES_MAX` or more failures.
+
+    The writer then retries only after long pauses, for which no command waits.
+    """
     is_due = info.mode == Mode.AUTOMATIC and info.state != Stage.RUNNING
     return is_due and len(info.failures) >= FAILURES_MAX
 
@@ -31,7 +34,10 @@ class Goal:
     before: FailoverInfo | None
 
     def is_reached(self, info: FailoverInfo | None) -> bool:
-        """Raise RequestError if the group will not get there without another command."""
+        """Return whether the group, as `info` shows it, is in the state that the command wants.
+
+        Raise `RequestError` if the group will not get there without another command.
+        """
         if info is None:
             if self.verb in (Verb.FAILOVER_REMOVE, Verb.FAILOVER_STOP, Verb.DRAIN):
                 return True

@@ -23,7 +23,11 @@ _TIMEOUT_S: Final = 150.0
 async def prepare(
     node: NodeAccess, args: FailoverArgs, config: FailoverConfig
 ) -> tuple[str, list[str]]:
-    """Return the digest of new definitions or '', and the candidates' problems."""
+    """Copy the guests of `config` to the candidates, and have each candidate check them.
+
+    Return the digest of the newly packed definitions ('' if the recorded ones stay), and the
+    candidates' problems.
+    """
     if not config.services.guests:
         return "", []
     view = node.view_without_waits()

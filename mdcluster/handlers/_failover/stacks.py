@@ -25,7 +25,10 @@ _PARTITIONS: Final = "partitions"
 
 
 async def find(node: NodeAccess, states: Sequence[ArrayState]) -> Stack:
-    """Ask the node that has the arrays active."""
+    """Return the layers and mounts on the arrays, as reported by the node that has them active.
+
+    The result is empty if no node has any of the arrays active.
+    """
     owners = [one.node for state in states if not state.sync_only for one in state.running]
     if not owners:
         return Stack()
@@ -54,7 +57,7 @@ async def unmountable_arrays(node: NodeAccess, services: Services) -> AsyncItera
 
 
 async def unmanaged_layers(node: NodeAccess, services: Services) -> AsyncIterator[str]:
-    """Yield a warning for each array whose layers are left to the group's units."""
+    """Yield a warning for each array that holds LVM or LUKS which the failover would not open."""
     for volume in () if services.layers else services.volumes:
         state = node.array(volume.array)
         if volume.mount_point or any(one.array == volume.array for one in services.array_parts):
@@ -77,7 +80,11 @@ def layer_name(head: bytes) -> str:
 
 
 def _has_partitions(head: bytes) -> bool:
-    """FAT and NTFS have the signature of a partition table, and an ISO image can have a table."""
+    """Return whether a device that begins with the bytes `head` has a partition table.
+
+    FAT and NTFS have a table's signature, and an ISO image can have a table, but these count as
+    file systems.
+    """
     entries = [head[at : at + 16] for at in range(446, 510, 16)]
     is_file_system = head.startswith((b"\xeb", b"\xe9")) or head.startswith(b"CD001", _ISO_ID_AT)
     if not head.startswith(b"\x55\xaa", 510) or is_file_system:
@@ -86,7 +93,11 @@ def _has_partitions(head: bytes) -> bool:
 
 
 async def _first_sectors(node: NodeAccess, state: ArrayState) -> bytes:
-    """Read from a member, since the array may be active elsewhere, or nowhere."""
+    """Return the first 36 KiB of the member that stores the start of the array's data.
+
+    The array itself is not read, since it may be active on another node, or on none. Return no
+    bytes if this node cannot read such a member.
+    """
     roles = mirror_sets(state.level, state.layout, state.raid_disks)[0]
     for member in state.in_sync:
         if member.role in roles and (path := node.registry.path_of(member.device)):

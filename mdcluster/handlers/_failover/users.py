@@ -14,7 +14,11 @@ _LIVE_STAGES: Final = (Stage.STARTING, Stage.RUNNING)
 
 
 async def other_users(calls: RemoteCalls, group: Group) -> list[str]:
-    """Return the users that the owner finds. A silent or older owner does not prevent a move."""
+    """Ask the owner which programs, mounts and loop devices use the arrays besides the services.
+
+    An owner that is silent, or too old for the question, gives an empty list, so the move goes
+    ahead.
+    """
     ownership = group.ownership
     if not ownership or ownership.stage not in _LIVE_STAGES or group.mode is not Mode.AUTOMATIC:
         return []

@@ -56,7 +56,10 @@ def failover_change(verb: Verb, args: AnyFailoverArgs, view: NodeView) -> Failov
 
 
 def _is_cold(args: NodeArgs | FailoverMoveArgs, view: NodeView) -> bool:
-    """A cluster that cannot store the wish has no guests, so all its moves are cold."""
+    """Return whether the command has `--cold`, and the cluster's feature level can store that.
+
+    A cluster at a lower level has no guests, so the flag would make no difference.
+    """
     return args.cold and view.cluster.supports(Feature.GUESTS)
 
 
@@ -107,7 +110,8 @@ def new_config(args: FailoverArgs, view: NodeView, found: Stack | None = None) -
 
 
 def at_level(found: Stack, view: NodeView) -> Stack:
-    """Turn the mounts that the cluster's feature level cannot store into problems."""
+    """Return `found` without the mounts that the cluster's feature level cannot store, and with a
+    problem for each of those."""
     if view.cluster.supports(Feature.WHOLE_STACKS):
         return found
     need = f"needs feature level {Feature.WHOLE_STACKS.level}; see mdcadm --cluster"
@@ -160,7 +164,11 @@ def _config(args: FailoverArgs, view: NodeView, found: Stack) -> FailoverConfig:
 
 
 def _takes_stack_for_guests(args: FailoverArgs, old: Services, found: Stack) -> bool:
-    """A guest has no mount point by which the command could name its volume group."""
+    """Return whether a command with `--guest` implies `--mount=auto`.
+
+    It does if layers or mounts are open on the arrays, the group records none, and the command has
+    no `--mount`. A guest's volume group has no mount point that the command could name.
+    """
     is_open = bool(found.layers or found.direct or found.array_parts)
     return bool(args.guests) and args.mount is None and is_open and not (old.layers or old.mounts)
 

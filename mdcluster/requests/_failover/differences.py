@@ -13,7 +13,8 @@ from mdcluster.requests._failover.stacks import Stack
 
 
 def unrecorded(services: Services, there: Services, names: layout.ArrayNames) -> Iterator[str]:
-    """Yield a sentence for each thing in `there` that the next owner would not set up."""
+    """Yield a sentence for each mount, mount flag or layer that is present (`there`), but is not in
+    the record (`services`). Layers are compared only if the record has any."""
     recorded = layout.table_of(services, names)
     for point, source in layout.table_of(there, names).items():
         if (known := recorded.get(point)) is None:
@@ -30,7 +31,9 @@ def unrecorded(services: Services, there: Services, names: layout.ArrayNames) ->
 def difference(
     services: Services, found: Stack, names: Mapping[ArrayId, str], taken: set[ArrayId]
 ) -> Difference | None:
-    """Return the most serious difference. `names` has all arrays, `taken` those of any failover."""
+    """Return the most serious difference between the recorded `services` and the layers and mounts
+    that were `found` on the owner, or None. `names` has all arrays of the cluster, and `taken`
+    those that belong to any failover."""
     key = services.arrays[0]
     outsiders = {
         one: array

@@ -12,7 +12,7 @@ from mdcluster.requests.names import printable
 
 
 class Draft(NamedTuple):
-    """A group as the command would leave it."""
+    """The settings that `--failover` is about to propose, for the candidates' check of guests."""
 
     services: Services
     source: NodeId  # the node on which new guests are defined
@@ -27,7 +27,10 @@ class Prepared(NamedTuple):
 
 
 def is_guest_name(text: str) -> bool:
-    """The name becomes that of files. virsh would take a number or a UUID for another guest."""
+    """Return whether the text is safe as a guest's name, which is also used as a file name.
+
+    A number is refused, because virsh would take it for the ID of another guest.
+    """
     is_plain = re.fullmatch(r"\w[\w.+:@ -]{0,99}(?<! )", text, re.ASCII)
     return is_plain is not None and not text.isdecimal()
 

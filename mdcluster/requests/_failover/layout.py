@@ -59,7 +59,8 @@ def with_options(services: Services, options_of: Callable[[AnyMount], str]) -> S
 
 
 def without_mounts(services: Services, points: set[str]) -> Services:
-    """Leave out these mounts, and the bind mounts that have their source in them."""
+    """Return the services without the mounts on `points`, and without the bind mounts whose source
+    lies in one of those."""
 
     def kept(mounts: tuple[_Mount, ...]) -> tuple[_Mount, ...]:
         return tuple(one for one in mounts if one.mount_point not in points)

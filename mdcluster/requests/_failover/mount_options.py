@@ -15,7 +15,7 @@ OPPOSITES: Final = {
     "strictatime": "nostrictatime",
     "nosymfollow": "symfollow",
 }
-"""The flags that each mount has for itself, and the options that clear them."""
+"""The flags that belong to a mount, not to its file system, each with the option that clears it."""
 _IMPLYING: Final = {
     **dict.fromkeys(("user", "users"), ("nosuid", "nodev", "noexec")),
     **dict.fromkeys(("owner", "group"), ("nosuid", "nodev")),
@@ -24,7 +24,8 @@ _IMPLIED: Final = re.compile(
     r"rw|relatime|seclabel|data=ordered|attr2|inode64|logbufs=8|logbsize=32k|noquota|ssd"
     r"|space_cache=v2|subvol=/|(stripe|sunit|swidth|subvolid)=\d+"
 )
-"""The kernel lists these options unasked, and a later kernel may refuse them."""
+"""The options that are not recorded. The kernel lists them even if nobody has asked for them, and a
+later kernel may refuse them."""
 
 
 def flags(options: Iterable[str]) -> list[str]:
@@ -37,7 +38,10 @@ def flags(options: Iterable[str]) -> list[str]:
 
 
 def own_options(mount: Mount) -> list[str]:
-    """Return the options that a bind mount can have. The kernel has no word for `strictatime`."""
+    """Return the options that belong to this mount alone, and that a bind mount can have too.
+
+    The kernel never lists `strictatime`, so it is added if neither `relatime` nor `noatime` is set.
+    """
     is_strict = {"relatime", "noatime"}.isdisjoint(mount.flags)
     listed = (one for one in mount.flags if one == "ro" or one in OPPOSITES)
     return [*listed, *(["strictatime"] if is_strict else [])]

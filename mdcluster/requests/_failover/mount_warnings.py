@@ -40,7 +40,10 @@ def mount_warnings(config: FailoverConfig, view: NodeView) -> Iterator[str]:
 
 
 def _nesting_warnings(config: FailoverConfig, view: NodeView) -> Iterator[str]:
-    """Known mount points count too, because a change of the candidates can let two groups meet."""
+    """Yield a warning for each mount point of `config` that is nested with another group's.
+
+    Unchanged mount points count too, because new candidates can bring two groups onto one host.
+    """
     key, voters = config.services.volumes[0].array, [one.name for one in view.cluster.voters]
     names = {state.uuid: state.name for state in array_states(view)}
     for other in (group for group in view.cluster.failovers if group.key != key):

@@ -51,7 +51,11 @@ def remounted(old: Table, new: Table, adopted: Collection[str]) -> set[str]:
 
 
 def restarts_units(old: Table, new: Table, adopted: Collection[str]) -> bool:
-    """Return whether a file system that stays would go away from under the units for a moment."""
+    """Return whether the change from `old` to `new` must restart the group's units.
+
+    It must if a file system that stays in the group is unmounted for a moment, or changes its mount
+    point.
+    """
     left = {old[point].name for point in old if point not in new and point not in adopted}
     joined = {new[point].name for point in new if point not in old and point not in adopted}
     return bool(remounted(old, new, adopted) or left & joined)

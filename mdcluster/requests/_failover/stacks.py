@@ -36,7 +36,7 @@ class Outsider(NamedTuple):
 
 
 class Stack(NamedTuple):
-    """Everything that is open on a group's arrays on one node. Arrays go by their names."""
+    """The layers and mounts on a group's arrays on one node. Arrays are given by their names."""
 
     layers: tuple[Layer, ...] = ()
     mapped: tuple[FileSystem, ...] = ()
@@ -50,7 +50,7 @@ class Stack(NamedTuple):
     has_programs: bool = False  # the node runs the services with a start program
 
     def services(self, names: ArrayNames) -> Services:
-        """Return the record of a group that has exactly this stack."""
+        """Return the `Services` that have exactly these layers and mounts, and nothing else."""
         ids, direct = {name: x for x, name in names.items()}, {x.name: x for x in self.direct}
         volumes = tuple(
             Volume(array, one.mount_point, one.mount_options)
@@ -61,15 +61,22 @@ class Stack(NamedTuple):
         return Services(volumes, "", "", (), self.layers, self.mapped, parts, self.binds)
 
     def without_plain_mounts(self) -> "Stack":
-        """Leave out what release 0.8 took only for `--mount=auto`."""
+        """Return the stack without the mounts that lie directly on an array or its partitions.
+
+        Bind mounts stay only if a layer has a mount. Release 0.8 recorded plain mounts only for
+        `--mount=auto`.
+        """
         return self._replace(direct=(), array_parts=(), binds=self.binds if self.mapped else ())
 
 
 def with_stack(
     new: Services, old: Services, args: FailoverArgs, found: Stack, names: ArrayNames
 ) -> Services:
-    """Complete `new`, which has only the arrays' own mounts, with those found or stored.
-    `args.array` must be a UUID."""
+    """Return `new` completed with the group's layers and its other mounts.
+
+    `new` has only the mounts of whole arrays. The rest comes from `found` where the command asks
+    for that, and otherwise from the stored `old`. `args.array` must be a UUID.
+    """
     there, named = found.services(names), {x.mount_point for x in new.volumes} - {""}
     is_auto = args.mount == AUTO
     takes_layers = is_auto or any(
@@ -105,7 +112,7 @@ def _file_system(mount: AnyMount, services: Services) -> AnyMount | None:
 
 
 def _array_of(mount: AnyMount, services: Services) -> ArrayId | None:
-    """Return the array that has the mount's files, unless they are on a layer."""
+    """Return the array that stores the mount's files, or None if the files are on a layer."""
     found = _file_system(mount, services)
     return found.array if isinstance(found, Volume | ArrayPart) else None
 
@@ -129,7 +136,9 @@ def _merged(
     *,
     takes_layers: bool,
 ) -> Services:
-    """Take the mounts of `arrays` from `there`, and keep the stored ones of the other arrays."""
+    """Return `new` with the present mounts (`there`) of `arrays`, and the stored mounts (`old`) of
+    the other arrays that are not `cleared`. The layers and their mounts come from `there` if
+    `takes_layers`, and otherwise from `old`."""
     lower, kept = there if takes_layers else old, {*new.arrays} - arrays - cleared
     parts = [one for one in there.array_parts if one.array in arrays]
     parts += [one for one in old.array_parts if one.array in kept]
@@ -165,7 +174,8 @@ def _merged(
 
 
 def _following(bind: Bind, old: Services, new: Services) -> Bind | None:
-    """Return the bind mount with its source at the place that its file system has in `new`."""
+    """Return the bind mount with its source adjusted to the mount point that the source's file
+    system has in `new`. Return None if `new` no longer mounts that file system."""
     if (before := layout.holder_of(bind, old)) is None:
         return None
     same = [x for x in new.mounts if layout.source_of(x, {}) == layout.source_of(before, {})]
@@ -177,8 +187,11 @@ def _following(bind: Bind, old: Services, new: Services) -> Bind | None:
 def _with_known_options(
     merged: Services, new: Services, old: Services, *, is_auto: bool
 ) -> Services:
-    """A mount that the group has already keeps its options, unless `new` gives it others.
-    With `auto`, it also gets the flags that it has gained since."""
+    """Return `merged` with the stored options for each mount point that `old` has already.
+
+    Without `is_auto`, a mount in `new` keeps the options that it has there. With `is_auto`, a mount
+    also gets the flags that it has gained since it was recorded.
+    """
     known = {one.mount_point: one.mount_options for one in old.mounts}
 
     def options_of(mount: AnyMount) -> str:

@@ -10,7 +10,7 @@ from mdcluster.requests.names import printable
 
 NFS_UNIT: Final = "nfs-server.service"
 TRIGGER_SUFFIXES: Final = (".timer", ".socket", ".path")
-"""A unit of these types starts a service."""
+"""The suffixes of the unit types that start a service."""
 _VALUE_MAX_BYTES: Final = 200
 _SYSTEM_TREES: Final = ("/dev/", "/proc/", "/sys/", "/run/mdcluster/", "/var/lib/mdcluster/")
 _SYSTEM_DIRECTORIES: Final = (
@@ -91,7 +91,7 @@ def unit(text: str) -> str:
 
 
 def addresses(text: str) -> tuple[str, ...]:
-    """Read a list with commas."""
+    """Validate a comma-separated list of addresses, and return each once, in canonical form."""
     return tuple(dict.fromkeys(address(one.strip()) for one in text.split(",") if one.strip()))
 
 

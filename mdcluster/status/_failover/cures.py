@@ -1,6 +1,7 @@
-"""The adaptation of cures to arrays with a failover, which refuse to be started or stopped by hand.
+"""Rewrites advice to start, stop or release an array, if that array belongs to a failover.
 
-The rules that give the advice see only an array's state, so their cures are adapted on the way out.
+Such an array refuses these commands, so the advice needs the failover's commands. The rules that
+give the advice see only an array's state, so their cures are adapted when a reply is built.
 """
 
 from typing import Final

@@ -41,7 +41,7 @@ def array_names(view: NodeView) -> ArrayNames:
 
 
 def is_managed(group: Group | None) -> bool:
-    """Return whether the writer refuses to start or stop the group's arrays by hand."""
+    """Return whether the writer refuses a manual start or stop of the group's arrays."""
     return group is not None and (group.ownership is not None or group.mode is Mode.AUTOMATIC)
 
 
@@ -109,7 +109,10 @@ def describe(group: Group, cluster: ClusterState, names: ArrayNames) -> Failover
 
 
 def waits(view: NodeView, array: ArrayId | None) -> Iterator[WaitInfo]:
-    """Yield the waits of one array, or those of all groups and drained nodes."""
+    """Yield the waits that `--why` shows for the failover of `array`.
+
+    Without an array, yield those of all failovers, and one for each drained node.
+    """
     drained = tuple(filter(view.cluster.voter_named, view.cluster.drained))
     for info in filter(None, (info_of(view, array),) if array else infos(view)):
         if wait := wait_of(info, drained):

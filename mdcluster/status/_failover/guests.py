@@ -21,7 +21,7 @@ _ENDS: Final[dict[str, str]] = {
 
 
 def guest_infos(group: Group) -> tuple[GuestInfo, ...]:
-    """A guest without a note shares the state of its group."""
+    """Return each guest's name and state. A guest without a recorded state has its group's."""
     notes, usual = guest_states(group), "stopped"
     if group.ownership:
         stage = group.ownership.stage
@@ -39,7 +39,11 @@ def guest_waits(info: FailoverInfo) -> Iterator[WaitInfo]:
 
 
 def migration_wait(info: FailoverInfo, text: str) -> WaitInfo:
-    """No crashed guest is restarted during a migration, so one that lasts is a fault."""
+    """Return the wait that `--why` shows during a live migration, beginning with `text`.
+
+    A migration that is split or has a problem counts as a fault of the guests, because no crashed
+    guest is restarted until the migration ends.
+    """
     cause, ends = WaitCause.MOVING, "the migration has ended"
     if info.migration == Phase.SPLIT:
         text = f"{text}; its guests are split, and one that crashes is not restarted"

@@ -18,13 +18,18 @@ from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.rules import _remembered
 
 _PROBATION: Final = 2
-"""Services that fail within this many `retry_max_ms` have not really started. systemd calls a
-simple unit active before the program has read its configuration."""
+"""Services that fail within this many `retry_max_ms` after coming up count as a failed start.
+
+systemd calls a simple unit active before the program has read its configuration.
+"""
 _OUTAGES: Final = (Cause.HOST_LOST, Cause.STORAGE_LOST, Cause.SHUTDOWN)
 
 
 class FailedStarts:
-    """Notes on the starts of one term. Each `ready` argument has the hosts that are in order."""
+    """Keeps `Group.failed_starts` up to date during one writer's term.
+
+    Each `ready` argument has the hosts that could take a group now, by name.
+    """
 
     def __init__(self, env: Env) -> None:
         self._env = env
@@ -41,7 +46,8 @@ class FailedStarts:
     def after_placement(
         self, group: Group, owner: str, placement: Placement, ready: Mapping[str, Incarnation]
     ) -> Group:
-        """Add the nodes that have refused a planned move although they reached the disks."""
+        """Return the group with a failed start for each node that could not activate the arrays in
+        a planned move, although it reached a full copy. `owner` is the node that got the group."""
         survey = self._surveys.get(group.key)
         if not (survey and group.origin) or group.cause in _OUTAGES or owner in placement.refused:
             return group
@@ -62,7 +68,11 @@ class FailedStarts:
         storage: StorageWatch | None,
         ready: Mapping[str, Incarnation],
     ) -> Group:
-        """Add the owner, whose services have failed, if that ends their start."""
+        """Return the group, whose services have failed, with a failed start for its owner.
+
+        The group is unchanged if the services were past their start and probation, or if the owner
+        is not ready or has lost its storage.
+        """
         assert group.ownership is not None
         owner = self._env.name_of(group.ownership.owner.node)
         is_excused = ready.get(owner) != group.ownership.owner or (storage and storage.is_cut_off)

@@ -26,14 +26,17 @@ _RETRY_MAX_MS: Final = 8000
 
 
 def wake_in(env: Env, delay_ms: int) -> None:
-    """Reconcile the groups before the next heartbeat, because their clients are waiting."""
+    """Have the groups reconciled within `delay_ms`. An earlier timer stays as it is.
+
+    The next heartbeat would be too late, because the groups' clients are waiting.
+    """
     due_ms = env.timers.at_ms((TIMER,))
     if due_ms is None or env.now_ms + delay_ms < due_ms:
         env.set_timer_in((TIMER,), delay_ms)
 
 
 class Placement:
-    """The attempts to place or release one group. It makes one proposal at a time."""
+    """Activates one group's arrays on a node, or deactivates them, one proposal at a time."""
 
     def __init__(self, env: Env, commits: Commits, id_prefix: str) -> None:
         self._env = env
@@ -68,7 +71,10 @@ class Placement:
         unfit: Collection[str],
         doubted: Collection[str],
     ) -> Incarnation | None:
-        """Take the next step. Return the node once all arrays are active on it."""
+        """Choose one of `nodes`, and propose the next step in activating the arrays there.
+
+        Return that node once all arrays are active on it, and None until then.
+        """
         if self._node not in nodes:
             self._node = self._choose(group, nodes, states, unfit, doubted)
             self._activated = set()
@@ -89,8 +95,10 @@ class Placement:
         return None
 
     def share(self, node: Incarnation, states: list[ArrayState]) -> tuple[int, ...]:
-        """Take the next step in giving the owner's arrays to a second node too. Return that
-        node's join epochs once it has them all."""
+        """Propose the next step in activating the arrays on `node` too, for a live migration.
+
+        Return the node's join epochs once it has all arrays, and () until then.
+        """
         name = self._node = self._env.name_of(node.node)
         missing = [state for state in states if not join_epoch_of(state, node)]
         if not missing:
@@ -102,8 +110,10 @@ class Placement:
         return ()
 
     def release(self, states: list[ArrayState], only: NodeId | None = None) -> bool:
-        """Take the next step. Return whether no node, or not the `only` one, has any of these
-        arrays active."""
+        """Propose the next deactivation of these arrays, on any node or just on the node `only`.
+
+        Return True once nothing is left to deactivate.
+        """
         for state in states:
             nodes = [one.node for one in state.running if only in (None, one.node)]
             if nodes and not state.sync_only:

@@ -69,7 +69,8 @@ class _PlannedMove:
 
 @dataclass(slots=True)
 class _Progress:
-    """The writer's notes on a group, until its ownership, mode, target or migration changes."""
+    """The writer's notes on a group. They are discarded when the group's ownership, mode, target or
+    migration changes."""
 
     key: tuple[Ownership | None, Mode, str, Migration | None]
     since_ms: int
@@ -132,8 +133,11 @@ class FailoverReconciler:
 
     @property
     def is_placing(self) -> bool:
-        """Whether a group is about to get an owner. The writer keeps its role meanwhile, because
-        its successor would wait for missing members again."""
+        """Whether any group is about to get an owner.
+
+        The writer keeps its role meanwhile, because a new writer would begin the wait for missing
+        members again.
+        """
         return any(map(self._is_being_placed, self._cluster.failovers))
 
     def _is_being_placed(self, group: Group) -> bool:
@@ -271,7 +275,10 @@ class FailoverReconciler:
         return migrations.next_step(group, facts)
 
     def _holder(self, view: Group, progress: _Progress) -> Holder:
-        """Judge one holder of a migration, which is the owner in `view`."""
+        """Return the state of one of the two nodes that hold the arrays in a live migration.
+
+        `view` is the group with that node as its owner.
+        """
         ownership = view.ownership
         assert ownership is not None
         node, report = ownership.owner, self._report_of(ownership.owner)
@@ -293,9 +300,10 @@ class FailoverReconciler:
         return Holder(Fate.GONE if is_gone else Fate.ENDED, problem=placement.problem)
 
     def _leftover(self, group: Group, ownership: Ownership) -> ServiceStatus | None:
-        """Return the services that have outlasted an embedded daemon, as its successor sees them.
+        """Return the status of services that have outlasted the owner's daemon, or None.
 
-        The end of that daemon counts as a fence for its arrays, but its host has not been fenced.
+        This happens with the embedded driver: the daemon's end counts as a fence for its arrays,
+        but the host is not fenced. The services go on, and the next daemon reports them.
         """
         sender, report = self._reports.get(ownership.owner.node, (None, None))
         if sender == ownership.owner or sender not in self._detector.candidates():
@@ -359,7 +367,7 @@ class FailoverReconciler:
         return replace(group, ownership=ownership, target="", problem="", failed_move=failed_move)
 
     def _judge(self, group: Group, ownership: Ownership, status: ServiceStatus | None) -> Group:
-        """Return the next step of a group whose owner has its arrays."""
+        """Return the group after its next step, for an owner that still has all arrays."""
         state, owner = status.state if status else None, self._env.name_of(ownership.owner.node)
         group = policy.with_status(group, status) if status else group
         is_automatic, progress = group.mode is Mode.AUTOMATIC, self._progress_of(group)
@@ -390,7 +398,10 @@ class FailoverReconciler:
         return self._move_if_wanted(group, owner, status.fault if status else "")
 
     def _move_if_wanted(self, group: Group, owner: str, fault: str) -> Group:
-        """Begin a move, but only if the group has somewhere better to go."""
+        """Return the group with a move begun, if a command, a drain or a lasting fault needs one.
+
+        The group moves only if another ready candidate is fit and reaches a full copy.
+        """
         if group.target == owner:
             return replace(group, target="", moves_cold=False)
         if group.former_services and (not fault or migrations.moves_live(group)):
@@ -472,7 +483,8 @@ class FailoverReconciler:
         return progress.storage.is_lost and bool(others)
 
     def _leave(self, group: Group, stage: Stage, cause: Cause, failure: str = "") -> Group:
-        """Move on to `stage`. A group that is already stopping keeps its first cause."""
+        """Return the group in `stage`, which is STOPPING or RELEASING, with `cause` and any
+        `failure` recorded. A group that is already stopping keeps its first cause."""
         ownership = group.ownership
         assert ownership is not None
         group = replace(group, ownership=replace(ownership, stage=stage))
@@ -494,7 +506,10 @@ def _status_in(report: ServiceReport | None, group: ArrayId, epoch: int) -> Serv
 
 
 def _noting(group: Group, obstacle: str) -> Group:
-    """Record why the group cannot move, unless its own start or fault matters more."""
+    """Return the group with `obstacle` recorded as the reason why it cannot move.
+
+    A group that is not running yet, or has a fault, keeps its present problem.
+    """
     is_running = group.ownership is not None and group.ownership.stage is Stage.RUNNING
     if obstacle and is_running and not group.has_fault:
         return replace(group, problem=rules.clipped(obstacle))

@@ -14,11 +14,15 @@ from mdcluster.core.model.ids import DeviceId, Incarnation
 from mdcluster.core.rules.geometry import survives_without
 
 _OUTAGE_RETRY_TIMES: Final = 3
-"""An outage must last this many `path_retry_ms`, since hosts regain their paths one by one."""
+"""The owner's storage counts as lost when only other nodes have reached it for this many
+`path_retry_ms`, or `retry_max_ms` if that is longer. Hosts regain their paths one by one."""
 
 
 class Survey:
-    """One probe of every in-sync member on each of `nodes`, which must not be empty."""
+    """Finds out which of `nodes` reach a full copy of every array.
+
+    Each in-sync member is probed once on each node. `nodes` must not be empty.
+    """
 
     def __init__(
         self,
@@ -56,7 +60,8 @@ class Survey:
 
 
 class StorageWatch:
-    """Probes the members on one owner, and on the other candidates once the owner misses a copy."""
+    """Regularly probes the members on a group's owner. While the owner reaches no full copy, the
+    other candidates are probed too."""
 
     def __init__(self, env: Env, rounds: Rounds, owner: Incarnation) -> None:
         self._env = env
