@@ -33,6 +33,8 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
+from mdcluster.core.rules._copies import reads
+from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.forks import is_forked
 from tests.sim import exclusive, readding
 from tests.sim.bad_sectors import BadSectorModel
@@ -489,8 +491,9 @@ class Checkers:
         first = leg is array.in_sync_with_copy(block)[0] and not self._failed_here_alone(
             array, leg, block
         )
-        if array.pinned and first and self._failed_elsewhere(array, leg):
-            # Other hosts already read from the next member. This host must still agree with its
+        is_pinned = array.pinned and first
+        if is_pinned and (self._failed_elsewhere(array, leg) or self._has_missed_new_order(array)):
+            # Other hosts already read from another member. This host must still agree with its
             # own earlier reads, and with every host's earlier reads of this member.
             seen, source = self.pinned_reads.get(where, (0, leg.device))
             if 0 < value < seen and source == leg.device:
@@ -499,7 +502,7 @@ class Checkers:
             if 0 < value < seen and same is leg:
                 self.fail(f"(7) {array.host.name} rereads {value} after {seen} in block {block}")
             self.lagging_reads[where] = (value, leg)
-        elif array.pinned and first:
+        elif is_pinned:
             seen, source = self.pinned_reads.get(where, (0, leg.device))
             stable = source == leg.device or not self.lost_bits.may_change(*where)
             if 0 < value < seen and source in array.readable() and stable:
@@ -516,6 +519,14 @@ class Checkers:
         roles = array.layout.roles[block]
         earlier = roles[: roles.index(leg.role)]
         return any(x.faulty and x.role in earlier and x.device in used for x in array.members)
+
+    def _has_missed_new_order(self, reader: MdArray) -> bool:
+        """Whether another host has applied a trust or a vote of which `reader` has not heard."""
+        entry = self.applied_newest.get(reader.uuid)
+        own = self.applied_by_incarnation.get((reader.host.incarnation, reader.uuid), ZERO_VERSION)
+        if entry is None or own >= entry.version or not isinstance(entry.state, ArrayState):
+            return False
+        return reads.passed_over(Copies(entry.state)) != reader.passed_over
 
     def _failed_elsewhere(self, reader: MdArray, leg: MdMember) -> bool:
         """Whether another host has already stopped using this member, which `reader` still uses."""
