@@ -52,6 +52,7 @@ def test_the_seeds_of_ci_hold_every_level_and_upgrade_from_it():
     [
         2068,  # a host that still holds the level joins after the level has risen
         200815889,  # at level 4, the writer is lost in the middle of a forced start
+        201004699,  # at level 8, a writer that has lost its storage wins a tie
     ],
 )
 def test_seed_settles(seed):

@@ -32,6 +32,9 @@ PLANTED_TIES = {
     "lost_storage_is_ignored": bug(
         "on_probed", _always_answers, "owner loses its uplink", "standby", StorageSurvey
     ),
+    "writer_without_storage_stays": bug(
+        "judge", lambda *_: None, "owner loses its uplink", "owner"
+    ),
     "no_election_without_carrier": bug(
         "on_carrier_changed", _resigns_for_good, "owner dies on a direct cable", "owner"
     ),

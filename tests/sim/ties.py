@@ -9,6 +9,7 @@ from functools import partial
 from typing import NamedTuple
 
 from mdcluster.core.events import CarrierChanged
+from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.changes import SetDrained, TransferWriter
 from mdcluster.core.timing import Timing
 from tests.sim.faults import SECOND_US
@@ -58,6 +59,8 @@ def _script(failovers, fault, writer):
     roles = {"owner": servers[0], "standby": world.hosts[1 - servers[0].index]}
     world.workload.submit_command(TransferWriter(roles[writer].node))
     winning_role, unplugged, dead, without_storage, drained = FAULTS[fault]
+    if writer in without_storage and not world.supports(Feature.FITNESS_IN_TIES):
+        winning_role = writer  # At this level, a writer does not probe its own storage.
     for role in drained:
         world.workload.submit_command(SetDrained(roles[role].name, on=True))
     yield 1 + world.rng.random()
