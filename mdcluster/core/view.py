@@ -9,7 +9,7 @@ from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, CommitVersion, Incarnation, NodeId
 from mdcluster.core.model.waits import Wait
 from mdcluster.core.quorum.reconfigure import WitnessSetup
-from mdcluster.core.why import NodeComponents, waits
+from mdcluster.core.why import NodeComponents, waits, writes_while_catching_up
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +45,7 @@ class NodeView:
     re_add_delay_ms: int | None = None  # as in `NodeConfig`, like the next field
     re_add_only_after_site_loss: bool = False
     level_held_by: tuple[str, ...] = ()  # those of `to_upgrade` that set `feature_level_max`
+    steady_arrays: tuple[str, ...] = ()  # these take writes while the restarted daemon catches up
 
 
 class ViewableNode(NodeComponents, Protocol):
@@ -94,4 +95,7 @@ def view_of(node: ViewableNode, *, with_waits: bool = True) -> NodeView:
         versions=tuple((n, profile.version) for n, profile in node.upgrade.profiles.items()),
         to_upgrade=tuple(behind),
         level_held_by=tuple(name for name in behind if name in holders),
+        steady_arrays=tuple(
+            array for array in replica.arrays_catching_up if writes_while_catching_up(node, array)
+        ),
     )

@@ -73,7 +73,7 @@ def waits(node: NodeComponents) -> list[Wait]:
         out.append(Wait(node.env.me.node, WaitCause.LEASE, text, by, "the writer grants one"))
     for array in node.replica.arrays_catching_up:
         text = "writes are suspended while the restarted daemon catches up"
-        if node.replica.is_steady(array) and (not is_held or array in node.io_lease.spared):
+        if writes_while_catching_up(node, array):
             text = "changes wait while the restarted daemon catches up"
         ends = "this node has applied the latest commit"
         out.append(Wait(array, WaitCause.CATCHING_UP, text, by, ends))
@@ -82,6 +82,12 @@ def waits(node: NodeComponents) -> list[Wait]:
         ends = "the writer sends the array's state, or you stop it with mdadm --stop"
         out.append(Wait(array, WaitCause.UNKNOWN, text, me, ends))
     return out
+
+
+def writes_while_catching_up(node: NodeComponents, array: str) -> bool:
+    """Return whether an inherited array takes writes, so that only changes wait for the daemon."""
+    is_held = node.io_lease.all_suspended and node.role != "spectator"
+    return node.replica.is_still_steady(array) and (not is_held or array in node.io_lease.spared)
 
 
 def _has_unspared_array(node: NodeComponents) -> bool:

@@ -151,6 +151,10 @@ class HealthAssessment:
             is_mine = wait.cause != WaitCause.LEASE or wait.subject == view.name
             if wait.cause in _NODE_WIDE_CAUSES and is_mine:
                 self._node_wide_waits.append(wait)
+            elif wait.cause == WaitCause.CATCHING_UP and self._is_steady(wait.subject):
+                # Only changes wait, which is normal for a moment after a restart.
+                if wait.since_ms >= WAIT_DEGRADES_AFTER_MS:
+                    self._add_finding(Health.DEGRADED, wait)
             else:
                 blocks = wait.cause in _BLOCKING_CAUSES and (is_mine or view.role == "spectator")
                 self._add_finding(Health.BLOCKED if blocks else Health.DEGRADED, wait)
@@ -167,6 +171,10 @@ class HealthAssessment:
                     subject=subject, reason=f"{wait.reason} (reported by {name})"
                 )
                 self._add_finding(Health.DEGRADED, reported)
+
+    def _is_steady(self, name: str) -> bool:
+        steady = self._view.steady_arrays
+        return any(x.name == name and x.uuid in steady for x in array_states(self._view))
 
     def _add_finding(self, health: Health, wait: WaitInfo) -> None:
         if self._is_maintenance(wait):

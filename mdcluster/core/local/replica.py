@@ -97,6 +97,13 @@ class Replica:
         """Return whether the array was inherited steady, and has had no `UnblockWrites` since."""
         return array in self._steady_members
 
+    def is_still_steady(self, array: str) -> bool:
+        """Return whether `is_steady` holds, and no member has since failed here or been dropped."""
+        stored = self._stable_state.array(ArrayId(array))
+        if stored is None or not self.is_steady(array) or self._blocking_members.get(array):
+            return False
+        return self._steady_members[array] <= _non_faulty_devices(stored)
+
     @property
     def inherited(self) -> frozenset[ArrayId]:
         """The arrays from an earlier daemon to which no commit has been applied yet."""
