@@ -62,6 +62,8 @@ class _Applications(Workload):
 class _Agents:
     """The hosts' service agents. They take the place of `World.failovers`."""
 
+    groups = ()  # The checkers look at these only for migrations, and no group here has guests.
+
     def __init__(self, world):
         self._world = world
         self.of = {host: ServiceAgent(host.clock_ms) for host in world.hosts}
