@@ -11,12 +11,14 @@ from mdcluster.core.rules._failover import is_candidate
 from mdcluster.core.rules._forecast.accesses import Access
 from mdcluster.core.rules._forecast.conditions import checks_of
 from mdcluster.core.rules._forecast.facts import (
+    Difference,
     FenceDefect,
     FenceMethod,
     Flaw,
     MemberDefect,
     NodeFacts,
     Provider,
+    Remedy,
     Situation,
 )
 
@@ -32,7 +34,7 @@ BREAKERS = {
     Access.RUN_FENCE_AGENT: ("broken_agent", "broken_switch"),
     Access.REGISTER_KEY: ("unreservable",),
     Access.REACH_SERVICE_AGENT: ("no_service_agent",),
-    Access.FIND_SERVICE_PARTS: ("failing_unit",),
+    Access.FIND_SERVICE_PARTS: ("failing_unit", "spread_volume"),
     Access.REACH_CLIENTS: ("no_carrier",),
     Access.START_SERVICES: ("failed_start",),
 }
@@ -65,6 +67,7 @@ class Defects:
         self._has_firewall = False
         self._unheard = defaultdict(tuple)  # by host
         self._unchecked_units = set()  # the hosts whose services fail although their checks pass
+        self._with_spread_volume = None  # the owner
 
     def add_some(self, choices):
         """Add up to three defects, and return their kinds."""
@@ -243,6 +246,17 @@ class Defects:
     def failing_unit(self):
         return self._change_agent("fails", True)
 
+    def spread_volume(self):
+        """The owner uses an array that is not recorded, so a start fails on every other host."""
+        owners = {group.ownership.owner for group in self._cluster.state.failovers}
+        if len(owners) != 1:
+            return False
+        self._with_spread_volume = owner = self._world.incarnations[owners.pop()]
+        for host in (one for one in self._world.hosts if one is not owner):
+            self._unchecked_units.add(host)
+            self._cluster.agents.of[host].fails = True
+        return True
+
     def failed_start(self):
         """A defect that no check finds has made a move fail."""
         cluster, host = self._cluster, self._standby()
@@ -304,6 +318,8 @@ class Defects:
         agent, keys = cluster.agents.of[host], [group.key for group in cluster.state.failovers]
         fails = agent.fails and host not in self._unchecked_units
         is_absent = agent.readiness is Readiness.ABSENT
+        spread = keys if host is self._with_spread_volume else ()
+        differences = tuple(Difference(x, "spread", Remedy.RECORD, (), True) for x in spread)
         return NodeFacts(
             fencing=tuple(self._method(host, one) for one in self._fencing.methods[host]),
             members=tuple(
@@ -322,6 +338,7 @@ class Defects:
             unheard=found(Access.REACH_PEER, self._unheard[host]),
             has_cable=True,
             on_cable=cluster.on_cable,
+            differences=found(Access.FIND_SERVICE_PARTS, differences),
         )
 
     def _method(self, host, provider):

@@ -82,7 +82,8 @@ TRIALS: Final[dict[Access, Trial | NoTrial]] = {
         "directory of its orders."
     ),
     Access.FIND_SERVICE_PARTS: Trial(
-        "The failover agent checks the units, programs, mount points, layers and addresses."
+        "The failover agent checks the units, programs, mount points, layers and addresses. The "
+        "owner compares its mounts and volumes with the record."
     ),
     Access.REACH_CLIENTS: Trial("The failover agent watches the carrier of each address."),
     Access.START_SERVICES: NoTrial(
