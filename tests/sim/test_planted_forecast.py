@@ -74,6 +74,23 @@ def test_a_seed_that_once_failed(story):
     assert score(FOUND[story], FOUND_WITH).errors == []
 
 
+FOUND_LATER_WITH = Draw(
+    (
+        *("full_journal", "firewall", "lost_witness", "read_only_witness", "lost_lun", "lost_luns"),
+        *("lost_idle_lun", "read_only_lun", "twin", "clone", "broken_driver", "broken_agent"),
+        *("broken_switch", "unreservable", "no_service_agent", "failing_unit", "spread_volume"),
+        *("no_carrier", "failed_start", "failed_member", "missing_method", "drained", "suspended"),
+    ),
+    tuple(LOSS_WEIGHTS),
+)
+
+
+def test_a_writer_without_gates_or_a_copy_fails_a_member_before_it_yields(monkeypatch):
+    assert score(87, FOUND_LATER_WITH).errors == []
+    monkeypatch.setattr(quorum, "_expendable", lambda *_: set())
+    assert score(87, FOUND_LATER_WITH).counts[WRONG_SURVIVAL]
+
+
 FOUND_WITH_ANY = {
     "a candidate without a journal keeps the witness": 200813473,
     "a writer without a journal fences the only sound node": 200813224,

@@ -146,14 +146,23 @@ def _after_tie(index: Index, term: Term, bidders: dict[str, Side], heard_ms: int
     loss. Meanwhile, the members that the side of `term` cannot reach fail, which can change which
     side is the fitter one.
     """
-    situation, timing, cluster = index.situation, index.situation.timing, index.situation.cluster
+    cluster = index.situation.cluster
     if (
         not bidders
         or not cluster.supports(Feature.TIE_BREAK_BIDS)
         or not may_yield(cluster, len(term.side.nodes))
     ):
         return [term]
-    failed = _all_failing(index, term.side)
+    ways = _ways_to_fail(index, term.side)
+    terms = (one for x in ways for one in _after_bids(index, term, bidders, heard_ms, x))
+    return list(dict.fromkeys(terms))
+
+
+def _after_bids(
+    index: Index, term: Term, bidders: dict[str, Side], heard_ms: int, failed: Set[DeviceId]
+) -> list[Term]:
+    """Return the terms that may follow a tie in which the side of `term` fails these members."""
+    situation, timing = index.situation, index.situation.timing
     failed_ms = max(situation.path_retry_ms or 0, term.elected_ms)
     # The bid and the writer's resignation both travel through the witness.
     first_ms = heard_ms + timing.election_min_ms - timing.heartbeat_ms
@@ -163,7 +172,9 @@ def _after_tie(index: Index, term: Term, bidders: dict[str, Side], heard_ms: int
     is_late = failed_ms + timing.heartbeat_ms >= first_ms or _is_shared(index, term.side, failed)
     if is_late and _yields(index, term, bidders, set()):
         winners = (Term(side, name, last_ms) for name, side in bidders.items())
-        terms = [one for winner in winners for one in _after_yield(index, winner, term)]
+        for winner in winners:
+            for theirs in _ways_to_fail(index, winner.side):
+                terms += _after_yield(index, winner, term, theirs)
         if failed_ms > last_ms:
             return terms
     undecided_ms = term.elected_ms + takeover_delay_ms(timing)
@@ -180,12 +191,11 @@ def _is_shared(index: Index, side: Side, devices: Set[DeviceId]) -> bool:
     return any(index.name_of(one) not in side.nodes for state in states for one in state.running)
 
 
-def _after_yield(index: Index, winner: Term, former: Term) -> list[Term]:
+def _after_yield(index: Index, winner: Term, former: Term, failed: Set[DeviceId]) -> list[Term]:
     """Return the terms that may follow after `former` has given way to `winner` in a tie.
     The former writer then bids too. It gets the role back if the members that fail on the winner's
     side make its own side the fitter one."""
     situation, timing = index.situation, index.situation.timing
-    failed = _all_failing(index, winner.side)
     failed_ms = max(situation.path_retry_ms or 0, winner.elected_ms + timing.suspect_ms)
     is_decided = failed_ms >= winner.elected_ms + takeover_delay_ms(timing)
     is_tie = may_yield(situation.cluster, len(winner.side.nodes))
@@ -235,17 +245,46 @@ def unrecorded_failure(
     return None if any(electable) else lacking
 
 
-def _all_failing(index: Index, side: Side) -> set[DeviceId]:
-    return {x for state in index.in_use.values() for x in failing_members(index, side, state)}
+def _ways_to_fail(index: Index, side: Side) -> list[frozenset[DeviceId]]:
+    """Return the sets of members that the side may have failed by the end of a tie.
+
+    Without error gates, a side that reaches no full copy of an array still fails its members one by
+    one, and keeps only the last copy. The order of the errors decides which members those are.
+    """
+    states = index.in_use.values()
+    certain = frozenset(x for state in states for x in failing_members(index, side, state))
+    if index.situation.path_retry_ms is not None:
+        return [certain]
+    missed = ((state, _missed_members(index, side, state)) for state in states)
+    stranded = [(state, sorted(gone)) for state, gone in missed if gone - certain]
+    ways = [certain]
+    for first in range(max((len(gone) for _, gone in stranded), default=0)):
+        failed = (_expendable(state, gone[first:] + gone[:first]) for state, gone in stranded)
+        ways.append(certain.union(*failed))
+    return list(dict.fromkeys(ways))
+
+
+def _expendable(state: ArrayState, devices: Iterable[DeviceId]) -> set[DeviceId]:
+    """Return the members that the writer agrees to fail if it is asked in this order."""
+    failed: set[DeviceId] = set()
+    for device in devices:
+        if copies.has_copy(state, failed | {device}):
+            failed.add(device)
+    return failed
 
 
 def failing_members(index: Index, side: Side, state: ArrayState) -> set[DeviceId]:
     """Return the members that fail because the side's nodes use the array without reaching them."""
+    gone = _missed_members(index, side, state)
+    return gone if gone and copies.has_copy(state, gone) else set()
+
+
+def _missed_members(index: Index, side: Side, state: ArrayState) -> set[DeviceId]:
     users = side.nodes.intersection(map(index.name_of, state.running))
     gone = {one.device for one in state.writable if users and one.device in side.lost}
     for cost in filter(None, [copies.unreachable(index, x, state, gone) for x in users]):
         gone.update(cost.devices)
-    return gone if gone and copies.has_copy(state, gone) else set()
+    return gone
 
 
 def has_quorum(index: Index, side: Side, with_witness: bool) -> bool:
