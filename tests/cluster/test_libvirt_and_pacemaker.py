@@ -147,9 +147,14 @@ def test_autostart_waits_for_the_daemon_and_a_quorum(cluster, hook):
 
 def test_a_second_owner_that_stays_is_a_problem(cluster, agent):
     assert agent("a", "migrate_from") == (0, "ac")
-    (wait,) = (
-        from_json(WaitInfo, x, "") for x in cluster["a"].request(Verb.WHY, NoArgs())["waiting"]
-    )
+    waits = []
+
+    def is_the_only_wait():
+        waits[:] = cluster["a"].request(Verb.WHY, NoArgs())["waiting"]
+        return len(waits) == 1
+
+    cluster.until(is_the_only_wait, "all nodes have applied the start")
+    wait = from_json(WaitInfo, waits[0], "")
     assert (wait.cause, wait.by) == ("two_owners", ("a", "c"))
     assert cluster.detail("r").health == "healthy"
     assert health.waits_to_share([wait._replace(since_ms=15 * 60_000)])
