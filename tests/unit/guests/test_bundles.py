@@ -4,6 +4,7 @@ import base64
 import json
 import shutil
 import zlib
+from pathlib import Path
 
 import pytest
 
@@ -24,6 +25,15 @@ async def digest(hosts):
     a.set_state("web", "first")
     await b.fetch(a, packed := await a.pack(taken=GUESTS))
     return packed
+
+
+def test_a_store_of_format_1_opens_whole():
+    """The cluster has committed the digest, so it must not change either."""
+    stored = store.Store(Path(__file__).parents[2] / "fixtures/guest-bundles-1", "group")
+    bundle = stored.bundles("cd40af24d069e18b")["web"]
+    assert (bundle.domain.name, bundle.stamp, stored.applied("web")) == ("web", (4, 7), (4, 6))
+    assert expanded(bundle.contents.variables) == b"variables"
+    assert expanded(bundle.contents.tpm["tpm2/tpm2-00.permall"]) == b"tpm"
 
 
 async def run_once(host, digest, epoch):
