@@ -8,8 +8,10 @@ from tests.vm.cluster.recipes import LIMIT_S, shell
 from tests.vm.lab.packages import add_packages
 
 LAB = installed_lab_args(64, count=4) | {"append": database.LAB["append"]}
-# The console also has the warning of mount(8) about the read-only array.
-pytestmark = [pytest.mark.kernel("6.12"), pytest.mark.kernel_logs("source write-protected")]
+# The console also has the warnings of mount(8) about the read-only array, and those of LVM about
+# the array that the first command leaves out.
+PROVOKED = "source write-protected", "Couldn't find device with uuid", "my-vg is missing PV"
+pytestmark = [pytest.mark.kernel("6.12"), pytest.mark.kernel_logs(*PROVOKED)]
 CREATE = """
 mdcadm --create /dev/md/data -R -l1 -n2 --assume-clean --exclusive /dev/mapper/d[12]
 mdcadm --create /dev/md/more -R -l1 -n2 --assume-clean --exclusive /dev/mapper/d[34]
