@@ -41,8 +41,8 @@ class StackedCluster(database.DatabaseCluster):
         second.run("tar xPf -", stdin=first.read_bytes("/tmp/settings.tar"))
         trial = "mdcadm --failover data --mount=auto --unit=nfs-server --dry-run"
         assert "lose their locks" in " ".join(shell(second, trial).split())
-        refusal = shell(second, f"{trial} --address={self.outside.address}/24", code=1)
-        assert self.outside.machine.mac in refusal
+        warning = shell(second, f"{trial} --address={self.outside.address}/24")
+        assert self.outside.machine.mac in warning
         run_recipe(self.lab, "NFS.md", "Keep the locks")
         assert "NFS clients" not in run_recipe(self.lab, "NFS.md", "Export and start")
         add_database = f"mdcadm --failover data --unit=nfs-server,{self.unit}"
