@@ -12,7 +12,9 @@ from tests.vm.lab.packages import add_packages
 LAB = database.LAB | {"disks": (Disk("d1", 128), Disk("d2", 128), Disk("quorum", 256))}
 pytestmark = [pytest.mark.kernel("6.12"), pytest.mark.kernel_logs("blocked for more than")]
 LOCK_HOLDER = database.COMMITTER.with_name("lock_holder.py")
+# Debian 13 makes rpc_pipefs.target from a setting that the package's script would install.
 PREPARE = """
+printf '[general]\\npipefs-directory=/run/rpc_pipefs\\n' >/etc/nfs.conf
 useradd -r statd; useradd -r _rpc; systemd-tmpfiles --create rpcbind.conf
 touch /etc/exports; rm /etc/init.d/nfs-* /etc/init.d/rpcbind
 mkdir -p /etc/keys; printf 'not for the cluster' >/etc/keys/data
