@@ -42,7 +42,7 @@ class Running(GuestKeeper, Protocol):
 
     async def report_failure(self, detail: str) -> None: ...
 
-    async def start_parts(self, selection: Selection | None = None) -> None: ...
+    async def start_parts(self, selection: Selection | None = None) -> list[Part]: ...
 
 
 class Changer:
@@ -138,8 +138,7 @@ class Changer:
             await self._close_layers(former, target)
             self._switch_to(target)
         selection = _only_in(target, former, change.adopted)
-        await self._run.start_parts(selection)
-        await self._await_up(self._parts(selection))
+        await self._await_up(await self._run.start_parts(selection))
 
     async def _undo(self, change: Change) -> str:
         """Stop the parts that the change has added, and start the former ones again.

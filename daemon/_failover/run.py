@@ -294,7 +294,8 @@ class Run:
         else:
             self._update(is_started=True)
 
-    async def start_parts(self, selection: Selection | None = None) -> None:
+    async def start_parts(self, selection: Selection | None = None) -> list[Part]:
+        """Start all parts or the selected ones, and return them."""
         spec, setup = self.progress.job.spec, self.progress.setup
         await self._supervisor.install_unit_files(spec)
         if triggers := await triggers_of(self._host, spec.units if setup.runs_units else ()):
@@ -308,6 +309,7 @@ class Run:
             if isinstance(part, Programs | Units):
                 self._points_before_services = self._mount_points()
             await (self._start_program(part) if isinstance(part, Programs) else part.start())
+        return parts
 
     def _mount_points(self) -> set[str]:
         return {str(one.point) for one in mounts_of(self._host.root / "proc/self").values()}

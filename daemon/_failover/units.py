@@ -35,6 +35,7 @@ class Units(Part):
         self._triggered = sorted(ours - shared)
         self._cgroups = Cgroups(host, [*self._units, *self._triggered])
         self._restarts: dict[str, RestartWatch] = {}
+        self._refusal = ""  # If systemd rejects a start, only systemctl's output has the cause.
         self._idle = IdleTimer()
 
     @property
@@ -47,7 +48,8 @@ class Units(Part):
         A start may never end, and `Restart=` may still repair one that fails.
         """
         await self._commands.run("systemctl", "reset-failed", "--", *self._units)
-        await self._commands.run("systemctl", "start", "--no-block", "--", *self._units)
+        done = await self._commands.run("systemctl", "start", "--no-block", "--", *self._units)
+        self._refusal = done.logged_summary("systemctl start").rstrip(".") if done.code else ""
 
     async def is_up(self) -> bool:
         units = await systemd.show_shared(self._host, self._units, *_WATCHED)
@@ -56,6 +58,7 @@ class Units(Part):
             if systemd.has_ended(unit):
                 self._idle = IdleTimer()
                 what = "has failed" if unit["ActiveState"] == "failed" else "is not running"
+                what += f": {self._refusal}" if self._refusal else ""
                 cause = await why_unit_failed(self._commands, name) or f"{name} {what}"
                 raise PartError(f"{cause}; see journalctl -u {name}")
             self._restarts.setdefault(name, RestartWatch(name, unit, now_ms)).check(unit, now_ms)
@@ -66,7 +69,7 @@ class Units(Part):
                 if self._restarts[name].has_crashed:
                     self.outage = f"{name} is restarting after a crash; see journalctl -u {name}"
                 return False
-        self._idle = IdleTimer()
+        self._idle, self._refusal = IdleTimer(), ""
         return True
 
     def _require_progress(self, name: str, unit: systemd.Properties) -> None:

@@ -9,6 +9,7 @@ import pytest
 from mdcluster.core.model._failover import Action
 from mdcluster.daemon._failover import change
 from mdcluster.daemon._failover.commands import Outcome
+from mdcluster.daemon._failover.commands import Outcome
 from mdcluster.daemon._failover.mount_order import in_order
 from mdcluster.daemon._failover.mounts import BindMount
 from mdcluster.daemon._failover.records import Job, Progress, Spec, Volume
@@ -209,6 +210,25 @@ async def test_programs_run_again_with_the_new_services(rig):
     await rig.up()
     order(rig, MORE)
     assert await settled(rig) == ["/stop", "add address", "/start"]
+
+
+@pytest.mark.parametrize("is_change", [False, True])
+async def test_a_start_that_systemd_rejects_gives_its_cause(rig, monkeypatch, is_change):
+    async def run(*words, usual=rig.run):
+        if words[1] == "start" and words[-1] == "web.service":
+            return Outcome(5, "Failed to start web.service: Unit a.target not found.")
+        return await usual(*words)
+
+    monkeypatch.setattr(rig, "run", run)
+    if is_change:
+        await rig.up()
+        order(rig, MORE)
+        await settled(rig)
+    else:
+        rig.order(Action.RUN, spec=MORE)
+        await rig.reaches("failed")
+    said = progress(rig).change_error if is_change else progress(rig).detail
+    assert "Unit a.target not found; see journalctl" in said
 
 
 async def test_a_timers_service_belongs_to_the_group(rig):
