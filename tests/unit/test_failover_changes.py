@@ -9,7 +9,6 @@ import pytest
 from mdcluster.core.model._failover import Action
 from mdcluster.daemon._failover import change
 from mdcluster.daemon._failover.commands import Outcome
-from mdcluster.daemon._failover.commands import Outcome
 from mdcluster.daemon._failover.mount_order import in_order
 from mdcluster.daemon._failover.mounts import BindMount
 from mdcluster.daemon._failover.records import Job, Progress, Spec, Volume
