@@ -22,8 +22,11 @@ from mdcluster.core.model.changes import DeviceClaim
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.node import Node
 from mdcluster.daemon.timings import with_live_timing
-from mdcluster.fence._clones import require_member
-from mdcluster.fence._path_admission import holding_keyless_paths, registering_new_paths
+from mdcluster.fence._reservations.clones import require_member
+from mdcluster.fence._reservations.path_admission import (
+    holding_keyless_paths,
+    registering_new_paths,
+)
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.agent_metadata import AgentMetadata
 from mdcluster.fence.build import build_providers

@@ -25,7 +25,7 @@ from mdcluster.daemon.node_verbs import NodeVerbs
 from mdcluster.daemon.shared_disks import report_shared_disks
 from mdcluster.daemon.sites import report_member_sites
 from mdcluster.daemon.startup import Core, EffectHandlers, Network
-from mdcluster.fence._pretimeout import kept_pretimeout_text
+from mdcluster.fence._watchdog.pretimeout import kept_pretimeout_text
 from mdcluster.handlers._clone_monitor import clone_waits, clone_warnings, log_clones
 from mdcluster.handlers._forecast.exchange import FactExchange, FactSource
 from mdcluster.handlers._forecast.lookout import Lookout

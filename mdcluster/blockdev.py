@@ -4,7 +4,7 @@ import os
 import stat
 from pathlib import Path
 
-from mdcluster import _nvme
+from mdcluster._host import nvme
 
 SYS = Path("/sys")
 ERROR_GATE_PREFIX = "mdcluster-gate-"
@@ -70,7 +70,7 @@ def path_states(path: str) -> dict[str, bool]:
         for one in sorted(disk.glob("device/nvme*/state")) or [disk / "device/state"]:
             name = disk.name if one.parent.name == "device" else one.parent.name
             state = read_attribute(one.parent, "state")
-            if state == "live" and not _nvme.is_accessible(one.parent, disk):
+            if state == "live" and not nvme.is_accessible(one.parent, disk):
                 inaccessible[name] = False
             else:
                 found[name] = state in ("", "running", "live")

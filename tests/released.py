@@ -29,7 +29,7 @@ def install(target, commit=COMMIT, version=None):
     except (OSError, subprocess.CalledProcessError):
         pytest.skip(
             f"this copy has no git history with {commit}, so no rolling upgrade is run; "
-            "tests/unit/test_released_formats.py still opens that release's stored formats"
+            "tests/unit/releases/test_released_formats.py still opens that release's stored formats"
         )
     version = version or RELEASES[commit][0]
     metadata = target / f"mdcluster-{version}.dist-info/METADATA"

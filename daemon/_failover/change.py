@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from itertools import product
 from typing import Final, Protocol
 
-from mdcluster._mounts import mounts_of
+from mdcluster._host.mounts import mounts_of
 from mdcluster.daemon._failover.commands import Commands
 from mdcluster.daemon._failover.host import Host
 from mdcluster.daemon._failover.layers import Layers

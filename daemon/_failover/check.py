@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
-from mdcluster._mounts import unescape
+from mdcluster._host.mounts import unescape
 from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover import systemd
 from mdcluster.daemon._failover.address import FloatingAddress

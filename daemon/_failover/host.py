@@ -6,7 +6,7 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from mdcluster._mounts import mounts_of
+from mdcluster._host.mounts import mounts_of
 from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover.batches import Batches
 from mdcluster.daemon._failover.commands import Commands

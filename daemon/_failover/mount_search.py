@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from mdcluster._mounts import Mount
+from mdcluster._host.mounts import Mount
 from mdcluster.core.model._failover import Bind
 from mdcluster.requests._failover import values
 from mdcluster.requests._failover.mount_options import chosen_options, own_options

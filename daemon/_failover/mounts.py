@@ -4,7 +4,7 @@ import os
 import signal
 from typing import Final
 
-from mdcluster._mounts import mounts_of
+from mdcluster._host.mounts import mounts_of
 from mdcluster.blockdev import read_attribute
 from mdcluster.daemon._failover.causes import why_unit_failed
 from mdcluster.daemon._failover.cgroups import Cgroups

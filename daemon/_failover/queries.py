@@ -6,7 +6,7 @@ from itertools import combinations, product
 from pathlib import Path
 from typing import Final
 
-from mdcluster._programs import run_program
+from mdcluster._host.programs import run_program
 from mdcluster.control.checkup import Finding, Topic, warnings
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.rules._forecast.facts import Difference

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol
 
-from mdcluster._mounts import mounts_of
+from mdcluster._host.mounts import mounts_of
 from mdcluster.core._backoff import doubled
 from mdcluster.core.model._failover import Action, ServiceState
 from mdcluster.daemon._failover.change import Changer

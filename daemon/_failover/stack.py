@@ -6,7 +6,7 @@ from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from typing import Final
 
-from mdcluster._mounts import Mount, mounts_of
+from mdcluster._host.mounts import Mount, mounts_of
 from mdcluster.blockdev import partitions_and_holders, read_attribute
 from mdcluster.core.model._failover import ArrayPart, Bind, FileSystem, Layer, LayerKind
 from mdcluster.core.model.ids import ArrayId

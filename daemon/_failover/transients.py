@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from mdcluster._mounts import mounts_of
+from mdcluster._host.mounts import mounts_of
 from mdcluster.blockdev import read_attribute
 from mdcluster.core.model._failover import LayerKind
 from mdcluster.daemon._failover.host import Host

@@ -13,7 +13,7 @@ from functools import partial
 from subprocess import CompletedProcess
 from typing import Final
 
-from mdcluster._programs import normal_priority_prefix, run_program
+from mdcluster._host.programs import normal_priority_prefix, run_program
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.control.json_records import from_json

@@ -10,7 +10,7 @@ from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from mdcluster._mounts import Mount, mounts_of, unescape
+from mdcluster._host.mounts import Mount, mounts_of, unescape
 from mdcluster.blockdev import partitions_and_holders, read_attribute
 from mdcluster.daemon._shutdown_guard.host import Host
 from mdcluster.daemon._shutdown_guard.processes import Process, Role, entries, processes

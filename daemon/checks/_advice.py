@@ -21,9 +21,9 @@ from mdcluster.daemon._tuning.stalls import long_stalls, nvme_deletions
 from mdcluster.daemon.checks import host
 from mdcluster.daemon.checks.host import FIX, known_members
 from mdcluster.daemon.provision import system
+from mdcluster.fence._agent.suspended_guests import suspended_guest_advice
 from mdcluster.fence._methods import fence_methods
-from mdcluster.fence._power_loss import KeyPersistence, key_persistence
-from mdcluster.fence._suspended_guests import suspended_guest_advice
+from mdcluster.fence._reservations.power_loss import KeyPersistence, key_persistence
 from mdcluster.fence.registrations import devices_matching
 from mdcluster.md.kernel.device.array_device import OLDEST_KERNEL_SERIES, kernel_version
 

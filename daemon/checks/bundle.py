@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from mdcluster._programs import run_program
+from mdcluster._host.programs import run_program
 from mdcluster.config.clusterips import load_cluster_file, render_line
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.flat_settings import flatten_settings, secret_values, without_secrets

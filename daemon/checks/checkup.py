@@ -26,7 +26,7 @@ from mdcluster.daemon.checks import _voting_only
 from mdcluster.daemon.checks._advice import daemon_advice, takeover_advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
 from mdcluster.daemon.reloading import settings_after_reload
-from mdcluster.fence._power_survey import survey_power
+from mdcluster.fence._agent.power_survey import survey_power
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.build import check_agent_node_names, systemd_property
 from mdcluster.fence.power import query_power_state

@@ -5,7 +5,7 @@ from pathlib import Path
 from mdcluster import blockdev
 from mdcluster.control.provision import DiskInfo
 from mdcluster.errors import MdclusterError
-from mdcluster.fence._power_loss import KeyPersistence, key_persistence
+from mdcluster.fence._reservations.power_loss import KeyPersistence, key_persistence
 from mdcluster.fence.pr_commands import Lun, ReservationError
 from mdcluster.members.discovery.device_scan import DeviceScan, lock_exclusive, scan_device
 from mdcluster.members.discovery.disks import stable_name

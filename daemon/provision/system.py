@@ -11,7 +11,7 @@ from glob import iglob
 from pathlib import Path
 from typing import Final
 
-from mdcluster._programs import run_program
+from mdcluster._host.programs import run_program
 from mdcluster.control.provision import CommandResult, SetupError
 from mdcluster.fence.build import systemd_property
 from mdcluster.files import sync_dir

@@ -1129,11 +1129,12 @@ NAMES = {
         Lun.instance=instance_id Lun.is_locked=is_locked_out
     """,
     "fence.pr_status": """
-        ATTEMPTS=_passthrough:COMMAND_ATTEMPTS DATA_BYTES=_passthrough:RESPONSE_BYTES
-        SG_STATUSES=_passthrough:SG_STATUS_INDEXES COMMAND_ATTEMPTS=_passthrough:
-        NVME_COMMAND=_passthrough: NVME_IOCTL_ID=_passthrough: NVME_IOCTL_IO_CMD=_passthrough:
-        NVME_REPORT=_passthrough: RESPONSE_BYTES=_passthrough: SG_FROM_DEVICE=_passthrough:
-        SG_HEADER=_passthrough: SG_IO=_passthrough: SG_STATUS_INDEXES=_passthrough:
+        ATTEMPTS=_host.passthrough:COMMAND_ATTEMPTS DATA_BYTES=_host.passthrough:RESPONSE_BYTES
+        SG_STATUSES=_host.passthrough:SG_STATUS_INDEXES COMMAND_ATTEMPTS=_host.passthrough:
+        NVME_COMMAND=_host.passthrough: NVME_IOCTL_ID=_host.passthrough:
+        NVME_IOCTL_IO_CMD=_host.passthrough: NVME_REPORT=_host.passthrough:
+        RESPONSE_BYTES=_host.passthrough: SG_FROM_DEVICE=_host.passthrough:
+        SG_HEADER=_host.passthrough: SG_IO=_host.passthrough: SG_STATUS_INDEXES=_host.passthrough:
         Status=ReservationStatus ReservationStatus.shared=all_registrants
     """,
     "fence.process": """

@@ -3,10 +3,10 @@
 `watchdog_fence_ms` holds for a node of any release. Two of its terms can be spared.
 
 One watchdog period. From level 8, the kernel kills a daemon that has not completed a feed within
-`FEED_SLACK_MS` of its feeding deadline (`fence/_kill_timer.py`). Only the kernel's feed at the exit
-can then be late, and the host is reset two periods after that slack. The level rises only while
-every node is connected with a daemon that offers it. Each older daemon has exited by then, but its
-feeds may still count, so the spared wait must begin after the rise.
+`FEED_SLACK_MS` of its feeding deadline (`fence/_watchdog/kill_timer.py`). Only the kernel's feed at
+the exit can then be late, and the host is reset two periods after that slack. The level rises only
+while every node is connected with a daemon that offers it. Each older daemon has exited by then,
+but its feeds may still count, so the spared wait must begin after the rise.
 
 The I/O lease of a former writer. A writer's own lease is its I/O lease, and has ended before a
 successor is elected (`quorum/election.py`). That is certain only if the voters have waited for it,

@@ -9,7 +9,7 @@ A fence is confirmed only when the right host is off and its last writes have la
 * Only a host with its own section in the settings is powered off. With missing or borrowed options,
   the agent could power off another host and confirm the fence of a host that still runs.
 * `action=off` must succeed and, with `verify`, `action=status` must then report "off".
-* With `power_on_first`, `action=on` must succeed before that (`_suspended_guests.py`).
+* With `power_on_first`, `action=on` must succeed before that (`_agent/suspended_guests.py`).
 * `AgentFence` then waits `settle_ms` for writes in flight. If a message from the incarnation may
   have arrived after the power-off, the agent was wrong, and its result is discarded.
 * `AgentFence` waits out the agent's `delay` option itself, so that a returning node is spared. A
@@ -33,7 +33,7 @@ from mdcluster.config.flat_settings import secret_options, without_secrets
 from mdcluster.core._backoff import doubled
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.model.ids import Incarnation
-from mdcluster.fence._logins import logins_of
+from mdcluster.fence._agent.logins import logins_of
 from mdcluster.fence.agent_metadata import (
     METADATA_TIMEOUT_S,
     AgentMetadata,

@@ -4,12 +4,12 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
-from mdcluster._programs import run_program
+from mdcluster._host.programs import run_program
 from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
 from mdcluster.core.model._feature_table import Feature
-from mdcluster.fence._spared_wait import configured_spared_ms
+from mdcluster.fence._watchdog.spared_wait import configured_spared_ms
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.passive import RebootFence, WatchdogFence
 from mdcluster.fence.process import ProcessFence

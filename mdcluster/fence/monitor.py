@@ -5,7 +5,7 @@ fence without stopping the node. Such an agent is distrusted for that node until
 
 The results are also facts for the forecast. In each turn, a node queries all of its watched nodes
 again, or else the next one of the others. So each power switch gets about two queries per turn from
-the whole cluster, whatever its size. `_logins.py` slows the queries down while they fail.
+the whole cluster, whatever its size. `_agent/logins.py` slows the queries down while they fail.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from mdcluster._tasks import every
 from mdcluster.core.effects import Fence
-from mdcluster.fence import _logins
+from mdcluster.fence._agent.logins import RETRY_MS, Logins
 from mdcluster.fence.program import RunResult
 
 log = logging.getLogger(__name__)
@@ -25,7 +25,7 @@ STATUS_OFF = 2
 POLL_S = 1.0
 RECHECK_OFF_MS = 30_000
 """The wait before a host reported as off is queried again. If really off, it has disconnected."""
-RETRY_FAILED_MS = _logins.RETRY_MS
+RETRY_FAILED_MS = RETRY_MS
 """Failures are retried rarely, because failed logins can lock a power switch's account."""
 TURN_MS = 75_000
 """The default of `status_interval_ms`. Health and `--monitor` add half a minute, and an alert is
@@ -55,10 +55,10 @@ class AgentMonitor:
         term: Callable[[], int],
         clock_ms: Callable[[], int],
         watched_nodes: Callable[[], Collection[str]] = tuple,
-        logins: _logins.Logins | None = None,
+        logins: Logins | None = None,
         turn_ms: int = TURN_MS,
     ) -> None:
-        self._logins = logins or _logins.Logins(str, clock_ms)
+        self._logins = logins or Logins(str, clock_ms)
         self._turn_ms = turn_ms
         self._query_status = query_status
         self._connected_nodes = connected_nodes

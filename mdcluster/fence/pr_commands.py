@@ -17,11 +17,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from mdcluster import _multipathd, blockdev
-from mdcluster._passthrough import COMMAND_ATTEMPTS, reserve_in
+from mdcluster import blockdev
+from mdcluster._host import multipathd
+from mdcluster._host.passthrough import COMMAND_ATTEMPTS, reserve_in
 from mdcluster.core.model.ids import NodeId
 from mdcluster.errors import MdclusterError
-from mdcluster.fence import _linux_target
+from mdcluster.fence._reservations import linux_target
 from mdcluster.fence.pr_status import (
     READ_KEYS,
     ReservationStatus,
@@ -43,7 +44,7 @@ TWO_KEY_ARGUMENT = struct.Struct("=QQII")
 CONFLICT_STATUSES = (0x18, 0x83)
 """SCSI's and NVMe's status for a reservation conflict. NVMe's 0x83 appears before Linux 6.2."""
 _MAP_RELOAD_TIMEOUT_S = 30
-LIO_VENDOR = _linux_target.VENDOR
+LIO_VENDOR = linux_target.VENDOR
 UNSUPPORTED_TEXT = "it does not support persistent reservations"
 
 
@@ -85,7 +86,7 @@ class Lun:
         """Whether PREEMPT AND ABORT is safe. On Linux's own SCSI target, it is not."""
         device = blockdev.sysfs_dir(self.path)
         disks = blockdev.disks_below(device) if device else []
-        return not any(map(_linux_target.may_be_linux_target, disks))
+        return not any(map(linux_target.may_be_linux_target, disks))
 
     def paths(self) -> list["Lun"]:
         """Return the I/O paths that are up, or all if none is. An NVMe disk counts as one path."""
@@ -107,7 +108,7 @@ class Lun:
         paths can differ in size after a failed rescan."""
         if disks == [device]:
             return True
-        if _multipathd.is_map(device):
+        if multipathd.is_map(device):
             return not any(device.glob("slaves/*/partition"))
         size = blockdev.read_attribute(device, "size")
         same_size = all(blockdev.read_attribute(disk, "size") == size for disk in disks)
@@ -193,9 +194,9 @@ class Lun:
         device = blockdev.sysfs_dir(self.path)
         if device is None or not _hidden_write_back_disks(device):
             return
-        if _multipathd.is_map(device):
+        if multipathd.is_map(device):
             name = blockdev.read_attribute(device, "dm/name")
-            _multipathd.run("reload", "map", name, timeout_s=_MAP_RELOAD_TIMEOUT_S)
+            multipathd.run("reload", "map", name, timeout_s=_MAP_RELOAD_TIMEOUT_S)
         if disks := _hidden_write_back_disks(device):
             raise ReservationError(
                 f"{self.path} would not flush the write cache of {', '.join(disks)}; reload its "

@@ -8,7 +8,7 @@ import errno
 import struct
 from typing import NamedTuple
 
-from mdcluster._passthrough import (
+from mdcluster._host.passthrough import (
     REPORT_CAPABILITIES,
     RESCAP,
     identify_namespace,

@@ -20,12 +20,13 @@ from glob import iglob
 from pathlib import Path
 from typing import TypeVar
 
-from mdcluster import _multipathd, blockdev
+from mdcluster import blockdev
+from mdcluster._host import multipathd
 from mdcluster._scheduler import Urgency, with_urgency
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
-from mdcluster.fence._path_queries import PathQueries
+from mdcluster.fence._reservations.path_queries import PathQueries
 from mdcluster.fence.pr_commands import Lun, ReservationError, key_of
 from mdcluster.fence.pr_status import ReservationStatus
 from mdcluster.workers import Workers
@@ -429,7 +430,7 @@ def _touch(marker: Path | None) -> None:
 
 def _paths_of_map(path: str) -> list[Lun]:
     device = blockdev.sysfs_dir(path)
-    names = device.glob("slaves/*") if device and _multipathd.is_map(device) else ()
+    names = device.glob("slaves/*") if device and multipathd.is_map(device) else ()
     return [Lun(f"/dev/{one.name}") for one in names]
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from mdcluster.config.settings import Settings
 from mdcluster.core.timing import Timing
-from mdcluster.fence._spared_wait import configured_spared_ms
+from mdcluster.fence._watchdog.spared_wait import configured_spared_ms
 from mdcluster.fence.agent_metadata import AgentMetadata, seconds_as_ms
 from mdcluster.fence.build import settle_ms
 from mdcluster.fence.provider import RESTART_GRACE_MS

@@ -6,7 +6,7 @@ These rules make sure that the host has been reset by then:
 * Opening, configuring and closing a watchdog each feed it. The device is therefore opened only when
   the core first allows feeding, so that a daemon in a crash loop feeds nothing.
 * The clock is read immediately before each feed, and the kernel kills a daemon that stalls in
-  between (`_kill_timer.py`). Feeds run in the event loop, so a hung loop causes a reset.
+  between (`_watchdog/kill_timer.py`). Feeds run in the event loop, so a hung loop causes a reset.
 * A device that would not reset the host, or that stops when its process dies, is refused.
 * A pretimeout, which could panic the host long before the reset, is switched off. A device that
   keeps one still fences, so it only draws a warning.
@@ -34,8 +34,8 @@ from mdcluster._timers import aligned_delay_s
 from mdcluster.core.effects import ALWAYS
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
-from mdcluster.fence._kill_timer import KillTimer
-from mdcluster.fence._pretimeout import clear_pretimeout, kept_pretimeout_text
+from mdcluster.fence._watchdog.kill_timer import KillTimer
+from mdcluster.fence._watchdog.pretimeout import clear_pretimeout, kept_pretimeout_text
 from mdcluster.write_gate import boottime_ms
 
 log = logging.getLogger(__name__)

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from mdcluster import blockdev
-from mdcluster._nvme import Fabrics, Namespace, read_fabrics
+from mdcluster._host.nvme import Fabrics, Namespace, read_fabrics
 from mdcluster._scheduler import Urgency
 from mdcluster._tasks import every
 from mdcluster.control.arrays import WaitInfo

@@ -1,7 +1,7 @@
 """The cures of --why and TROUBLESHOOTING.md. Each case causes a fault and cures it.
 
-`tests/unit/test_troubleshooting_coverage.py` fails until a new cause has a case here, or an entry
-in `TESTED_ELSEWHERE`.
+`tests/unit/conventions/test_troubleshooting_coverage.py` fails until a new cause has a case here,
+or an entry in `TESTED_ELSEWHERE`.
 """
 
 import json
@@ -38,7 +38,7 @@ TESTED_ELSEWHERE = {
     "maintenance": "cluster/test_failover_commands.py::test_daily_work",
     "unfinished": "cluster/test_unfinished_checks.py::test_interrupted_work_is_reported",
     "abandoned": "cluster/test_unfinished_checks.py::test_interrupted_work_is_reported",
-    "crashing": "unit/test_daemon_tasks.py::test_each_monitor_is_restarted_and_shown",
+    "crashing": "unit/daemon/test_daemon_tasks.py::test_each_monitor_is_restarted_and_shown",
     # These cases occur only with the kernel driver.
     "path": "vm/test_sites.py::test_an_outage_fails_no_member",
     "nvme": "vm/test_nvme_box.py::test_the_printed_cures_bring_a_box_back",

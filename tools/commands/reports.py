@@ -195,7 +195,7 @@ def check_timing(command: Command, output: Output) -> int:
     """Print the rules that this node's timeouts must obey for safety. Return 1 if any is broken."""
     from mdcluster.config.settings import SETTINGS_FILE, load_settings  # noqa: PLC0415
     from mdcluster.core.timing import safety_proof_text, violations  # noqa: PLC0415
-    from mdcluster.fence._spared_wait import configured_spared_ms  # noqa: PLC0415
+    from mdcluster.fence._watchdog.spared_wait import configured_spared_ms  # noqa: PLC0415
     from mdcluster.fence.build import describe_fencing  # noqa: PLC0415
     from mdcluster.fence.checks import metadata_of  # noqa: PLC0415
     from mdcluster.fence.stall import describe_stall, longest_stall_ms  # noqa: PLC0415

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from typing import Any, Final, TypeVar
 
-from mdcluster._programs import run_program
+from mdcluster._host.programs import run_program
 from mdcluster.config.localhost import local_addresses
 from mdcluster.control.json_records import from_json
 from mdcluster.control.provision import (

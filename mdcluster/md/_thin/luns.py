@@ -8,7 +8,8 @@ import os
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mdcluster import _passthrough, blockdev
+from mdcluster import blockdev
+from mdcluster._host import passthrough
 from mdcluster.blockdev import disks_below, read_attribute
 from mdcluster.files import open_fd
 from mdcluster.md.kernel.linux.dm import DmDevice, DmError
@@ -54,7 +55,7 @@ def _find(device: Path, start_sectors: int) -> ThinLun | None:
     unit_bytes = max(BLOCK, int(read_attribute(disks[0], "queue/discard_granularity")))
     if is_nvme:
         with open_fd(path, os.O_RDONLY) as fd:
-            identity = _passthrough.identify_namespace(fd)
+            identity = passthrough.identify_namespace(fd)
         return ThinLun(unit_bytes) if identity and is_thin_namespace(identity) else None
     block_bytes = int(read_attribute(device, "queue/logical_block_size"))
     return ThinLun(unit_bytes, path, start_sectors, block_bytes // SECTOR)

@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from mdcluster import _passthrough
+from mdcluster._host import passthrough
 from mdcluster.core.model.ranges import Range, Ranges, difference, total_sectors, union
 from mdcluster.files import open_fd
 from mdcluster.md._thin import luns
@@ -160,5 +160,5 @@ def _file_extents(fd: int, start: int, at: int) -> _Extents:
 
 
 def _scsi_extents(fd: int, start: int, block_sectors: int, at: int) -> _Extents:
-    extents = _passthrough.lba_status(fd, (start + at) // block_sectors)
+    extents = passthrough.lba_status(fd, (start + at) // block_sectors)
     return [(end * block_sectors - start, is_unmapped) for end, is_unmapped in extents]

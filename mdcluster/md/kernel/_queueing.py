@@ -15,7 +15,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
-from mdcluster import _multipathd, blockdev
+from mdcluster import blockdev
+from mdcluster._host import multipathd
 from mdcluster.blockdev import read_attribute
 from mdcluster.md.kernel.linux.dm import DmDevice, DmError
 
@@ -29,7 +30,7 @@ _NO_TIMEOUT: Final = {"recovery_tmo": "off", "fast_io_fail_tmo": "-1"}
 
 def limit_queueing(records: Path, own: Collection[str]) -> None:
     """Make and undo the changes. `own` has the cluster's devices, as MAJOR:MINOR."""
-    for device in _multipathd.maps(blockdev.SYS):
+    for device in multipathd.maps(blockdev.SYS):
         with suppress(DmError):  # The map has just been removed.
             _update_map(device, records, own)
     for attribute, disks in _transports():
@@ -55,14 +56,14 @@ def _update_map(device: Path, records: Path, own: Collection[str]) -> None:
     has_path = any(":" in one and state == "A" for one, state in pairwise(mapped.status().fields))
     if has_path or not _only_serves_cluster(device, own):
         if record.exists():
-            _multipathd.run("restorequeueing", "map", name)
+            multipathd.run("restorequeueing", "map", name)
             mapped.message("queue_if_no_path")  # multipathd may have missed the change.
             record.unlink()
     elif "queue_if_no_path" in mapped.status(table=True).fields:
         log.warning("multipath map %s has no path; it fails I/O until one returns", name)
         _write_record(record, "")
         mapped.message("fail_if_no_path")  # multipathd may be slow, or not running.
-        _multipathd.run("disablequeueing", "map", name)
+        multipathd.run("disablequeueing", "map", name)
 
 
 def _transports() -> Iterator[tuple[Path, list[Path]]]:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from mdcluster._file_trials import try_replacing_a_file
-from mdcluster._programs import run_program
+from mdcluster._host.programs import run_program
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel._deletion import PARAMETERS
 from mdcluster.md.kernel._driver.arrays import load_md

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from mdcluster._programs import run_program
+from mdcluster._host.programs import run_program
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.files import open_fd

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from mdcluster._mounts import mounts_of
+from mdcluster._host.mounts import mounts_of
 from mdcluster.blockdev import is_error_gate, partitions_and_holders, read_attribute
 
 DEV: Final = Path("/dev")

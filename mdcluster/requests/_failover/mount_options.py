@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from mdcluster._mounts import Mount
+from mdcluster._host.mounts import Mount
 
 OPPOSITES: Final = {
     "nosuid": "suid",

@@ -51,7 +51,8 @@ class MemberReservations:
         if not await self._may_register(scan):
             return scan
         locked = scan.superblock is None and await self._registrations.is_locked_out(scan.path)
-        # A key on a clone would make it pass for the member in a fence (`fence/_clones.py`).
+        # A key on a clone would make it pass for the member in a fence
+        # (`fence/_reservations/clones.py`).
         opened = self._registry.disks_in_use().get(scan.device) if scan.device else None
         try:
             if locked or (member and opened in (None, scan.identity)):

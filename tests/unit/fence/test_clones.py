@@ -13,7 +13,7 @@ from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.ids import ZERO_VERSION
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.timing import Timing
-from mdcluster.fence._clones import require_member
+from mdcluster.fence._reservations.clones import require_member
 from mdcluster.fence.pr_commands import key_of
 from mdcluster.fence.provider import Confirmed, FenceObserver
 from mdcluster.fence.registrations import Registrations

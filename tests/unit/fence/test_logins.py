@@ -6,7 +6,8 @@ from itertools import pairwise
 import pytest
 
 from mdcluster.config.settings import parse_settings
-from mdcluster.fence import _power_survey, monitor
+from mdcluster.fence import monitor
+from mdcluster.fence._agent import power_survey
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.power import query_power_state
 from mdcluster.fence.program import RunResult
@@ -54,7 +55,7 @@ class Node:
         def query(name):
             return query_power_state(self.fence, name, alive=True)
 
-        survey = _power_survey.survey_power(query, PEERS, self.fence.logins)
+        survey = power_survey.survey_power(query, PEERS, self.fence.logins)
         return {one.node: one.problem async for one in survey}
 
     @property
@@ -73,7 +74,7 @@ def stepped_by_the_test(monkeypatch):
 
     monkeypatch.setattr(monitor.AgentMonitor, "run", run)
     monkeypatch.setattr(monitor, "POLL_S", 0)
-    monkeypatch.setattr(_power_survey, "_PAUSE_S", (0, 0))
+    monkeypatch.setattr(power_survey, "_PAUSE_S", (0, 0))
 
 
 @pytest.mark.parametrize("watched", [PEERS, ""])

@@ -9,7 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster import _passthrough, blockdev
+from mdcluster import blockdev
+from mdcluster._host import passthrough
 from mdcluster.control.arrays import MemberInfo
 from mdcluster.core.model.array import MemberState, SyncKind
 from mdcluster.md._thin import luns, map_policy, survey
@@ -37,7 +38,7 @@ WINDOWS = [(lo, lo + 3 * MIB) for lo in range(0, SIZE, 3 * MIB)]
 @pytest.fixture(autouse=True)
 def clock(monkeypatch):
     made = SimpleNamespace(now_s=0, monotonic=lambda: made.now_s)
-    for module in survey, map_policy, _passthrough:
+    for module in survey, map_policy, passthrough:
         monkeypatch.setattr(module, "time", made)
     return made
 
@@ -229,24 +230,24 @@ def test_a_huge_window_is_abandoned_if_the_storage_stops_answering():
     ],
 )
 def test_only_a_clear_answer_for_that_block_counts(answer, expected):
-    assert _passthrough.parse_lba_status(struct.pack(">I4xQIB3x", *answer), 100) == [expected]
+    assert passthrough.parse_lba_status(struct.pack(">I4xQIB3x", *answer), 100) == [expected]
 
 
 def test_extents_count_up_to_the_first_gap_or_the_stated_length():
     extents = b"".join(struct.pack(">QIB3x", *x) for x in ((0, 8, 0), (8, 8, 1), (24, 8, 1)))
     for length, expected in (20, [(8, False)]), (9000, [(8, False), (16, True)]):
-        assert _passthrough.parse_lba_status(struct.pack(">I4x", length) + extents, 0) == expected
+        assert passthrough.parse_lba_status(struct.pack(">I4x", length) + extents, 0) == expected
 
 
 def test_a_query_that_has_timed_out_is_not_repeated(clock, monkeypatch):
     def time_out(_fd, _request, header):
-        fields = [*_passthrough.SG_HEADER.unpack(header)]
+        fields = [*passthrough.SG_HEADER.unpack(header)]
         clock.now_s, fields[17] = clock.now_s + fields[9] / 1000, 3
-        header[:] = _passthrough.SG_HEADER.pack(*fields)
+        header[:] = passthrough.SG_HEADER.pack(*fields)
 
     monkeypatch.setattr("fcntl.ioctl", time_out)
     with pytest.raises(OSError, match="GET LBA STATUS"):
-        _passthrough.lba_status(0, 0)
+        passthrough.lba_status(0, 0)
     assert clock.now_s == 30
 
 

@@ -17,8 +17,8 @@ from mdcluster.daemon.checks import _advice
 from mdcluster.daemon.checks import host as host_checks
 from mdcluster.daemon.provision import _remedies, system
 from mdcluster.daemon.provision.host import LocalHost
-from mdcluster.fence import _power_loss
-from mdcluster.fence._power_loss import KeyPersistence
+from mdcluster.fence._reservations import power_loss
+from mdcluster.fence._reservations.power_loss import KeyPersistence
 from mdcluster.tools import mdcadm
 from mdcluster.tools.setup import create, node_changes
 from mdcluster.tools.setup.hosts import HostSession, Sessions
@@ -307,10 +307,10 @@ def test_keys_that_a_power_loss_erases(host, monkeypatch):
     reserved = f"[fence]\nreservations=['{host.root}/disk']"
     assert not host.advice(reserved)
     for answer, is_named in ((b"\0\x08\x1c", True), (b"\0\x08\x1d", False)):
-        monkeypatch.setattr(_power_loss, "reserve_in", lambda *_, answer=answer: answer)
+        monkeypatch.setattr(power_loss, "reserve_in", lambda *_, answer=answer: answer)
         assert ("power loss" in host.advice(reserved)) == is_named
-    monkeypatch.setattr(_power_loss, "identify_namespace", lambda fd: bytes([*[0] * 31, 0xFD + fd]))
-    assert [*map(_power_loss._of_nvme, (1, 2))] == [KeyPersistence.FORGOTTEN, KeyPersistence.KEPT]
+    monkeypatch.setattr(power_loss, "identify_namespace", lambda fd: bytes([*[0] * 31, 0xFD + fd]))
+    assert [*map(power_loss._of_nvme, (1, 2))] == [KeyPersistence.FORGOTTEN, KeyPersistence.KEPT]
 
 
 def test_nvme_with_two_paths(host):

@@ -16,7 +16,7 @@ from functools import partial
 from itertools import chain
 from typing import Final, NamedTuple
 
-from mdcluster._programs import run_program
+from mdcluster._host.programs import run_program
 from mdcluster._scheduler import Routine
 from mdcluster.blockdev import ERROR_GATE_PREFIX
 from mdcluster.md.driver import DriverError

@@ -17,7 +17,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
-from mdcluster import _nvme
+from mdcluster._host import nvme
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel import _helper, _syscalls
 
@@ -311,7 +311,7 @@ def _has_no_path(block: Path) -> bool:
         with suppress(SysfsError):  # For multipath NVMe, `device` is the subsystem.
             if (directory / "device/subsysnqn").exists():
                 return not any(
-                    read_attribute(state) == "live" and _nvme.is_accessible(state.parent, directory)
+                    read_attribute(state) == "live" and nvme.is_accessible(state.parent, directory)
                     for state in directory.glob("device/nvme*/state")
                 )
     return False

@@ -1,0 +1,1 @@
+"""The parts of fencing by a watchdog. The device itself is in `fence/watchdog.py`."""

@@ -1,0 +1,56 @@
+"""The files that `make install` adds to a host, and the files that `make uninstall` keeps."""
+
+import subprocess
+from pathlib import Path
+
+from tests.unit.limits import LIMIT_S
+
+ROOT = Path(__file__).parents[3]
+
+
+def make(*words: str) -> str:
+    done = subprocess.run(
+        ["make", *words], cwd=ROOT, capture_output=True, text=True, timeout=LIMIT_S, check=True
+    )
+    return done.stdout
+
+
+def files(folder: Path) -> set[str]:
+    return {str(path.relative_to(folder)) for path in folder.rglob("*") if not path.is_dir()}
+
+
+def test_uninstall_keeps_configuration_and_state(tmp_path: Path) -> None:
+    own = {"etc/clusterips", "etc/mdcluster.toml", "var/lib/mdcluster/journal"}
+    for name in (*own, "usr/local/bin/mdcadm", "opt/mdcluster/bin/mdcadm"):
+        path = tmp_path / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()
+    make("install-host", f"DESTDIR={tmp_path}")
+    assert {
+        "etc/systemd/system/mdclusterd.service",
+        "etc/udev/rules.d/63-mdcluster.rules",
+        "etc/needrestart/conf.d/mdcluster.conf",
+        "usr/lib/dracut/modules.d/90mdcluster/module-setup.sh",
+        "usr/share/bash-completion/completions/mdcadm",
+    } < files(tmp_path)
+    make("uninstall", f"DESTDIR={tmp_path}")
+    assert files(tmp_path) == own
+
+
+def test_nothing_of_an_earlier_build_is_installed() -> None:
+    steps = make("--dry-run", "install")
+    assert 0 <= steps.find("rm -rf build") < steps.find("pip install")
+
+
+def test_unit_and_init_script_start_after_the_disks_and_before_their_users():
+    def words(file, key):
+        lines = (ROOT / "daemon" / file).read_text().splitlines()
+        return {word for line in lines if line.startswith(key) for word in line[len(key) :].split()}
+
+    disks = ("open-iscsi", "iscsi-shutdown", "fcoe", "blk-availability", "multipathd")
+    assert {f"{name}.service" for name in disks} <= words("mdclusterd.service", "After=")
+    users = {"remote-fs-pre.target", "pacemaker.service", "libvirtd.service"}
+    assert users <= words("mdclusterd.service", "Before=")
+    assert "open-iscsi" in words("mdclusterd.init", "# Should-Start:")
+    assert "mountnfs" in words("mdclusterd.init", "# X-Start-Before:")
+    assert "$remote_fs" not in words("mdclusterd.init", "# Required-Start:")
