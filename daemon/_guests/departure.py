@@ -1,8 +1,9 @@
-"""The earliest sign that a guest's QEMU has ended with its migration.
+"""Notices early that a guest has migrated away, so that it can be resumed on its new host sooner.
 
-`virsh migrate` tells that only after libvirt has stopped the TPM, removed the cgroup and called the
-hooks, and the guest is paused all that time. But libvirt writes the same reason to the guest's log
-before it ends QEMU. If that line does not come, the sender simply waits for virsh.
+`virsh migrate` returns only after libvirt has stopped the TPM, removed the cgroup and called the
+hooks, and the guest is paused all that time. But before libvirt ends the QEMU on this host, it
+writes "shutting down, reason=migrated" to the guest's log. If that line does not come, the sender
+simply waits for virsh.
 """
 
 import asyncio
@@ -19,15 +20,23 @@ _MIGRATED: Final = re.compile(rb"^[-+:. \d]+: shutting down, reason=migrated$", 
 
 
 class Departure:
-    """Create this before the migration begins. Earlier lines of the log do not count."""
+    """Watches one guest's log and QEMU process, to tell when the guest has migrated away.
+
+    Create it before the migration begins, because it ignores the lines that the log already has.
+    """
 
     def __init__(self, log: Path, is_running: Callable[[], bool]) -> None:
+        """`log` is libvirt's log of the guest. `is_running` tells whether its QEMU lives here."""
         self._log, self._is_running = log, is_running
         self._before: os.stat_result | None = None
         with suppress(OSError):
             self._before = log.stat()
 
     async def wait(self) -> None:
+        """Return once the log says that the guest has migrated, and its QEMU here has ended.
+
+        This never returns if the migration fails, or if the log is missing or has been replaced.
+        """
         while not self._is_logged() or self._is_running():  # noqa: ASYNC110 - these are files
             await asyncio.sleep(POLL_S)
 

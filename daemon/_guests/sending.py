@@ -1,8 +1,8 @@
 """The live migration of one guest to another host.
 
-If the target's last reply is lost, libvirt lets the guest go on here although it has arrived there.
-So the guest arrives paused, and is resumed only once its QEMU here has ended with the migration.
-The target kills a copy that is never resumed.
+If the target's last reply is lost, libvirt lets the guest keep running on this host, although the
+target has a complete copy. So the copy arrives paused. This host resumes it only after the
+migration has ended the guest's QEMU here. The target kills a copy that is never resumed.
 """
 
 import asyncio
@@ -25,7 +25,8 @@ log = logging.getLogger("mdcluster.daemon")
 POLL_S: Final = 0.2
 ABORT_PERIOD_S: Final = 1.0
 PROGRESS_PERIOD_S: Final = 5.0
-"""Each change of the progress costs the cluster a commit."""
+"""The time between two reports of a migration's progress. It is long, because the cluster commits
+each new percentage."""
 RESUME_MS: Final = 30_000
 """How long the sender keeps trying to resume an arrived guest, which is paused meanwhile."""
 # Without --auto-converge, a guest that keeps changing its memory would never leave.
@@ -38,11 +39,19 @@ _STATE: Final = re.compile(r"state\.state=(\d+)\s+state\.reason=(\d+)")
 
 
 class Place(Enum):
+    """The host that has the guest after an attempt to migrate it: this one, or the target."""
+
     HERE = auto()  # It has not left, although it may have ended by itself.
     THERE = auto()
 
 
 class Result(NamedTuple):
+    """The outcome of one guest's migration.
+
+    With `HERE`, `error` says why the migration has failed, and is '' if it was called off. With
+    `THERE`, `error` says why the guest could not be resumed, and is '' if it was resumed.
+    """
+
     place: Place
     error: str = ""
 
@@ -51,16 +60,23 @@ class _Attempt(NamedTuple):
     """The outcome of one attempt to resume an arrived guest."""
 
     cause: str = ""  # why the guest is not known to have run on the peer
-    may_pass: bool = False
+    may_pass: bool = False  # whether another attempt may succeed
 
 
 def uri_of(node: str) -> str:
-    """ssh must fail instead of asking a question. Its own settings can name another address."""
+    """Return the URI with which virsh reaches libvirt on `node` by ssh, without any prompt.
+
+    The URI has the node's name, so that ssh's own settings can give that name another address.
+    """
     return f"qemu+ssh://{quote(node, safe='')}/system?no_tty=1"
 
 
 def percent_sent(job_info: str) -> int:
-    """Return the progress in steps of 10 %. It falls if the guest changes its memory quickly."""
+    """Return the percentage of a migration's data that is sent, given `virsh domjobinfo`'s output.
+
+    The result is rounded down to 0, 10, ... or 90, and is 0 if the output has no sizes. It can fall
+    from one call to the next if the guest changes its memory quickly.
+    """
     sizes = {x: float(n) * 1024 ** _UNITS.index(unit) for x, n, unit in _DATA.findall(job_info)}
     if not sizes.get("total") or "remaining" not in sizes:
         return 0
@@ -68,6 +84,8 @@ def percent_sent(job_info: str) -> int:
 
 
 class Transfer:
+    """Migrates one guest from this host to another node, and resumes the guest there."""
+
     def __init__(
         self,
         host: Host,
@@ -76,8 +94,11 @@ class Transfer:
         route: tuple[str, str],
         may_resume: Callable[[], bool],
     ) -> None:
-        """`route` has the guest and its new node. `may_resume` turns false once this host is the
-        only holder again, and so may start the guest itself."""
+        """`route` is the guest's name and the target node's name.
+
+        `may_resume` tells whether the guest may still be resumed on the target. It must return
+        False once this host alone has the arrays again, since this host may then start the guest.
+        """
         self._host, self._commands, self._may_resume = host, commands, may_resume
         self._virsh, self._processes = libvirt
         self._guest, self._peer = route
@@ -85,7 +106,12 @@ class Transfer:
     async def run(
         self, is_wanted: Callable[[], bool], on_progress: Callable[[int], None]
     ) -> Result:
-        """Raise `VirshError` if libvirt does not tell where the guest is. `recover` then must."""
+        """Migrate the guest, resume it on the target, and return which host has it.
+
+        The migration is aborted once `is_wanted` returns False. `on_progress` gets the percentage
+        sent every few seconds. Raise `VirshError` if libvirt does not tell where the guest is; the
+        caller must then repeat `recover` until that returns a result.
+        """
         # The connection for the resume is opened first, since the guest would have to wait for it.
         async with self._remote_shell() as shell:
             departure = asyncio.create_task(self._processes.departure(self._guest).wait())
@@ -114,7 +140,12 @@ class Transfer:
         return Result(Place.HERE, f"{self._guest} did not migrate: {error or 'it is still here'}")
 
     async def recover(self) -> Result:
-        """End a migration whose virsh has failed or is gone. libvirtd may still be at work."""
+        """Settle a migration whose `virsh migrate` has failed or was killed, and return which host
+        has the guest.
+
+        If libvirtd is still migrating the guest, abort that. Then resume the guest on the host that
+        has it. Raise `VirshError` if libvirt cannot tell yet which host that is.
+        """
         while self._processes.is_running(self._guest) and await self._has_job():
             await self._abort()
             await asyncio.sleep(POLL_S)
