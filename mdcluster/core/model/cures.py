@@ -24,7 +24,8 @@ class Cure(NamedTuple):
     def __str__(self) -> str:
         from shlex import join  # noqa: PLC0415  `shlex` loads `re`, which slows every start
 
-        return ", then ".join(map(join, self.commands)) + f" on {self.node}" * bool(self.node)
+        text = ", then ".join(map(join, self.commands))
+        return f"{text} on {self.node}" if self.node else text
 
 
 def mdcadm(*arguments: str, node: str = "", risky: bool = False) -> Cure:

@@ -139,7 +139,8 @@ class WitnessVoter:
                 True,
             )
             link.long_lease = self._needs_long_lease(context)
-            link.long_lease_until_ms *= link.long_lease  # claiming a normal lease ends a long one
+            if not link.long_lease:
+                link.long_lease_until_ms = 0  # Claiming a normal lease ends a long one.
             free = context.role is Role.PRE_CANDIDATE and self._lease_holder(link) is None
             record, link.reads_snapshot = (
                 self._record_to_write(link, context),
@@ -425,9 +426,8 @@ class WitnessVoter:
         record, since_ms = link.peer_records.get(election.writer, (None, 0))
         if record is None or record.term != term:
             return False
-        gap_ms = self._idle_renewal_interval_ms * (
-            election.writer in link.renewing_nodes and record.lease_ms > 0
-        )
+        is_renewing = election.writer in link.renewing_nodes and record.lease_ms > 0
+        gap_ms = self._idle_renewal_interval_ms if is_renewing else 0
         return link.access_began_ms < since_ms + record.lease_ms + gap_ms
 
     def on_timer(self) -> None:

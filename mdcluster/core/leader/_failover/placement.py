@@ -131,10 +131,12 @@ class Placement:
     ) -> str:
         suspect = group.former_owner if group.cause is Cause.STORAGE_LOST else ""
         counts = {
-            name: self._refusal_counts[name] + (name == suspect != group.target)
+            name: self._refusal_counts[name]
             for name in nodes
             if self._env.now_ms >= self._retry_ms.get(name, 0)
         }
+        if suspect in counts and suspect != group.target:
+            counts[suspect] += 1  # Losing the storage counts as one refusal.
         least = {name: nodes[name] for name in counts if counts[name] == min(counts.values())}
         return best_node(group, least, states, self._env.sites, unfit, doubted) if least else ""
 
@@ -142,7 +144,8 @@ class Placement:
         if self._env.now_ms < self._resume_ms:
             return
         # A repeated start keeps its ID, by which the wait for missing members is timed.
-        self._serial += change != self._last_change
+        if change != self._last_change:
+            self._serial += 1
         self._last_change = change
         proposal_id, answer = f"{self._id_prefix}.{self._serial}", partial(self._on_answer, change)
         self._commits.propose(FailoverProposal(proposal_id, change, False, None, on_answer=answer))

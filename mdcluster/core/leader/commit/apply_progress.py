@@ -137,7 +137,7 @@ class ApplyProgress:
         if not late:
             return ""
         text = "; ".join(self._wait_record(pipeline, incarnation, "").text for incarnation in late)
-        fenced = ", or the node is fenced" * (bool(silent) or _delays_progress(pipeline))
+        fenced = ", or the node is fenced" if silent or _delays_progress(pipeline) else ""
         ends = f"it goes on when that is done{fenced}: see --why on {self._env.name}"
         return f"{text}; {ends}"
 
@@ -145,8 +145,9 @@ class ApplyProgress:
         waits = []
         for incarnation in self.lagging_nodes(pipeline, commit):
             has_deadline = commit.first_applied_ms is not None and _delays_progress(pipeline)
-            may_end = has_deadline or incarnation in self._detector.fencing
-            ends = "the node has applied the change" + " or is fenced" * may_end
+            ends = "the node has applied the change"
+            if has_deadline or incarnation in self._detector.fencing:
+                ends += " or is fenced"
             waits.append(self._wait_record(pipeline, incarnation, ends))
         return waits
 

@@ -159,7 +159,9 @@ class DryRunner:
 
     def _wait_reasons(self, pipeline: Pipeline, proposals: list[Proposal]) -> list[str]:
         waits = [wait.text for wait in self._get_waits() if wait.key == pipeline.key]
-        busy = len(pipeline.queue) + (pipeline.stage is not Stage.IDLE)
+        busy = len(pipeline.queue)
+        if pipeline.stage is not Stage.IDLE:
+            busy += 1  # the change in progress
         if busy:
             waits.append(f"earlier changes in the queue: {busy}")
         for proposal in proposals:

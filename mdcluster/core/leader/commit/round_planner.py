@@ -465,7 +465,8 @@ class RoundPlanner:
         """Advise on missing members. The nodes that were not asked may well reach them."""
         if has_omitted and can_start:  # A command without devices would use the omitted members.
             return "to start it without them, repeat the command with --run"
-        cure = mdcadm("--assemble", *["--local"] * state.exclusive, "--run", state.name)
+        scope = ["--local"] if state.exclusive else []
+        cure = mdcadm("--assemble", *scope, "--run", state.name)
         degraded = Hint("to start it without those members, run ", cure)
         if has_omitted or set(self._detector.candidates()) <= set(round_.participants):
             return degraded if can_start else "no node can start it without them"

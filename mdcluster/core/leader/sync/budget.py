@@ -31,8 +31,10 @@ def rank_of(state: ArrayState) -> Rank:
         return 2, sync.background, sync.kind is SyncKind.CHECK
     roles = {member.role for member in state.in_sync}
     copies = min(len(roles & x) for x in mirror_sets(state.level, state.layout, state.raid_disks))
-    # A bad sector is one copy less. In a resync every member already takes the new writes.
-    return 1, copies - bool(sync.span), sync.kind is SyncKind.RESYNC
+    if sync.span:
+        copies -= 1  # A bad sector is one copy less.
+    # In a resync every member already takes the new writes.
+    return 1, copies, sync.kind is SyncKind.RESYNC
 
 
 class Contender(NamedTuple):

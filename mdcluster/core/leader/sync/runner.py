@@ -64,7 +64,7 @@ class SyncRunner:
         self._all_have_turns, syncs = not is_limited, list(self.jobs.values())
         reasons = assign_turns(filter(None, (sync.contender for sync in syncs)), budget, disks)
         for sync in syncs:
-            if why := reasons.get(sync.array, "it is not ready to copy" * is_limited):
+            if why := reasons.get(sync.array, "it is not ready to copy" if is_limited else ""):
                 sync.set_turn(why)
         if not any(x.copying and not x.has_turn and not x.is_stalled for x in syncs if is_limited):
             for sync in syncs:

@@ -34,7 +34,11 @@ def demotions(copies: Copies) -> Demotions:
         return {}
     trusted = _in_trusted_roles(copies)
     others = (one for one in copies if one.member.role >= 0 and one.device not in trusted)
-    steps = {x.device: bool(trusted) + (x.device in wrong and bool(x.outvoted)) for x in others}
+    steps: dict[DeviceId, int] = {}
+    for one in others:
+        steps[one.device] = 1 if trusted else 0
+        if one.device in wrong and one.outvoted:
+            steps[one.device] += 1
     return {device: count for device, count in steps.items() if count}
 
 
