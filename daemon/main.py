@@ -36,6 +36,7 @@ from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.build import check_agent_node_names, describe_fencing
 from mdcluster.fence.watchdog import WatchdogError, configured_watchdog
+from mdcluster.formatting import plural
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.resolve import listen_address, resolve
 from mdcluster.mesh.tcp import missing_address_warnings
@@ -121,7 +122,9 @@ def parser() -> argparse.ArgumentParser:
 def main(argv: list[str] | None = None) -> int:
     args = parser().parse_args(argv)
     if args.sandbox is not None:
-        alone = [f"--sandbox={args.sandbox}", *["--sites"] * args.sites]
+        alone = [f"--sandbox={args.sandbox}"]
+        if args.sites:
+            alone.append("--sites")
         if not args.sandbox or args != parser().parse_args(alone):
             parser().error("--sandbox takes a directory and no other option than --sites")
         return _sandbox(args.sandbox, sites=args.sites)
@@ -198,7 +201,7 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine, args: argparse.N
     found += checkup.warnings(Topic.SETTINGS, *address_warnings)
     verdict = _WOULD_NOT_START if errors else "mdclusterd can start"
     if found:
-        verdict += f"; {len(found)} warning{'s' * (len(found) > 1)} to act on"
+        verdict += f"; {plural(len(found), 'warning')} to act on"
     if args.json:
         found += checkup.errors(Topic.HOST, *map(str, errors))
         _print_verdict(verdict, [me.name], found, [*advice(settings)])
@@ -230,7 +233,8 @@ def _node_rows(file: ClusterFile) -> list[str]:
     for node in file.nodes:
         role = "spectator" if node.spectator else f"voter, priority {node.priority}"
         links = ", ".join(f"{address.host} port {address.port}" for address in node.addresses)
-        site = f"; site {node.site}{' (preferred)' * node.preferred}" if node.site else ""
+        preferred = " (preferred)" if node.preferred else ""
+        site = f"; site {node.site}{preferred}" if node.site else ""
         rows.append(f"  {node.name:{width}}  {role:20}  {links}{site}")
     return rows
 

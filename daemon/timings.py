@@ -30,12 +30,13 @@ def current_hello(node: Node, hello: Hello) -> Hello:
     """Return `hello` with the feature level and the timings of the stored cluster entry."""
     cluster, upgrade = node.stable_state.cluster, node.upgrade
     timing = upgrade.timing_before_change
+    # "/reset" keeps nodes started with `--reset-timing` apart from nodes that use committed
+    # timings, because mixing the two is unsafe.
+    suffix = "/reset" if upgrade.overrides_committed_timing else ""
     return replace(
         hello,
         versions=(cluster.level, offered_level(node.config, cluster)),
-        # "/reset" keeps nodes started with `--reset-timing` apart from nodes that use committed
-        # timings, because mixing the two is unsafe.
-        timing_digest=digest(timing) + "/reset" * upgrade.overrides_committed_timing,
+        timing_digest=digest(timing) + suffix,
         watchdog_ms=timing.watchdog_ms
         if cluster.timing and not upgrade.overrides_committed_timing
         else None,

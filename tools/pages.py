@@ -253,7 +253,7 @@ def _man_verb(verb: Option) -> str:
     return (
         f".SS {_escape_roff(_man_names(verb))}\n.B mdcadm\n{_escape_roff(entry.usage)}\n"
         f".PP\n{_escape_roff(_man_description(verb))}\n"
-        + f".PP\nOptions: {_escape_roff(options)}.\n" * bool(options)
+        + (f".PP\nOptions: {_escape_roff(options)}.\n" if options else "")
         + _man_example("Example", *(f"mdcadm {words}" for words in entry.examples))
     )
 

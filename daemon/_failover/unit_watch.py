@@ -29,7 +29,9 @@ class RestartWatch:
 
     def check(self, unit: Properties, now_ms: int) -> None:
         awaits_restart = unit["SubState"] == "auto-restart"
-        crashes = int(unit["NRestarts"] or 0) + awaits_restart
+        crashes = int(unit["NRestarts"] or 0)
+        if awaits_restart:
+            crashes += 1  # systemd counts restarts, so its counter lacks the latest crash.
         if crashes < self._crashes:  # A start by hand has reset systemd's counter.
             self._forgotten = crashes
         if (crashes, unit["SubState"]) != (self._crashes, self._state):

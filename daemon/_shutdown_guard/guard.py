@@ -166,7 +166,8 @@ class Guard:
                 with suppress(MdclusterError, OSError):  # The daemon may still have it open.
                     WatchdogDevice(watchdog, 0).close(stop=True)
                     watchdog = None
-            rounds_left -= self._sigterm.is_set()
+            if self._sigterm.is_set():
+                rounds_left -= 1
             self._host.sleep(POLL_S / 2)
 
 

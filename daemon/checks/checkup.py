@@ -239,10 +239,11 @@ def _unapplied_changes(config: Configuration) -> Iterator[Finding]:
     reloaded = settings_after_reload(config.running, settings)
     restart = changed_keys(reloaded, settings)
     reload = [key for key in changed_keys(config.loaded, settings) if key not in restart]
-    reload += ["clusterips"] * (_checksum(file) != _checksum(config.cluster_file))
+    if _checksum(file) != _checksum(config.cluster_file):
+        reload.append("clusterips")
     for keys, cure in ((reload, "run mdcadm --reload"), (restart, "restart mdclusterd")):
         if keys:
-            shown = ", ".join(keys[:8]) + ", ..." * (len(keys) > 8)
+            shown = ", ".join(keys[:8]) + (", ..." if len(keys) > 8 else "")
             yield from warnings(Topic.SETTINGS, f"changed, but not in force: {shown}; {cure}")
 
 

@@ -58,4 +58,6 @@ def _serial(path: str, device: Path) -> str:
         for one in disks
     ):
         return ""
-    return blockdev.wwid(path) or (blockdev.read_attribute(disks[0], "serial") * (len(disks) == 1))
+    if wwid := blockdev.wwid(path):
+        return wwid
+    return blockdev.read_attribute(disks[0], "serial") if len(disks) == 1 else ""

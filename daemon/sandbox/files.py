@@ -93,7 +93,7 @@ def _create(root: Path, *, sites: bool) -> None:
     ports = list(islice(filter(_is_port_free, random.sample(PORTS, 100)), len(NODES)))
     if len(ports) < len(NODES):
         raise MeshError("cannot listen on 127.0.0.1; check that the loopback interface is up")
-    options = {name: f" site={SITES.get(name, ['third'])[0]}" * sites for name in NODES}
+    options = {name: f" site={SITES.get(name, ['third'])[0]}" if sites else "" for name in NODES}
     lines = (
         f"127.0.0.1:{port} {name}{options[name]} key={keygen(root / name / 'state').public}\n"
         for port, name in zip(ports, NODES, strict=True)
@@ -109,7 +109,7 @@ def _settings(root: Path, node: str, sites: bool) -> str:
         f"{site} = [{', '.join(quoted('disks', disk) for disk in disks)}]\n"
         for site, disks in SITES.values()
     )
-    section = f"\n[sites]\n{listed}" * sites
+    section = f"\n[sites]\n{listed}" if sites else ""
     return f"""\
 [cluster]
 name = "sandbox"

@@ -101,7 +101,10 @@ def render_line(node: NodeLine) -> str:
         words.append("spectator")
     if node.priority != PRIORITY_DEFAULT:
         words.append(f"priority={node.priority}")
-    words += [f"site={node.site}"] * bool(node.site) + ["preferred"] * node.preferred
+    if node.site:
+        words.append(f"site={node.site}")
+    if node.preferred:
+        words.append("preferred")
     words += [f"key={key}" for key in ((REVOKED,) if node.revoked else node.keys)]
     return " ".join(words)
 

@@ -3,6 +3,8 @@
 from enum import StrEnum
 from typing import NamedTuple
 
+from mdcluster.formatting import plural
+
 
 class Severity(StrEnum):
     WARNING = "warning"
@@ -78,5 +80,5 @@ def warnings(topic: Topic, *texts: str) -> list[Finding]:
 def summarize_findings(findings: tuple[Finding, ...]) -> str:
     """Return a summary such as "1 error, 2 warnings" or "no problems found"."""
     counts = {word: sum(one.severity == word for one in findings) for word in reversed(Severity)}
-    parts = [f"{count} {word}{'s' * (count > 1)}" for word, count in counts.items() if count]
+    parts = [plural(count, word) for word, count in counts.items() if count]
     return ", ".join(parts) or "no problems found"

@@ -118,5 +118,5 @@ def _format_field(key: str, value: str) -> str:
         return value
     if key in ("sync", "change"):
         return sync_label(value) if key == "sync" else change_label(value)
-    unit = " ms" * key.endswith("_ms")
+    unit = " ms" if key.endswith("_ms") else ""
     return f"{key.removesuffix('_ms').replace('_', ' ')} {value}{unit}"

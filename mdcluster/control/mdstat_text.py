@@ -124,7 +124,8 @@ def _is_cluster_array(array: list[str]) -> bool:
 
 def _array_lines(array: MdstatArray) -> Iterator[str]:
     running = array.state is not ArrayStateName.INACTIVE
-    level = f"{' (read-only)' * array.readonly} raid{array.level}" if running else ""
+    read_only = " (read-only)" if array.readonly else ""
+    level = f"{read_only} raid{array.level}" if running else ""
     members = "".join(f" {_member_text(member)}" for member in array.members)
     yield f"{array.device} : {'' if running else 'in'}active{level}{members}"
     blocks = f"      {array.array_sectors // 2} blocks super 1.2"

@@ -103,7 +103,9 @@ class AgentFence:
     @property
     def deadline_s(self) -> float:
         run_s = max(map(self._run_deadline_s, self._agent.nodes), default=0)
-        runs = AGENT_TIMEOUTS_PER_FENCE + self._agent.power_on_first
+        runs = AGENT_TIMEOUTS_PER_FENCE
+        if self._agent.power_on_first:
+            runs += 1
         return max(runs * run_s, METADATA_TIMEOUT_S) + KILL_TIMEOUT_S
 
     def _run_deadline_s(self, name: str) -> float:
@@ -265,11 +267,8 @@ class AgentFence:
     def _confirm_when_settled(self, request: Fence) -> Confirmed | NotConfirmed:
         off = self._power_offs[request.incarnation]
         answered = off.last_request_ms < request.last_request_ms <= off.at_ms
-        left_ms = (
-            off.at_ms
-            + max(self._settle_ms(), SILENCE_AFTER_POWER_OFF_MS * answered)
-            - self._clock_ms()
-        )
+        silence_ms = SILENCE_AFTER_POWER_OFF_MS if answered else 0
+        left_ms = off.at_ms + max(self._settle_ms(), silence_ms) - self._clock_ms()
         if left_ms > 0:
             return NotConfirmed(
                 f"{request.name} is off; {left_ms} ms more for its writes in flight "

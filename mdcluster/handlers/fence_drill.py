@@ -70,7 +70,9 @@ class FenceDrill:
             waits = (w for w in view.waiting if w.cause is WaitCause.FENCING)
             reason = next((w.text for w in waits if name in w.blocked_by), reason)
             if time.monotonic() - began_s > limit_s:
-                cause = f"{name} was not fenced within {limit_s} s{': ' * bool(reason)}{reason}"
+                cause = f"{name} was not fenced within {limit_s} s"
+                if reason:
+                    cause += f": {reason}"
                 raise RequestError(Reason(Code.PREPARE_FAILED, cause, "run mdcadm --doctor"))
             await asyncio.sleep(POLL_S)
         return f"{name} was fenced after {time.monotonic() - began_s:.0f} s"

@@ -241,9 +241,8 @@ class IoQueue:
             if request.has_started:
                 self.counters.requests += 1
                 self.counters.time_ms += 1000 * max(request.ended_s - request.started_s, 0)
-                self.counters.errors += (
-                    isinstance(request.error, OSError) and not request.late_result
-                )
+                if isinstance(request.error, OSError) and not request.late_result:
+                    self.counters.errors += 1
             request.resolve(request.error)
         if self._request_done is not None:
             self._request_done.set()

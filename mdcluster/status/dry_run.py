@@ -68,7 +68,7 @@ def _redundancy_warnings(changes: Sequence[PlannedChange]) -> Iterator[str]:
     pairs = zip(_copy_counts(before), _copy_counts(after), strict=False)
     if fewer := [left for had, left in pairs if left < had]:
         recovers = any(member.state is MemberState.RECOVERING for member in after.members)
-        until = " until the recovery has finished" * recovers
+        until = " until the recovery has finished" if recovers else ""
         if min(fewer) > 1:
             yield f"the array has less redundancy{until}: {min(fewer)} copies remain"
         else:

@@ -67,7 +67,7 @@ class _RequestHealth:
         if activity.refusal_reason or self.last_failure_ms is not None:
             self.problem = f"fail ({activity.refusal_reason or counts.error})"
         else:
-            self.problem = "do not finish" * stalled
+            self.problem = "do not finish" if stalled else ""
 
 
 class ArrayMeasurements:

@@ -60,7 +60,8 @@ def _field_words(field: str, value: Any) -> Iterator[str]:
     match field:
         case "steps":
             for step in value:
-                yield f"{_option(step.verb)} {step.device}" + f" --with {step.by}" * bool(step.by)
+                words = f"{_option(step.verb)} {step.device}"
+                yield f"{words} --with {step.by}" if step.by else words
         case "device":
             yield value
         case "devices":

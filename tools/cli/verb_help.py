@@ -296,5 +296,6 @@ def description(option: Option) -> str:
         modes = ", ".join(mode for mode, reason in option.refused_in.items() if reason == why)
         sentences.append(f"refused in {modes} mode: {why}")
     more = VERB_HELP[option.name].text if option.name in VERB_HELP else ""
-    texts = (f"{text[0].upper()}{text[1:]}{'.' * (text[-1] != '.')}" for text in sentences)
+    capitalized = (text[0].upper() + text[1:] for text in sentences)
+    texts = (text if text.endswith(".") else f"{text}." for text in capitalized)
     return " ".join([*texts, more]).rstrip()

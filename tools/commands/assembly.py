@@ -58,7 +58,9 @@ def _start(runner: ChangeRunner, array: str, devices: tuple[str, ...], run: bool
 
 
 def stop(runner: ChangeRunner, step: Step) -> None:
-    target = array_path(step.device) + " on this node" * runner.command.has("local")
+    target = array_path(step.device)
+    if runner.command.has("local"):
+        target += " on this node"
     reply = runner.send_step(step, scope=scope_of(runner.command))
     runner.report_step(step, reply, f"stopped {target}", f"stop {target}")
 

@@ -49,7 +49,9 @@ def show_copies(found: ScanResult, sectors: str, folder: str | None) -> Report:
         ]
         span = {"start_sectors": piece.lo_sectors, "length_sectors": piece.length_sectors}
         report.json_items.append({"name": state.name, **span, "copies": entries})
-        columns = ("MEMBER", "NUMBER", "OFFSET", "SHA-256", *("FILE",) * bool(folder))
+        columns: tuple[str, ...] = ("MEMBER", "NUMBER", "OFFSET", "SHA-256")
+        if folder:
+            columns += ("FILE",)
         cells = (x | {"sha256": str(x["sha256"])[:16]} for x in entries)
         rows = tuple(tuple(map(str, x.values()))[: len(columns)] for x in cells)
         title = f"Sectors {piece.lo_sectors}-{piece.hi_sectors - 1} of {state.name}:"

@@ -278,7 +278,8 @@ class AlertDetector:
                 self._problems_reported = {
                     key for key in self._problems_reported if key[0] != device
                 }
-                yield from [Alert("Healthy", device)] * (device in ratings)
+                if device in ratings:
+                    yield Alert("Healthy", device)
 
     def _initial_alerts(self, array: MdstatArray) -> Iterator[Alert]:
         device = array_path(array.name)

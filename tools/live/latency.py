@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from mdcluster.control.member_io import MemberIoData
+from mdcluster.formatting import plural
 
 
 class Latency(NamedTuple):
@@ -14,7 +15,7 @@ class Latency(NamedTuple):
 
     def __str__(self) -> str:
         mean = "idle" if self.latency_ms is None else f"{self.latency_ms:.1f} ms"
-        errors = f" ({self.errors} error{'s' * (self.errors > 1)})" if self.errors else ""
+        errors = f" ({plural(self.errors, 'error')})" if self.errors else ""
         return f"{self.node} {mean}{errors}"
 
 

@@ -160,7 +160,8 @@ def _wrap(lines: LineGroup, width: int) -> LineGroup:
             continue
         for number, part in enumerate(line[indent:].wrap(_CONSOLE, width - indent - 2)):
             part.rstrip()
-            wrapped.append(Text(" " * (indent + 2 * bool(number))).append(part))
+            margin = indent if number == 0 else indent + 2
+            wrapped.append(Text(" " * margin).append(part))
     return wrapped
 
 
@@ -358,7 +359,7 @@ def _array_lines(array: MdstatArray, state: WatchState) -> Iterator[Text]:
         line.append("  inactive", "dim")
     elif array.name in state.node_counts:
         count = state.node_counts[array.name]
-        line.append(f"  on {count} node{'s' * (count != 1)}")
+        line.append(f"  on {plural(count, 'node')}")
     if missing and not good:
         line.append("  FAILED", "red")
     elif array.health is Health.BLOCKED:
@@ -392,7 +393,8 @@ def progress_text(sync: SyncInfo) -> str:
         return f"{sync_label(sync.kind)}: {'queued' if sync.delayed else sync.state}"
     milli = min(sync.position_sectors * 1000 // max(sync.end_sectors, 1), 1000)
     done = milli * BAR_WIDTH // 1000
-    bar = ("=" * done + ">" * (done < BAR_WIDTH)).ljust(BAR_WIDTH)
+    tip = ">" if done < BAR_WIDTH else ""
+    bar = ("=" * done + tip).ljust(BAR_WIDTH)
     eta = "" if sync.eta_s is None else f"  {format_duration(sync.eta_s)} left"
     speed = f"  {sync.speed_kib} KiB/s" if sync.speed_kib else ""
     return f"{sync_label(sync.kind)} [{bar}] {milli // 10:3d}.{milli % 10}%{speed}{eta}"

@@ -9,7 +9,7 @@ from mdcluster.control._remembered import fence_text, start_text
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
 from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.formatting import format_local, sync_budget_text
+from mdcluster.formatting import format_local, plural, sync_budget_text
 from mdcluster.tools._layout import terminal_width, wrap
 from mdcluster.tools.output import Output, one_line
 from mdcluster.tools.render._advice import causes_by_heading, in_order_of_action
@@ -106,7 +106,7 @@ def _header_lines(status: ClusterStatus) -> Iterator[str]:
     if status.continues_without:
         yield f"             continuing without {one_line(status.continues_without)}"
     if witness := status.witness:
-        votes = f"{witness.votes} vote{'s' * (witness.votes != 1)}"
+        votes = plural(witness.votes, "vote")
         state = f"{witness.kind} {witness.uuid}, {votes}" if witness.uuid else "not in use"
         warning = f" - WARNING: {witness.warning}" if witness.warning else ""
         yield f"   Witness : {one_line(state + warning)}"
@@ -168,5 +168,7 @@ def link_endpoints(link: LinkInfo) -> str:
 
 def _link_text(link: LinkInfo) -> str:
     rtt = "" if link.rtt_us is None else f" {link.rtt_us / 1000:.1f} ms"
-    state = ("up" if link.up else "DOWN") + " encrypted" * bool(link.key)
+    state = "up" if link.up else "DOWN"
+    if link.key:
+        state += " encrypted"
     return f"{link_endpoints(link)} {state}{rtt}"

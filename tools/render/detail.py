@@ -249,7 +249,10 @@ def _check_rows(array: ArrayDetail) -> Iterator[str]:
 def check_result_text(check: CheckInfo) -> str:
     if not (count := check.mismatched_sectors):
         return "no mismatches"
-    verb = "repaired" if check.kind is SyncKindName.REPAIR else "differ" + "s" * (count == 1)
+    if check.kind is SyncKindName.REPAIR:
+        verb = "repaired"
+    else:
+        verb = "differs" if count == 1 else "differ"
     return f"{plural(count, 'sector')} {verb}"
 
 
@@ -294,7 +297,8 @@ def _site_rows(array: ArrayDetail) -> Iterator[str]:
     for site in array.sites:
         numbers = sorted(member.number for member in array.members if member.uuid in site.members)
         copy = "full copy" if site.complete else "NO full copy"
-        members = f"member{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}"
+        noun = "members" if len(numbers) > 1 else "member"
+        members = f"{noun} {', '.join(map(str, numbers))}"
         yield _row("Site", printable(f"{site.name}: {copy}, {members}"))
 
 

@@ -24,7 +24,8 @@ def describe_request(verb: Verb, **what: str) -> str:
 
 
 def describe_member_action(verb: Verb, device: str, by: str = "") -> str:
-    return f"{_MEMBER_ACTION_WORDS.get(verb, verb)} {device}{' with ' * bool(by)}{by}"
+    action = f"{_MEMBER_ACTION_WORDS.get(verb, verb)} {device}"
+    return f"{action} with {by}" if by else action
 
 
 def summary(data: object, actions: Sequence[str]) -> str:
@@ -33,7 +34,7 @@ def summary(data: object, actions: Sequence[str]) -> str:
     if _does_nothing(plan):
         return "Would change nothing.\n"
     *first, last = filter(None, (*actions, *plan.moves, plan.sync))
-    lines = [f"Would {', '.join(first)}{' and ' * bool(first)}{last}."]
+    lines = [f"Would {', '.join(first)} and {last}." if first else f"Would {last}."]
     lines += [f"Warning: {risk}." for risk in plan.risks]
     lines += [f"Pending now: {why}." for why in plan.waits]
     return "".join(f"{printable(line)}\n" for line in lines)

@@ -29,7 +29,9 @@ def nodes_of(text: str) -> dict[str, NodeLine] | None:
 def with_node(text: str, node: NodeLine) -> str:
     if node.name in (nodes_of(text) or {}):
         return text
-    return text + "\n" * (text[-1:] not in ("", "\n")) + render_line(node) + "\n"
+    if text and not text.endswith("\n"):
+        text += "\n"
+    return text + render_line(node) + "\n"
 
 
 def without_node(text: str, name: str) -> str:

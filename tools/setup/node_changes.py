@@ -33,7 +33,7 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
     others = _without_node(nodes, spec.name or new.survey.hostname)
     (line,) = steps.new_node_lines([spec], [new], list(others.values()))
     keyed = any(node.keys for node in others.values())
-    known = replace(line, keys=(new.survey.key,) * keyed)
+    known = replace(line, keys=(new.survey.key,) if keyed else ())
     members = _connect_nodes(sessions, local, others, line.name)
     for host in members:
         if _listed_nodes(host).get(line.name, known) != known:
@@ -138,7 +138,8 @@ def plan_remove(sessions: Sessions, name: str) -> SetupPlan:
     made.sections["Remaining nodes"] = list(others)
     settings = files.parse_planned_settings(local.config_texts[ConfigFile.SETTINGS])
     warnings = list(choices.fencing_and_quorum_risks(settings, len(voters), {}))
-    warnings += [f"{name} cannot be reached; disable mdclusterd before it returns"] * (not leaver)
+    if not leaver:
+        warnings.append(f"{name} cannot be reached; disable mdclusterd before it returns")
     warnings += _lost_standbys(status, name, [node.name for node in voters])
     made.sections["Warnings"] = warnings
     return made
@@ -196,13 +197,15 @@ def _removal_steps(
     if leaver and leaver.survey.running:
         text = f"move the writer role, and stop the arrays on {name}"
         yield SetupStep(text, partial(stop_arrays, leaver))
-    yield from stop * has_spare_vote
+    if has_spare_vote:
+        yield from stop
     yield SetupStep(f"delete {name} from the other nodes' files", edit_all)
     yield SetupStep("reload the other nodes", lambda: steps.reload_all(members))
     yield SetupStep(
         f"wait until {name} has left", lambda: steps.wait_until(members, gone, f"for {name}")
     )
-    yield from stop * (not has_spare_vote)
+    if not has_spare_vote:
+        yield from stop
 
 
 def _refuse_if_running_arrays(member: HostSession, name: str) -> None:

@@ -317,7 +317,8 @@ class EmbeddedArray:
                 break
             # Allocate outside the `try`, so that lack of memory is not taken for a member error.
             buffer = pooled_buffer(piece.length_sectors * SECTOR)
-            self._read_retries_in_flight += bool(tried)
+            if tried:
+                self._read_retries_in_flight += 1
             listed = self.bad_sectors.unreadable
             listed = listed if listed and self.bad_sectors.may_have_poison(piece) else ()
             try:
@@ -333,7 +334,8 @@ class EmbeddedArray:
                     return buffer
                 damaged += 1
             finally:
-                self._read_retries_in_flight -= bool(tried)
+                if tried:
+                    self._read_retries_in_flight -= 1
                 tried.add(member.entry.device)
         if damaged > 1:  # The copies may be damaged in different sectors, so try to merge them.
             unit = self.align_bytes // SECTOR

@@ -67,7 +67,8 @@ def confirmed_on_last_copies(array: KernelArray, logged: Iterable[FailedRead]) -
         }
         spans = array_ranges(array.md.geometry, member, extents)
         found = ranges.union(found, _unreadable_pieces(array, member, spans))
-    array.bad_blocks.failed_reads += bool(found)
+    if found:
+        array.bad_blocks.failed_reads += 1
     return found
 
 

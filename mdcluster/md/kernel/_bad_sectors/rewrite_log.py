@@ -86,7 +86,8 @@ class _FailedReads:
         if self._geometry.level == 1:
             return array_ranges(self._geometry, self._member, [(first, length)])
         offset = first - self._member.entry.data_offset_sectors
-        self._rewritten_reads += self._last_offset is None or offset <= self._last_offset
+        if self._last_offset is None or offset <= self._last_offset:
+            self._rewritten_reads += 1
         self._last_line_s, self._last_offset = at_s, offset
         starts = [start for start in self._starts if start is not None]
         if starts != self._starts or self._rewritten_reads > len(starts):

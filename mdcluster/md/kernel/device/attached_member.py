@@ -96,7 +96,8 @@ class AttachedMember:
 
     def set_in_transition(self, on: bool) -> None:
         """Tell `ArrayWatcher` that the driver is changing the member's state, or has finished."""
-        self.transition_count += on
+        if on:
+            self.transition_count += 1
         self.in_transition = on
 
     def set_flag(self, written_as: str, shown_as: str, *, on: bool) -> None:

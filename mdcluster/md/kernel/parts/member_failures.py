@@ -237,7 +237,8 @@ class MemberFailures:
             if member.gate:
                 member.gate.fail_io_for_good()
         if not status.faulty:
-            self.refused_writes += status.unacknowledged_errors > 0
+            if status.unacknowledged_errors > 0:
+                self.refused_writes += 1
             if member.gate:
                 member.gate.on_failure_proposal_refused()
             # Before Linux 6.7, the sysfs writes below need md's lock, so end md's wait first.

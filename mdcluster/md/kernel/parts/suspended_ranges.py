@@ -147,8 +147,10 @@ def sysfs_writes_for_move(old: tuple[int, int], new: tuple[int, int]) -> list[tu
     an RCU grace period. To save writes, an emptied range is left where the next window begins."""
     (old_lo, old_hi), (lo, hi) = old, new
     if lo >= hi:
-        return [("suspend_lo", old_hi) if old_lo else ("suspend_hi", 0)] * (old_lo < old_hi)
-    low = [("suspend_lo", lo)] * (lo != old_lo)
-    high = [("suspend_hi", hi)] * (hi != old_hi)
+        if old_lo >= old_hi:
+            return []
+        return [("suspend_lo", old_hi) if old_lo else ("suspend_hi", 0)]
+    low = [("suspend_lo", lo)] if lo != old_lo else []
+    high = [("suspend_hi", hi)] if hi != old_hi else []
     low_first = lo >= old_hi if old_lo >= old_hi else lo < old_lo
     return low + high if low_first else high + low
