@@ -64,8 +64,18 @@ class Copies:
     All work on the files runs in one queue, so each step sees the results of the earlier ones.
     """
 
-    def __init__(self, state_dir: Path, group: str, files: LibvirtFiles, workers: Workers) -> None:
+    def __init__(
+        self,
+        state_dir: Path,
+        group: str,
+        files: LibvirtFiles,
+        workers: Workers,
+        may_be_arriving: Callable[[str], bool] = lambda _: False,
+    ) -> None:
+        """`may_be_arriving` tells whether a guest's QEMU on this host may be a copy from a live
+        migration that was never resumed. It may block."""
         self.files, self._workers, self._group = files, workers, group
+        self._may_be_arriving = may_be_arriving
         self._store = Store(state_dir, group)
         self._packer = Packer(files, self._store)
         self.latest = ""
@@ -116,7 +126,7 @@ class Copies:
             stored, own = earlier.get(guest), latest.get(guest)
             if own and is_applied(self._store.applied(guest), own):
                 stored = own if stored is None or stored.stamp < own.stamp else stored
-            is_home = guest in taken or find_qemu(self.files, guest) is not None
+            is_home = guest in taken or self._runs_here(guest)
             try:
                 return self._packer.pack(guest, stored, epoch, is_home=is_home)
             except GuestError as error:
@@ -128,6 +138,14 @@ class Copies:
             return self._store.put(kept | {x: pack_one(x, earlier, latest) for x in guests})
 
         return await self.in_thread(pack_all)
+
+    def _runs_here(self, guest: str) -> bool:
+        """Return whether the guest has a QEMU on this host that has executed the guest's code.
+
+        Until an arriving copy is resumed, its files may be blank, or left from an earlier run.
+        """
+        # QEMU is looked for last, because the agent stops admitting only after it has killed it.
+        return not self._may_be_arriving(guest) and find_qemu(self.files, guest) is not None
 
     async def offer(self, digests: Sequence[str]) -> tuple[OfferedSet, ...]:
         sets = {digest: await self.bundles(digest) for digest in digests}

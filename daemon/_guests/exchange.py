@@ -12,6 +12,7 @@ import logging
 from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from mdcluster._tasks import every, start_job, start_monitor
@@ -22,6 +23,7 @@ from mdcluster.core.model.ids import NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.rules._failover import clipped, group_of
 from mdcluster.core.rules._failover_guests import has_guests
+from mdcluster.daemon._failover.launcher import Launcher
 from mdcluster.daemon._failover.records import GuestOrder, Hazard, Spec
 from mdcluster.daemon._guests.bundles import stamp_epoch
 from mdcluster.daemon._guests.checks import storage_problems
@@ -91,6 +93,7 @@ class Exchange:
         self._node, self._calls, self._mesh, self._settings = node, calls, mesh, settings
         self._spec_of, self._on_change = spec_of, on_change
         self._workers = Workers()
+        self._mailbox = Launcher(settings().paths.run_dir).mailbox
         self._replicas: dict[str, _Replica] = {}
         self._jobs: dict[tuple[str, int | None], asyncio.Task[None]] = {}
         self._has_leftovers = has_groups(settings().paths.state_dir)
@@ -147,10 +150,20 @@ class Exchange:
     def _replica(self, group: str) -> _Replica:
         known, state_dir = self._replicas.get(group), self._settings().paths.state_dir
         if known is None:
-            copies = Copies(state_dir, group, self.files, self._workers)
+            may_be_arriving = partial(self._may_be_arriving, group)
+            copies = Copies(state_dir, group, self.files, self._workers, may_be_arriving)
             known = self._replicas[group] = _Replica(copies, boottime_ms())
             self.start_if_needed()
         return known
+
+    def _may_be_arriving(self, group: str, guest: str) -> bool:
+        """Return whether the agent admits the group's guests by live migration, and has not seen
+        this guest run here. This host can become the owner before the agent kills such a copy."""
+        return any(
+            run.duty.is_admitting and not any(x.name == guest and x.has_run for x in run.guests)
+            for run in self._mailbox.report().runs
+            if run.job.group == group
+        )
 
     def copies(self, group: str) -> Copies:
         return self._replica(group).copies

@@ -1,5 +1,7 @@
 """A cluster with keys, in which every node has a mock of libvirt, and the array r is for guests."""
 
+from mdcluster.daemon._guests.bundles import expanded
+from mdcluster.daemon._guests.store import Store
 from tests.cluster.commands import assert_succeeded, create, mdcadm
 from tests.cluster.harness import Cluster
 from tests.support import mock_libvirt
@@ -24,6 +26,15 @@ def install_libvirt(cluster):
         text += "" if "[failover]\n" in text else "\n[failover]\n"
         daemon.config.write_text(text.replace("[failover]\n", f"[failover]\n{libvirt.settings}"))
     return found
+
+
+def stored(cluster, node, guest):
+    """Return the guest's definition and UEFI variables in each of the node's sets."""
+    state_dir = cluster[node].state_dir
+    sets = state_dir.glob("guests/*/" + "[0-9a-f]" * 16)
+    bundles = filter(None, (Store(state_dir, x.parent.name).bundle(x.name, guest) for x in sets))
+    contents = (one.contents for one in bundles)
+    return [(one.xml, one.variables and expanded(one.variables).decode()) for one in contents]
 
 
 class Hypervisors(Cluster):

@@ -13,7 +13,7 @@ import pytest
 
 from mdcluster.daemon._failover.records import Mailbox
 from tests.cluster.commands import mdcadm, refusal
-from tests.cluster.guests import Hypervisors
+from tests.cluster.guests import Hypervisors, stored
 from tests.support import mock_libvirt
 
 pytestmark = pytest.mark.cluster
@@ -35,6 +35,10 @@ def move_until(cluster, guest, step):
     command = cluster.pool.submit(mdcadm, cluster, "c", "--failover-move", "r", "b")
     cluster.until(lambda: a.migration_step(guest) == step, f"{guest} is {step}")
     return command
+
+
+def has_variables(cluster, node, guest, text):
+    return any(variables == text for _, variables in stored(cluster, node, guest))
 
 
 def kill_agent(cluster, node):
@@ -135,6 +139,25 @@ def test_the_survivor_of_a_migration_keeps_its_guest_and_starts_the_other(cluste
     cluster.until_write_on(survivor, "web", "db")
     assert b.pid("web") == kept if survivor == "b" else a.boots("db") == 1
     assert stale not in (pid for *_, pid in mock_libvirt.writes(cluster.logs_dir, "db"))
+
+
+def test_the_files_of_a_copy_that_was_never_resumed_are_not_taken_for_the_guests(cluster):
+    """The target becomes the owner, and packs the guests before it can kill the paused copy."""
+    a, b, _ = cluster.libvirt.values()
+    a.set_state("db", "sealed")
+    cluster.until(lambda: has_variables(cluster, "b", "db", "sealed"), "b has the bundle")
+    move_until(cluster, "db", "arrived")
+    b.set_state("db", "blank")  # Until the copy has run, its files may be old or newly created.
+    report = Mailbox(cluster["b"].socket.parent).report
+    cluster.until(lambda: any(x.has_run for x in report().runs[0].guests), "b has seen web run")
+    b.switch("stopped")
+    b.set_state("web", "arrived")
+    a.switch("db.loses-reply")
+    cluster["a"].kill()
+    cluster.until(lambda: has_variables(cluster, "b", "web", "arrived"), "b has packed them")
+    b.switch("stopped", False)
+    cluster.until_write_on("b", "web", "db")
+    assert b.state("db") == ("sealed", "sealed")
 
 
 @pytest.mark.parametrize(("node", "step"), [("a", "gone"), ("b", "arrived")])
