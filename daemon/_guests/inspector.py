@@ -6,6 +6,7 @@ a draft, and sends only its token, with which the other node fetches the draft.
 
 import asyncio
 import json
+import re
 import secrets
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -37,6 +38,8 @@ from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.workers import Workers
 
 STEP_S: Final = 60.0
+# virsh looks a word up as a UUID first if it has 36 characters, wherever its separators are.
+_UUID: Final = re.compile(r"(?=.{36}$)([- ]*[0-9a-f]{2}){16}", re.IGNORECASE)
 NO_HOOK: Final = (
     "libvirt's hook is missing or old, so virsh could start a guest on two hosts during a "
     "migration; install it as LIBVIRT.md describes"
@@ -211,6 +214,9 @@ class Inspector:
         draft = from_json(Draft, reply, "draft", strict=False)
         if not all(map(is_guest_name, draft.services.guests)):
             raise GuestError("the command names an impossible guest")
+        if guest := next(filter(_UUID.fullmatch, draft.services.guests), ""):
+            cure = "give the name from virsh list --all, or change that name with virsh domrename"
+            raise GuestError(f"{guest} has the form of a UUID, which cannot name a guest; {cure}")
         return draft
 
     async def _on_pack(self, caller: NodeId, token: str) -> str:

@@ -3,16 +3,16 @@
 import json
 import shutil
 import stat
+import tarfile
 from pathlib import Path
 
 import pytest
 
-from mdcluster.daemon._guests.bundles import expanded
-from mdcluster.daemon._guests.store import Store
 from mdcluster.daemon._shutdown_guard.processes import stat_fields
-from tests.cluster.commands import mdcadm, refusal
-from tests.cluster.guests import DISKS, Hypervisors
-from tests.support.mock_libvirt import disk_xml, guest_xml
+from mdcluster.metrics.snapshot import metric_families
+from tests.cluster.commands import create, mdcadm, refusal
+from tests.cluster.guests import DISKS, Hypervisors, stored
+from tests.support.mock_libvirt import disk_xml, guest_uuid, guest_xml
 
 pytestmark = pytest.mark.cluster
 
@@ -22,15 +22,6 @@ def cluster(tmp_path):
     with Hypervisors(tmp_path) as made:
         made.start_all()
         yield made
-
-
-def stored(cluster, node, guest):
-    """Return the guest's definition and UEFI variables in each of the node's sets."""
-    state_dir = cluster[node].state_dir
-    sets = state_dir.glob("guests/*/" + "[0-9a-f]" * 16)
-    bundles = filter(None, (Store(state_dir, x.parent.name).bundle(x.name, guest) for x in sets))
-    contents = (one.contents for one in bundles)
-    return [(one.xml, one.variables and expanded(one.variables).decode()) for one in contents]
 
 
 def until_forecast_names(cluster, text):
@@ -181,6 +172,105 @@ def test_the_command_and_the_forecast_name_what_would_break_a_takeover(cluster):
     (b.root / "etc/libvirt/hooks/qemu.d/mdcluster").unlink()
     text = " ".join(mdcadm(cluster, "c", "--doctor").stdout.split())
     assert "would not fit" in text and text.count("hook is missing or old") == 1
+
+
+def test_the_survivors_memory_must_hold_the_guests_of_other_failovers_too(cluster):
+    """c has room for one guest. It needs room for two only while one other host has both."""
+    a, _, c = cluster.libvirt.values()
+    create(cluster, "a", "s", [cluster.image(x, 8) for x in "vw"], "--assume-clean", "--exclusive")
+    a.define(guest_xml("mail", "/dev/md/s1"))
+    c.set_memory(mib=100)
+    cluster.protect("web")
+    lack = "the guests would not fit: 128 MiB of memory are needed, and 90 MiB are left"
+    command = "--failover", "s", "--guest=mail"
+    assert f"c: {lack}" in refusal(cluster, "c", *command)
+
+    def until_mail_runs_on(node):
+        def is_there():
+            groups = {one.name: (one.owner, one.state) for one in cluster["c"].status().failovers}
+            return groups["s"] == (node, "running") and cluster.running().get("mail") == node
+
+        cluster.until(is_there, f"mail runs on {node}")
+
+    def is_lacking():
+        return lack in " ".join(cluster.report("--doctor").split())
+
+    cluster.command(*command, "--force")
+    until_mail_runs_on("a")
+    assert is_lacking()
+    cluster.command("--failover-move", "s", "b", "--cold")
+    until_mail_runs_on("b")
+    assert not is_lacking()
+    cluster.command("--failover-move", "s", "c", "--cold")
+    until_mail_runs_on("c")
+    assert "64 MiB of memory are needed, and 26 MiB" in " ".join(cluster.report("--doctor").split())
+
+
+def test_a_metric_has_each_guests_state_and_owner(cluster):
+    def until_samples(owner, **states):
+        common = {"node": "c", "array": "r", "owner": owner}
+        wanted = [(common | {"guest": x, "state": state}, 1) for x, state in states.items()]
+
+        def samples():
+            found = (
+                x for one in metric_families(cluster["c"].status(), [], {}) for x in one.samples
+            )
+            return [(x.labels, x.value) for x in found if x.name == "mdcluster_guest_info"]
+
+        cluster.until(lambda: samples() == wanted, f"the samples are {wanted}")
+
+    until_samples("")
+    cluster.protect("web", "db")
+    until_samples("a", web="running", db="running")
+    cluster.libvirt["a"].virsh("shutdown", "db")
+    until_samples("a", web="running", db="off")
+    cluster.command("--failover-move", "r", "b", "--cold")
+    until_samples("b", web="running", db="off")
+    cluster.command("--failover-stop", "r")
+    until_samples("", web="stopped", db="off")
+
+
+def test_a_guest_cannot_be_named_by_its_id_or_uuid(cluster):
+    """virsh would take either for another guest, even if a guest has that very name."""
+    a, uuid = cluster.libvirt["a"], guest_uuid("db")
+    command = "--failover", "r", "--force"
+    assert "invalid guest '7'" in refusal(cluster, "c", *command, "--guest=7")
+    assert "the form of a UUID" in refusal(cluster, "c", *command, f"--guest={uuid}")
+    for name in (uuid, uuid.upper(), uuid.replace("-", "").replace(uuid[:2], f"{uuid[:2]}----", 1)):
+        a.define(guest_xml(name, DISKS["web"]))
+        assert "the form of a UUID" in refusal(cluster, "c", *command, f"--guest=web,{name}")
+    assert not cluster["c"].status().failovers
+
+
+def test_a_host_that_is_no_candidate_needs_no_libvirt(cluster):
+    c = cluster.libvirt["c"]
+    for directory in ("etc", "usr", "sys"):
+        shutil.rmtree(c.root / directory)
+    c.write("virsh", f"#!/bin/sh\ntouch {c.root}/called\nexit 127\n")
+    cluster.command("--failover", "r", "--guest=web", "--candidates=a,b")
+    cluster.until_write_on("a", "web")
+    assert "libvirt" not in cluster.report("--what-if", "--json") + cluster.report("--doctor")
+    cluster["a"].kill()
+    cluster.until_write_on("b", "web")
+    assert not (c.root / "called").exists() and not (cluster["c"].state_dir / "guests").exists()
+
+
+def test_a_report_has_no_definition_and_no_uefi_variables_or_tpm_state(cluster, tmp_path):
+    a, secrets = cluster.libvirt["a"], ("an enrolled key", "a sealed key", "a console's password")
+    a.write(a.variables("web"), secrets[0])
+    a.write(a.tpm("web"), secrets[1])
+    a.define(guest_xml("web", DISKS["web"], devices=f'<graphics passwd="{secrets[2]}"/>'))
+    cluster.protect("web")
+    assert [variables for _, variables in stored(cluster, "b", "web")] == [secrets[0]]
+    (packed,) = cluster["b"].state_dir.glob(f"guests/*/{'?' * 16}/web")
+    bundle = json.loads(packed.read_text())
+    forms = [*secrets, bundle["xml"], bundle["variables"], *bundle["tpm"].values()]
+
+    cluster.command("--report", str(file := tmp_path / "report.tar.gz"))
+    with tarfile.open(file) as tar:
+        files = {one.name: tar.extractfile(one).read().decode() for one in tar}
+    assert '"web"' in files["mdcluster-report/a/cluster.json"]
+    assert [(name, form) for name, text in files.items() for form in forms if form in text] == []
 
 
 def test_no_definition_travels_without_keys(tmp_path):
