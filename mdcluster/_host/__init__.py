@@ -1,1 +1,4 @@
-"""Queries of this host that several layers share. None of them knows the cluster."""
+"""Queries of this host that several layers share, and threads for calls that may hang.
+
+None of these modules knows the cluster.
+"""
