@@ -1,13 +1,13 @@
 """The guard's access to the host's files, signals, clock and systemd. Tests supply a fake host."""
 
 import subprocess
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, TypeVar
 
+from mdcluster._host.threads import start_call
 from mdcluster.blockdev import read_attribute
 
 T = TypeVar("T")
@@ -35,19 +35,18 @@ class Host:
 
     def try_read(self, path: Path, read: Callable[[Path], T]) -> T | None:
         """Make a call that could wait for held I/O. Return None if it fails or hangs."""
-        results: list[T] = []
 
-        def attempt() -> None:
+        def attempt() -> T | None:
+            result = None
             with suppress(OSError):
-                results.append(read(path))
+                result = read(path)
             self._hanging_paths.discard(path)
+            return result
 
-        if path not in self._hanging_paths:
-            self._hanging_paths.add(path)
-            thread = threading.Thread(target=attempt, daemon=True)
-            thread.start()
-            thread.join(READ_WAIT_S)
-        return results[0] if results else None
+        if path in self._hanging_paths:
+            return None
+        self._hanging_paths.add(path)
+        return start_call(attempt).result_within(READ_WAIT_S, None)
 
     def is_shutting_down(self) -> bool:
         state = self.run("systemctl", "is-system-running").strip()

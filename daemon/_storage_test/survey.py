@@ -3,7 +3,6 @@
 import os
 import shlex
 import stat
-import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from mdcluster import blockdev
+from mdcluster._host.threads import start_call
 from mdcluster.control._storage_test import (
     AREA_MIB,
     DiskInfo,
@@ -41,21 +41,18 @@ IO_TIMEOUT_S: Final = 40
 def on_each(paths: Iterable[str], call: Callable[[str], T]) -> dict[str, T | Exception]:
     """Return each path's result or error. The calls are parallel, since any of them may hang."""
     silent = StorageTestError(f"no answer within {IO_TIMEOUT_S} s")
-    results: dict[str, T | Exception] = dict.fromkeys(paths, silent)
 
-    def work(path: str) -> None:
+    def work(path: str) -> T | Exception:
         try:
-            results[path] = call(path)
+            return call(path)
         except (OSError, MdclusterError) as error:
-            results[path] = error
+            return error
 
-    threads = [threading.Thread(target=work, args=(path,), daemon=True) for path in results]
-    for thread in threads:
-        thread.start()
+    calls = {path: start_call(work, path) for path in dict.fromkeys(paths)}
     end_s = time.monotonic() + IO_TIMEOUT_S
-    for thread in threads:
-        thread.join(max(end_s - time.monotonic(), 0))
-    return dict(results)
+    return {
+        path: one.result_within(end_s - time.monotonic(), silent) for path, one in calls.items()
+    }
 
 
 def error_text(error: Exception) -> str:

@@ -4,6 +4,7 @@ import logging
 import threading
 from typing import Any
 
+from mdcluster._host.threads import start_call
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.linux.ioctl import MdDevice
 
@@ -30,18 +31,14 @@ def device_calls(cls: Any) -> Any:
             device.close()
 
         self._should_stay_open = True
-        thread = threading.Thread(target=open_device, name="md open", daemon=True)
-        thread.start()
-        thread.join(_OPEN_WAIT_S)
+        start_call(open_device, name="md open").wait(_OPEN_WAIT_S)
 
     def close(self: Any) -> None:
         """Close the device. A close that waits for sync(2) finishes in the background."""
         with _OPEN_LOCK:
             opened, self.handle, self._should_stay_open = self.handle, None, False
         if opened is not None:
-            thread = threading.Thread(target=opened.close, name="md close", daemon=True)
-            thread.start()
-            thread.join(_OPEN_WAIT_S)
+            start_call(opened.close, name="md close").wait(_OPEN_WAIT_S)
 
     cls.handle, cls.keep_open, cls.close = None, keep_open, close
     return cls

@@ -6,6 +6,7 @@ from concurrent.futures import Future
 from typing import Final
 from uuid import uuid4
 
+from mdcluster._host.threads import start_future
 from mdcluster.control._storage_test import (
     PAUSE_MIN_MS,
     LoadStatus,
@@ -17,7 +18,7 @@ from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.client import Client
 from mdcluster.control.verbs import MemberArgs, Verb
 from mdcluster.tools import queries
-from mdcluster.tools._storage_test.nodes import Nodes, in_background
+from mdcluster.tools._storage_test.nodes import Nodes
 from mdcluster.tools._storage_test.report import (
     MemberChange,
     Report,
@@ -122,7 +123,7 @@ class CableTest:
         for uuid, lun in self._luns.items():
             is_trying = uuid in self._re_adds and not self._re_adds[uuid].done()
             if self._states[lun] is MemberStateName.FAULTY and not is_trying:
-                self._re_adds[uuid] = in_background(re_add, uuid)
+                self._re_adds[uuid] = start_future(re_add, uuid)
 
     def _load_problems(self) -> Iterator[str]:
         for node, load in self._loads.items():

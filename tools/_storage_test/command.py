@@ -5,6 +5,7 @@ from functools import partial
 from typing import Any, Final
 from uuid import uuid4
 
+from mdcluster._host.threads import start_future
 from mdcluster.control._storage_test import (
     AREA_MIB,
     LUNS_MAX,
@@ -21,7 +22,7 @@ from mdcluster.errors import MdclusterError
 from mdcluster.tools import queries
 from mdcluster.tools._storage_test.cables import CableTest
 from mdcluster.tools._storage_test.checks import LunChecks
-from mdcluster.tools._storage_test.nodes import Nodes, in_background
+from mdcluster.tools._storage_test.nodes import Nodes
 from mdcluster.tools._storage_test.report import LunReport, Report, Topic, Verdict, report_text
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command
@@ -96,7 +97,7 @@ def inspect(nodes: Nodes, report: Report, paths: Sequence[str]) -> list[Target]:
         return nodes.get(HostInfo, node, Op.BEGIN, slot=names.index(node), total=total)
 
     report.hosts[nodes.origin] = begin(nodes.origin)
-    in_background(nodes.ask, nodes.origin, Op.HOLD)
+    start_future(nodes.ask, nodes.origin, Op.HOLD)
     targets = [nodes.get(Target, nodes.origin, Op.INSPECT, target=Target(path)) for path in paths]
     report.hosts |= nodes.each(begin, others)
     for target in targets:

@@ -1,30 +1,15 @@
 """The nodes of a storage test, and how they are asked."""
 
 from collections.abc import Callable, Iterable
-from concurrent.futures import Future
 from dataclasses import dataclass
-from threading import Thread
 from typing import Any, TypeVar
 
+from mdcluster._host.threads import start_future
 from mdcluster.control._storage_test import Op, Step, StorageTestError
 from mdcluster.control.json_records import from_json
 from mdcluster.errors import MdclusterError
 
 T = TypeVar("T")
-
-
-def in_background(call: Callable[..., T], *arguments: object) -> Future[T]:
-    """Unlike a thread of an executor, this one does not delay the exit after Ctrl-C."""
-    future: Future[T] = Future()
-
-    def work() -> None:
-        try:
-            future.set_result(call(*arguments))
-        except Exception as error:  # noqa: BLE001 - `Future.result` raises it
-            future.set_exception(error)
-
-    Thread(target=work, daemon=True).start()
-    return future
 
 
 @dataclass(frozen=True)
@@ -46,7 +31,7 @@ class Nodes:
 
     def each(self, call: Callable[[str], T], names: Iterable[str] | None = None) -> dict[str, T]:
         """Call for all voters, or `names`, at once. Raise the first error when all have ended."""
-        futures = {x: in_background(call, x) for x in (self.voters if names is None else names)}
+        futures = {x: start_future(call, x) for x in (self.voters if names is None else names)}
         for future in futures.values():
             future.exception()
         return {name: future.result() for name, future in futures.items()}

@@ -5,12 +5,12 @@ the query of the keys is ever abandoned. A command that changes them could do ha
 late, so it is sent only to a path that has just answered, and its caller waits for the result.
 """
 
-import threading
 import time
 from collections.abc import Sequence
 from concurrent.futures import Future, as_completed, wait
 from typing import Final, NamedTuple
 
+from mdcluster._host.threads import start_future
 from mdcluster.fence.pr_commands import Lun, ReservationError
 from mdcluster.fence.pr_status import ReservationStatus
 
@@ -61,18 +61,13 @@ class PathQueries:
         if (pending := self._pending.setdefault(key, query)) is not query:
             return pending
 
-        def ask() -> None:
+        def ask() -> ReservationStatus:
             try:
-                try:
-                    status = path.status()
-                finally:
-                    del self._pending[key]
-            except Exception as error:  # noqa: BLE001 - The caller gets the exception.
-                query.result.set_exception(error)
-            else:
-                query.result.set_result(status)
+                return path.status()
+            finally:
+                del self._pending[key]
 
-        threading.Thread(target=ask, name="path", daemon=True).start()
+        start_future(ask, name="path", future=query.result)
         return query
 
 

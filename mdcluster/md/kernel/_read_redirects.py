@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
+from mdcluster._host.threads import start_call
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules._copies.reads import distrusted
@@ -108,9 +109,7 @@ class ReadRedirects:
         if self._source is None:
             self._source = self._inherited_source(state, gates[0])
         if self._is_source_dropped:
-            ending = threading.Thread(target=self._try_end, name="redirects", daemon=True)
-            ending.start()
-            ending.join(END_WAIT_S)
+            start_call(self._try_end, name="redirects").wait(END_WAIT_S)
 
     def _inherited_source(self, state: ArrayState, gate: ErrorGate) -> DeviceId | None:
         """Return the source of an earlier daemon's redirect, unless a commit has dropped it."""

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
 
+from mdcluster._host.threads import start_call
 from mdcluster.core.events import BlankSpace
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SyncKind
@@ -174,9 +175,7 @@ def _run_in_threads(copy: Callable[[Piece], None], pieces: Iterable[Piece]) -> N
 
     with ExitStack() as running:
         for _ in range(THREADS - 1):
-            # A hanging disk must not keep the process from exiting.
-            (thread := threading.Thread(target=work, daemon=True)).start()
-            running.callback(thread.join)
+            running.callback(start_call(work).wait)
         work()
     if errors:
         raise errors[0]

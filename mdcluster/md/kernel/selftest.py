@@ -7,7 +7,6 @@ touch nothing else.
 import json
 import os
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -15,6 +14,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from mdcluster._host.threads import start_call
 from mdcluster.core.model.array import BitmapMode, SyncKind
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel._driver.arrays import MODULES
@@ -128,9 +128,8 @@ def _run_with_timeout(name: str, check: Check, *, breakable: bool) -> Outcome:
         except (DriverError, OSError) as error:
             found[0] = Outcome(name, False, str(error))
 
-    thread = threading.Thread(target=work, daemon=True)
-    thread.start()
-    thread.join(CHECK_LIMIT_S)
+    # The outcome is stored early, so that it counts even if the array's removal then hangs.
+    start_call(work).wait(CHECK_LIMIT_S)
     return found[0]
 
 

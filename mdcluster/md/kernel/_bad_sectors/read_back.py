@@ -1,12 +1,12 @@
 """Reading listed sectors from a member, to learn whether they hold data again."""
 
-import threading
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
 
+from mdcluster._host.threads import start_call
 from mdcluster.core.model import ranges
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.md.kernel._bad_sectors.locations import pages
@@ -54,8 +54,6 @@ class ReadBack:
                         found.append((page.lo_sectors, page.hi_sectors))
 
         if spans and self._left_s > 0:
-            thread = threading.Thread(target=read, name="read back", daemon=True)
-            thread.start()
-            thread.join(self._left_s)
+            start_call(read, name="read back").wait(self._left_s)
             self._left_s = end_s - time.monotonic()
         return ranges.union(list(found))

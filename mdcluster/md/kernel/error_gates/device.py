@@ -32,6 +32,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from mdcluster._host.threads import StartedCall, start_call
 from mdcluster.blockdev import ERROR_GATE_PREFIX, read_attribute, write_cache_mode
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.error_gates._redirect import Redirect, extended, is_held_only_by_redirects
@@ -57,7 +58,7 @@ class GateDevice:
         self._gate = DmDevice(name)
         self._park = DmDevice(f"{name}-park")  # where I/O waits during an outage
         self._hold = DmDevice(f"{name}-hold")  # exists only while the park device delays reads
-        self._read_release: threading.Thread | None = None
+        self._read_release: StartedCall[None] | None = None
         self._linear_shim = DmDevice(f"{name}-path")  # keeps the disk open, hides its handler
         self._main_path = self._park_device_path = ""  # dm-multipath's two paths, as MAJOR:MINOR
         self._sectors = 0
@@ -257,17 +258,15 @@ class GateDevice:
 
         def reload() -> None:
             if earlier:
-                earlier.join()
+                earlier.wait()
             with suppress(DmError):  # The reads then wait until their delay ends.
                 self._load_delay_table()
 
-        thread = threading.Thread(target=reload, name="gate reads", daemon=True)
-        thread.start()
-        self._read_release = thread
+        self._read_release = start_call(reload, name="gate reads")
 
     def _join_read_release(self, timeout_s: float | None = None) -> None:
         if self._read_release:
-            self._read_release.join(timeout_s)
+            self._read_release.wait(timeout_s)
 
     def prepare_for_no_daemon(self) -> None:
         """Prepare to run without a daemon: after a path error, I/O is parked and uses no CPU."""

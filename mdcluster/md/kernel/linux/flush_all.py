@@ -1,9 +1,9 @@
 """Flushing the write caches of several devices in parallel."""
 
 import os
-import threading
 from collections.abc import Sequence
 
+from mdcluster._host.threads import start_call
 from mdcluster.files import open_fd
 
 
@@ -20,12 +20,9 @@ def flush_all(paths: Sequence[str]) -> str:
         else:
             problems[path] = ""
 
-    # These are daemon threads, so that a hanging disk does not keep the process from exiting.
-    threads = [threading.Thread(target=flush, args=(path,), daemon=True) for path in paths[1:]]
-    for thread in threads:
-        thread.start()
+    others = [start_call(flush, path) for path in paths[1:]]
     for path in paths[:1]:
         flush(path)
-    for thread in threads:
-        thread.join()
+    for other in others:
+        other.wait()
     return next((f"{path}: {why}" for path, why in problems.items() if why), "")

@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 
+from mdcluster._host.threads import start_call
 from mdcluster._scheduler import SCHEDULER, start_at_once
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
@@ -310,9 +311,7 @@ def _disable_read_repair(faulty: AttachedMember) -> None:
         with suppress(DriverError):  # The member has been removed meanwhile.
             faulty.set_flag("failfast", "failfast", on=True)
 
-    thread = threading.Thread(target=set_failfast, name="failfast", daemon=True)
-    thread.start()
-    thread.join(GATE_RELEASE_DELAY_S)
+    start_call(set_failfast, name="failfast").wait(GATE_RELEASE_DELAY_S)
 
 
 def _may_fail_gated_io(gate: ErrorGate, *, applied_everywhere: bool) -> bool:
