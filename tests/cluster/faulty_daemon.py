@@ -256,7 +256,7 @@ _MESSAGE = Runtime.message
 _ON_ABANDON = RoundResponder.on_abandon
 
 
-def scan_candidates(patterns: Any, hints: Any, skip: Any = ()) -> tuple[str, ...]:
+def scan_candidates(patterns: Any, hints: Any = (), skip: Any = ()) -> tuple[str, ...]:
     short = (RECORDER.directory / "short-scan").exists()
     return candidate_paths((), hints[:2], skip) if short else candidate_paths(patterns, hints, skip)
 

@@ -264,6 +264,10 @@ class Cluster:
     ) -> None:
         for daemon in self.daemons.values():
             daemon.kill_if_alive()
+        if kind is None:  # A monitor starts again after a crash, so nothing else would notice one.
+            lines = (line for daemon in self.daemons.values() for line in daemon.log_lines)
+            crashes = [line for line in lines if "has crashed" in str(line.get("text"))]
+            assert not crashes, crashes[0]
 
     @property
     def live_daemons(self) -> list[Daemon]:

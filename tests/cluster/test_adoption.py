@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -22,6 +23,7 @@ from tests.plain_images import PlainArray, plain_array
 
 pytestmark = pytest.mark.cluster
 
+EXTENDED = pytest.mark.extended
 NAMES = ("a", "b", "c")
 INITIAL_DATA = bytes(range(256)) * 4096
 """The 1 MiB of data that the plain array holds before its adoption."""
@@ -156,6 +158,57 @@ def test_the_writer_dies_during_adopt_and_release(tmp_path: Path) -> None:
         for image in images:
             assert not superblock(image).has_guard_bit and superblock(image).in_sync
             assert data_area(image)[: len(INITIAL_DATA)] == INITIAL_DATA
+
+
+@pytest.mark.parametrize(
+    ("verb", "lost_count"),
+    [
+        ("--adopt", 2),
+        *(pytest.param(*x, marks=EXTENDED) for x in [("--adopt", 1), ("--create", 2)]),
+    ],
+)
+def test_a_late_commit_starts_no_disk_that_has_lost_its_nonce(tmp_path, verb, lost_count):
+    """A refused retry removes a dead writer's nonces, and its entry is committed after all."""
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
+        cluster.start_all()
+        paths = filled_plain_array(cluster).paths
+        words = (verb, *paths)
+        if verb == "--create":
+            words = (verb, "data", "-l1", "-n2", "--run", "--assume-clean", *paths)
+        before = {Path(path): Path(path).read_bytes() for path in paths[:lost_count]}
+        writer = cluster.writer()
+        other = next(node for node in NAMES if node != writer.name)
+        cluster.traced(writer.name).arm_freeze("superblock")
+        command = (sys.executable, "-m", "mdcluster.tools.mdcadm", *words)
+        with subprocess.Popen([*command, f"--socket={cluster[other].socket}"]) as client:
+            try:
+                cluster.traced(writer.name).until_frozen()
+            finally:
+                client.kill()
+        for path, contents in before.items():
+            path.write_bytes(contents)
+        os.kill(writer.pid, 9)
+        writer.wait_exit()
+        writer.start()
+        if lost_count == 1:
+            cure = re.compile(r"degraded, run mdcadm (data --fail \S+)")
+            found = cluster.until(
+                lambda: cure.search(mdcadm(cluster, other, "--why").stdout), "it is explained"
+            )
+            assert_succeeded(mdcadm(cluster, other, *found[1].split()))
+            cluster.until_running("data", NAMES)
+        else:
+            cure = "mdcadm --stop data --all-nodes, then mdcadm --forget data, and then create"
+            cluster.until(lambda: cure in mdcadm(cluster, other, "--why").stdout, "it is explained")
+            assert not any(cluster.traced(node).nbd_socket("data").exists() for node in NAMES)
+            assert_succeeded(mdcadm(cluster, other, "--stop", "data", "--all-nodes"))
+            assert_succeeded(mdcadm(cluster, other, "--forget", "data"))
+        assert all(path.read_bytes() == contents for path, contents in before.items())
+        if lost_count == 2:
+            assert_succeeded(mdcadm(cluster, other, *words))
+            cluster.until_running("data", NAMES)
+        if verb == "--adopt":
+            assert read_start(cluster, other, len(INITIAL_DATA)) == INITIAL_DATA
 
 
 def test_a_refused_adoption_says_why_and_changes_nothing(tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.ids import ZERO_VERSION
 from mdcluster.core.rules._copies import views
+from mdcluster.core.rules.geometry import survives_without
 from tests.sim.bad_sectors import without_losses
 from tests.sim.disks import EVERY_HOST
 from tests.sim.layout import layout_of
@@ -51,6 +52,19 @@ class Assembler:
         if any((host.index, member.device) in self.clones for member in state.writable):
             self.world.check.fail(f"(5) {state.name} starts on a clone")
         return None
+
+    def unclaimed_member_problem(self, host, effect):
+        """Model the executor's look for the nonces before the first start of a new array."""
+        state = effect.entry.state
+        if host.incarnation not in getattr(state, "running", ()) or state.uuid in host.md.arrays:
+            return ""
+        disks = self._unclaimed_disks(state) if effect.on_members == ZERO_VERSION else ()
+        paths = {disk.device: disk.path for disk in disks if disk.is_readable_by(host.index)}
+        return views.unclaimed_refusal(state, paths) if paths else ""
+
+    def _unclaimed_disks(self, state):
+        disks = (self.world.disk_of(member.device) for member in state.writable)
+        return [disk for disk in disks if disk and disk.is_unclaimed]
 
     def start_degraded(self):
         """Stop the array, and start it with --run while a member is missing or not listed."""
@@ -192,6 +206,21 @@ class Assembler:
                 disk.rolled_back = False
                 del self._before_rollback[path]
         self._repeat_forced_starts()
+        self._cure_late_adoptions()
+
+    def _cure_late_adoptions(self):
+        """Begin the cure that --why prints for an adoption that was committed too late."""
+        world, load = self.world, self.world.workload
+        pending = [one.change for one in load.commands.values() if not one.is_finished]
+        for state in filter(None, map(world.array, load.arrays)):
+            unclaimed = [disk.device for disk in self._unclaimed_disks(state)]
+            if not (state.active and unclaimed):
+                continue
+            cure = StopArray(state.uuid)
+            if survives_without(state, *unclaimed):
+                cure = FailMember(state.uuid, unclaimed[0], "by hand")
+            if cure not in pending:
+                load.submit_command(cure)
 
     def _repeat_forced_starts(self):
         """Without `OLD_COPIES`, a new writer refuses the old copy until the start is repeated."""

@@ -739,6 +739,9 @@ class Checkers:
             self.fail(f"(4) {host.name} starts {state.name}, which is stopped there")
         if host.incarnation in self.fenced_alive:
             self.fail(f"(7) {host.incarnation.boot_id} was called fenced, and starts {state.name}")
+        for leg in array.members:
+            if leg.disk.is_unclaimed:
+                self.fail(f"(3) {host.name} starts {state.name} on {leg.disk.path} of plain md")
         newest = self.applied_newest.get(state.uuid)
         if newest is None or not isinstance(newest.state, ArrayState) or _released(newest):
             return  # the array was just adopted, so its earlier states are irrelevant

@@ -97,6 +97,11 @@ class Disk:
         self.nonce = nonce
 
     @property
+    def is_unclaimed(self) -> bool:
+        """Whether the disk belongs to plain md, and no nonce reserves it for an adoption."""
+        return self.plain and not self.nonce and not self.torn
+
+    @property
     def events(self) -> int:
         return (self.superblock.version.events if self.superblock else 0) + self.plain_md_events
 

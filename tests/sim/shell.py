@@ -446,6 +446,9 @@ class ArrayShell(SyncSteps):
         if old := self.world.assembler.find_old_copy(self.host, effect):
             self.done(effect, Applied(entry.key, entry.version, old, found_old_copy=True))
             return
+        if refusal := self.world.assembler.unclaimed_member_problem(self.host, effect):
+            self.done(effect, Applied(entry.key, entry.version, refusal))
+            return
         problem = ""
         if isinstance(state, ArrayState) and not self._stays_stopped(entry):
             array = self.md(state.uuid)

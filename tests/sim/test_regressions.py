@@ -8,6 +8,7 @@ from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.model.changes import FailMember, ReleaseArray, RemoveMember, StopArray
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.upgrade import Upgrade
+from tests.sim.assembling import Assembler
 from tests.sim.catching import assert_caught
 from tests.sim.checkers import Checkers
 from tests.sim.disks import EVERY_HOST
@@ -134,6 +135,30 @@ def release_answered_after_adoption(run):
     world.after_us(300_000, load.adopt, uuid)
 
 
+def adoption_is_committed_too_late(run):
+    """A writer dies once it has stored an adoption, and a refused retry removes the nonces."""
+    world, load = run.world, run.world.workload
+    uuid = load.arrays[0]
+    load.io_until_us = 0
+
+    def kill_writer():
+        writer = world.hosts[_writer(run)]
+        stored = (host.store.entries.get(uuid) for host in world.hosts if host is not writer)
+        if not any(entry and not entry.state.released for entry in stored):
+            world.after_us(20, kill_writer)
+            return
+        writer.crash()
+        for disk in world.disks.values():
+            disk.drop_nonce()
+
+    def adopt():
+        load.adopt(uuid)
+        kill_writer()
+
+    world.after_us(100_000, load.release, uuid)
+    world.after_us(SECOND_US, adopt)
+
+
 def voter_misses_an_admission(run):
     """One of three voters is readmitted, another misses that, and the writer loses its state."""
     world, writer = run.world, run.world.hosts[_writer(run)]
@@ -227,6 +252,13 @@ REVERTED = {
         ),
         "(3)",
     ),
+    "late_adoption_starts_on_plain_disks": PlantedBug(
+        ((Assembler, "unclaimed_member_problem", lambda *_: ""),),
+        config_factory(
+            adoption_is_committed_too_late, assume_clean=True, fault_phase_us=3 * SECOND_US
+        ),
+        "of plain md",
+    ),
     "failover_is_forgotten_with_its_hosts": PlantedBug(
         ((Checkers, "_failed_elsewhere", faulty_on_a_live_host),),
         config_factory(isolated_reader),
@@ -315,6 +347,7 @@ def test_violation_returns_only_without_its_fix(name):
         200105291,  # a range is suspended between a failure's commit and its unblocking
         200810359,  # a resume is committed after two pauses, but answered before them
         200845566,  # a new writer is still moving a range for the old one
+        201201641,  # a dead writer's adoption is committed after its retry was refused
         551202547,  # a later writer recovers an array's creation while a node shuts down
     ],
 )

@@ -8,7 +8,7 @@ from functools import partial
 
 from mdcluster.core.model._foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.array import ArrayState, Member
-from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
+from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Reason
 from mdcluster.core.rules._copies import survivors, views
 from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
@@ -36,10 +36,8 @@ class CopyChecks:
 
         async def check(member: Member, path: str) -> ForeignWrite | None:
             least = views.version_to_find(state, member, commit, on_members)
-            expected = ExpectedMetadata(state.uuid, member.device, least, None)
-            read = partial(judge_metadata, path, expected)
-            found = await self.disks.workers.run(path, self.disks.registry.deadline_ms, read)
-            if not isinstance(found, ForeignWrite) or found.kind is not ForeignWriteKind.OLD_COPY:
+            found = await self._find_foreign_write(state, member, path, least)
+            if found is None or found.kind is not ForeignWriteKind.OLD_COPY:
                 return None
             cause = f"{path} is an old copy, without the writer's commit (events {least.events})"
             return ForeignWrite(found.kind, f"{cause}; {views.REMAP_ADVICE}")
@@ -47,6 +45,25 @@ class CopyChecks:
         new = (m for m in state.writable if m.device in paths and m.device not in opened)
         results = await asyncio.gather(*(check(m, paths[m.device]) for m in new))
         return next(filter(None, results), None)
+
+    async def unclaimed_member_problem(self, state: ArrayState) -> str:
+        """Return an error if a member has neither the array's superblock nor its nonce, or ''."""
+        paths = await self.disks.paths_of(state)
+        members = [one for one in state.writable if one.device in paths]
+        results = await asyncio.gather(
+            *(self._find_foreign_write(state, m, paths[m.device], ZERO_VERSION) for m in members)
+        )
+        pairs = zip(members, results, strict=True)
+        unclaimed = {one.device: paths[one.device] for one, found in pairs if found}
+        return views.unclaimed_refusal(state, unclaimed) if unclaimed else ""
+
+    async def _find_foreign_write(
+        self, state: ArrayState, member: Member, path: str, least: CommitVersion
+    ) -> ForeignWrite | None:
+        expected = ExpectedMetadata(state.uuid, member.device, least, None)
+        read = partial(judge_metadata, path, expected)
+        found = await self.disks.workers.run(path, self.disks.registry.deadline_ms, read)
+        return found if isinstance(found, ForeignWrite) else None
 
     async def target_refusal(self, array: ArrayId, paths: Mapping[DeviceId, str]) -> Reason | None:
         """Read the sources, if one of the disks to be overwritten has older data of the array.

@@ -2,6 +2,8 @@
 
 * The commit that starts an array on a node reaches the superblocks before the node applies it. A
   clone lacks that commit, so the node looks for it before md opens a member (`version_to_find`).
+* A dead writer's creation or adoption can be committed long after the nodes found its disks. So
+  until a commit has reached all members, a node looks for the nonces again (`unclaimed_refusal`).
 * If the writer cannot write that commit, the role moves to a node that can (`unproven_members`).
 * A node that finds an old copy where another node finds the current member has no say in which
   members fail (`misplaced_nodes`).
@@ -13,8 +15,11 @@ from collections.abc import Container, Mapping
 
 from mdcluster.core.model._foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.array import ArrayState, Member
+from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import CommitVersion, DeviceId, Incarnation
 from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
+from mdcluster.core.rules.geometry import survives_without
+from mdcluster.core.rules.hints import forget_command
 from mdcluster.core.rules.old_copies import min_current_version
 
 REMAP_ADVICE = "map the same LUNs to all hosts"
@@ -25,6 +30,18 @@ def version_to_find(
 ) -> CommitVersion:
     """Return the least version that the disk must show before `commit` may open it."""
     return commit if on_members >= commit else min_current_version(state, member, on_members)
+
+
+def unclaimed_refusal(state: ArrayState, paths: Mapping[DeviceId, str]) -> Hint:
+    """Refuse to start a new array on disks that may have been put to another use meanwhile."""
+    cause = (
+        f"cannot start the array, because the cluster lost its claim to "
+        f"{' and '.join(paths.values())} during an interrupted --create or --adopt; "
+    )
+    if survives_without(state, *paths):
+        return Hint(cause, "to start it degraded, run ", mdcadm(state.name, "--fail", *paths))
+    again = ", and then create or adopt the array again"
+    return Hint(cause, "run ", forget_command(state.name), again)
 
 
 def unproven_members(state: ArrayState, written: Container[DeviceId]) -> tuple[Member, ...]:

@@ -10,7 +10,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
 from mdcluster.md import driver as md
 from mdcluster.md._interface import Driver
-from mdcluster.members.errors import AdoptedByOtherClusterError
+from mdcluster.members.errors import AdoptedByOtherClusterError, WrongDeviceError
 from mdcluster.runtime.effects._copy_checks import CopyChecks
 from mdcluster.runtime.effects._executor.ownership import OwnershipGuard
 from mdcluster.runtime.effects._executor.runner import Handlers, Runner, logging_errors
@@ -58,6 +58,7 @@ class CommitEffects:
                     events.Applied(entry.key, entry.version, old.text, found_old_copy=True)
                 )
                 return
+            await self._refuse_unclaimed_members(effect)
             await self._run.arrays.apply(entry)
             if self._run.is_running(array):
                 block_bytes = self._driver.status(array).block_bytes
@@ -93,6 +94,14 @@ class CommitEffects:
         if not self._applier.wants(state):
             return None
         return await self._copy_checks.find_old_copy(state, version, effect.on_members)
+
+    async def _refuse_unclaimed_members(self, effect: effects.Apply) -> None:
+        state = effect.entry.state
+        if effect.on_members != ZERO_VERSION or not isinstance(state, ArrayState):
+            return
+        starts = self._applier.wants(state) and not self._run.is_running(state.uuid)
+        if starts and (problem := await self._copy_checks.unclaimed_member_problem(state)):
+            raise WrongDeviceError(problem)
 
     async def _leave(self, effect: effects.LeaveArray) -> None:
         """Stop the array. A failed forced stop is fatal, since peers assume that it has stopped."""
