@@ -36,7 +36,7 @@ HELP = {
     "failover_info": "The mode, state and owner of the failover, and the cause of its last move.",
     "failover_down": "Whether the services of the failover should run, and do not.",
     "failover_failures": "Recent failures that count towards giving up.",
-    "guest_info": "The state of a failover's guest, and the node that has it.",
+    "guest_info": "The state of a failover's guest, and the failover's owner.",
     "guest_down": "Whether the guest has crashed, is paused after an I/O error, or cannot start.",
     "array_health": "0 healthy, 1 degraded, 2 blocked, as in mdcadm --detail.",
     "array_problem": "1 for each cause that keeps the array from being healthy.",

@@ -38,6 +38,6 @@ def is_guest_name(text: str) -> bool:
 def guest_names(words: Iterable[str]) -> tuple[str, ...]:
     names = tuple(dict.fromkeys(words))
     if invalid := [name for name in names if not is_guest_name(name)]:
-        hint = "give a name from virsh list --all, of letters, digits and . _ + - : @"
+        hint = "give a name from virsh list --all, not its number; it may have . _ + - : @"
         raise RequestError(Reason(Code.INVALID, f"invalid guest '{printable(invalid[0])}'", hint))
     return names
