@@ -108,10 +108,10 @@ class HeldAddress(FloatingAddress, Part):
         await asyncio.wrap_future(self._host.network_thread.submit(self._remove))
 
     def pause(self) -> None:
-        """Begin to remove the address, without waiting.
+        """Begin to remove the address in a thread, unless an earlier removal is still running.
 
-        The agent repeats this call throughout a pause. Each call raises the error of the removal
-        before it, if that has failed.
+        This never waits, and the agent repeats it throughout a pause. If the previous removal has
+        failed, this begins the next one and then raises the previous one's error.
         """
         earlier = self._removal
         if earlier is None or earlier.done():

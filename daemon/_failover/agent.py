@@ -172,7 +172,10 @@ class Agent:
                 task.result()  # After a bug, the next agent goes on from the files.
 
     def _list_guests(self) -> None:
-        """Tell libvirt's hook which guests need a permit."""
+        """Write the list of the groups' guests for libvirt's hook, if that list has changed.
+
+        The hook lets a listed guest start only with the agent's permit.
+        """
         guests = {x for spec in self._specs() for x in spec.guests if is_guest_name(x)}
         if guests != self._listed_guests:
             with suppress(OSError):  # The next tick tries again.
@@ -240,7 +243,11 @@ class Agent:
                 self._steer_runs()
 
     async def _reboot(self) -> None:
-        """Begin an ordinary reboot, in which the shutdown guard fails the held I/O."""
+        """Begin an ordinary reboot of the host, unless systemd is already shutting it down.
+
+        During the reboot, the shutdown guard fails the I/O that the arrays hold back. The host is
+        reset if the reboot takes too long.
+        """
         has_systemd = self._plan.setup.has_systemd
         with suppress(OSError):  # This includes the timeout.
             async with asyncio.timeout(SYSTEMD_WAIT_S):

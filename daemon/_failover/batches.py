@@ -38,7 +38,11 @@ class Batches(Generic[_Answer]):
     async def ask(
         self, kind: Hashable, subjects: Sequence[str], fetch: _Fetch[_Answer]
     ) -> dict[str, _Answer]:
-        """Return the answers for these subjects. One kind must always have the same `fetch`."""
+        """Return the answer for each of `subjects`, from a call of `fetch` that other callers may
+        share.
+
+        All callers that give the same `kind` must give the same `fetch`.
+        """
         batch = self._latest.get(kind)
         if not (batch and batch.is_open):
             batch = self._latest[kind] = _Batch(fetch, self._turns[kind])

@@ -81,7 +81,8 @@ class _Inquiry:
             self.sentence += f": {summarise(output, _LOG_LINE_BYTES_MAX).rstrip('.')}"
 
     async def _output(self, invocation: str, lines: int) -> str:
-        """Return the last lines that the unit's own processes have written in this run."""
+        """Return the last `lines` lines that a unit's own processes have written to the journal, in
+        the run with the systemd invocation ID `invocation`. Return '' if there are none."""
         if not invocation:
             return ""
         query = f"--lines={lines}", "--output=cat", f"_SYSTEMD_INVOCATION_ID={invocation}"
@@ -89,7 +90,11 @@ class _Inquiry:
         return await self._journal(*query)
 
     async def _examine_refusal(self, name: str, unit: systemd.Properties) -> None:
-        """Find out why systemd has not run the unit at all."""
+        """Set `sentence` to why systemd has not started the inactive unit `name`, if that is found.
+
+        This looks only for a failed or inactive dependency, an unmet condition and a failed
+        assertion.
+        """
         names = sorted(systemd.related_units(unit, _NEEDS))
         needed = await systemd.show(self._commands, names, *_STATE) if names else {}
         for other, found in needed.items():

@@ -218,7 +218,12 @@ def _staying(change: Change) -> Selection:
 
 
 def _only_in(spec: Spec, other: Spec, adopted: Sequence[str]) -> Selection:
-    """Return the parts of `spec` that cannot keep running through a change to or from `other`."""
+    """Return the parts of `spec` that cannot keep running through a change to or from `other`.
+
+    These are the parts that `other` lacks or defines differently, and the mounts and units that
+    must restart with them. `adopted` has the mount points that are already mounted as the change
+    wants them, which therefore count as unchanged.
+    """
     ours, theirs = _table(spec), _table(other)
     again = restarts.remounted(ours, theirs, adopted)
     units = spec.units

@@ -27,10 +27,11 @@ _FILES_DEADLINE_MS: Final = 20_000
 async def host_problems(
     host: Host, setup: HostSetup, spec: Spec, running: Sequence[Spec], *, only_fatal: bool = False
 ) -> list[str]:
-    """Return this host's problems with running the group `spec`, each with its next step.
+    """Return this host's problems with running the group `spec`, each with advice on its cure.
 
     `running` has the groups that run on this host. With `only_fatal`, return only the problems that
-    would make a start fail.
+    would make a start fail. Only then are the start program's interpreter and `layer_obstacles`
+    checked too.
     """
     if invalid := [*spec_problems(spec, setup)]:
         return invalid
@@ -107,8 +108,11 @@ def _fstab_problems(host: Host, volume: Volume, device: str) -> Iterator[Problem
 
 
 def _alias(volume: Volume) -> str:
-    """Return the other name by which /etc/fstab may know the volume's device: /dev/md/NAME for an
-    array, or /dev/GROUP/VOLUME for a logical volume."""
+    """Return the symbolic link by which /etc/fstab may name the volume's device: /dev/md/NAME for
+    an array, or /dev/GROUP/VOLUME for a logical volume.
+
+    For a partition or a bind mount, return `volume.array` unchanged.
+    """
     if volume.is_array:
         return f"/dev/md/{volume.array}"
     if not volume.is_mapped:
@@ -120,7 +124,8 @@ def _alias(volume: Volume) -> str:
 def _mount_problems(host: Host, volume: Volume, device: str, known: set[str]) -> Iterator[Problem]:
     """Yield this host's problems with mounting `device` on the volume's mount point.
 
-    `known` has the group's mount points, before and after the change that is being checked.
+    `known` has the group's mount points, before and after the change that is being checked. If the
+    device is mounted on one of those, then being mounted already is not a problem.
     """
     point, (own, others) = volume.mount_point, host.mount_points(device)
     path, unit_file = host.root / point[1:], f"etc/systemd/system/{mount_unit_name(point)}"

@@ -63,7 +63,10 @@ def summarise(output: str, bytes_max: int = _SUMMARY_BYTES_MAX) -> str:
 
 
 def _leading(pieces: list[str], bytes_max: int) -> str:
-    """Join the first piece with as many of the next ones as fit."""
+    """Join the leading `pieces` with spaces, as many as fit into `bytes_max`.
+
+    The first piece is always included, even if it is too long.
+    """
     text = pieces[0]
     for piece in pieces[1:]:
         if len((longer := f"{text} {piece}").encode()) > bytes_max:
@@ -122,7 +125,7 @@ class Commands:
         """Run a command that must not be killed halfway, such as fsck.
 
         The command keeps running if this call is cancelled or the agent ends. It starts only after
-        any earlier command of this kind has ended.
+        every command that `run_to_end` has started earlier for the same group has ended.
         """
         while self._living(_Kind.LASTING):  # noqa: ASYNC110 - it may not be our child
             await asyncio.sleep(_POLL_S)
@@ -139,7 +142,10 @@ class Commands:
             _kill_group(pid, number)
 
     async def run_program(self, path: str, env: Mapping[str, str]) -> int:
-        """Run a program whose output, and that of its children, goes to the agent's log."""
+        """Run a program, and return its exit code. Raise `ExecError` if it cannot be started.
+
+        Its output, and that of its children, goes to the agent's log.
+        """
         try:
             process = _spawn((path,), env, None)
         except OSError as error:
@@ -176,7 +182,11 @@ class Commands:
         return process.returncode
 
     def kill_leftovers(self) -> list[int]:
-        """Kill the children of cancelled calls and earlier agents. Return those that still live."""
+        """Send SIGKILL to the commands that cancelled calls and earlier agents have left running.
+
+        Return the IDs of the processes that were signalled, without waiting for their end. The
+        commands of `run_to_end` are spared.
+        """
         for pid in (alive := self._living(_Kind.CHILD)):
             _kill_group(pid)
         return alive

@@ -78,7 +78,10 @@ class Host:
         return next(found, block / "dm-absent")
 
     def mount_points(self, device: str) -> tuple[set[str], set[str]]:
-        """Return the device's mount points, and all others. This never waits for held I/O."""
+        """Return the mount points of `device`, and those of all other mounts on this host.
+
+        This reads only the mount table and sysfs, so it never waits for an array's I/O.
+        """
         number = read_attribute(self.block_dir(device), "dev")
         mounts = {*mounts_of(self.root / "proc/self").values()}
         own = {one for one in mounts if one.number == number or one.source == device}

@@ -41,7 +41,10 @@ def missing_interpreter(path: str) -> str:
 
 
 def _first_line(path: str) -> tuple[str, str]:
-    """Return a script's interpreter and its argument, or empty texts for any other file."""
+    """Return the interpreter and its argument from the #! line of an executable script.
+
+    Return two empty strings if `path` is not such a script, or cannot be read.
+    """
     if not is_executable(path):
         return "", ""
     try:

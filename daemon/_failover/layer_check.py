@@ -75,8 +75,11 @@ async def layer_obstacles(run: Run, root: Path, spec: Spec) -> list[str]:
 
 
 async def layer_advice(run: Run, root: Path, spec: Spec) -> list[str]:
-    """Return warnings about this host's LVM settings that may harm the group, but need not keep its
-    services from starting."""
+    """Return warnings about this host's LVM settings that need not keep the group from starting.
+
+    They concern an activation filter that depends on tags, and a devices file that lacks one of the
+    group's physical volumes.
+    """
     if not (groups := _volume_groups(root, spec)):
         return []
     allowed, visible = await volume_list(run), await visible_devices(run, root)

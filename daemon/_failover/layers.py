@@ -28,7 +28,12 @@ def devices_of(host: Host, setup: HostSetup, spec: Spec) -> Devices:
 
 
 def name_clashes(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
-    """Yield a problem for each layer whose name would lead to another disk of this host."""
+    """Yield a problem for each name of the group that a device-mapper device outside the group's
+    arrays already uses.
+
+    The names are those of the LUKS devices, the volume groups and the volumes in /dev/mapper. A
+    group without LUKS or LVM is not checked.
+    """
     devices, clashes = devices_of(host, setup, spec), set[str]()
     paths = {MAPPER + one.name for one in spec.layers if one.kind is LayerKind.LUKS}
     paths |= {one.array for one in spec.volumes}

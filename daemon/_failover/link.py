@@ -118,7 +118,12 @@ class AgentLink:
             await self._launcher.reap()
 
     async def leave(self, on_wait: Callable[[float], None]) -> None:
-        """Have this node's services stopped, and wait for that for a limited time."""
+        """Have this node's services stopped, and wait up to `[failover] timeout_ms` for that.
+
+        If there is anything to wait for, `on_wait` is first called with that limit in seconds.
+        After the wait, the other candidates get a short time to fetch the guests' latest
+        definitions.
+        """
         self._is_leaving = True
         self._tell_core()
         if not self._is_stopping():
@@ -335,7 +340,10 @@ class AgentLink:
 
     @property
     def agent_problem(self) -> str:
-        """Why this node takes no failover at all, or ''."""
+        """Why this node can take over no group: its agent is silent, or the host is shutting down.
+
+        This is '' if neither is so, or if the node is a candidate for no group.
+        """
         if self._observed is None or not self._written.candidacies:
             return ""
         return {
@@ -451,8 +459,8 @@ class AgentLink:
         )
 
     async def differences(self) -> tuple[Difference, ...]:
-        """Return how the mounts and layers of the groups that run here differ from the cluster's
-        record. A group whose services are being changed is skipped."""
+        """Return how the mounts and layers of the groups that run here differ from the groups'
+        configuration. A group whose services are being changed is skipped."""
         stable_state, found = self._node.stable_state, []
         groups, me = stable_state.cluster.failovers, self._node.env.me
         names = {ArrayId(key): self._name_of(key) for key in stable_state.entries}

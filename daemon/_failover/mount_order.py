@@ -5,7 +5,10 @@ from mdcluster.requests._failover.restarts import is_within
 
 
 def in_order(spec: Spec) -> list[Volume]:
-    """Return the mounts, each after those that it needs. Otherwise bind mounts come last."""
+    """Return the group's mounts in the order of mounting, each after the mounts that it needs.
+
+    As far as that order allows, file systems come before bind mounts.
+    """
     waiting = sorted(spec.mounts, key=lambda one: (one.is_bind, one.mount_point.count("/")))
     ordered = list[Volume]()
     while waiting:

@@ -21,8 +21,8 @@ def sort_out(
 ) -> DeviceMounts:
     """Divide one device's `mounts` into whole file systems and bind mounts.
 
-    `table` has all mounts of the host, in the same order. A bind mount whose source is visible
-    nowhere becomes a problem.
+    `table` has all mounts of the host, in the same order. A bind mount of a directory onto itself
+    with the same flags is left out. One whose source is visible nowhere is listed in `problems`.
     """
     found = DeviceMounts([], [], [])
     unique = {(one.point, _root(one)): one for one in mounts}.values()
@@ -80,7 +80,11 @@ def _sources(bind: Mount, whole: Iterable[Mount], table: Sequence[Mount]) -> Ite
 
 
 def options_of(mount: Mount, *, is_device_read_only: bool) -> tuple[str, list[str]]:
-    """Return the options to record, and a note if some of them cannot be recorded."""
+    """Return the options with which another host should repeat the mount, and a list of notes.
+
+    The list has one note if some options had to be left out. `ro` is dropped without a note if the
+    device is read-only.
+    """
     chosen, own = (
         [one for one in options if one != "ro" or not is_device_read_only]
         for options in (chosen_options(mount), own_options(mount))

@@ -88,7 +88,7 @@ class Mount(Part):
             await self._check()
 
     async def _find_partition(self, array: str, number: str) -> None:
-        """Make sure that the kernel has the array's partition `number`, or raise `PartError`.
+        """Raise `PartError` if the device `array` lacks partition `number`, even after partx.
 
         The search is below the array's own directory in sysfs, since another array may have the
         partition's name.

@@ -28,7 +28,7 @@ class Part:
         raise NotImplementedError
 
     async def drop(self) -> None:
-        """Stop the part without disturbing the others, or raise `PartError`."""
+        """Stop this part while the group's remaining parts keep running, or raise `PartError`."""
         await self.stop()
 
     async def is_up(self) -> bool:

@@ -57,10 +57,11 @@ class HostQueries:
     async def difference(
         self, spec: Spec, compare: Callable[[Stack], Difference | None]
     ) -> Difference | None:
-        """Return how a running group's mounts and layers differ from its record, or None.
+        """Return how a running group's mounts and layers differ from its configuration, or None.
 
         If `compare` finds a difference, the agent is asked which mounts and snapshots are not meant
-        to move, and the comparison is repeated without those.
+        to move, and the comparison is repeated without those. If the agent cannot tell, the
+        difference is returned only if the agent could not tell in the previous call either.
         """
         if self._setup().is_embedded or not spec.managed:
             return None

@@ -36,7 +36,7 @@ TRANSIENT_KEY: Final = "transient"
 
 @dataclass(frozen=True, slots=True)
 class Hazard:
-    """A finding of the check that would not keep the services from starting."""
+    """A problem that `host_problems` finds, but that would not keep the services from starting."""
 
     text: str
 
@@ -67,7 +67,8 @@ class Volume(NamedTuple):
 
 
 class Spec(NamedTuple):
-    """A group's `Services`, with the names that they have on a host."""
+    """A group's `Services` as the agent needs them: arrays are given by name instead of by ID, and
+    unit names have their suffix."""
 
     volumes: tuple[Volume, ...] = ()
     address: str = ""
@@ -95,8 +96,11 @@ class Spec(NamedTuple):
 
     @property
     def managed(self) -> tuple[str, ...]:
-        """The arrays on which the agent sets up mounts or layers. The services use the group's
-        other arrays directly."""
+        """The arrays on which the agent may set up mounts or layers (LUKS and LVM).
+
+        If the group has any layer, these are all of its arrays. Otherwise they are the arrays that
+        are mounted, as a whole or by a partition.
+        """
         mounted = {one.array.partition("/")[0] for one in self.mounts}
         return tuple(array for array in self.arrays if self.layers or array in mounted)
 
@@ -144,7 +148,8 @@ class Assignment(NamedTuple):
 
 
 class Job(NamedTuple):
-    """A group's latest order."""
+    """The daemon's latest order to the agent for one group: whether to run, stop or abort it, and
+    which services it has."""
 
     group: str
     epoch: int
@@ -155,18 +160,19 @@ class Job(NamedTuple):
     assignment: Assignment = Assignment()  # Only that in the `Plan` is current.
 
     def escalated(self, action: Action) -> "Job":
-        """Return the job with the more urgent of its own action and `action`.
+        """Return a copy of the job with the more urgent of its own action and `action`.
 
-        So a stop is never taken back.
+        `ABORT` is more urgent than `STOP`, and `STOP` than `RUN`. So a stop is never taken back.
         """
         urgency = Action.RUN, Action.STOP, Action.ABORT
         return self._replace(action=max(self.action, action, key=urgency.index))
 
 
 class GuestOrder(NamedTuple):
-    """The addition to a `Job` that the agent needs to start guests.
+    """The addition to a `Job` that the agent needs to start the group's guests (virtual machines).
 
-    The daemon adds it to the plan once it has tried to fetch the former owner's last bundles.
+    The daemon adds it to the plan once it has tried to fetch the guests' latest bundles from the
+    group's former host. A bundle has all that a guest needs to start, apart from its disks.
     """
 
     group: str
@@ -250,7 +256,7 @@ class Progress(NamedTuple):
 
 
 class Unfit(NamedTuple):
-    """Why this host could not serve a group's clients."""
+    """A group's name, and why clients could not reach that group's addresses on this host."""
 
     name: str
     detail: str

@@ -95,9 +95,10 @@ class Run:
         return self.is_down or (self._phase is RunPhase.WATCHING and not is_sending)
 
     def want(self, job: Job) -> None:
-        """Remember the latest order, and wake the run if the services or the duty have changed.
+        """Remember `job` and wake the run, if the job has newer services or a different
+        `Assignment` for a live migration.
 
-        A change of the services begins only after the present ones have been started.
+        The run changes to the newer services only after it has started the present ones.
         """
         if job.revision > self._wanted.revision or job.assignment != self._wanted.assignment:
             self._wanted = job
@@ -226,7 +227,10 @@ class Run:
             raise PartError(self._cannot_save)
 
     async def work(self) -> None:
-        """Work until the group is down. Each phase's step returns the delay before the next."""
+        """Repeat the step of the run's current phase until the group is down.
+
+        Each step returns the delay before the next one. Setting `wake` ends that delay early.
+        """
         while not self.is_down:
             self.wake.clear()
             if self._phase in (RunPhase.STOPPING, RunPhase.KILLING):
@@ -315,9 +319,10 @@ class Run:
         return {str(one.point) for one in mounts_of(self._host.root / "proc/self").values()}
 
     def note_own_mounts(self) -> None:
-        """Record the mount points that have appeared since the services began to start.
+        """Save the mount points that have appeared since the units or the start program were
+        started.
 
-        The services will mount these on any host, so the cluster's record need not list them.
+        The services will mount these on any host, so the group's configuration need not list them.
         """
         if (before := self._points_before_services) is not None:
             self._points_before_services = None
