@@ -66,7 +66,8 @@ class Devices:
         return {layer for device in self.above() if (layer := self.layer(device))}
 
     def foreign(self) -> set[str]:
-        """Return the mapped devices on the host's other disks."""
+        """Return the kernel names of all device-mapper devices on this host that `above` does not
+        list. Devices with no device below them are left out."""
         in_use = {slave.parents[1].name for slave in self._block.glob("dm-*/slaves/*")}
         return in_use - {*self.above()}
 

@@ -30,7 +30,7 @@ Properties = dict[str, str]
 
 
 class SystemdError(MdclusterError):
-    """systemd does not answer, which says nothing about its units."""
+    """A call of systemctl has failed. That does not mean that any unit has failed or stopped."""
 
 
 async def show(commands: Commands, units: Sequence[str], *names: str) -> dict[str, Properties]:
@@ -222,7 +222,11 @@ class UnitFiles:
 def _unit_orders(
     units: Sequence[str], triggers: Sequence[Trigger]
 ) -> Iterator[tuple[str, list[str]]]:
-    """Yield each unit and triggered service, with the lines that order it after the others."""
+    """Yield each of `units`, and each service that they trigger, with its lines for a drop-in.
+
+    The lines start a unit after those before it in `units`. Sockets, triggers of a listed service,
+    and services that are not in `units` get no such order.
+    """
     for at, unit in enumerate(units):
         services = {one.service for one in triggers if one.unit == unit}
         # A trigger comes before its own service, and a socket often before its clients too.

@@ -24,9 +24,12 @@ class Transients:
         self._searches: dict[str, tuple[set[str], asyncio.Task[set[str] | None]]] = {}
 
     async def of(self, progress: Progress) -> Transient | None:
-        """Return the run's mounts and LVM snapshots that the next owner need not set up.
+        """Return the group's temporary mounts and LVM snapshots, which the next owner need not set
+        up.
 
-        Return None if the run has not begun to start its parts, or if LVM gives no answer in time.
+        The mounts are those that the services have made, and read-only btrfs subvolumes. Return
+        None if the run has not begun to start its parts, or if LVM fails or gives no answer in
+        time.
         """
         spec = progress.job.spec
         if not progress.devices or (snapshots := await self._snapshots(progress)) is None:
@@ -44,11 +47,11 @@ class Transients:
         return Transient(tuple(sorted(points)), tuple(sorted(snapshots)))
 
     async def _snapshots(self, progress: Progress) -> set[str] | None:
-        """Return the LVM snapshots' names in /dev/mapper, or None if LVM gives no answer in time.
+        """Return the LVM snapshots' names in /dev/mapper, or None if LVM fails or answers too late.
 
-        The set is empty if every mounted volume is in the group's record. LVM reads the arrays,
-        whose I/O may be held. So one search runs at a time, and its result is used until the open
-        devices change.
+        If the group's spec lists every mounted volume, return an empty set without asking LVM. LVM
+        reads the arrays, whose I/O may be held. So one search runs at a time for each group, and
+        its result is used until the open devices change.
         """
         spec = progress.job.spec
         devices = devices_of(self._host, progress.setup, spec)

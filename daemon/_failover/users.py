@@ -42,9 +42,10 @@ _GUEST_CGROUP: Final = re.compile(r"machine\.slice|docker(-\w+\.scope)?|lxc\.pay
 
 
 class OtherUsers(Part):
-    """The part that ends the other users of a group's arrays, and does nothing at the start.
+    """The part that, in a group's stop, ends whatever still uses the arrays after the services.
 
-    It stops after the services, and before the mounts.
+    It ends such processes, and removes stray mounts and loop devices, before the group's own file
+    systems are unmounted. It does nothing at the start.
     """
 
     def __init__(self, host: Host, commands: Commands, progress: Progress) -> None:
@@ -66,7 +67,9 @@ class OtherUsers(Part):
         return True
 
     async def names(self) -> list[str]:
-        """Describe the users that the stop of the services would leave behind."""
+        """Describe each process, mount and loop device that would still use the group's arrays
+        after its services have stopped, and each of the group's mounts that another mount
+        covers."""
         listed = self._units if self._setup.has_systemd else ()
         # Every move waits for this answer, so systemd is asked only about what has been found.
         if users := _outside(await asyncio.to_thread(self._processes), {AGENT_UNIT, *listed}):
@@ -151,7 +154,11 @@ class OtherUsers(Part):
         )
 
     async def _possible_services(self, users: list[Process]) -> list[Process]:
-        """Return the users that may belong to the services, although no unit contains them."""
+        """Return those of `users` that the group's services may have started outside their units.
+
+        With `[failover] start_program`, these are all that have no terminal. Otherwise they are the
+        containers and virtual machines, provided that one of the group's units starts any.
+        """
         if self._setup.start_program:  # Its services could be any process without a terminal.
             return [one for one in users if stat_fields(one.path)[4:5] == ["0"]]
         guests = [*filter(_is_guest, users)]
@@ -174,14 +181,16 @@ class OtherUsers(Part):
             await asyncio.sleep(POLL_S)
 
     async def _runs_guests(self) -> bool:
-        """Return whether a unit starts containers or machines, which run outside its cgroup."""
+        """Return whether the `ExecStart=` of one of the group's units names docker, podman, virsh,
+        machinectl or lxc. Their containers and machines run outside the unit's cgroup."""
         if not self._spec.units:
             return False
         units = await systemd.show(self._commands, self._spec.units, "ExecStart")
         return any(_ENGINE_COMMAND.search(unit["ExecStart"]) for unit in units.values())
 
     async def _stop_dependent_units(self, users: list[Process]) -> None:
-        """Give an orderly stop to the units that systemd would stop before the unmount."""
+        """Have systemd stop each unit that contains one of `users` and that depends on the group's
+        units or mounts. Do nothing if the stop is forced."""
         units = await self._dependent_units() & {unit for one in users for unit in one.units}
         if units and not self._is_forced:
             self._stopping_units = units
@@ -221,7 +230,12 @@ def _mounts_by_namespace(host: Host, device: str) -> list[tuple[str, list[str]]]
 
 
 def _points_to_unmount(stack: Stack, process: Path, spared: Container[str] = ()) -> list[str]:
-    """Return the mount points in a process's namespace, each before those inside it."""
+    """Return the mount points of the stack's devices, and of all mounts inside them, as the process
+    with the /proc directory `process` sees them.
+
+    Outer mounts come first, so unmount in reverse order. An inner mount whose mount point is in
+    `spared` is left out, with the mounts inside it.
+    """
     inner = (str(mount.point) for mount in stack.inner_mounts(process, spared).values())
     return sorted({*stack.visible_mount_points(process), *inner})
 

@@ -147,13 +147,14 @@ class FactFinder:
         return [x for group in self._node.stable_state.cluster.failovers for x in group.arrays]
 
     def _arrays(self) -> list[ArrayState]:
-        """Return the arrays that this node may have to start, or on which it may have to fence."""
+        """Return the failovers' arrays that some node runs. If this node fences by reservations,
+        return all arrays that some node runs, since it may have to fence on any of them."""
         stable_state, moving = self._node.stable_state, self._moving_arrays()
         arrays = map(ArrayId, stable_state.entries) if self._effects.reservations else moving
         return [state for state in map(stable_state.array, arrays) if state and state.running]
 
     def _startable_arrays(self) -> list[ArrayState]:
-        """Return the arrays of the failovers, and the other exclusive arrays that are in use."""
+        """Return the arrays of the failovers, and each other exclusive array that a node runs."""
         stable_state, moving = self._node.stable_state, {*self._moving_arrays()}
         states = filter(None, map(stable_state.array, map(ArrayId, stable_state.entries)))
         return [x for x in states if x.uuid in moving or (x.exclusive and x.running)]
@@ -182,7 +183,8 @@ class FactFinder:
         return ("", failing) if len(failing) < len(groups) else (min(problems.values()), [])
 
     def _manual_arrays(self) -> list[ArrayState]:
-        """Return the arrays that could be moved here by hand, unless `_arrays` has them."""
+        """Return the exclusive arrays that run only on other nodes, and so could be moved here by
+        hand. Those that `_arrays` returns are left out."""
         checked, me = {state.uuid for state in self._arrays()}, self._node.env.me
         others = (state for state in self._startable_arrays() if state.uuid not in checked)
         return [state for state in others if state.running and me not in state.running]

@@ -46,8 +46,8 @@ class MemberCheck:
         self._marks = asyncio.Semaphore(_PARALLEL_MARKS)
 
     def forget_proofs(self, arrays: Collection[ArrayId], age_ms: int = 0) -> None:
-        """Forget that these arrays' disks were proved not to be clones, so that the next check asks
-        for new marks. Proofs that are younger than `age_ms` are kept."""
+        """Forget that these arrays' disks were proved not to be clones, so that the next check
+        tests them again. Proofs that are younger than `age_ms` are kept."""
         since_ms, proofs = boottime_ms() - age_ms, self._proofs_ms.items()
         self._proofs_ms = {key: ms for key, ms in proofs if key[0] not in arrays or ms > since_ms}
 
@@ -61,8 +61,8 @@ class MemberCheck:
         return await self._defects(arrays, only_reads=False)
 
     async def defects_by_reading(self, arrays: Iterable[ArrayState]) -> tuple[MemberDefect, ...]:
-        """Return the members' defects without asking for a mark or opening a disk for writing.
-        This misses a clone whose metadata is still up to date."""
+        """Return the defects of these arrays' members, without a trial of writing or a test for
+        clones. This misses a clone whose metadata is still up to date."""
         return await self._defects(arrays, only_reads=True)
 
     async def _defects(

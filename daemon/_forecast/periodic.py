@@ -18,8 +18,8 @@ _Result = TypeVar("_Result")
 
 
 class PeriodicCheck(Generic[_Input, _Result]):
-    """Runs `check` when the value of `subject` changes, and `period_ms(result)` after the last
-    run. A costly check runs less often, but at least every `period_max_ms`."""
+    """Runs `check` when the value of `subject` changes, and `period_ms(result)` after the last run.
+    A check that takes much CPU time runs less often, but at least every `period_max_ms`."""
 
     def __init__(
         self,

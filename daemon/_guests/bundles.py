@@ -28,7 +28,8 @@ DIGEST: Final = re.compile(r"[0-9a-f]{16}")
 class Stamp(NamedTuple):
     """The version of a guest's bundle. The higher stamp marks the newer bundle.
 
-    The epoch is compared first, so a later owner's bundle wins, whatever the hosts' clocks say.
+    The epoch, from `stamp_epoch`, is compared first, so a later owner's bundle wins, whatever the
+    hosts' clocks say. The serial is a time in milliseconds that rises with each bundle.
     """
 
     epoch: int = 0  # see `stamp_epoch`

@@ -63,7 +63,8 @@ def _disk_problems(subject: str, disk: Disk, spec: Spec) -> Iterator[Problem]:
 def file_problems(files: LibvirtFiles, domain: Domain, spec: Spec) -> Iterator[Problem]:
     """Yield this host's problems with starting the guest that can be found without libvirtd.
 
-    This reads files, and so blocks.
+    They concern its disks, boot files, bridges, secrets and name, and libvirt's hook. A `Hazard`
+    among them would still let the guest start. This reads files, and so blocks.
     """
     name = domain.name
     yield from storage_problems(domain, spec)
@@ -105,9 +106,11 @@ def _hazards(files: LibvirtFiles, domain: Domain) -> Iterator[Hazard]:
 
 
 async def libvirt_problems(virsh: Virsh, domains: Sequence[Domain]) -> AsyncIterator[str]:
-    """Yield a problem for each network, machine type, firmware or CPU model that libvirt lacks.
+    """Yield a problem for each network of the guests that is missing or inactive, and for a machine
+    type, firmware or CPU model that this host lacks.
 
-    Guests with the same machine type, firmware and CPU model are checked only once.
+    Guests with the same machine type, firmware and CPU model are checked only once. If libvirt does
+    not answer, that is the only problem.
     """
     try:
         await virsh.conditions()

@@ -97,8 +97,8 @@ class Copies:
     async def is_latest_newer(self, committed: str, guests: Collection[str]) -> bool:
         """Return whether this host's latest set can replace the set with the digest `committed`.
 
-        Both sets must be here. The latest must have exactly `guests`, and no bundle that is older
-        than the committed one.
+        Both sets must be on this host. The latest must have exactly `guests`, and none of its
+        bundles may be older than the same guest's bundle in the committed set.
         """
         old, new = await self.bundles(committed), await self.bundles(self.latest)
         is_whole = bool(old) and new.keys() == {*guests}

@@ -55,7 +55,8 @@ NEEDS_KEYS: Final = "guests are copied only over links with keys; see mdclusterd
 
 @dataclass(slots=True)
 class _Start:
-    """The data for starting a group's guests, from this host's present or last epoch as owner."""
+    """This host's data for starting a group's guests, from the last epoch in which it was ordered
+    to run them."""
 
     epoch: int
     off: tuple[str, ...]
@@ -169,7 +170,11 @@ class Exchange:
         return self._replica(group).copies
 
     def basis(self, group: Group) -> str:
-        """Return the digest of the set from which this host starts the guests."""
+        """Return the digest of the set of bundles from which this host starts the group's guests.
+
+        That is the committed set, unless this host is the owner and has found a newer set that the
+        former owner had no time to commit.
+        """
         start = self._replica(group.key).start
         is_ours = start and group.ownership and start.epoch == group.ownership.epoch
         stand_ins = start.stand_ins if start and is_ours else {}
@@ -202,17 +207,21 @@ class Exchange:
         )
 
     def definitions(self, group: str, guests: tuple[str, ...]) -> str:
-        """Return the digest that the writer should commit for the group, or '' to keep the old.
+        """Return the digest of the guests' definitions that the writer should commit for the group,
+        or '' to keep the committed digest.
 
         There is a digest once this host has packed exactly `guests`, and the connected standbys
-        have fetched the set or the wait for them has ended.
+        have fetched those bundles or the wait for them has ended.
         """
         replica = self._replicas.get(group)
         return replica.reported if replica and guests and replica.packed == guests else ""
 
     def problems(self, group: Group) -> tuple[str, ...]:
-        """Return why a takeover of the group's guests would fail or use old files, as far as this
-        host's bundles and the owner's last offer show."""
+        """Return why a takeover of the group's guests by this host would fail or use old files, as
+        far as its bundles and the owner's last offer show.
+
+        On the owner itself, return only the error of its last round of packing, if any.
+        """
         replica = self._replica(group.key)
         cause = f": {replica.error}" if replica.error else ""
         if self.owns(group):
@@ -402,13 +411,16 @@ class Exchange:
         return Offer(sets, await self._owners_problems(group, replica) if self.owns(group) else ())
 
     def _is_last_home(self, group: Group) -> bool:
-        """Return whether the group is stopping on this host, or this host is its former owner."""
+        """Return whether this host owns the group and is stopping or releasing it. If this host is
+        not the owner, return whether it is the former owner."""
         if group.ownership and self.owns(group):
             return group.ownership.stage in (Stage.STOPPING, Stage.RELEASING)
         return group.former_owner == self._node.config.name
 
     async def _owners_problems(self, group: Group, replica: _Replica) -> tuple[str, ...]:
-        """Return the problems that no bundle shows: a failure to pack, and hot-plugged disks."""
+        """Return the problems that a standby cannot see in its bundles: the error of this owner's
+        last round of packing, and the faults of the running guests' disks that would break a
+        takeover. Hot-plugged disks are checked too."""
         spec, files = self._spec_of(group.config.services), replica.copies.files
 
         def of_live_disks() -> list[str]:

@@ -73,7 +73,8 @@ class Inspector:
         return [(x.definitions, x.guests, self._exchange.problems(x)) for x in groups]
 
     async def start_problems(self) -> tuple[Unfitness, ...]:
-        """Return for each group why a takeover by this host would leave a guest behind."""
+        """Return, for each group that this host could take over, the first problem that would keep
+        a guest from starting here properly. Groups without such a problem are left out."""
         groups = [one for one in self._exchange.groups() if not self._exchange.owns(one)]
         found = zip(groups, await asyncio.gather(*map(self._group_problems, groups)), strict=True)
         fatal = ((group, [x for x in some if not isinstance(x, Hazard)]) for group, some in found)
@@ -163,7 +164,10 @@ class Inspector:
     # --- a command -----------------------------------------------------------------------------
 
     async def _on_arrival_check(self, _: NodeId, key: str) -> str:
-        """Return why the group's guests could not migrate to this host, or ''."""
+        """Return why the guests of the group `key` could not migrate to this host, or ''.
+
+        Only two obstacles are checked: `[failover] start_program`, and a lack of memory.
+        """
         if (group := group_of(self._node.stable_state.cluster, key)) is None:
             return ""
         if self._settings().failover.start_program:

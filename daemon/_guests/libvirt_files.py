@@ -47,7 +47,10 @@ class LibvirtFiles:
         return ""
 
     def live_domain(self, guest: str) -> Domain | None:
-        """Return a running guest's devices, with those that were plugged in since its start."""
+        """Return a running guest's present definition, with any hot-plugged devices.
+
+        Return None if libvirt's status file for the guest is missing or unreadable.
+        """
         with suppress(GuestError, OSError):
             return parse_domain(_read_text(self.root / _RUN_DIRECTORY / f"{guest}.xml"))
         return None
@@ -76,10 +79,11 @@ class LibvirtFiles:
         return (self.root / f"etc/libvirt/secrets/{uuid}.xml").exists()
 
     def variables_file(self, domain: Domain) -> Path | None:
-        """Return the file with the guest's UEFI variables, if it is in libvirt's own directory.
+        """Return the path for the guest's UEFI variables, whether or not that file exists.
 
-        Otherwise return None. Such a file is not copied, so that a definition from the network
-        cannot have an arbitrary file replaced.
+        Return None if the definition puts the file anywhere but directly in `VARIABLES_DIRECTORY`.
+        A file elsewhere is never copied between hosts, so that a definition from the network cannot
+        have an arbitrary file replaced.
         """
         path = PurePosixPath(domain.variables or VARIABLES_DIRECTORY / f"{domain.name}_VARS.fd")
         is_inside = path.parent == VARIABLES_DIRECTORY and path.name != ".."

@@ -18,7 +18,8 @@ PROGRAM_OBSTACLE: Final = "[failover] start_program cannot run on two hosts"
 async def of_sharing(host: Host, commands: Commands, progress: Progress) -> str:
     """Return why the group cannot be started on a second host for a live migration, or ''.
 
-    The obstacles are a start program, and logical volumes that only one host may activate.
+    The obstacles are `[failover] start_program`, a failure of LVM, and any logical volume that is
+    not a plain linear or striped one.
     """
     spec, setup = progress.job.spec, progress.setup
     if setup.start_program:

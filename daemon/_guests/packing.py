@@ -49,11 +49,13 @@ class Packer:
         self._readings: dict[str, _Reading] = {}
 
     def pack(self, guest: str, stored: Bundle | None, epoch: int, *, is_home: bool) -> Bundle:
-        """Return the guest's latest bundle, which the caller stores.
+        """Return a bundle of the guest's files on this host, or `stored` if that is up to date.
 
-        That is a new bundle if the guest's files here are current and have changed, or if the guest
-        has a new owner. Otherwise it is `stored`. `is_home` says that the guest runs here, or that
-        a command takes it from here.
+        The files count only if `is_home` is set, or if they are at least as new as `stored`. They
+        make a new bundle if they differ from `stored`, or if `is_home` is set and `stored` is from
+        before `epoch`. The caller must store the result.
+
+        `is_home` says that the guest runs here, or that a command takes its files from this host.
         """
         applied = self._store.applied(guest)
         is_current = is_home or (stored is not None and is_applied(applied, stored))
@@ -76,6 +78,8 @@ class Packer:
         """Return the guest's definition and files, or None if the guest is not defined here.
 
         The firmware and the TPM write at any time, so the files are read until two readings agree.
+        If they never do, return the last settled contents of this definition, or raise `GuestError`
+        if there are none.
         """
         if not (xml := self._files.definition(guest)):
             return None
@@ -121,7 +125,11 @@ def is_applied(applied: Stamp | None, bundle: Bundle) -> bool:
 
 
 def restore_state(files: LibvirtFiles, bundle: Bundle, *, only_missing: bool) -> None:
-    """Write the UEFI variables and the TPM's state. libvirt sets their owners at the start."""
+    """Write the bundle's UEFI variables and TPM state to libvirt's directories.
+
+    With `only_missing`, existing variables are kept, and so is the whole TPM state if any of its
+    files exists. libvirt sets the files' owners when it starts the guest.
+    """
     domain, contents = bundle.domain, bundle.contents
     path = files.variables_file(domain)
     if path and contents.variables and not (only_missing and path.exists()):

@@ -50,7 +50,8 @@ def recent_crashes(known: GuestProgress, now_ms: int) -> int:
 def statuses_of(run: Progress) -> tuple[GuestStatus, ...]:
     """Return the states of the run's guests, for the report to the writer.
 
-    Guests that only wait for their start are left out, since each report costs a commit.
+    Guests that wait for their start and have had no error are left out, since each report costs a
+    commit.
     """
     return tuple(
         GuestStatus(one.name, one.state, clipped(one.detail))

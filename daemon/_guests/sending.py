@@ -143,8 +143,9 @@ class Transfer:
         """Settle a migration whose `virsh migrate` has failed or was killed, and return which host
         has the guest.
 
-        If libvirtd is still migrating the guest, abort that. Then resume the guest on the host that
-        has it. Raise `VirshError` if libvirt cannot tell yet which host that is.
+        If libvirtd is still migrating the guest, abort that. If the migration has left the guest
+        paused, resume it on the host that has it. Raise `VirshError` if libvirt cannot tell yet
+        which host that is.
         """
         while self._processes.is_running(self._guest) and await self._has_job():
             await self._abort()
