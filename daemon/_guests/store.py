@@ -64,7 +64,10 @@ class Store:
         return {}
 
     def put(self, bundles: BundleSet) -> str:
-        """Store a set, and return its digest. Only the bundles that differ are written."""
+        """Store a set of bundles, and return the digest that names it.
+
+        If a set with that digest is stored already, only the bundles that differ are written.
+        """
         digest = digest_of(bundles.values())
         if self.bundles(digest) == bundles:
             return digest
@@ -118,7 +121,10 @@ def prune_groups(state_dir: Path, kept: Container[str]) -> None:
 
 
 def replace_file(path: Path, data: bytes, owner: tuple[int, int] | None = None) -> None:
-    """Replace a file durably. No link is followed, since QEMU's user may own the directory."""
+    """Replace a file atomically and durably. `owner` has the new file's user ID and group ID.
+
+    A symbolic link in the file's place is not followed, since QEMU's user may own the directory.
+    """
     staged = path.with_name(f".{path.name}.{os.getpid()}")
     staged.unlink(missing_ok=True)
     try:

@@ -145,7 +145,11 @@ class Virsh:
         return {line.strip() for line in (await self.call("net-list", "--name")).splitlines()}
 
     async def has_uefi(self, machine: Machine) -> bool:
-        """Return whether this machine has UEFI firmware. Raise if there is no such machine."""
+        """Return whether this host has UEFI firmware for guests of the type `machine`.
+
+        Raise `VirshError` if libvirt does not know that type, or the call fails otherwise. An
+        answer that cannot be parsed counts as True.
+        """
         output = await self.call("domcapabilities", *_options(machine, "--emulatorbin"))
         with suppress(ElementTree.ParseError):
             kinds = ElementTree.fromstring(output).iterfind("os/enum[@name='firmware']/value")

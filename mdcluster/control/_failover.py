@@ -112,7 +112,10 @@ def failure_count(info: FailoverInfo) -> int:
 
 
 def is_outage(info: FailoverInfo) -> bool:
-    """Return whether clients are not served, although no command has stopped or moved the group."""
+    """Return whether a fault keeps the group from serving its clients.
+
+    A stop or a move by command is no outage, unless something goes wrong during the move.
+    """
     if info.mode in ("stopped", "removed"):
         return False
     if info.has_fault or info.mode == "failed":
@@ -136,7 +139,10 @@ def guest_text(guest: GuestInfo, info: FailoverInfo) -> str:
 
 
 def guests_text(info: FailoverInfo) -> str:
-    """List the guests, as in "web, db (off)". A guest in its group's own state gets no remark."""
+    """List the guests, as in "web, db (off)".
+
+    A guest gets no remark if it is running, starting, stopping or stopped.
+    """
     usual = ("running", "starting", "stopping", "stopped")
     return ", ".join(
         name if state in usual else f"{name} ({_GUEST_TROUBLES.get(state, state)})"
@@ -187,7 +193,11 @@ def _command_text(info: FailoverInfo) -> str:
 
 
 def settings_of(info: FailoverInfo) -> dict[str, str]:
-    """Return the text of each setting by its label. A setting that is not in use has ''."""
+    """Return the text of each of the failover's settings, by its label.
+
+    A setting that is not in use has '', except that "Candidates" then says "all voters" and
+    "Self-Reboot" says "no".
+    """
     divided = {one.array for one in info.partitions}
     mounts = [x for x in info.volumes if x.mount_point or not (info.layers or x.array in divided)]
     mounts += [

@@ -51,7 +51,7 @@ BUGS = {
     "a_change_ends_unreported": (policy, "after_change", _ended_at_once, "changes"),
     "an_inactive_array_joins": (rules, "revised", lambda group, _: group, "changes"),
     "a_takeover_starts_every_guest": (_services, "guests_off", lambda _: (), "guests"),
-    "a_crash_outlasts_the_owner": (guests, "without_owner", lambda group: group, "guests"),
+    "a_crash_outlasts_the_owner": (guests, "without_guest_failures", lambda group: group, "guests"),
     "a_stale_status_counts": (guests, "is_current", lambda *_: True, "guests"),
     "a_new_list_drops_the_notes": (rules, "guest_states", lambda _: {}, "guests"),
     "undoing_forgets_a_guest": (policy, "with_reported_guests", lambda group, _: group, "guests"),

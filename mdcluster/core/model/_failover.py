@@ -76,7 +76,8 @@ AnyMount = Volume | FileSystem | ArrayPart | Bind
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """Everything that the owner starts: the layers, the mounts, the addresses, then the units."""
+    """Everything that a group's owner starts: the layers, the mounts, the addresses, the units and
+    the guests, in that order."""
 
     volumes: tuple[Volume, ...]  # the first array identifies the group, and gives it its name
     address: str = ""  # with its prefix length, as in 192.0.2.10/24
@@ -256,7 +257,10 @@ class Action(StrEnum):
 
 
 class Duty(StrEnum):
-    """What a node that has the arrays may do with the guests. Only `ALONE` lets it start one."""
+    """What a node on which a group's arrays are active may do with the group's guests.
+
+    Only `ALONE` lets the node start a guest. The other duties belong to a live migration.
+    """
 
     ALONE = "alone"
     SHARE = "share"  # It keeps the guests that it has.

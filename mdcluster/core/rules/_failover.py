@@ -169,7 +169,8 @@ def _moving_cold(group: Group, *, cold: bool) -> Group:
 
 
 def _free_to_leave(group: Group) -> Group:
-    """Return the group without its failures and its failed move, so that a command can try again.
+    """Return the group without its failures, its failed move and any request for a cold move, so
+    that a command can try a move again.
 
     A node with a listed failure counts as tried, so the group would otherwise go straight back to
     its owner.
@@ -305,7 +306,11 @@ def revised(group: Group, arrays: Arrays) -> Group | None:
 
 
 def with_config(group: Group, config: FailoverConfig) -> Group:
-    """Replace the settings, and adapt the fields that refer to them."""
+    """Return the group with `config` as its settings.
+
+    The records of read-only arrays and of guests' states are renumbered for the new lists. They
+    lose the arrays and guests that `config` drops.
+    """
     arrays = config.services.arrays
     readonly = tuple(at for at, array in enumerate(arrays) if is_readonly(group, array))
     return with_guest_states(replace(group, config=config, readonly=readonly), guest_states(group))
@@ -393,7 +398,11 @@ def _resources(services: Services, arrays: Arrays) -> list[str]:
 def command_refusal(
     cluster: ClusterState, state: ArrayState, change: changes.Change
 ) -> Reason | None:
-    """Refuse an administrator's change that would take an array away from its group."""
+    """Return why an administrator may not make this change to an array of a failover group, or None
+    if the change is allowed or the array is in no group.
+
+    A change is refused if it would interfere with the group, as a start, stop or release can.
+    """
     if (group := holder_of(cluster, state.uuid)) is None:
         return None
     cause = f"{state.name} is managed by its failover"

@@ -63,9 +63,7 @@ def with_reported_guests(group: Group, status: ServiceStatus) -> Group:
     return with_definitions(with_guest_states(group, states), status.definitions)
 
 
-def without_owner(group: Group) -> Group:
-    """Return the group for its next owner: the record keeps only which guests were shut down.
-
-    Crashes and failed starts are forgotten, since the next owner tries each guest afresh.
-    """
+def without_guest_failures(group: Group) -> Group:
+    """Return the group with its guests' crashes, I/O errors and failed starts forgotten, since the
+    next owner tries each guest afresh. A guest that was shut down stays recorded as off."""
     return with_guest_states(group, dict.fromkeys(guests_off(group), GuestState.OFF))

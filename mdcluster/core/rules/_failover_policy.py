@@ -48,7 +48,11 @@ def with_failure(group: Group, node: str, detail: str) -> Group:
 
 
 def pause_ms(group: Group, timing: Timing) -> int:
-    """Return how long a group without an owner waits for its next try."""
+    """Return how long a group without an owner waits before the writer tries to start it again.
+
+    The pause grows with the number of failures. It applies only after a failed service or a loss of
+    storage, and not if a move names a target.
+    """
     if group.target or group.cause not in (Cause.SERVICE_FAILED, Cause.STORAGE_LOST):
         return 0
     return timing.retry_max_ms * _PAUSES[min(group.failure_count, len(_PAUSES) - 1)]
@@ -71,7 +75,8 @@ def gives_up(group: Group, level: int) -> bool:
 def released(group: Group, level: int) -> Group:
     """Return the group without an owner, for use when no node has its arrays any more.
 
-    After too many failures, the group's mode becomes `FAILED`.
+    An automatic group becomes `FAILED` after too many failures. The limit depends on `level`, which
+    is the cluster's feature level.
     """
     mode = Mode.FAILED if gives_up(group, level) else group.mode
     return replace(group, ownership=None, mode=mode, problem="", restarts=0)
@@ -85,7 +90,8 @@ def may_fall_silent(
 ) -> bool:
     """Return whether an owner without its storage may give up its vote in order to be fenced.
 
-    The witness counts, because the owner may have lost its own path to it with the storage.
+    It may if `others`, the nodes that it still hears, have a quorum together with the witness. The
+    witness always counts, because the owner may have lost its own path to it with the storage.
     """
     return is_host_quorum(cluster, others, names, with_witness=True)
 
@@ -104,7 +110,8 @@ def with_status(group: Group, status: ServiceStatus) -> Group:
 def with_readonly(group: Group, states: Iterable[ArrayState]) -> Group:
     """Return the group with a record of which of its arrays are read-only.
 
-    An array forgets that when it is deactivated, but must be read-only on the next owner too.
+    An array forgets that when it is deactivated, but must be read-only on the next owner too. The
+    group is unchanged unless its mode is `AUTOMATIC` or `SUSPENDED`.
     """
     if group.mode not in (Mode.AUTOMATIC, Mode.SUSPENDED):
         return group
@@ -184,11 +191,11 @@ def left_alone(group: Group) -> Group:
 def eligible_nodes(
     cluster: ClusterState, group: Group, ready: Collection[str], refused: Collection[str] = ()
 ) -> list[str]:
-    """Return the `ready` nodes that may start the group.
+    """Return the `ready` nodes that may start the group. These are normally just its candidates.
 
-    The node that a move has left is the last resort, even if it is drained. It is added if the move
-    has failed, or the other nodes have all failed or `refused` to activate the arrays, or the group
-    has failed `FAILURES_MAX` times.
+    The voter that a move has left is added as a last resort, even if it is drained or no longer a
+    candidate. That happens if the move has failed, or all ready candidates have failed or `refused`
+    to activate the arrays, or the group has failed at least `FAILURES_MAX` times.
     """
     nodes = [name for name in ready if is_candidate(cluster, group, name)]
     tried = {*refused, *(failure.node for failure in group.failures)}

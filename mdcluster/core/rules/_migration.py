@@ -220,7 +220,11 @@ def _planned_cause(group: Group) -> Cause:
 
 def _dropped(group: Group) -> Group:
     group = replace(group, migration=None, turn=group.turn + 1, problem="", has_fault=False)
-    return guests.without_owner(group) if _ownership(group).stage is Stage.RELEASING else group
+    return (
+        guests.without_guest_failures(group)
+        if _ownership(group).stage is Stage.RELEASING
+        else group
+    )
 
 
 def _with_reports(group: Group, facts: Facts) -> Group:

@@ -47,7 +47,10 @@ class FailedStarts:
         self, group: Group, owner: str, placement: Placement, ready: Mapping[str, Incarnation]
     ) -> Group:
         """Return the group with a failed start for each node that could not activate the arrays in
-        a planned move, although it reached a full copy. `owner` is the node that got the group."""
+        a planned move, although it reached a full copy. `owner` is the node that got the group.
+
+        Nothing is recorded after an outage, or if `owner` too has failed to activate the arrays.
+        """
         survey = self._surveys.get(group.key)
         if not (survey and group.origin) or group.cause in _OUTAGES or owner in placement.refused:
             return group

@@ -112,7 +112,8 @@ class Placement:
     def release(self, states: list[ArrayState], only: NodeId | None = None) -> bool:
         """Propose the next deactivation of these arrays, on any node or just on the node `only`.
 
-        Return True once nothing is left to deactivate.
+        Return True once nothing is left to deactivate. An array that is active only for a sync is
+        left as it is, and does not count.
         """
         for state in states:
             nodes = [one.node for one in state.running if only in (None, one.node)]

@@ -105,7 +105,10 @@ class FailoverReconciler:
         self._is_reconciling = False
 
     def on_report(self, sender: Incarnation, msg: ServiceReport) -> bool:
-        """Store a node's report, and return whether it has changed."""
+        """Store a node's report, and return whether it differs from that node's previous one.
+
+        A sender that is fenced or preempted is answered with `HostFenced`.
+        """
         if self._detector.is_fenced_or_preempted(sender):
             self._env.send(sender.node, HostFenced(self._stable_state.term, sender))
         is_new = self._reports.get(sender.node) != (sender, msg)
@@ -230,7 +233,8 @@ class FailoverReconciler:
         return not any(map(is_starting_or_stopping, pipelines))
 
     def _next(self, group: Group) -> Group:
-        """Return the group after its next step, and propose any start or stop that it needs."""
+        """Return the group after its next step, and propose any activation or deactivation of its
+        arrays that the step needs."""
         ownership, progress = group.ownership, self._progress_of(group)
         if ownership is None:
             return self._place(group) if group.mode is Mode.AUTOMATIC else policy.left_alone(group)
@@ -367,7 +371,8 @@ class FailoverReconciler:
         return replace(group, ownership=ownership, target="", problem="", failed_move=failed_move)
 
     def _judge(self, group: Group, ownership: Ownership, status: ServiceStatus | None) -> Group:
-        """Return the group after its next step, for an owner that still has all arrays."""
+        """Return the group after its next step, given that all its arrays are still active on its
+        owner. `status` is the owner's report on the services, or None if there is none yet."""
         state, owner = status.state if status else None, self._env.name_of(ownership.owner.node)
         group = policy.with_status(group, status) if status else group
         is_automatic, progress = group.mode is Mode.AUTOMATIC, self._progress_of(group)
@@ -400,7 +405,8 @@ class FailoverReconciler:
     def _move_if_wanted(self, group: Group, owner: str, fault: str) -> Group:
         """Return the group with a move begun, if a command, a drain or a lasting fault needs one.
 
-        The group moves only if another ready candidate is fit and reaches a full copy.
+        The group moves only if a ready candidate other than `owner` is fit and reaches a full copy.
+        Otherwise the group's `problem` may be set to the reason why it stays.
         """
         if group.target == owner:
             return replace(group, target="", moves_cold=False)
@@ -484,14 +490,15 @@ class FailoverReconciler:
 
     def _leave(self, group: Group, stage: Stage, cause: Cause, failure: str = "") -> Group:
         """Return the group in `stage`, which is STOPPING or RELEASING, with `cause` and any
-        `failure` recorded. A group that is already stopping keeps its first cause."""
+        `failure` recorded. A group that is already stopping keeps its first cause, and records no
+        failure."""
         ownership = group.ownership
         assert ownership is not None
         group = replace(group, ownership=replace(ownership, stage=stage))
         group = replace(group, problem="", has_fault=False, step="", failed_move="")
         group = replace(group, moves_cold=False)
         if stage is Stage.RELEASING:
-            group = guests.without_owner(replace(group, former_services=None))
+            group = guests.without_guest_failures(replace(group, former_services=None))
         if ownership.stage is Stage.STOPPING:
             return group
         name = self._env.name_of(ownership.owner.node)
@@ -506,9 +513,9 @@ def _status_in(report: ServiceReport | None, group: ArrayId, epoch: int) -> Serv
 
 
 def _noting(group: Group, obstacle: str) -> Group:
-    """Return the group with `obstacle` recorded as the reason why it cannot move.
+    """Return the group with `obstacle`, the reason why it cannot move, as its `problem`.
 
-    A group that is not running yet, or has a fault, keeps its present problem.
+    The group is unchanged if `obstacle` is empty, or if the group is not running or has a fault.
     """
     is_running = group.ownership is not None and group.ownership.stage is Stage.RUNNING
     if obstacle and is_running and not group.has_fault:

@@ -35,7 +35,8 @@ class Access(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Trial:
-    """A harmless way to try an access before a takeover needs it. `NodeFacts` has the result."""
+    """A harmless test, run in advance, of one `Access` that a takeover needs, such as a write to
+    the journal. `how` describes the test in words, and `NodeFacts` holds a node's results."""
 
     how: str
 

@@ -56,8 +56,12 @@ def checks_of(
 def condition_in_tie(
     cluster: ClusterState, node: str, facts: NodeFacts, checks: Checks, lost: Set[DeviceId]
 ) -> Condition:
-    """Return the node's own view of its fitness in a tie, when it is cut off from its peers and
-    from the disks in `lost`."""
+    """Return the condition that the node would find in itself when it is cut off from its peers and
+    from the disks in `lost`.
+
+    In a tie, where two sides compete for the witness's vote, the conditions help to choose the
+    side.
+    """
     return Condition(
         is_ready=checks.can_start and not facts.agent_problem,
         doubtful=doubtful_groups(cluster, node, checks, [one.group for one in facts.unfit]),
@@ -69,7 +73,8 @@ def condition_in_tie(
 def reported_condition(
     cluster: ClusterState, node: str, facts: NodeFacts, checks: Checks
 ) -> Condition:
-    """Return the condition that the writer reads from the node's `ServiceReport`."""
+    """Return the condition that the writer would derive from the node's `ServiceReport`: whether
+    the node is ready for a failover, and which failovers it does not expect to serve."""
     if not cluster.supports(Feature.FITNESS_IN_TIES):
         return Condition()
     failing = tuple(x.key for x in cluster.failovers if checks.expects_failure(x.key))

@@ -58,8 +58,11 @@ def start_refusal(
 
 
 def _view(index: Index, node: str, devices: list[DeviceId]) -> dict[DeviceId, CommitVersion]:
-    """Return the version that the node would report for each member when an array is started.
-    An old copy has the zero version. A node that sees a twin reports nothing."""
+    """Return the commit version that the node would report for each of `devices` at a start.
+
+    An old copy has the zero version, and a member that the node cannot reach is left out. The
+    result is empty if the node sees two disks with the identity of one member.
+    """
     if index.defects(node, devices, Flaw.TWIN):
         return {}
     return {
@@ -70,8 +73,11 @@ def _view(index: Index, node: str, devices: list[DeviceId]) -> dict[DeviceId, Co
 
 
 def lack(index: Index, node: str, state: ArrayState, gone: Set[DeviceId]) -> Cause | None:
-    """Return None unless the members that the node cannot reach leave it without a full copy.
-    The cause then names those members. The members in `gone` count as lost already."""
+    """Return a cause that names the members, apart from `gone`, that the node cannot use, if no
+    full copy is left without them and `gone`.
+
+    Return None if a full copy is left, or if the node can use every member outside `gone`.
+    """
     missing = unreachable(index, node, state, gone)
     return missing if missing and not has_copy(state, {*gone, *missing.devices}) else None
 

@@ -109,7 +109,8 @@ class Situation:
 
 
 def difference_of(situation: Situation, group: Group) -> Difference | None:
-    """Return how the failover differs from its record, as its present owner has found."""
+    """Return the first difference that the failover's owner has found between what it runs and the
+    failover's stored settings. Return None if no difference is known."""
     voter = situation.cluster.voter(group.ownership.owner.node) if group.ownership else None
     facts = situation.facts.get(voter.name) if voter else None
     return next((x for x in (facts.differences if facts else ()) if x.group == group.key), None)

@@ -73,7 +73,10 @@ def confirmed_ms(
 
 
 def released_ms(timing: Timing, elected_ms: int, fenced_ms: int) -> int:
-    """Return when a lost owner's failovers may start elsewhere."""
+    """Return the time from an owner's loss until its failovers may start on another node.
+
+    `elected_ms` is the time until there is a writer, and `fenced_ms` until the owner is fenced.
+    """
     return max(fenced_ms, elected_ms + takeover_delay_ms(timing))
 
 
@@ -182,7 +185,8 @@ class Fences:
     def _deferred_ms(
         self, node: str, state: ArrayState, away: frozenset[DeviceId], start_ms: int
     ) -> int:
-        """Return when the writer stops waiting for the members that it cannot reach."""
+        """Return when the writer, which begins to fence `node` at `start_ms`, stops waiting for
+        `away`, the array's members that it cannot reach. Times count from the loss."""
         if not away:
             return start_ms
         index, term = self._index, self._term

@@ -116,7 +116,11 @@ def why_quorum_needs(situation: Situation, node: str) -> Cause | None:
 def _as_recorded(
     situation: Situation, group: model.Group, owner: str, moves: list[Outcome]
 ) -> list[Outcome] | Cause:
-    """The next owner starts only what is recorded, which may be less than the present one runs."""
+    """Adapt the outcomes in `moves` if the failover on `owner` differs from its stored settings.
+
+    The next owner starts only the stored services, so each outcome gets the difference as its
+    cause. If the difference would prevent that start, return only the cause.
+    """
     if (difference := difference_of(situation, group)) is None:
         return moves
     cause = Cause(Obstacle.UNRECORDED, (owner,), (), difference.detail)
@@ -253,7 +257,13 @@ class _Future:
         return [replace(x, verdict=slowest.verdict, time_ms=slowest.time_ms) for x in outcomes]
 
     def _why_not_served(self, state: ArrayState, staying: list[str]) -> Cause | None:
-        """Return why the nodes that keep the array would be of no use to its applications."""
+        """Return why the array's applications would stop although the nodes in `staying` still have
+        the array active, or None.
+
+        One reason is that the owner has lost its network carrier, and is unfit for the array's
+        failover. The other is that a node cannot write its journal when an election or the failure
+        of a member requires that.
+        """
         index, group = self._index, self._index.groups.get(state.uuid)
         for one in () if self._term.side.has_carrier else index.facts[staying[0]].unfit:
             if group and one.group == group.key:
@@ -267,7 +277,10 @@ class _Future:
         )
 
     def _must_commit(self, node: str) -> bool:
-        """Return whether an array that the node runs would lose a member."""
+        """Return whether the loss makes a member fail in an array that is active on `node`.
+
+        The node must then store the commit that records the failure.
+        """
         index = self._index
         states = (x for x in index.in_use.values() if node in map(index.name_of, x.running))
         return any(quorum.failing_members(index, self._term.side, state) for state in states)
@@ -348,9 +361,12 @@ class _Future:
 
 
 def _stranded_owners(index: Index, side: quorum.Side) -> dict[str, Cause]:
-    """Return each failover owner that reaches no full copy although another candidate does, with
-    the cause. The writer takes the failover from such an owner, and must fence it because it still
-    has writes in flight."""
+    """Return the cause for each owner of an automatic failover that reaches no full copy, although
+    another candidate on `side` does.
+
+    The writer takes the failover from such an owner, and must fence it because it still has writes
+    in flight. The result is empty if arrays end with their daemon, as with the embedded driver.
+    """
     cluster, stranded = index.situation.cluster, {}
     for array, group in index.groups.items() if index.defective else ():
         state = index.in_use[array]

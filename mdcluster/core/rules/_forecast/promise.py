@@ -46,7 +46,8 @@ def _repaired(situation: Situation, nodes: Set[str]) -> Situation:
 
 
 def _without_blame(facts: NodeFacts, nodes: Set[str]) -> NodeFacts:
-    """Remove the defects that one node has found in its links to `nodes` and their switches."""
+    """Return one node's `facts` without its broken links to `nodes`, and without the defects that
+    keep it from fencing one of those nodes in particular."""
     methods = tuple(
         replace(method, defects=tuple(x for x in method.defects if x.target not in nodes))
         for method in facts.fencing
