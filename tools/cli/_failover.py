@@ -26,7 +26,10 @@ def check(command: Command, action: str) -> None:
 
 
 def settings(command: Command) -> dict[str, object]:
-    """Return the fields of `FailoverArgs`, with None for each option that is not given."""
+    """Return the fields of `FailoverArgs` that hold the group's settings, by name.
+
+    A field is None if its option is not given, except for `drop_mounts`, which is then empty.
+    """
     given = command.options
     return {
         "mount": given.get("mount"),

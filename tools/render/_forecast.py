@@ -48,7 +48,11 @@ def what_if_text(data: WhatIfData, width: int = 0) -> str:
 
 
 def _blocks(labels: list[str], columns: list[list[str]], width: int) -> Iterator[list[list[str]]]:
-    """Yield as many columns at a time as fit beside the labels."""
+    """Split the table into blocks that fit into `width`, and yield each as a list of columns.
+
+    Each block has `labels` as its first column, and at least one of `columns`, even if that is too
+    wide.
+    """
     block = [labels]
     for column in columns:
         needed = sum(max(map(len, one)) + len(_GAP) for one in (*block, column)) - len(_GAP)

@@ -87,7 +87,8 @@ async def _ask(calls: RemoteCalls, voter: Voter, services: Services) -> list[str
 
 
 def arguments(services: Services) -> list[str]:
-    """Return the services as JSON, in parts if they do not fit into one remote call."""
+    """Return the services without their guests as JSON: in one text if that fits into a remote
+    call, or else in one text for each volume, layer, mount, address and unit."""
     services = replace(services, guests=())  # They have a check of their own.
     if len((whole := _json(services)).encode()) <= STR_MAX_BYTES:
         return [whole]

@@ -112,13 +112,18 @@ class Configurator:
 
 
 def _changing_group(view: NodeView, config: FailoverConfig) -> Group | None:
-    """Return the group if it has an owner, and `config` gives it other services."""
+    """Return the stored group that `config` is for, if that group has an owner and its services
+    differ from those of `config`. Otherwise return None."""
     group = group_of(view.cluster, config.services.arrays[0])
     return group if group and group.ownership and group.config.services != config.services else None
 
 
 def _left_behind(services: Services, found: Stack, view: NodeView) -> Iterator[str]:
-    """Yield a warning for each mount or layer that is on the arrays now, but would not move."""
+    """Yield the problems and notes of `found`, and a warning for each of its mounts, mount flags
+    and layers that `services` lacks, and that would therefore not move to another node.
+
+    The mounts that the command drops are left out. Layers count only if `services` has any.
+    """
     yield from (*found.problems, *found.notes)
     names, group = array_names(view), group_of(view.cluster, services.arrays[0])
     dropped = {*(group.config.services.mount_points if group else ())} - {*services.mount_points}

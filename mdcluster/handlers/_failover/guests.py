@@ -54,7 +54,8 @@ async def prepare(
 
 
 def _source(node: NodeAccess, view: NodeView, config: FailoverConfig) -> NodeId:
-    """Return the node that has the arrays active, or else this one."""
+    """Return the first node on which one of the arrays of `config` is active, or else the local
+    node. An array that runs only for a sync does not count."""
     states = (node.array(volume.array) for volume in config.services.volumes)
     active = (one.node for state in states if not state.sync_only for one in state.running)
     return next(active, view.me.node)

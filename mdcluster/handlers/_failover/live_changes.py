@@ -12,7 +12,8 @@ from mdcluster.requests._failover.stacks import Stack
 
 
 def activations(group: Group, services: Services, states: list[ArrayState]) -> list[StartArray]:
-    """Return a start for each new array that the owner does not have yet."""
+    """Return a request to start, on the group's owner, each array that `services` adds to the group
+    and that the owner does not run yet."""
     assert group.ownership is not None
     owner, new = group.ownership.owner, {*services.arrays} - {*group.arrays}
     missing = (x for x in states if x.uuid in new and not join_epoch_of(x, owner))

@@ -25,7 +25,8 @@ _PARTITIONS: Final = "partitions"
 
 
 async def find(node: NodeAccess, states: Sequence[ArrayState]) -> Stack:
-    """Return the layers and mounts on the arrays, as reported by the node that has them active.
+    """Return the layers and mounts on the arrays, as reported by the first node that has one of
+    them active. If that node does not answer, the result has only the error, as a problem.
 
     The result is empty if no node has any of the arrays active.
     """
@@ -49,7 +50,8 @@ async def find(node: NodeAccess, states: Sequence[ArrayState]) -> Stack:
 
 
 async def unmountable_arrays(node: NodeAccess, services: Services) -> AsyncIterator[str]:
-    """Yield a problem for each array that is to be mounted, but holds no file system itself."""
+    """Yield a problem for each array that is to be mounted as a whole, but holds LVM, LUKS or a
+    partition table. A blank array is not reported."""
     for volume in services.volumes:
         state, point = node.array(volume.array), volume.mount_point
         if point and (kind := await _lowest_layer(node, state)):
@@ -57,7 +59,10 @@ async def unmountable_arrays(node: NodeAccess, services: Services) -> AsyncItera
 
 
 async def unmanaged_layers(node: NodeAccess, services: Services) -> AsyncIterator[str]:
-    """Yield a warning for each array that holds LVM or LUKS which the failover would not open."""
+    """Yield a warning for each array that holds LVM or LUKS, but has no mount in `services`.
+
+    Yield nothing if `services` has any layer, even on another array.
+    """
     for volume in () if services.layers else services.volumes:
         state = node.array(volume.array)
         if volume.mount_point or any(one.array == volume.array for one in services.array_parts):

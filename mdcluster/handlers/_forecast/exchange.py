@@ -36,15 +36,19 @@ _CHANGED: Final = "forecast_facts_changed"
 
 class FactSource(Protocol):
     def facts(self) -> NodeFacts | None:
-        """Return the latest results without waiting, or None while a check has no result yet."""
+        """Return the latest results of this node's checks without waiting, or None while any check
+        has no result yet."""
 
     def start_due_checks(self) -> None: ...
 
     async def renew(self, wait_s: float) -> None:
-        """Repeat the checks, and wait at most this long for them."""
+        """Repeat this node's checks, and wait at most `wait_s` seconds for their results."""
 
     async def after_reload(self, situation: Situation) -> Situation:
-        """Return the situation with the configuration that this node's files now have."""
+        """Return the situation as it would be after a reload of this node's configuration files.
+
+        Only changes to the nodes and to this node's fencing, and the removal of the witness, count.
+        """
 
 
 class _Copy(NamedTuple):
@@ -101,7 +105,10 @@ class FactExchange:
         await asyncio.sleep(_SHORT_TICK_S if 0 < self._short_ticks <= _SHORT_TICKS_MAX else TICK_S)
 
     def serving_voters(self) -> dict[str, Incarnation]:
-        """Return the connected voters that check themselves and are not drained, by name."""
+        """Return the incarnation of each connected voter that is not drained, by the voter's name.
+
+        Return nothing if the cluster's feature level is too low for the forecast.
+        """
         view = self._view()
         if not view.cluster.supports(Feature.FORECAST):
             return {}

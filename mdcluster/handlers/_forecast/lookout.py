@@ -54,7 +54,11 @@ class Lookout:
         node.runtime.remote_calls.methods[_DISK_METHOD] = self._can_read
 
     async def review(self, requests: Changes, *, force: bool) -> list[str]:
-        """Return the warnings about these changes, or raise RequestError."""
+        """Return a warning for each risk that these changes would add.
+
+        Raise `RequestError` if they would move services that could then not start. With `force`, or
+        for a change of a failover's mode, that is only a warning too.
+        """
         cluster = self._node.view_without_waits().cluster
         if not cluster.supports(Feature.FORECAST):
             return []
@@ -75,7 +79,9 @@ class Lookout:
         return [*found, *await self._review_others(others)]
 
     def moves(self, requests: Changes) -> tuple[str, ...]:
-        """Return a phrase such as "move data to beta" for each move whose target is left open."""
+        """Return a phrase such as "move data to beta" for each group that the requests send away
+        from its owner without naming a target. A group that is not predicted to move is left
+        out."""
         if (before := self.monitor.situation_for_review()) is None:
             return ()
         after, found = before, []
@@ -208,7 +214,8 @@ class Lookout:
 
 
 def _leaving_groups(before: Situation, after: Situation) -> Iterator[Group]:
-    """Yield the groups that the change sends away from their owners."""
+    """Yield the failover groups that must leave their owners in `after`, because they have a new
+    target or because the owner is no longer a candidate."""
     for group in after.cluster.failovers:
         owner, old = situations.owner_of(after, group), group_of(before.cluster, group.key)
         if not (owner and old) or group.mode is not Mode.AUTOMATIC:

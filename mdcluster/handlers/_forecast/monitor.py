@@ -91,7 +91,8 @@ class ForecastMonitor:
         return situations.situation_of(view, *self._settings(), self.exchange.facts())
 
     async def _await_suspects(self) -> None:
-        """Give an election time to end, and a connected suspect time to answer."""
+        """Wait, for a few seconds at most, until there is a writer and no connected voter is
+        suspected of having failed."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_SUSPECT_WAIT_S):
                 while (now := self.situation()) is None or now != self.situation_for_review():
@@ -125,7 +126,8 @@ class ForecastMonitor:
         sink.done("", data._replace(is_example=is_example))
 
     def _with_named_array(self, args: WhatIfArgs, situation: Situation) -> WhatIfArgs:
-        """Take `name` for an array if there is such an array, but no such node or site."""
+        """Return arguments that select an array if `args.name` names an array, but no node, site or
+        disk, and `args.array` is empty. Otherwise return `args`."""
         taken = {name for spec in situation.specs for name in (spec.name, spec.site)}
         taken.update(loss.name for loss in losses(situation))
         if args.name and args.name not in taken and not args.array:
@@ -146,7 +148,11 @@ class ForecastMonitor:
             self.problems()
 
     def problems(self) -> tuple[WaitInfo, ...]:
-        """Return the shortfalls that lower health."""
+        """Return the forecast's problems that lower the cluster's health.
+
+        A problem counts once it has lasted for `GRACE_MS`. The defects and unfinished checks of a
+        node that has just booted or been undrained count at once.
+        """
         now_ms, found = boottime_ms(), self._current_risks()
         waits = found.problems if found else ()
         # A problem keeps its age while the disks that it names change.
@@ -194,7 +200,10 @@ class ForecastMonitor:
 
 def is_small(situation: Situation) -> bool:
     """Return whether the forecast is cheap enough to run on the event loop.
-    Its cost grows with the numbers of arrays, losses and possible writers."""
+
+    Its cost is estimated as the number of arrays times the square of the number of live voters,
+    since each voter is both a possible loss and a possible writer.
+    """
     return len(situation.arrays) * len(situation.alive) ** 2 <= _SMALL_SIZE
 
 

@@ -28,7 +28,8 @@ is abandoned, because writes would wait too long for the copying."""
 
 
 class BlankFinder:
-    """Turns the surveys of one sync's members into the array ranges that it has to copy."""
+    """Finds the array ranges that one sync has to copy, by leaving out the space that is
+    unallocated on all members."""
 
     def __init__(self, name: str, geometry: Geometry, maps: MapPolicy) -> None:
         self._name, self._geometry, self._maps = name, geometry, maps

@@ -27,7 +27,8 @@ class ThinLun(NamedTuple):
 
 
 def find_thin_lun(major: int, minor: int) -> ThinLun | None:
-    """Return the thin LUN that holds this block device, or None if that is not certain."""
+    """Return the thin LUN that holds this block device. Return None unless the LUN is known to be
+    thin, and the device to read unmapped space as zeroes."""
     try:
         return _find((blockdev.SYS / f"dev/block/{major}:{minor}").resolve(), 0)
     except (OSError, DmError, ValueError):
@@ -62,8 +63,12 @@ def _find(device: Path, start_sectors: int) -> ThinLun | None:
 
 
 def _is_thin_scsi_disk(disk: Path) -> bool:
-    """Return whether a SCSI disk is thin and reads unmapped space as zeroes. The answer comes from
-    the kernel's cache of the LBPME bit and the Logical Block Provisioning page (SBC-4)."""
+    """Return whether the SCSI disk with this sysfs directory is thin, and reads unmapped space as
+    zeroes. An ATA disk never counts as thin.
+
+    The answer comes from the kernel's cache of the LBPME bit and the Logical Block Provisioning
+    page (SBC-4).
+    """
     flags = [read_attribute(one, "thin_provisioning") for one in disk.glob("device/scsi_disk/*")]
     if flags != ["1"] or read_attribute(disk, "device/vendor") == "ATA":
         return False

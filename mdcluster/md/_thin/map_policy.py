@@ -13,8 +13,9 @@ exceeds `WASTE_ALLOWED_S`, a sync stops asking for this many times the excess.""
 
 
 class MapPolicy:
-    """Remembers whether one array's maps have been wrong or too slow to be worth asking for.
-    It outlives a sync, because a sync restarts whenever it abandons a window."""
+    """Remembers whether the allocation maps of one array's members have been wrong, or too slow to
+    be worth asking for. It outlives a sync, because a sync restarts whenever it abandons a
+    window."""
 
     def __init__(self, is_enabled: Callable[[], bool] = lambda: True) -> None:
         self._is_enabled = is_enabled

@@ -45,15 +45,19 @@ class Survey(NamedTuple):
 
 
 class Query(NamedTuple):
-    """The sectors of a member's data area that a survey asks about.
-    `spans` are inside the sync's window, and `ahead` follows the window."""
+    """The sectors of a member's data area whose allocation its storage is asked about.
+
+    `spans` are inside the sync's window, and `ahead` follows the window.
+    """
 
     spans: Ranges
     ahead: Range
 
     def after(self, survey: Survey) -> "Query | None":
         """Return the query for the next member, reduced to the space that `survey` found unmapped.
-        Return None if no space can be blank any more."""
+
+        Return None if none of the queried space can still be unmapped on all members.
+        """
         if survey.mapped is None:
             return None
         spans, lo = difference(self.spans, survey.mapped), self.ahead[0]

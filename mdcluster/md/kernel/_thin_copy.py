@@ -75,8 +75,12 @@ class ThinCopier:
         self._unreadable: Ranges = ()
 
     def copy(self, extents: Sequence[Range], hi_sectors: int) -> tuple[Ranges, BlankSpace]:
-        """Durably copy these array ranges, which every node must have suspended. Return the
-        ranges that no member could supply. Raise MemberIoError if a member's I/O fails."""
+        """Durably copy these array ranges, which every node must have suspended. They belong to the
+        window that ends at the sync position `hi_sectors`.
+
+        Return the ranges that no member could supply, and a report of the unallocated space that
+        was skipped or lies ahead. Raise MemberIoError if a member's I/O fails.
+        """
         table, targets = self._array.table, _targets(self._array, self._kind)
         self._check()
         with ExitStack() as stack:

@@ -85,7 +85,11 @@ def names_a_mount(args: FailoverArgs) -> bool:
 
 
 def arrays_to_search(args: FailoverArgs, view: NodeView) -> list[ArrayState]:
-    """Return the group's future arrays if the command names a mount or a guest, or else none."""
+    """Return the arrays to search for open layers and mounts.
+
+    These are all the arrays that the group will have after the command, if the command has
+    `--mount=auto`, or names a mount point or a guest. Otherwise the list is empty.
+    """
     return future_arrays(args, view) if names_a_mount(args) or args.guests else []
 
 
@@ -95,7 +99,11 @@ def future_arrays(args: FailoverArgs, view: NodeView) -> list[ArrayState]:
 
 
 def new_config(args: FailoverArgs, view: NodeView, found: Stack | None = None) -> FailoverConfig:
-    """Return the group's present settings, with those that `args` gives replaced."""
+    """Return the group's present settings, changed by the options in `args`.
+
+    `found` has the layers and mounts that are on the arrays now. Raise `RequestError` if the result
+    is invalid.
+    """
     found = at_level(found or Stack(), view)
     try:
         return _config(args, view, found)

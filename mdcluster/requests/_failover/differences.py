@@ -13,8 +13,9 @@ from mdcluster.requests._failover.stacks import Stack
 
 
 def unrecorded(services: Services, there: Services, names: layout.ArrayNames) -> Iterator[str]:
-    """Yield a sentence for each mount, mount flag or layer that is present (`there`), but is not in
-    the record (`services`). Layers are compared only if the record has any."""
+    """Yield a sentence for each mount, mount flag or layer that is present (`there`), but missing
+    from the stored `services`, and for each bind mount whose source differs. Layers are compared
+    only if `services` has any."""
     recorded = layout.table_of(services, names)
     for point, source in layout.table_of(there, names).items():
         if (known := recorded.get(point)) is None:

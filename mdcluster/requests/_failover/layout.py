@@ -14,7 +14,8 @@ _Mount = TypeVar("_Mount", bound=AnyMount)
 
 
 def source_of(mount: AnyMount, names: ArrayNames) -> str:
-    """Return the name by which the agent knows the device or path that is mounted."""
+    """Return the name of what is mounted: the name of an array, "ARRAY/PARTITION", a path in
+    /dev/mapper, or a bind mount's source path. An array that `names` lacks is named by its UUID."""
     match mount:
         case Volume(array):
             return names.get(array, array)
@@ -36,7 +37,8 @@ def table_of(services: Services, names: ArrayNames) -> Table:
 
 
 def holder_of(bind: Bind, services: Services) -> AnyMount | None:
-    """Return the file system in which the bind mount has its source."""
+    """Return the innermost mounted file system of `services` that contains the bind mount's source
+    path, or None. Other bind mounts do not count."""
     systems = (one for one in services.mounts if not isinstance(one, Bind))
     above = (one for one in systems if is_within(bind.source, one.mount_point))
     return max(above, key=lambda one: len(one.mount_point), default=None)

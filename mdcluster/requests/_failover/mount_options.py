@@ -29,7 +29,11 @@ later kernel may refuse them."""
 
 
 def flags(options: Iterable[str]) -> list[str]:
-    """Return the flags that these options leave set, as mount(8) reads them."""
+    """Return the flags from `OPPOSITES`, such as `nosuid`, that are set after these mount options.
+
+    As in mount(8), a later option overrides an earlier one, and an option such as `user` implies
+    flags. `ro` and `rw` are ignored.
+    """
     found: list[str] = []
     for option in options:
         found = [flag for flag in found if OPPOSITES[flag] != option]

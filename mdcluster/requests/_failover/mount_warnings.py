@@ -28,7 +28,8 @@ def are_nested(first: str, second: str) -> bool:
 
 
 def mount_warnings(config: FailoverConfig, view: NodeView) -> Iterator[str]:
-    """Yield the warnings about a group's new settings, before the cluster has stored them."""
+    """Yield a warning for each mount point of `config` that is probably a mistake: a new one that
+    has a comma or hides files of the host, or any that is nested with another group's."""
     old = group_of(view.cluster, config.services.volumes[0].array)
     known = old.config.services.mount_points if old else ()
     for point in (one for one in config.services.mount_points if one not in known):

@@ -22,9 +22,11 @@ def is_within(path: str, directory: str) -> bool:
 
 
 def adopted(old: Table, new: Table, present: Mapping[str, Sequence[str]]) -> set[str]:
-    """Return the new or changed mounts that already are as `new` wants them.
+    """Return the mount points that `new` adds or changes, but that need no mounting.
 
-    `present` has the kernel's options for each point on which the new source is mounted.
+    `present` has the kernel's options for each point on which the source from `new` is mounted
+    already. An added point counts whatever its options are. A changed point counts only if it keeps
+    its source, and the kernel's options show the change.
     """
 
     def has_options(point: str) -> bool:
@@ -37,7 +39,11 @@ def adopted(old: Table, new: Table, present: Mapping[str, Sequence[str]]) -> set
 
 
 def remounted(old: Table, new: Table, adopted: Collection[str]) -> set[str]:
-    """Return the mounts that both tables have, but that must be unmounted for the change."""
+    """Return the mount points that both tables have, but that must be unmounted for the change.
+
+    These are the changed mounts, and those that lie in, or bind a path from, a mount that comes,
+    goes or is remounted. `adopted` has the points at which the change is in effect already.
+    """
     common = old.keys() & new.keys()
     moving = {x for x in {*old, *new} if old.get(x) != new.get(x) and x not in adopted}
 
@@ -54,7 +60,7 @@ def restarts_units(old: Table, new: Table, adopted: Collection[str]) -> bool:
     """Return whether the change from `old` to `new` must restart the group's units.
 
     It must if a file system that stays in the group is unmounted for a moment, or changes its mount
-    point.
+    point. `adopted` has the mount points at which the change is in effect already.
     """
     left = {old[point].name for point in old if point not in new and point not in adopted}
     joined = {new[point].name for point in new if point not in old and point not in adopted}

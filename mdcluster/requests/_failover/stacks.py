@@ -50,7 +50,8 @@ class Stack(NamedTuple):
     has_programs: bool = False  # the node runs the services with a start program
 
     def services(self, names: ArrayNames) -> Services:
-        """Return the `Services` that have exactly these layers and mounts, and nothing else."""
+        """Return a `Services` that has only this stack's layers and mounts, on the arrays in
+        `names`."""
         ids, direct = {name: x for x, name in names.items()}, {x.name: x for x in self.direct}
         volumes = tuple(
             Volume(array, one.mount_point, one.mount_options)
@@ -63,8 +64,8 @@ class Stack(NamedTuple):
     def without_plain_mounts(self) -> "Stack":
         """Return the stack without the mounts that lie directly on an array or its partitions.
 
-        Bind mounts stay only if a layer has a mount. Release 0.8 recorded plain mounts only for
-        `--mount=auto`.
+        All bind mounts stay if any layer has a mount, and none stays otherwise. Release 0.8
+        recorded the direct mounts only for `--mount=auto`.
         """
         return self._replace(direct=(), array_parts=(), binds=self.binds if self.mapped else ())
 

@@ -91,7 +91,8 @@ def unit(text: str) -> str:
 
 
 def addresses(text: str) -> tuple[str, ...]:
-    """Validate a comma-separated list of addresses, and return each once, in canonical form."""
+    """Return each IP address of a comma-separated list once, in canonical form. Raise
+    `RequestError` if one is invalid, or lacks its prefix length."""
     return tuple(dict.fromkeys(address(one.strip()) for one in text.split(",") if one.strip()))
 
 

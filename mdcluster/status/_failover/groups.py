@@ -41,7 +41,8 @@ def array_names(view: NodeView) -> ArrayNames:
 
 
 def is_managed(group: Group | None) -> bool:
-    """Return whether the writer refuses a manual start or stop of the group's arrays."""
+    """Return whether the group has an owner or is in automatic mode. The writer then refuses a
+    manual start or stop of the group's arrays."""
     return group is not None and (group.ownership is not None or group.mode is Mode.AUTOMATIC)
 
 

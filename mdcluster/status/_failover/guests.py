@@ -21,7 +21,8 @@ _ENDS: Final[dict[str, str]] = {
 
 
 def guest_infos(group: Group) -> tuple[GuestInfo, ...]:
-    """Return each guest's name and state. A guest without a recorded state has its group's."""
+    """Return each guest's name and state. A guest without a recorded state is given the state of
+    the group, such as "running" or "stopped"."""
     notes, usual = guest_states(group), "stopped"
     if group.ownership:
         stage = group.ownership.stage
@@ -41,8 +42,8 @@ def guest_waits(info: FailoverInfo) -> Iterator[WaitInfo]:
 def migration_wait(info: FailoverInfo, text: str) -> WaitInfo:
     """Return the wait that `--why` shows during a live migration, beginning with `text`.
 
-    A migration that is split or has a problem counts as a fault of the guests, because no crashed
-    guest is restarted until the migration ends.
+    If the migration has a problem, or has halted with guests on both nodes, it counts as a fault of
+    the guests, because no crashed guest is restarted until the migration ends.
     """
     cause, ends = WaitCause.MOVING, "the migration has ended"
     if info.migration == Phase.SPLIT:

@@ -35,7 +35,10 @@ class Risks(NamedTuple):
 
 def assess(situation: Situation, words: Words) -> Risks | None:
     """Run the forecast and summarize it for the health reports. Return None if no array is in use.
-    Missing facts do not count as a problem, because upgrades cause them."""
+
+    An outcome that is unknown, because a node's checks have no recent result, does not count as a
+    problem, since that is normal during an upgrade.
+    """
     table = forecast(situation)
     verdicts = {loss: {one.verdict for one in row.values()} for loss, row in table.items()}
     if not any(verdicts.values()):
@@ -63,8 +66,9 @@ def worsenings(
     """Return a warning for each harm that a loss would do in `after`, but not in `before`.
 
     For each array, the worst outcomes of each kind of loss are compared. Single losses are not,
-    because a move merely shifts a risk from one host to another. An array that only comes into use
-    is compared with its promise. The causes in `told` have been reported, and are left out.
+    because a move merely shifts a risk from one host to another. An array that is in use only in
+    `after` is compared with its forecast in a cluster without defects, drains and suspensions. The
+    causes in `told` have been reported, and are left out.
     """
     harm: dict[tuple[ArrayId, LossKind], int] = {}
     results = [*_results(before)]
@@ -88,8 +92,12 @@ def worsenings(
 
 
 def _ends_migration(before: ArrayState | None, outcome: Outcome) -> bool:
-    """Return whether the array was exclusive already, and stops only for lack of a failover.
-    It depends on one node by design, so no warning is due when a second node stops using it."""
+    """Return whether the array was exclusive `before` the change, and `outcome` is bad only because
+    no failover would start the array on another node.
+
+    An exclusive array depends on one node by design, and runs on two only while a virtual machine
+    migrates. So the change that ends a migration adds no risk that deserves a warning.
+    """
     has_one_node = outcome.cause is not None and outcome.cause.obstacle is Obstacle.NO_FAILOVER
     return has_one_node and before is not None and before.exclusive
 

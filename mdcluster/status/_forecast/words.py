@@ -132,7 +132,8 @@ class Words:
         return f"{if_any_fails(self.losses(finding.losses))}, {arrays} {verb}{ending}{rest}"
 
     def explain(self, finding: Finding) -> tuple[str, str]:
-        """Return the reason, and the text that completes "this ends when ..."."""
+        """Return two texts: the reason for the finding's bad outcomes, and the cure, worded to
+        complete "this ends when ..."."""
         cause = finding.cause
         if cause.by_hand:
             reason, ends = self.explain(replace(finding, cause=cause.by_hand))

@@ -27,7 +27,11 @@ class FailoverAlerts:
     def on_poll(
         self, infos: Iterable[FailoverInfo], now_ms: int, *, first: bool
     ) -> Iterator[tuple[str, str, str]]:
-        """Yield the event, the array and the text of each alert."""
+        """Yield the event name, the array and the text of each alert that this poll newly raises.
+
+        `first` says that this is the first poll, which reports no moves because they may be long
+        past.
+        """
         faults, guests = {}, dict[tuple[str, str], str]()
         for info in infos:
             guests |= {(info.name, x.name): guest_text(x, info) for x in troubled_guests(info)}

@@ -125,8 +125,11 @@ def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | 
 
 
 def _stalled_terms(index: Index, side: Side, has_witness: bool) -> list[Term]:
-    """Return the present writer's term, marked as unable to commit, or [] if it has no quorum.
-    Nodes that cannot write their journals still count, because heartbeats need no journal."""
+    """Return a list with the present writer's term if its side has a quorum, or else [].
+
+    Nodes that cannot write their journals count for that quorum, because heartbeats need no
+    journal. The term's `stall` names the first such node, and is None if there is none.
+    """
     writer = index.situation.writer
     with_witness = has_witness and not index.facts[writer].witness_problem
     if not _are_quorum(index, side.nodes, with_witness=with_witness):
@@ -140,11 +143,12 @@ def _around(index: Index, node: str, side: Side) -> Side:
 
 
 def _after_tie(index: Index, term: Term, bidders: dict[str, Side], heard_ms: int) -> list[Term]:
-    """Return the terms that may follow when nodes on the other side bid for the witness.
+    """Return the possible results when nodes that are cut off from the writer of `term` compete
+    with it for the witness.
 
-    `term` holds the witness at first. The `bidders` still hear a writer until `heard_ms` after the
-    loss. Meanwhile, the members that the side of `term` cannot reach fail, which can change which
-    side is the fitter one.
+    That writer holds the witness at first. The `bidders` still hear a writer until `heard_ms` after
+    the loss. Meanwhile, the members that the side of `term` cannot reach fail, which can change
+    which side is the fitter one.
     """
     cluster = index.situation.cluster
     if (
@@ -210,8 +214,10 @@ def _after_yield(index: Index, winner: Term, former: Term, failed: Set[DeviceId]
 
 def term_after_handover(index: Index, term: Term) -> Term | None:
     """Return the term of the node to which the writer must hand over its role, or None.
-    It must do so if an array loses a member, and only that node reaches a remaining member on which
-    to record the failure."""
+
+    The writer must do so if an array loses a member, and the writer reaches no remaining member on
+    which to record the failure, but another node of its side runs the array and reaches one.
+    """
     side, failed_ms = term.side, max(index.situation.path_retry_ms or 0, term.elected_ms)
     for state in index.in_use.values() if index.defective else ():
         gone = side.lost | failing_members(index, side, state)
@@ -246,10 +252,11 @@ def unrecorded_failure(
 
 
 def _ways_to_fail(index: Index, side: Side) -> list[frozenset[DeviceId]]:
-    """Return the sets of members that the side may have failed by the end of a tie.
+    """Return each set of members that the side may have failed by the end of a tie.
 
-    Without error gates, a side that reaches no full copy of an array still fails its members one by
-    one, and keeps only the last copy. The order of the errors decides which members those are.
+    There is only one set if path errors are retried (`path_retry_ms`). Otherwise, a side that
+    reaches no full copy of an array still fails its members one by one, and keeps only the last
+    copy. The order of the errors decides which members those are.
     """
     states = index.in_use.values()
     certain = frozenset(x for state in states for x in failing_members(index, side, state))
@@ -265,7 +272,8 @@ def _ways_to_fail(index: Index, side: Side) -> list[frozenset[DeviceId]]:
 
 
 def _expendable(state: ArrayState, devices: Iterable[DeviceId]) -> set[DeviceId]:
-    """Return the members that the writer agrees to fail if it is asked in this order."""
+    """Return those of `devices` that the writer would agree to fail, if asked in this order. It
+    refuses each one without which the array would have no full copy left."""
     failed: set[DeviceId] = set()
     for device in devices:
         if copies.has_copy(state, failed | {device}):
@@ -274,7 +282,8 @@ def _expendable(state: ArrayState, devices: Iterable[DeviceId]) -> set[DeviceId]
 
 
 def failing_members(index: Index, side: Side, state: ArrayState) -> set[DeviceId]:
-    """Return the members that fail because the side's nodes use the array without reaching them."""
+    """Return the array's members that would fail because a node of the side runs the array, but
+    cannot reach them. Return an empty set if the array would have no full copy without them."""
     gone = _missed_members(index, side, state)
     return gone if gone and copies.has_copy(state, gone) else set()
 
@@ -299,10 +308,11 @@ def _are_quorum(index: Index, nodes: Set[str], *, with_witness: bool) -> bool:
 
 
 def outlasts(index: Index, loss: Loss, side: Side, stranded: Set[str]) -> bool:
-    """Return whether the side keeps its quorum when the `stranded` owners fall silent.
+    """Return whether the side keeps its quorum when the `stranded` nodes fall silent.
 
-    An owner that reaches no copy falls silent in order to be fenced. Several may do so at once,
-    each counting on the others' votes.
+    These nodes own a failover, but reach no copy of its data. Each falls silent in order to be
+    fenced, unless the side and the witness would have no quorum without it. Several may do so at
+    once, each counting on the others' votes.
     """
     cluster, hosts = index.situation.cluster, {index.ids[name] for name in side.nodes}
     silent = [x for x in stranded if may_fall_silent(cluster, hosts - {index.ids[x]}, index.names)]

@@ -103,7 +103,12 @@ class Succession:
 
 
 def unfitness(index: Index, group: model.Group, node: str) -> Cause | None:
-    """Return why the node could not serve the failover even if it could use all the members."""
+    """Return a defect, apart from its access to the members, that keeps the node from serving the
+    group, or None.
+
+    The defect can be in its journal, its failover agent, its driver or the services, or be an
+    earlier failed start. Whether the node is drained, or is a candidate, is not checked.
+    """
     facts = index.facts[node]
     if cause := unstorable(index, [node]):
         return cause
@@ -116,7 +121,8 @@ def unfitness(index: Index, group: model.Group, node: str) -> Cause | None:
 
 
 def obstacle_by_hand(index: Index, state: ArrayState, side: Side) -> Cause | None:
-    """Return why no node of the side could start an array, not even at a command."""
+    """Return why even a manual start of the array would fail on every node of the side, or None if
+    some node could start it."""
     causes = []
     for node in sorted(side.nodes):
         why = index.facts[node].driver_problem
