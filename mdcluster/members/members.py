@@ -113,6 +113,9 @@ class MemberDisks:
     def former_paths(self) -> dict[DeviceId, str]:
         return self.registry.former_paths
 
+    def version_on_members(self, array: ArrayId) -> CommitVersion:
+        return self._disks.version_on_members(array)
+
     def is_writing(self) -> bool:
         return bool(self._disks.writes_in_flight)
 

@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -160,6 +161,65 @@ def test_the_writer_dies_during_adopt_and_release(tmp_path: Path) -> None:
             assert data_area(image)[: len(INITIAL_DATA)] == INITIAL_DATA
 
 
+def commit_after_overwrite(cluster, words, contents):
+    """Kill the writer before the command's superblock writes, with these files rewritten.
+    Return a node that has stayed up."""
+    writer = cluster.writer()
+    other = next(node for node in NAMES if node != writer.name)
+    cluster.traced(writer.name).arm_freeze("superblock")
+    command = (sys.executable, "-m", "mdcluster.tools.mdcadm", *words)
+    with subprocess.Popen([*command, f"--socket={cluster[other].socket}"]) as client:
+        try:
+            cluster.traced(writer.name).until_frozen()
+        finally:
+            client.kill()
+    for path, data in contents.items():
+        path.write_bytes(data)
+    os.kill(writer.pid, 9)
+    writer.wait_exit()
+    writer.start()
+    return other
+
+
+def test_a_late_add_writes_nothing_to_a_disk_that_is_in_other_use(tmp_path):
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
+        cluster.start_all()
+        disk, new, theirs = cluster.image("old", 16), cluster.image("new", 16), b"U" * (16 << 20)
+        create = ("--create", "data", "-l1", "-n2", "--run", str(disk), "missing")
+        assert_succeeded(mdcadm(cluster, "a", *create))
+        cluster.until_running("data", NAMES)
+        users = [node for node in NAMES if node != cluster.writer().name]
+        with Workload(cluster.sockets("data", users), scattered_blocks(40, 2000, 2)) as load:
+            load.await_progress(users)
+            other = commit_after_overwrite(cluster, ("data", "--add", str(new)), {new: theirs})
+            detail = partial(mdcadm, cluster, other, "--detail", "data")
+            cluster.until(lambda: "faulty" in detail().stdout, "the new member has failed")
+            load.await_progress(users)
+        cluster.until_running("data", NAMES)
+        assert set(new.read_bytes()) == set(theirs)
+
+
+@EXTENDED
+def test_an_established_array_restarts_on_its_overwritten_last_copy(tmp_path):
+    """The look for nonces must spare it, or --why would advise to forget the only copy."""
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
+        cluster.start_all()
+        disk = cluster.image("last", 16)
+        create = ("--create", "data", "-l1", "-n2", "--run", str(disk), "missing")
+        assert_succeeded(mdcadm(cluster, "a", *create))
+        cluster.until_running("data", NAMES)
+        followers = [node for node in NAMES if node != cluster.writer().name]
+        stopped, refusing = map(cluster.traced, followers)
+        stopped.set_fault("miss-abandon", "")
+        refusing.set_fault("refuse-stop", "")
+        assert mdcadm(cluster, "a", "--stop", "data", "--all-nodes").returncode == 1
+        cluster.until(lambda: not stopped.nbd_socket("data").exists(), "the stop is prepared")
+        with disk.open("r+b") as file:
+            file.write(bytes(8192))
+        assert_succeeded(mdcadm(cluster, "a", "--transfer", refusing.name))
+        cluster.until(stopped.nbd_socket("data").exists, "the array runs there again")
+
+
 @pytest.mark.parametrize(
     ("verb", "lost_count"),
     [
@@ -176,20 +236,7 @@ def test_a_late_commit_starts_no_disk_that_has_lost_its_nonce(tmp_path, verb, lo
         if verb == "--create":
             words = (verb, "data", "-l1", "-n2", "--run", "--assume-clean", *paths)
         before = {Path(path): Path(path).read_bytes() for path in paths[:lost_count]}
-        writer = cluster.writer()
-        other = next(node for node in NAMES if node != writer.name)
-        cluster.traced(writer.name).arm_freeze("superblock")
-        command = (sys.executable, "-m", "mdcluster.tools.mdcadm", *words)
-        with subprocess.Popen([*command, f"--socket={cluster[other].socket}"]) as client:
-            try:
-                cluster.traced(writer.name).until_frozen()
-            finally:
-                client.kill()
-        for path, contents in before.items():
-            path.write_bytes(contents)
-        os.kill(writer.pid, 9)
-        writer.wait_exit()
-        writer.start()
+        other = commit_after_overwrite(cluster, words, before)
         if lost_count == 1:
             cure = re.compile(r"degraded, run mdcadm (data --fail \S+)")
             found = cluster.until(

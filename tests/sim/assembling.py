@@ -58,7 +58,8 @@ class Assembler:
         state = effect.entry.state
         if host.incarnation not in getattr(state, "running", ()) or state.uuid in host.md.arrays:
             return ""
-        disks = self._unclaimed_disks(state) if effect.on_members == ZERO_VERSION else ()
+        is_new = host.core.stable_state.version_on_members(state.uuid) == ZERO_VERSION
+        disks = self._unclaimed_disks(state) if is_new else ()
         paths = {disk.device: disk.path for disk in disks if disk.is_readable_by(host.index)}
         return views.unclaimed_refusal(state, paths) if paths else ""
 

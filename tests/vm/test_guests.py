@@ -2,7 +2,7 @@
 
 The commands come from `docs/recipes/LIBVIRT.md`. A second failover has a file system, whose
 takeover is the benchmark's reference. With pytest's `-s`, the lines `BENCHMARK` have the times.
-Debian 13 runs only the drain and the first power cut.
+Debian 13 ends after the first power cut.
 """
 
 import os
@@ -96,6 +96,17 @@ def hand_over(hosts, owner, standby):
     assert not hosts.starts_since(since_s)
 
 
+def restart_libvirtd(hosts, owner):
+    since_s, before = time.monotonic(), hosts.detail("pool").failover.epoch
+    shell(owner, "systemctl stop libvirtd.service 'libvirtd*.socket'")
+    hosts.until(lambda: "not watched" in hosts.detail("pool").failover.problem, "it is missed")
+    hosts.verify(owner)
+    shell(owner, "systemctl start libvirtd.socket libvirtd.service")
+    hosts.until(lambda: not hosts.detail("pool").failover.problem, "the guests are watched again")
+    hosts.verify(owner)
+    assert not hosts.starts_since(since_s) and hosts.detail("pool").failover.epoch == before
+
+
 def drain_pauses_s(hosts, source, target):
     check_ssh, _, drain = recipe("Migrate the guests", source, target)
     shell(source, check_ssh)
@@ -173,6 +184,7 @@ def test_guests_move_and_never_run_twice(lab):
             print(f"BENCHMARK pauses in plain migrations: {plain_pauses_s(hosts, first, second)}")
             first, second = second, first
         hand_over(hosts, first, second)
+        restart_libvirtd(hosts, first)
         print(f"BENCHMARK pauses in the drain: {drain_pauses_s(hosts, first, second)}")
         assert hosts.identity(second) == identity
 

@@ -1,13 +1,13 @@
 """The reads that precede md's use of a disk. `core/rules/_copies/` judges their results."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
 from mdcluster.core.model._foreign_writes import ForeignWrite, ForeignWriteKind
-from mdcluster.core.model.array import ArrayState, Member
+from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Reason
 from mdcluster.core.rules._copies import survivors, views
@@ -46,16 +46,35 @@ class CopyChecks:
         results = await asyncio.gather(*(check(m, paths[m.device]) for m in new))
         return next(filter(None, results), None)
 
-    async def unclaimed_member_problem(self, state: ArrayState) -> str:
-        """Return an error if a member has neither the array's superblock nor its nonce, or ''."""
-        paths = await self.disks.paths_of(state)
-        members = [one for one in state.writable if one.device in paths]
-        results = await asyncio.gather(
-            *(self._find_foreign_write(state, m, paths[m.device], ZERO_VERSION) for m in members)
+    async def first_start_refusal(self, state: ArrayState) -> str:
+        """Return an error if no commit has reached all members yet, and one has lost its nonce."""
+        is_new = self.disks.version_on_members(state.uuid) == ZERO_VERSION
+        if not is_new or state.uuid in self.driver.arrays():
+            return ""
+        unclaimed = await self._find_unclaimed(state, state.writable)
+        paths = {device: path for device, (path, _) in unclaimed.items()}
+        return views.unclaimed_refusal(state, paths) if paths else ""
+
+    async def find_unclaimed_targets(self, state: ArrayState) -> dict[DeviceId, ForeignWrite]:
+        """Return the new recovery targets whose disks have since been put to another use."""
+        targets = [one for one in state.members if one.state is MemberState.RECOVERING]
+        unclaimed = await self._find_unclaimed(state, targets)
+        return {device: write for device, (_, write) in unclaimed.items()}
+
+    async def _find_unclaimed(
+        self, state: ArrayState, members: Iterable[Member]
+    ) -> dict[DeviceId, tuple[str, ForeignWrite]]:
+        """Look at those of the members that md has yet to open. Return the path and the finding
+        for each that has neither the array's superblock nor a nonce."""
+        opened = self.driver.in_use_by(state.uuid)
+        new = [one for one in members if one.device not in opened]
+        paths = await self.disks.paths_of(state) if new else {}
+        found = [(one, paths[one.device]) for one in new if one.device in paths]
+        writes = await asyncio.gather(
+            *(self._find_foreign_write(state, one, path, ZERO_VERSION) for one, path in found)
         )
-        pairs = zip(members, results, strict=True)
-        unclaimed = {one.device: paths[one.device] for one, found in pairs if found}
-        return views.unclaimed_refusal(state, unclaimed) if unclaimed else ""
+        pairs = zip(found, writes, strict=True)
+        return {one.device: (path, write) for (one, path), write in pairs if write}
 
     async def _find_foreign_write(
         self, state: ArrayState, member: Member, path: str, least: CommitVersion

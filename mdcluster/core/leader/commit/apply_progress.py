@@ -158,7 +158,8 @@ class ApplyProgress:
             why = f"has not stored the change: {trouble}"
         heard_ms = pipeline.progress_reported_ms.get(incarnation)
         lately_ms = self._env.now_ms - self._env.timing.apply_deadline_ms
-        if heard_ms is not None and heard_ms > lately_ms:
+        is_at_work = heard_ms is not None and heard_ms > lately_ms
+        if is_at_work and incarnation not in pipeline.apply_errors:
             why = "is still applying the change; md may be waiting for an unresponsive disk"
         return Wait(pipeline.key, WaitCause.APPLY, f"{name} {why}", (name,), ends)
 

@@ -96,12 +96,16 @@ class CommitEffects:
         return await self._copy_checks.find_old_copy(state, version, effect.on_members)
 
     async def _refuse_unclaimed_members(self, effect: effects.Apply) -> None:
+        """Keep md off disks that were claimed for a dead writer's commit, and used otherwise since.
+        The commit that fails such a recovery target supersedes this one."""
         state = effect.entry.state
-        if effect.on_members != ZERO_VERSION or not isinstance(state, ArrayState):
+        if not (isinstance(state, ArrayState) and self._applier.wants(state)):
             return
-        starts = self._applier.wants(state) and not self._run.is_running(state.uuid)
-        if starts and (problem := await self._copy_checks.unclaimed_member_problem(state)):
-            raise WrongDeviceError(problem)
+        if refusal := await self._copy_checks.first_start_refusal(state):
+            raise WrongDeviceError(refusal)
+        if targets := await self._copy_checks.find_unclaimed_targets(state):
+            self._ownership.on_overwritten(state.uuid, targets)
+            raise WrongDeviceError("; ".join(one.text for one in targets.values()))
 
     async def _leave(self, effect: effects.LeaveArray) -> None:
         """Stop the array. A failed forced stop is fatal, since peers assume that it has stopped."""
