@@ -9,7 +9,7 @@ link, that commit would depend on the witness, and a stall there would elect the
 import asyncio
 import json
 import logging
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -56,13 +56,14 @@ class Revocations:
         if names <= self._revoked_names:
             return
         self._revoked_names |= names
-        nodes = {
-            n: name for n, name in node_names(self._view()).items() if name in self._revoked_names
-        }
+        self._store_names(self._revoked_names)
+        self._feed_event(KeysRevoked(self._revoked_names))
+
+    def _store_names(self, names: Container[str]) -> None:
+        nodes = {node: name for node, name in node_names(self._view()).items() if name in names}
         if nodes != self._names:
             self._names = nodes
             _save_names(self._path, nodes)
-        self._feed_event(KeysRevoked(self._revoked_names))
 
     def on_connected(self, name: str) -> None:
         if name in self._revoked_names:
@@ -111,6 +112,8 @@ class Revocations:
         linked = {name for node, name in view.names if node in view.up} & names
         if view.role != "writer" or not (linked and revoked_voters_if_quorum(view.cluster, names)):
             return
+        # The journal drops a name with its vote, and this daemon may die right after that commit.
+        self._store_names(self._revoked_names | names)
         self._feed_event(KeysRevoked(self._revoked_names | names))
         try:
             await self._wait_for_vote_removal(names)
